@@ -93,8 +93,8 @@ fn a_batch_of_any_size_allocates_as_often_in_the_core() {
     let few = (0..20).map(|_| cluster.allocations(1)).min().expect("some");
     let many = (0..20).map(|_| cluster.allocations(500)).min().expect("some");
     assert!(few <= 60, "{few} for one command");
-    // Vectors that grow by doubling, and blocks of the log.
-    assert!(many <= few + 60, "{many} for 500 commands, {few} for one");
+    // Blocks of the three logs.
+    assert!(many <= few + 6, "{many} for 500 commands, {few} for one");
 }
 
 #[test]

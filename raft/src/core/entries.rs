@@ -1,58 +1,29 @@
 //! Entries as a log keeps them, in blocks: growing copies none of them, and memory goes back block by block.
+//!
+//! Everything here takes many entries at once. An [`Entry`] is so large that moving it by itself costs more
+//! than all else that a log does with it.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use bytes::Bytes;
 use raft_types::EntryId;
 
-use super::message::{Entry, EntryKind, size_of};
+use super::message::{Entry, EntryKind};
 
 /// An entry in less than half the room: what a plain command does not have is elsewhere.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(crate) struct Kept {
     pub(crate) id: EntryId,
     data: Bytes,
     rest: Option<Box<(EntryKind, Bytes)>>,
+    /// The sizes of all entries before it, also of those that are gone. It may wrap around.
+    offset: usize,
 }
-
-/// What most entries are.
-static COMMAND: (EntryKind, Bytes) = (EntryKind::Command, Bytes::new());
 
 impl Kept {
-    fn rest(&self) -> &(EntryKind, Bytes) {
-        self.rest.as_deref().unwrap_or(&COMMAND)
-    }
-
     pub(crate) fn kind(&self) -> &EntryKind {
-        &self.rest().0
-    }
-
-    /// As [`Entry::size`].
-    pub(crate) fn size(&self) -> usize {
-        let (kind, extensions) = self.rest();
-        size_of(kind, &self.data, extensions)
-    }
-
-    pub(crate) fn entry(&self) -> Entry {
-        let (kind, extensions) = self.rest().clone();
-        Entry { id: self.id, kind, data: self.data.clone(), extensions }
-    }
-}
-
-impl From<&Entry> for Kept {
-    fn from(entry: &Entry) -> Self {
-        let Entry { id, kind, data, extensions } = entry;
-        let plain = matches!(kind, EntryKind::Command) && extensions.is_empty();
-        let rest = (!plain).then(|| Box::new((kind.clone(), extensions.clone())));
-        Self { id: *id, data: data.clone(), rest }
-    }
-}
-
-impl From<Entry> for Kept {
-    fn from(entry: Entry) -> Self {
-        let Entry { id, kind, data, extensions } = entry;
-        let plain = matches!(kind, EntryKind::Command) && extensions.is_empty();
-        Self { id, data, rest: (!plain).then(|| Box::new((kind, extensions))) }
+        self.rest.as_ref().map_or(&EntryKind::Command, |rest| &rest.0)
     }
 }
 
@@ -62,22 +33,24 @@ const BLOCK: usize = 256;
 /// Every block is full but the first and the last. None is empty.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Entries {
-    blocks: VecDeque<VecDeque<Kept>>,
+    blocks: VecDeque<Vec<Kept>>,
     len: usize,
+    /// The offset of the next entry.
+    end: usize,
 }
 
 impl Entries {
-    pub(crate) fn first(&self) -> Option<&Kept> {
-        self.blocks.front()?.front()
+    pub(crate) const fn len(&self) -> usize {
+        self.len
     }
 
     pub(crate) fn last(&self) -> Option<&Kept> {
-        self.blocks.back()?.back()
+        self.blocks.back()?.last()
     }
 
     /// The block that holds a position, and the place in it.
     fn place(&self, position: usize) -> (usize, usize) {
-        let first = self.blocks.front().map_or(0, VecDeque::len);
+        let first = self.blocks.front().map_or(0, Vec::len);
         match position.checked_sub(first) {
             None => (0, position),
             Some(after) => (1 + after / BLOCK, after % BLOCK),
@@ -89,60 +62,101 @@ impl Entries {
         self.blocks.get(block)?.get(place)
     }
 
-    pub(crate) fn iter_from(&self, position: usize) -> impl Iterator<Item = &Kept> {
-        let (block, place) = self.place(position.min(self.len));
-        let mut skip = place;
-        self.blocks.range(block.min(self.blocks.len())..).flat_map(move |block| {
-            let from = std::mem::take(&mut skip);
-            block.range(from..)
-        })
+    fn offset(&self, position: usize) -> usize {
+        self.get(position).map_or(self.end, |entry| entry.offset)
     }
 
-    pub(crate) fn push(&mut self, entry: impl Into<Kept>) {
-        let entry = entry.into();
-        match self.blocks.back_mut() {
-            Some(block) if block.len() < BLOCK => block.push_back(entry),
-            last => {
-                // The log of a small cluster may never fill one.
-                let room = if last.is_some() { BLOCK } else { 0 };
-                let mut block = VecDeque::with_capacity(room);
-                block.push_back(entry);
-                self.blocks.push_back(block);
+    /// The sum of [`Entry::size`] at these positions.
+    pub(crate) fn bytes(&self, positions: Range<usize>) -> usize {
+        self.offset(positions.end.max(positions.start)).wrapping_sub(self.offset(positions.start))
+    }
+
+    fn blocks_from(&self, position: usize) -> impl Iterator<Item = &[Kept]> {
+        let (block, mut skip) = self.place(position.min(self.len));
+        self.blocks
+            .range(block.min(self.blocks.len())..)
+            .map(move |block| &block[std::mem::take(&mut skip)..])
+    }
+
+    pub(crate) fn iter_from(&self, position: usize) -> impl Iterator<Item = &Kept> {
+        self.blocks_from(position).flatten()
+    }
+
+    /// The entries at these positions, which must be here.
+    pub(crate) fn copy(&self, positions: Range<usize>) -> Vec<Entry> {
+        let mut entries = Vec::with_capacity(positions.len());
+        for block in self.blocks_from(positions.start) {
+            let had = entries.len();
+            let part = &block[..block.len().min(positions.len() - had)];
+            if part.is_empty() {
+                break;
+            }
+            // In two passes, so that the first builds each entry in its place.
+            entries
+                .extend(part.iter().map(|kept| Entry::new(kept.id, EntryKind::Command, kept.data.clone())));
+            for (entry, kept) in entries[had..].iter_mut().zip(part) {
+                if let Some(rest) = &kept.rest {
+                    (entry.kind, entry.extensions) = (**rest).clone();
+                }
             }
         }
-        self.len += 1;
+        entries
     }
 
-    pub(crate) fn pop_first(&mut self) -> Option<Kept> {
-        let block = self.blocks.front_mut()?;
-        let entry = block.pop_front();
-        if block.is_empty() {
-            self.blocks.pop_front();
-        }
-        self.len -= 1;
-        entry
+    /// Appends entries that the caller keeps.
+    pub(crate) fn share(&mut self, entries: &[Entry]) {
+        self.extend(entries.iter().map(|entry| (entry.size(), entry.data.clone(), entry)));
     }
 
-    pub(crate) fn pop_last(&mut self) -> Option<Kept> {
-        let block = self.blocks.back_mut()?;
-        let entry = block.pop_back();
-        if block.is_empty() {
-            self.blocks.pop_back();
+    /// Appends entries that the caller gives up.
+    pub(crate) fn take(&mut self, mut entries: Vec<Entry>) {
+        self.extend(entries.iter_mut().map(|entry| (entry.size(), std::mem::take(&mut entry.data), &*entry)));
+    }
+
+    fn extend<'a>(&mut self, mut entries: impl ExactSizeIterator<Item = (usize, Bytes, &'a Entry)>) {
+        self.len += entries.len();
+        while entries.len() > 0 {
+            match self.blocks.back_mut() {
+                Some(block) if block.len() < BLOCK => {
+                    let fitting = entries.by_ref().take(BLOCK - block.len());
+                    block.extend(fitting.map(|(size, data, Entry { id, kind, extensions, .. })| {
+                        let plain = matches!(kind, EntryKind::Command) && extensions.is_empty();
+                        let rest = (!plain).then(|| Box::new((kind.clone(), extensions.clone())));
+                        let offset = self.end;
+                        self.end = offset.wrapping_add(size);
+                        Kept { id: *id, data, rest, offset }
+                    }));
+                }
+                Some(_) => self.blocks.push_back(Vec::with_capacity(BLOCK)),
+                // The log of a small cluster may never fill one.
+                None => self.blocks.push_back(Vec::new()),
+            }
         }
-        self.len -= 1;
-        entry
+    }
+
+    /// Drops so many of the first entries, or all.
+    pub(crate) fn drop_first(&mut self, count: usize) {
+        if count >= self.len {
+            return self.clear();
+        }
+        let (block, place) = self.place(count);
+        self.blocks.drain(..block);
+        self.blocks[0].drain(..place);
+        self.len -= count;
+    }
+
+    /// Keeps so many of the first entries, or all.
+    pub(crate) fn truncate(&mut self, count: usize) {
+        if count < self.len {
+            let (block, place) = self.place(count);
+            (self.end, self.len) = (self.offset(count), count);
+            self.blocks[block].truncate(place);
+            self.blocks.truncate(block + usize::from(place > 0));
+        }
     }
 
     pub(crate) fn clear(&mut self) {
         *self = Self::default();
-    }
-}
-
-impl From<Vec<Entry>> for Entries {
-    fn from(entries: Vec<Entry>) -> Self {
-        let mut kept = Self::default();
-        entries.into_iter().for_each(|entry| kept.push(entry));
-        kept
     }
 }
 
@@ -153,43 +167,53 @@ mod tests {
 
     use super::*;
 
-    fn entry(index: u64) -> Entry {
+    fn entry(index: usize) -> Entry {
         let kind = if index.is_multiple_of(3) { EntryKind::Noop } else { EntryKind::Command };
         let extensions = Bytes::from(vec![1; usize::from(index.is_multiple_of(5))]);
-        Entry { extensions, ..Entry::new(EntryId::new(1, index), kind, Bytes::from(vec![2; 3])) }
+        Entry {
+            extensions,
+            ..Entry::new(EntryId::new(1, index as u64), kind, Bytes::from(vec![2; index % 7]))
+        }
     }
 
     #[test]
-    fn it_holds_what_a_plain_queue_would() {
+    fn it_holds_what_a_plain_list_would() {
         let mut random = Xoshiro256PlusPlus::seed_from_u64(3);
-        for begin in [0, 3, 1000] {
-            let mut plain: VecDeque<Entry> = (0..begin).map(entry).collect();
-            let mut entries = Entries::from(Vec::from(plain.clone()));
-            let mut next = begin;
-            for _ in 0..300 {
-                let count = random.random_range(0..BLOCK * 2);
-                match random.random_range(0..4) {
-                    0 => (0..count).for_each(|_| {
-                        assert_eq!(entries.pop_first().map(|kept| kept.entry()), plain.pop_front());
-                    }),
-                    1 => (0..count).for_each(|_| {
-                        assert_eq!(entries.pop_last().map(|kept| kept.entry()), plain.pop_back());
-                    }),
-                    _ => {
-                        for _ in 0..count {
-                            next += 1;
-                            entries.push(entry(next));
-                            plain.push_back(entry(next));
-                        }
-                    }
+        let mut entries = Entries { end: usize::MAX - 100, ..Entries::default() };
+        let mut plain: Vec<Entry> = (0..9).map(entry).collect();
+        entries.share(&plain);
+        for turn in 1..1000 {
+            assert_eq!(entries.bytes(0..usize::MAX), plain.iter().map(Entry::size).sum::<usize>());
+            // Often exactly to the edge of a block.
+            let count = [0, 1, BLOCK, random.random_range(0..BLOCK * 2)][random.random_range(0..4)];
+            let more: Vec<Entry> = (0..count).map(|number| entry(turn * 1000 + number)).collect();
+            match random.random_range(0..4) {
+                0 => {
+                    entries.drop_first(count);
+                    plain.drain(..count.min(plain.len()));
                 }
-                let size = |kept: Option<&Kept>| kept.map(Kept::size);
-                assert_eq!(size(entries.first()), plain.front().map(Entry::size));
-                assert_eq!(size(entries.last()), plain.back().map(Entry::size));
-                let at = random.random_range(0..=plain.len() + 1);
-                assert_eq!(entries.get(at).map(Kept::entry), plain.get(at).cloned());
-                assert!(entries.iter_from(at).map(Kept::entry).eq(plain.iter().skip(at).cloned()));
+                1 => {
+                    plain.truncate(plain.len().saturating_sub(count));
+                    entries.truncate(plain.len());
+                }
+                2 => {
+                    entries.share(&more);
+                    plain.extend(more);
+                }
+                _ => {
+                    plain.extend_from_slice(&more);
+                    entries.take(more);
+                }
             }
+            assert_eq!(entries.len(), plain.len());
+            assert_eq!(entries.last().map(|kept| kept.id), plain.last().map(|entry| entry.id));
+            let from = random.random_range(0..=plain.len());
+            let to = random.random_range(from..=plain.len());
+            assert_eq!(entries.copy(from..to), plain[from..to]);
+            assert_eq!(entries.bytes(from..to), plain[from..to].iter().map(Entry::size).sum::<usize>());
+            assert!(
+                entries.iter_from(from).map(Kept::kind).eq(plain[from..].iter().map(|entry| &entry.kind))
+            );
         }
     }
 }

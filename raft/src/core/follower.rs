@@ -180,9 +180,8 @@ impl RaftCore {
 
     /// Adds what is not here yet. Removes entries only where the terms differ, never because a request ends
     /// earlier: it may be an old one that comes late. False if committed entries would go.
-    fn take_entries(&mut self, entries: Vec<Entry>) -> bool {
-        let mut entries = entries.into_iter();
-        while let Some(entry) = entries.next() {
+    fn take_entries(&mut self, mut entries: Vec<Entry>) -> bool {
+        for (known, entry) in entries.iter().enumerate() {
             let index = entry.id.index;
             match self.log.term_at(index) {
                 Some(term) if term == entry.id.term => continue,
@@ -190,8 +189,9 @@ impl RaftCore {
                 Some(_) => self.truncate_from(index),
                 None => {}
             }
-            self.writes.pending().entries.reserve(1 + entries.len());
-            self.push_entry(entry);
+            entries.drain(..known);
+            self.push_entries(entries);
+            break;
         }
         true
     }

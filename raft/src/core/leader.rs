@@ -6,7 +6,6 @@ use bytes::Bytes;
 use raft_types::{EntryId, LogIndex, Server, ServerId, Time};
 
 use super::RaftCore;
-use super::entries::Kept;
 use super::io::{Effect, Event, Outcome, Refusal, RequestId, Sequence};
 use super::message::{Entry, EntryKind, Features, Regard, Request};
 use super::progress::{Divergence, Mode, Sent};
@@ -28,12 +27,15 @@ impl RaftCore {
     /// Appends an entry of the own term.
     pub(super) fn append_own(&mut self, kind: EntryKind, data: Bytes, extensions: Bytes) -> EntryId {
         let id = EntryId { term: self.hard_state.term, index: self.log.last().index.next() };
-        let entry = Entry { id, kind, data, extensions };
-        if let Some(leader) = self.leader_mut() {
-            leader.uncommitted_bytes += entry.size();
-        }
-        self.push_entry(entry);
+        self.push_own(vec![Entry { id, kind, data, extensions }]);
         id
+    }
+
+    fn push_own(&mut self, entries: Vec<Entry>) {
+        if let Some(leader) = self.leader_mut() {
+            leader.uncommitted_bytes += entries.iter().map(Entry::size).sum::<usize>();
+        }
+        self.push_entries(entries);
     }
 
     pub(super) fn on_propose(&mut self, request: RequestId, commands: Vec<(Bytes, Bytes)>) {
@@ -43,12 +45,11 @@ impl RaftCore {
         }
         let count = commands.len() as u64;
         let first = EntryId { term: self.hard_state.term, index: self.log.last().index.next() };
-        if !commands.is_empty() {
-            self.writes.pending().entries.reserve(commands.len());
-        }
-        for (data, extensions) in commands {
-            self.append_own(EntryKind::Command, data, extensions);
-        }
+        let entries = commands.into_iter().enumerate().map(|(position, (data, extensions))| {
+            let id = EntryId { index: LogIndex(first.index.0 + position as u64), ..first };
+            Entry { id, kind: EntryKind::Command, data, extensions }
+        });
+        self.push_own(entries.collect());
         self.out.push(Effect::Resolve { request, outcome: Outcome::Proposed { first, count } });
         self.replicate_to_all();
     }
@@ -155,7 +156,7 @@ impl RaftCore {
         let sequence = self.take_sequence();
         let (now, term, commit) = (self.now, self.hard_state.term, self.commit);
         let last = entries.last().map_or(prev.index, |entry| entry.id.index);
-        let bytes = entries.iter().map(Entry::size).sum();
+        let bytes = self.log.bytes_between(prev.index, last);
         let Some(progress) = self.leader_mut().and_then(|leader| leader.followers.get_mut(id)) else {
             return;
         };
@@ -309,8 +310,7 @@ impl RaftCore {
         let from = self.commit.next();
         // Members may act on another configuration, or a new leader's first entry, as soon as they know.
         let urgent = (from..=index).contains(&self.configuration_index()) || !leader.ready;
-        let released: usize =
-            self.log.iter_from(from).take_while(|entry| entry.id.index <= index).map(Kept::size).sum();
+        let released = self.log.bytes_between(self.commit, index);
         let due = self.now + COMMIT_WAIT;
         if let Some(leader) = self.leader_mut() {
             leader.uncommitted_bytes = leader.uncommitted_bytes.saturating_sub(released);

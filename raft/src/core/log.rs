@@ -18,8 +18,9 @@ pub(super) struct Log {
 
 impl Log {
     pub(super) fn new(base: EntryId, entries: Vec<Entry>) -> Self {
-        let bytes = entries.iter().map(Entry::size).sum();
-        Self { base, entries: entries.into(), bytes }
+        let mut kept = Entries::default();
+        kept.take(entries);
+        Self { base, bytes: kept.bytes(0..kept.len()), entries: kept }
     }
 
     pub(super) const fn base(&self) -> EntryId {
@@ -54,45 +55,55 @@ impl Log {
         if from <= self.base.index || from > through {
             return Vec::new();
         }
-        let there = usize::try_from(through.ahead_of(from)).unwrap_or(usize::MAX).saturating_add(1);
-        let mut size = 0;
-        let fits = |(position, entry): &(usize, &Kept)| {
-            size += entry.size();
-            size <= bytes || *position == 0
-        };
-        let taken = self.iter_from(from).take(count.min(there)).enumerate().take_while(fits).count();
-        let mut slice = Vec::with_capacity(taken);
-        slice.extend(self.iter_from(from).take(taken).map(Kept::entry));
-        slice
+        let start = self.count_through(from.previous());
+        let mut end = self.count_through(through).min(start.saturating_add(count));
+        if self.entries.bytes(start..end) > bytes {
+            end = (start + 1..end).find(|next| self.entries.bytes(start..next + 1) > bytes).unwrap_or(end);
+        }
+        self.entries.copy(start..end)
+    }
+
+    /// How many of the entries here stand at or before an index.
+    fn count_through(&self, index: LogIndex) -> usize {
+        usize::try_from(index.ahead_of(self.base.index)).unwrap_or(usize::MAX).min(self.entries.len())
+    }
+
+    /// Bytes of the entries here that stand after one index, through another.
+    pub(super) fn bytes_between(&self, after: LogIndex, through: LogIndex) -> usize {
+        self.entries.bytes(self.count_through(after)..self.count_through(through))
     }
 
     pub(super) fn iter_from(&self, from: LogIndex) -> impl Iterator<Item = &Kept> {
-        let skip = from.0.saturating_sub(self.base.index.0 + 1);
-        self.entries.iter_from(usize::try_from(skip).unwrap_or(usize::MAX))
+        self.entries.iter_from(self.count_through(from.previous()))
     }
 
-    pub(super) fn push(&mut self, entry: &Entry) {
-        assert_eq!(entry.id.index, self.last().index.next(), "entries are consecutive");
-        assert!(entry.id.term >= self.last().term, "terms never fall along the log");
-        self.bytes += entry.size();
-        self.entries.push(entry);
+    pub(super) fn extend(&mut self, entries: &[Entry]) {
+        let mut last = self.last();
+        for entry in entries {
+            assert_eq!(entry.id.index, last.index.next(), "entries are consecutive");
+            assert!(entry.id.term >= last.term, "terms never fall along the log");
+            last = entry.id;
+        }
+        self.entries.share(entries);
+        self.count_bytes();
     }
 
     pub(super) fn truncate_from(&mut self, from: LogIndex) {
         assert!(from > self.base.index, "compacted entries are committed");
-        while self.last().index >= from {
-            let gone = self.entries.pop_last().expect("the last index is above the base");
-            self.bytes -= gone.size();
-        }
+        self.entries.truncate(self.count_through(from.previous()));
+        self.count_bytes();
     }
 
     /// Drops the entries up to and including `index`, which must be here.
     pub(super) fn compact_through(&mut self, index: LogIndex) {
-        while self.base.index < index {
-            let gone = self.entries.pop_first().expect("only entries that are here are compacted");
-            self.bytes -= gone.size();
-            self.base = gone.id;
-        }
+        let base = self.get(index).expect("only entries that are here are compacted").id;
+        self.entries.drop_first(self.count_through(index));
+        self.base = base;
+        self.count_bytes();
+    }
+
+    fn count_bytes(&mut self) {
+        self.bytes = self.entries.bytes(0..self.entries.len());
     }
 
     pub(super) fn reset(&mut self, base: EntryId) {

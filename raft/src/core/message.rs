@@ -44,16 +44,12 @@ impl Entry {
     /// What the entry counts for in limits on bytes: payload plus a fixed overhead.
     #[must_use]
     pub fn size(&self) -> usize {
-        size_of(&self.kind, &self.data, &self.extensions)
+        let members = match &self.kind {
+            EntryKind::Configuration(c) => (c.servers().len() + c.outgoing().len()) * 64,
+            EntryKind::Command | EntryKind::Noop | EntryKind::Barrier => 0,
+        };
+        self.data.len() + self.extensions.len() + members + 48
     }
-}
-
-pub(super) fn size_of(kind: &EntryKind, data: &Bytes, extensions: &Bytes) -> usize {
-    let members = match kind {
-        EntryKind::Configuration(c) => (c.servers().len() + c.outgoing().len()) * 64,
-        EntryKind::Command | EntryKind::Noop | EntryKind::Barrier => 0,
-    };
-    data.len() + extensions.len() + members + 48
 }
 
 /// What a snapshot stands for.

@@ -38,8 +38,6 @@ mod status;
 mod transfer;
 mod writes;
 
-use std::time::Duration;
-
 use raft_types::{EntryId, LogIndex, ServerAddress, ServerId, Term, Time};
 use rand::SeedableRng;
 use rand::rngs::Xoshiro256PlusPlus;
@@ -54,7 +52,6 @@ pub use message::{Entry, EntryKind, Features, Regard, Request, Response, Snapsho
 pub use status::{FollowerView, Status};
 
 use applied::{ApplyMark, Freshness};
-use entries::Kept;
 use follower::Claim;
 use follower_read::FollowerReads;
 use incarnation::Witnessed;
@@ -118,6 +115,8 @@ pub struct RaftCore {
     bytes_since_snapshot: usize,
     /// The log is to be dropped through here, step by step.
     compact_to: LogIndex,
+    /// When the next part of that goes.
+    compact_due: Time,
     restore: Restore,
     configurations: Configurations,
     writes: Writes,
@@ -182,6 +181,7 @@ impl RaftCore {
             snapshot,
             bytes_since_snapshot: 0,
             compact_to: LogIndex::ZERO,
+            compact_due: now,
             restore: Restore::new(snapshot_last.index),
             writes: Writes::new(durable),
             witnessed: Witnessed::new(),
@@ -397,9 +397,7 @@ impl RaftCore {
         if self.storage_failed {
             return Time::NEVER;
         }
-        if self.is_compacting() {
-            return self.now + Duration::from_micros(1);
-        }
+        let compact = if self.is_compacting() { self.compact_due } else { Time::NEVER };
         let by_role = match &self.role {
             RoleState::Leader(leader) => {
                 let transfer = leader.transfer.as_ref().map_or(Time::NEVER, |t| t.deadline);
@@ -411,20 +409,26 @@ impl RaftCore {
             }
             RoleState::Follower | RoleState::Candidate(_) => self.election_deadline,
         };
-        by_role.min(self.follower_reads.deadline())
+        by_role.min(self.follower_reads.deadline()).min(compact)
     }
 
     // The log and what changes with it.
 
-    /// Appends one entry in memory and to the pending write.
-    fn push_entry(&mut self, entry: Entry) {
-        if let EntryKind::Configuration(configuration) = &entry.kind {
-            self.configurations.push(entry.id.index, configuration.clone());
-            self.notify_configuration();
+    /// Appends entries in memory and to the pending write.
+    fn push_entries(&mut self, mut entries: Vec<Entry>) {
+        let Some(first) = entries.first() else { return };
+        self.writes.mark_entries(first.id.index);
+        for entry in &entries {
+            if let EntryKind::Configuration(configuration) = &entry.kind {
+                self.configurations.push(entry.id.index, configuration.clone());
+                self.notify_configuration();
+            }
         }
-        self.writes.mark_entries(entry.id.index);
-        self.log.push(&entry);
-        self.writes.pending().entries.push(entry);
+        self.log.extend(&entries);
+        match &mut self.writes.pending().entries {
+            pending if pending.is_empty() => *pending = entries,
+            pending => pending.append(&mut entries),
+        }
     }
 
     /// Removes what is not committed from here on.
@@ -451,7 +455,7 @@ impl RaftCore {
 
     /// Bytes of the entries that are not known to be committed, of whatever term.
     fn uncommitted_bytes_here(&self) -> usize {
-        self.log.iter_from(self.commit.next()).map(Kept::size).sum()
+        self.log.bytes_between(self.commit, self.log.last().index)
     }
 
     fn snapshot_last(&self) -> EntryId {

@@ -1,9 +1,10 @@
 //! Snapshots: sent to followers whose next entry is gone, installed, and used to shorten the log.
 
+use std::time::Duration;
+
 use raft_types::{EntryId, LogIndex, ServerId};
 
 use super::RaftCore;
-use super::entries::Kept;
 use super::follower::Claim;
 use super::io::{Effect, ReplyToken, Sequence};
 use super::message::{Features, Request, Response, SnapshotMeta};
@@ -12,6 +13,8 @@ use super::role::RoleState;
 
 /// Entries that are dropped in one step.
 const COMPACT_AT_ONCE: u64 = 4096;
+/// The time between two such steps. A busy server makes many steps for one batch of its clients.
+const COMPACT_PAUSE: Duration = Duration::from_millis(1);
 
 impl RaftCore {
     /// Sends the newest snapshot; the state itself is the driver's to send along.
@@ -147,8 +150,7 @@ impl RaftCore {
     }
 
     fn applied_bytes_after(&self, index: LogIndex) -> usize {
-        let after = self.log.iter_from(index.next());
-        after.take_while(|entry| entry.id.index <= self.applied).map(Kept::size).sum()
+        self.log.bytes_between(index, self.applied)
     }
 
     /// The entries after this index are still to go to followers that are there: once the snapshot on its way
@@ -175,21 +177,14 @@ impl RaftCore {
         let base = self.log.base().index;
         let trailing = LogIndex(snapshot.0.saturating_sub(self.config.trailing_logs));
         let oldest_kept = trailing.min(self.needed_by_a_reader()).max(base);
-        let mut bytes: usize = self
-            .log
-            .iter_from(oldest_kept.next())
-            .take_while(|entry| entry.id.index <= snapshot)
-            .map(Kept::size)
-            .sum();
         let mut through = oldest_kept;
         let limit = if oldest_kept < trailing {
             self.config.log_bytes_max
         } else {
             self.config.snapshot_threshold_bytes
         };
-        while bytes > limit / 2 && through < snapshot {
+        while self.log.bytes_between(through, snapshot) > limit / 2 {
             through = through.next();
-            bytes -= self.log.get(through).map_or(0, Kept::size);
         }
         through
     }
@@ -205,10 +200,17 @@ impl RaftCore {
         self.compact_to.0 > self.log.base().index.0
     }
 
-    /// Drops some of what is to go. All at once would hold up whatever else there is to do.
+    /// Drops some of what is to go. All at once would hold up whatever else there is to do. Only a log
+    /// that fills up takes no pause.
     pub(super) fn compact_some(&mut self) {
+        if self.now < self.compact_due && self.log.bytes() < self.config.log_bytes_max / 2 {
+            return;
+        }
         let through = self.log.base().index.0.saturating_add(COMPACT_AT_ONCE);
         self.compact_through(self.compact_to.min(LogIndex(through)));
+        if self.is_compacting() {
+            self.compact_due = self.now + COMPACT_PAUSE;
+        }
     }
 
     fn compact_through(&mut self, through: LogIndex) {

@@ -13,6 +13,7 @@ use super::*;
 mod applying;
 mod clocks;
 mod clusters;
+mod compaction;
 mod joining;
 mod lagging;
 mod leaving;

@@ -4,11 +4,11 @@ use std::io::{self, Read};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use raft_types::EntryId;
+use raft_types::{EntryId, LogIndex};
 
 use super::shape::Shape;
 use super::{LogStore, RETAINED_MIN, Recovered, SnapshotSink, SnapshotStore, StorageError};
-use crate::core::entries::{Entries, Kept};
+use crate::core::entries::Entries;
 use crate::core::{SnapshotMeta, Write};
 
 /// A log in memory. Clones share it, so a test can start a server again with what the last one left.
@@ -39,7 +39,7 @@ impl MemoryLog {
     /// How many bytes its entries hold.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.content().entries.iter_from(0).map(Kept::size).sum()
+        self.content().entries.bytes(0..usize::MAX)
     }
 
     fn content(&self) -> MutexGuard<'_, Content> {
@@ -48,22 +48,23 @@ impl MemoryLog {
 }
 
 impl Content {
+    fn count_before(&self, index: LogIndex) -> usize {
+        let count = self.entries.get(0).map_or(0, |first| index.ahead_of(first.id.index));
+        usize::try_from(count).unwrap_or(usize::MAX)
+    }
+
     /// Carries out one write, or says why it does not fit.
-    fn apply(&mut self, mut write: Write) -> Result<(), StorageError> {
+    fn apply(&mut self, write: Write) -> Result<(), StorageError> {
         let shape =
             self.shape.clone().after(&write).map_err(|detail| misfit("the log in memory", &detail))?;
         if write.reset_to.is_some() {
             self.entries.clear();
         }
         if let Some(from) = write.truncate_from {
-            while self.entries.last().is_some_and(|entry| entry.id.index >= from) {
-                self.entries.pop_last();
-            }
+            self.entries.truncate(self.count_before(from));
         }
-        write.entries.drain(..).for_each(|entry| self.entries.push(entry));
-        while self.entries.first().is_some_and(|entry| entry.id.index <= shape.base.index) {
-            self.entries.pop_first();
-        }
+        self.entries.take(write.entries);
+        self.entries.drop_first(self.count_before(shape.base.index.next()));
         self.shape = shape;
         Ok(())
     }
@@ -73,12 +74,7 @@ impl LogStore for MemoryLog {
     fn recover(&mut self) -> Result<Recovered, StorageError> {
         let content = self.content();
         let Shape { hard_state, base, commit, .. } = content.shape.clone();
-        Ok(Recovered {
-            hard_state,
-            base,
-            entries: content.entries.iter_from(0).map(Kept::entry).collect(),
-            commit,
-        })
+        Ok(Recovered { hard_state, base, entries: content.entries.copy(0..content.entries.len()), commit })
     }
 
     fn write(&mut self, writes: &[Write]) -> Result<(), StorageError> {
