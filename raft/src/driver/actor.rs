@@ -3,11 +3,11 @@
 //! Each turn waits for something, takes whatever is there from every queue in batches, steps the core, and
 //! performs the effects. Disk and state machine get one batch at a time; what comes meanwhile forms the next.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_types::{EntryId, LogIndex, Term, Time};
+use raft_types::{EntryId, LogIndex, Time};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -19,10 +19,10 @@ use super::executor::Jobs;
 use super::log_age::LogAge;
 use super::metrics::{Leadership, LeadershipSource, metrics_of};
 use super::observers::{Observation, Observers};
+use super::pending::Pending;
 use super::proposals::HeldBack;
 use super::queues::{Command, Report, take_waiting};
 use super::reads::{Reader, Reads};
-use super::replies::ApplyReply;
 use super::restores::Storing;
 use super::snapshots::{Arriving, SnapshotDuty};
 use super::strangers::Strangers;
@@ -56,13 +56,6 @@ const REPORTS: usize = 64;
 
 type LeaseReply = oneshot::Sender<Result<LeaseRead, ReadError>>;
 
-pub(super) struct Pending {
-    index: LogIndex,
-    term: Term,
-    since: std::time::Instant,
-    reply: ApplyReply,
-}
-
 pub(super) struct Actor {
     pub(super) core: RaftCore,
     pub(super) config: Config,
@@ -95,7 +88,7 @@ pub(super) struct Actor {
     pub(super) strangers: Strangers,
     /// The snapshot from outside that is being stored, and who waits for it.
     pub(super) storing: Option<Storing>,
-    pending: VecDeque<Pending>,
+    pub(super) pending: Pending,
     pub(super) held_back: HeldBack,
     pub(super) reads: Reads,
     reports: mpsc::Receiver<Report>,
@@ -153,7 +146,7 @@ impl Actor {
             waiters: BTreeMap::new(),
             strangers: Strangers::default(),
             storing: None,
-            pending: VecDeque::new(),
+            pending: Pending::default(),
             held_back: HeldBack::default(),
             reads: Reads::default(),
             reports,
@@ -332,7 +325,7 @@ impl Actor {
             self.reads.abandon();
             self.duty.give_up();
             self.settle();
-            self.abandon(&ProposeError::OutcomeUnknown, |_| true);
+            self.pending.abandon_from(LogIndex::ZERO);
         }
     }
 
@@ -494,7 +487,7 @@ impl Actor {
                 let by_operator = self.core.role() == Role::Leader;
                 let why =
                     if by_operator { ProposeError::AbortedByRestore } else { ProposeError::OutcomeUnknown };
-                self.abandon(&why, |pending| pending.index <= meta.last.index);
+                self.pending.fail_through(meta.last.index, &why);
                 self.reads.overtaken(meta.last.index);
                 self.duty.overtaken();
                 if by_operator {
@@ -506,19 +499,8 @@ impl Actor {
                 self.restore = Some(meta);
             }
             Effect::Resolve { request, outcome } => self.resolve(request, outcome),
-            Effect::Abandon { from } => {
-                self.abandon(&ProposeError::OutcomeUnknown, |pending| pending.index >= from);
-            }
+            Effect::Abandon { from } => self.pending.abandon_from(from),
             Effect::Notify(event) => self.on_event(&event),
-        }
-    }
-
-    pub(super) fn abandon(&mut self, why: &ProposeError, hopeless: impl Fn(&Pending) -> bool) {
-        let pending = std::mem::take(&mut self.pending);
-        let (gone, kept): (VecDeque<_>, VecDeque<_>) = pending.into_iter().partition(hopeless);
-        self.pending = kept;
-        for pending in gone {
-            pending.reply.send(Err(why.clone()));
         }
     }
 
@@ -529,11 +511,12 @@ impl Actor {
                 let mut index = first.index;
                 let since = Instant::now().into_std();
                 for Client { placed, done: reply } in replies {
+                    let id = EntryId { term: first.term, index };
                     if let Some(placed) = placed {
-                        let _ = placed.send(EntryId { term: first.term, index });
+                        let _ = placed.send(id);
                     }
-                    self.pending.push_back(Pending { index, term: first.term, since, reply });
-                    index = index.next();
+                    index = LogIndex(index.0 + reply.len() as u64);
+                    self.pending.push(id, since, reply);
                 }
             }
             (Outcome::Read { index }, Waiter::Read(reply)) => {
@@ -601,15 +584,11 @@ impl Actor {
         } else if self.core.commit_index() > self.handed && !self.may_apply_later() {
             let entries = self.core.entries(self.handed.next(), self.core.commit_index(), APPLY_BYTES);
             self.handed = entries.last().map_or(self.handed, |entry| entry.id.index);
-            if let Some(oldest) = self.pending.front().filter(|oldest| oldest.index <= self.handed) {
-                telemetry::took(telemetry::COMMIT_TIME, oldest.since);
+            if let Some(since) = self.pending.oldest(self.handed) {
+                telemetry::took(telemetry::COMMIT_TIME, since);
             }
             metrics::histogram!(telemetry::COMMIT_NUM_LOGS).record(telemetry::count(entries.len()));
-            let replies = if self.pending.is_empty() {
-                Vec::new()
-            } else {
-                entries.iter().map(|entry| self.take_reply(entry.id.index, entry.id.term)).collect()
-            };
+            let replies = self.pending.take_for(&entries);
             self.apply_busy = true;
             self.applying_since = Some(self.now());
             self.apply.submit_entries(entries, replies);
@@ -643,17 +622,6 @@ impl Actor {
         // A state that is restored may be large.
         self.applying_since = matches!(work, Work::Snapshot(_)).then(|| self.now());
         self.apply.submit(work);
-    }
-
-    fn take_reply(&mut self, index: LogIndex, term: Term) -> Option<ApplyReply> {
-        while self.pending.front().is_some_and(|pending| pending.index <= index) {
-            let pending = self.pending.pop_front()?;
-            if pending.index == index && pending.term == term {
-                return Some(pending.reply);
-            }
-            pending.reply.send(Err(ProposeError::OutcomeUnknown));
-        }
-        None
     }
 
     async fn stop(mut self) {

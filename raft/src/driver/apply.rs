@@ -1,12 +1,13 @@
 //! The apply thread: owns the state machine.
 
 use std::cell::Cell;
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
-use raft_types::{EntryId, LogIndex};
+use raft_types::LogIndex;
 use tokio::sync::mpsc;
 
 use super::Applied;
@@ -15,7 +16,6 @@ use super::executor::{Jobs, Operation, caught, unless_it_panics};
 use super::queues::Report;
 use super::replies::ApplyReply;
 use crate::core::{Entry, EntryKind, SnapshotMeta};
-use crate::error::ProposeError;
 use crate::state_machine::{SnapshotWriter, StateMachine};
 use crate::storage::{SnapshotStore, StorageError};
 use crate::telemetry::{self, Saturation};
@@ -70,7 +70,7 @@ impl Actor {
         let now = self.now();
         if self.apply_busy && now.since(since) > limit.max(self.config.election_timeout) {
             self.applying_since = Some(now);
-            self.abandon(&ProposeError::OutcomeUnknown, |_| true);
+            self.pending.abandon_from(LogIndex::ZERO);
             self.reads.overtaken(self.core.commit_index());
             self.duty.state_machine_hangs();
         }
@@ -80,25 +80,28 @@ impl Actor {
 /// Who waits for the entries that the thread has, by position. Kept outside the thread, so that a state
 /// machine that never returns keeps no client waiting once the server has stopped.
 #[derive(Clone, Default)]
-struct Waiting(Arc<Mutex<Vec<Option<ApplyReply>>>>);
+struct Waiting(Arc<Mutex<VecDeque<(usize, ApplyReply)>>>);
 
 impl Waiting {
-    fn replace(&self, replies: Vec<Option<ApplyReply>>) {
+    fn replace(&self, replies: VecDeque<(usize, ApplyReply)>) {
         let old = std::mem::replace(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner), replies);
         drop(old);
     }
 
-    /// Answers those who wait for the entries from this position on.
-    fn answer(&self, position: usize, answers: impl ExactSizeIterator<Item = (EntryId, Bytes)>) {
-        let taken: Vec<Option<ApplyReply>> = {
+    /// Answers those who wait for these entries, the first of which stands at this position.
+    fn answer(&self, position: usize, entries: &[Entry], responses: &mut [Bytes]) {
+        let taken = {
             let mut replies = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            let waiting = replies.iter_mut().skip(position).take(answers.len());
-            waiting.map(Option::take).collect()
-        };
-        for (reply, (id, response)) in taken.into_iter().zip(answers) {
-            if let Some(reply) = reply {
-                reply.send(Ok(Applied { id, response }));
+            match replies.partition_point(|(first, _)| *first < position + entries.len()) {
+                all if all == replies.len() => std::mem::take(&mut *replies),
+                some => replies.drain(..some).collect(),
             }
+        };
+        for (first, reply) in taken {
+            let own = entries[first - position..].iter().zip(&mut responses[first - position..]);
+            reply.answer(
+                own.map(|(entry, response)| Applied { id: entry.id, response: std::mem::take(response) }),
+            );
         }
     }
 }
@@ -108,7 +111,7 @@ pub(super) struct Release(Waiting);
 
 impl Drop for Release {
     fn drop(&mut self) {
-        self.0.replace(Vec::new());
+        self.0.replace(VecDeque::new());
     }
 }
 
@@ -188,7 +191,7 @@ impl Apply {
     }
 
     /// Hands over entries, and who waits for each.
-    pub(super) fn submit_entries(&self, entries: Vec<Entry>, replies: Vec<Option<ApplyReply>>) {
+    pub(super) fn submit_entries(&self, entries: Vec<Entry>, replies: VecDeque<(usize, ApplyReply)>) {
         self.release.0.replace(replies);
         self.submit(Work::Entries(entries));
     }
@@ -219,7 +222,7 @@ impl Caller {
             self.jobs.pause(Operation::Applied).await;
             let failed = done.is_err();
             if failed {
-                self.waiting.replace(Vec::new());
+                self.waiting.replace(VecDeque::new());
             }
             let report = match done {
                 Ok(Done::Entries(through)) if !self.reached.note(through) => continue,
@@ -257,14 +260,14 @@ impl Caller {
             let id = run[0].id;
             match &run[0].kind {
                 EntryKind::Command => {
-                    let responses = self.apply_commands(run);
-                    self.waiting.answer(position, run.iter().map(|entry| entry.id).zip(responses));
+                    let mut responses = self.apply_commands(run);
+                    self.waiting.answer(position, run, &mut responses);
                 }
                 EntryKind::Configuration(configuration) => {
                     self.state_machine.configuration_committed(id.index, configuration);
                 }
                 EntryKind::Noop => {}
-                EntryKind::Barrier => self.waiting.answer(position, [(id, Bytes::new())].into_iter()),
+                EntryKind::Barrier => self.waiting.answer(position, run, &mut [Bytes::new()]),
             }
             position += run.len();
         }

@@ -15,6 +15,7 @@ mod log_age;
 mod members;
 mod metrics;
 mod observers;
+mod pending;
 mod proposals;
 mod queues;
 mod reads;

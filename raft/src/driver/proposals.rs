@@ -72,6 +72,21 @@ struct Gathered {
     bytes: usize,
 }
 
+impl Gathered {
+    /// Has the last command answered at this position of a batch.
+    fn answer_in(&mut self, batch: &Arc<Batch>, position: usize) {
+        if let Some(Client { done: ApplyReply::Of(last, positions), .. }) = self.clients.last_mut()
+            && Arc::ptr_eq(last, batch)
+            && positions.end == position
+        {
+            positions.end += 1;
+        } else {
+            let done = ApplyReply::Of(Arc::clone(batch), position..position + 1);
+            self.clients.push(Client { placed: None, done });
+        }
+    }
+}
+
 impl Actor {
     /// Takes a batch of requests. Neighbouring proposals become one.
     pub(super) fn on_commands(&mut self, commands: &mut Vec<Command>) {
@@ -80,14 +95,14 @@ impl Actor {
         for command in commands.drain(..) {
             match command {
                 Command::Propose { data, extensions, client } => {
-                    self.gather(&mut gathered, data, extensions, client);
+                    self.gather(&mut gathered, data, extensions);
+                    gathered.clients.push(client);
                 }
                 Command::ProposeAll { commands, batch, .. } => {
                     gathered.commands.reserve(commands.len());
-                    gathered.clients.reserve(commands.len());
                     for (position, data) in commands {
-                        let done = ApplyReply::Of(Arc::clone(&batch), position);
-                        self.gather(&mut gathered, data, Bytes::new(), Client { placed: None, done });
+                        self.gather(&mut gathered, data, Bytes::new());
+                        gathered.answer_in(&batch, position);
                     }
                 }
                 other => {
@@ -101,18 +116,18 @@ impl Actor {
 
     /// Adds a proposal, as far as one append request carries them: the core looks at its limits once for
     /// each.
-    fn gather(&mut self, gathered: &mut Gathered, data: Bytes, extensions: Bytes, client: Client) {
+    fn gather(&mut self, gathered: &mut Gathered, data: Bytes, extensions: Bytes) {
         let size = data.len() + extensions.len();
         if gathered.bytes + size > self.config.append_bytes_max {
             self.propose(std::mem::take(gathered));
         }
         gathered.bytes += size;
         gathered.commands.push((data, extensions));
-        gathered.clients.push(client);
     }
 
     fn propose(&mut self, Gathered { commands, clients, .. }: Gathered) {
         if self.core.is_handing_over() {
+            let clients = clients.into_iter().flat_map(Client::one_by_one);
             for ((data, extensions), client) in commands.into_iter().zip(clients) {
                 self.hold_back(Command::Propose { data, extensions, client });
             }
@@ -199,7 +214,10 @@ impl Raft {
             if piece.is_empty() {
                 break;
             }
-            answers.append(&mut self.propose_piece(piece).await);
+            match self.propose_piece(piece).await {
+                first if answers.is_empty() => answers = first,
+                more => answers.extend(more),
+            }
         }
         if answers.iter().any(Result::is_err) {
             self.inner.views.metrics.shown().await;
@@ -230,8 +248,9 @@ impl Raft {
             }
             size <= limit
         };
-        let commands = commands.into_iter().enumerate().filter(fits).collect();
-        self.queue_now(Command::ProposeAll { commands, batch: Arc::new(batch), _room: room })?;
+        let mut fitting = Vec::with_capacity(commands.len());
+        fitting.extend(commands.into_iter().enumerate().filter(fits));
+        self.queue_now(Command::ProposeAll { commands: fitting, batch: Arc::new(batch), _room: room })?;
         Ok(done)
     }
 

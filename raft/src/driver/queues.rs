@@ -96,7 +96,7 @@ impl Command {
             Self::ProposeAll { commands, batch, .. } => {
                 commands.iter().for_each(|(position, _)| batch.set(*position, Err(error.clone())));
             }
-            Self::Barrier { reply } => reply.send(Err(error)),
+            Self::Barrier { reply } => reply.fail(error),
             _ => {}
         }
     }

@@ -1,6 +1,7 @@
 //! Who waits for commands to be applied: a client for its command, or one for a whole batch.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::oneshot;
 
@@ -10,19 +11,50 @@ use crate::error::ProposeError;
 /// What became of a command.
 pub(super) type Answer = Result<Applied, ProposeError>;
 
-/// Takes the answer to one command. Dropped without one, the outcome is unknown.
+/// Takes the answers to commands that follow each other. Dropped without them, their outcome is unknown.
 pub(super) enum ApplyReply {
     One(oneshot::Sender<Answer>),
-    /// The command at this position of a batch.
-    Of(Arc<Batch>, usize),
+    /// The commands at these positions of a batch.
+    Of(Arc<Batch>, Range<usize>),
 }
 
 impl ApplyReply {
-    pub(super) fn send(self, answer: Answer) {
+    /// For how many commands it stands.
+    pub(super) fn len(&self) -> usize {
+        match self {
+            Self::One(_) => 1,
+            Self::Of(_, positions) => positions.len(),
+        }
+    }
+
+    /// Splits off the reply to so many of the first commands, unless that is all of them.
+    pub(super) fn split_first(&mut self, count: usize) -> Option<Self> {
+        let Self::Of(batch, positions) = self else { return None };
+        (count < positions.len()).then(|| {
+            positions.start += count;
+            Self::Of(Arc::clone(batch), positions.start - count..positions.start)
+        })
+    }
+
+    /// Takes as many answers as it has commands.
+    pub(super) fn answer(self, answers: impl Iterator<Item = Applied>) {
+        self.send(answers.map(Ok));
+    }
+
+    pub(super) fn fail(self, error: ProposeError) {
+        self.send(std::iter::repeat(Err(error)));
+    }
+
+    fn send(self, mut answers: impl Iterator<Item = Answer>) {
         match self {
             // Its client may be gone.
-            Self::One(reply) => drop(reply.send(answer)),
-            Self::Of(batch, position) => batch.set(position, answer),
+            Self::One(reply) => drop(reply.send(answers.next().expect("an answer for each command"))),
+            Self::Of(batch, positions) => {
+                batch.answers()[positions]
+                    .iter_mut()
+                    .zip(answers)
+                    .for_each(|(place, answer)| *place = answer);
+            }
         }
     }
 }
@@ -38,12 +70,16 @@ impl Batch {
     /// A batch of so many commands, and where the answers arrive.
     pub(super) fn new(count: usize) -> (Self, oneshot::Receiver<Vec<Answer>>) {
         let (done, receiver) = oneshot::channel();
-        let unknown = vec![Err(ProposeError::OutcomeUnknown); count];
+        let unknown = (0..count).map(|_| Err(ProposeError::OutcomeUnknown)).collect();
         (Self { answers: Mutex::new(unknown), done: Some(done) }, receiver)
     }
 
     pub(super) fn set(&self, position: usize, answer: Answer) {
-        self.answers.lock().unwrap_or_else(PoisonError::into_inner)[position] = answer;
+        self.answers()[position] = answer;
+    }
+
+    fn answers(&self) -> MutexGuard<'_, Vec<Answer>> {
+        self.answers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -11,7 +11,7 @@ use crate::error::{BootstrapError, ChangeError, ProposeError, ReadError, Restore
 
 /// A client of one request to the core.
 pub(super) enum Waiter {
-    /// A batch; each gets an entry of its own.
+    /// In the order of their entries.
     Proposals(Vec<Client>),
     Bootstrap(oneshot::Sender<Result<(), BootstrapError>>),
     Read(oneshot::Sender<Result<LogIndex, ReadError>>),
@@ -33,9 +33,17 @@ pub(super) struct Client {
 }
 
 impl Client {
+    /// A client for each of its commands.
+    pub(super) fn one_by_one(mut self) -> Vec<Self> {
+        let first = std::iter::from_fn(|| self.done.split_first(1));
+        let mut clients: Vec<Self> = first.map(|done| Self { placed: None, done }).collect();
+        clients.push(self);
+        clients
+    }
+
     pub(super) fn refuse(self, error: ProposeError) {
         // First why, then that it is nowhere.
-        self.done.send(Err(error));
+        self.done.fail(error);
         drop(self.placed);
     }
 }

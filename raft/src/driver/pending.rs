@@ -1,0 +1,128 @@
+//! Who waits for entries that are in the log and not with the state machine yet.
+
+use std::collections::VecDeque;
+use std::time::Instant;
+
+use raft_types::{EntryId, LogIndex};
+
+use super::replies::ApplyReply;
+use crate::core::Entry;
+use crate::error::ProposeError;
+
+/// One client's consecutive entries.
+struct Placed {
+    first: EntryId,
+    since: Instant,
+    reply: ApplyReply,
+}
+
+/// In the order of the log.
+#[derive(Default)]
+pub(super) struct Pending(VecDeque<Placed>);
+
+impl Pending {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn push(&mut self, first: EntryId, since: Instant, reply: ApplyReply) {
+        // A restore may have taken the log back behind entries that somebody still waits for.
+        self.abandon_from(first.index);
+        self.0.push_back(Placed { first, since, reply });
+    }
+
+    /// Since when the first client waits, if its entry is no later than this one.
+    pub(super) fn oldest(&self, through: LogIndex) -> Option<Instant> {
+        self.0.front().filter(|placed| placed.first.index <= through).map(|placed| placed.since)
+    }
+
+    /// Takes out the first client, as far as it waits for entries through this one.
+    fn pop_through(&mut self, through: LogIndex) -> Option<(EntryId, ApplyReply)> {
+        let placed = self.0.front_mut().filter(|placed| placed.first.index <= through)?;
+        let first = placed.first;
+        let Some(part) = placed.reply.split_first(distance(first.index, through.next())) else {
+            return self.0.pop_front().map(|placed| (first, placed.reply));
+        };
+        placed.first.index = through.next();
+        Some((first, part))
+    }
+
+    /// Gives up the entries through this one.
+    pub(super) fn fail_through(&mut self, through: LogIndex, why: &ProposeError) {
+        while let Some((_, reply)) = self.pop_through(through) {
+            reply.fail(why.clone());
+        }
+    }
+
+    /// Gives up the entries from this one on: nobody here can tell what becomes of them.
+    pub(super) fn abandon_from(&mut self, from: LogIndex) {
+        while self.0.back().is_some_and(|placed| placed.first.index >= from) {
+            self.0.pop_back();
+        }
+        if let Some(last) = self.0.back_mut()
+            && let Some(kept) = last.reply.split_first(distance(last.first.index, from))
+        {
+            last.reply = kept;
+        }
+    }
+
+    /// Takes out who waits for these committed entries, each with the position of its first one. Where another
+    /// leader's entry took the place, the outcome is unknown.
+    pub(super) fn take_for(&mut self, entries: &[Entry]) -> VecDeque<(usize, ApplyReply)> {
+        let mut replies = VecDeque::with_capacity(self.0.len().min(entries.len()));
+        let (Some(from), Some(through)) = (entries.first(), entries.last()) else { return replies };
+        self.fail_through(from.id.index.previous(), &ProposeError::OutcomeUnknown);
+        while let Some((first, mut reply)) = self.pop_through(through.id.index) {
+            let position = distance(from.id.index, first.index);
+            let there = entries[position..].iter().take(reply.len());
+            let own = there.take_while(|entry| entry.id.term == first.term).count();
+            if own > 0 {
+                replies.push_back((position, reply.split_first(own).unwrap_or(reply)));
+            }
+        }
+        replies
+    }
+}
+
+fn distance(from: LogIndex, to: LogIndex) -> usize {
+    usize::try_from(to.ahead_of(from)).unwrap_or(usize::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use bytes::Bytes;
+
+    use super::super::Applied;
+    use super::super::replies::Batch;
+    use super::*;
+    use crate::core::EntryKind;
+
+    fn apply(pending: &mut Pending, ids: &[(u64, u64)]) {
+        let entry = |&(term, index)| Entry::new(EntryId::new(term, index), EntryKind::Command, Bytes::new());
+        let entries: Vec<Entry> = ids.iter().map(entry).collect();
+        for (position, reply) in pending.take_for(&entries) {
+            reply.answer(
+                entries[position..].iter().map(|entry| Applied { id: entry.id, response: Bytes::new() }),
+            );
+        }
+    }
+
+    #[test]
+    fn each_command_of_a_batch_has_its_own_fate() {
+        let (batch, mut done) = Batch::new(7);
+        let mut pending = Pending::default();
+        pending.push(EntryId::new(2, 11), Instant::now(), ApplyReply::Of(Arc::new(batch), 0..7));
+        pending.fail_through(LogIndex(11), &ProposeError::AbortedByRestore);
+        apply(&mut pending, &[(2, 12), (2, 13)]);
+        pending.abandon_from(LogIndex(17));
+        assert!(done.try_recv().is_err(), "three are still open");
+        apply(&mut pending, &[(2, 14), (3, 15), (3, 16)]);
+        let answers = done.try_recv().expect("none is open");
+        let fates: Vec<_> =
+            answers.into_iter().map(|answer| answer.map(|applied| applied.id.index.0)).collect();
+        assert_eq!(fates[..4], [Err(ProposeError::AbortedByRestore), Ok(12), Ok(13), Ok(14)]);
+        assert_eq!(fates[4..], vec![Err(ProposeError::OutcomeUnknown); 3]);
+    }
+}
