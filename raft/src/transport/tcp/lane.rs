@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::super::convert::{self, InvalidMessage};
 use super::super::wire::{Call, FrameBuffer};
+use super::repoll::repolled;
 use super::{ANSWER_LIMITS, AnswerError, Context, TcpOptions, next_answer, write_out};
 use crate::core::{Peer, Regard, Request, Sequence};
 use crate::transport::layer::{ByteStream, ReadSide, WriteSide};
@@ -159,7 +160,7 @@ impl Lane {
         let stop = self.stop.clone();
         tokio::select! {
             () = stop.cancelled() => {}
-            () = self.work() => {}
+            () = repolled(self.work()) => {}
         }
         self.jobs.close();
         self.fail_sent(&End::Dropped).await;

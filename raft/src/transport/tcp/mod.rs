@@ -10,6 +10,7 @@
 #![allow(clippy::disallowed_methods, reason = "this is a driver: it reads the clock to bound waits")]
 
 mod lane;
+mod repoll;
 mod server;
 mod snapshot;
 #[cfg(test)]

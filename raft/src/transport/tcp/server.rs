@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::super::convert::{self, Asked};
 use super::super::wire::{FrameBuffer, RequestFrame, ResponseFrame, WireError};
+use super::repoll::repolled;
 use super::{CHUNK, CHUNKS_WAITING, Context, FAR, TcpOptions, deadline, write_out};
 use crate::core::{Peer, Regard, Request, SnapshotMeta};
 use crate::transport::layer::{Accepted, ByteStream, Opening, ReadSide, WriteSide};
@@ -159,7 +160,7 @@ impl Connection {
             opened = timeout(limit, opening) => opened,
         };
         let closing = match opened {
-            Ok(Ok(stream)) => self.serve(stream).await,
+            Ok(Ok(stream)) => repolled(self.serve(stream)).await,
             Ok(Err(error)) => Some(Closing::Opening(error)),
             Err(_) => Some(Closing::Slow("the handshake")),
         };

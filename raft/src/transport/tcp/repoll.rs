@@ -1,0 +1,82 @@
+//! For a task whose parts wake each other, as the reading and the writing side of a connection do.
+//!
+//! tokio takes a task that is woken while it runs for one that yields, and wakes another thread to take it
+//! over. That costs more than all else that is done for a small message.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Wake, Waker};
+
+/// Polls in a row, after which other tasks get their turn.
+const POLLS_MAX: usize = 3;
+
+/// Runs a future, and polls it again at once when it was woken while it ran.
+pub(super) async fn repolled<T>(future: impl Future<Output = T>) -> T {
+    let relay = Arc::new(Relay(Mutex::new(State::Running)));
+    let waker = Waker::from(Arc::clone(&relay));
+    let mut future = pin!(future);
+    poll_fn(|task| {
+        for _ in 0..POLLS_MAX {
+            *relay.state() = State::Running;
+            if let Poll::Ready(value) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
+                return Poll::Ready(value);
+            }
+            let mut state = relay.state();
+            if matches!(*state, State::Running) {
+                *state = State::Asleep(task.waker().clone());
+                return Poll::Pending;
+            }
+        }
+        task.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await
+}
+
+enum State {
+    Running,
+    Woken,
+    Asleep(Waker),
+}
+
+struct Relay(Mutex<State>);
+
+impl Relay {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Wake for Relay {
+    fn wake(self: Arc<Self>) {
+        let before = std::mem::replace(&mut *self.state(), State::Woken);
+        if let State::Asleep(task) = before {
+            task.wake();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_task_is_woken_only_for_a_future_that_never_rests() {
+        for (wakes, task_is_woken) in [(0, false), (POLLS_MAX - 1, false), (usize::MAX, true)] {
+            let task = Arc::new(Relay(Mutex::new(State::Running)));
+            let mut polls = 0;
+            let restless = poll_fn(|context| {
+                polls += 1;
+                if polls <= wakes {
+                    context.waker().wake_by_ref();
+                }
+                Poll::<()>::Pending
+            });
+            let waker = Waker::from(Arc::clone(&task));
+            assert!(pin!(repolled(restless)).poll(&mut Context::from_waker(&waker)).is_pending());
+            assert_eq!(matches!(*task.state(), State::Woken), task_is_woken);
+            assert_eq!(polls, wakes.min(POLLS_MAX - 1) + 1);
+        }
+    }
+}
