@@ -317,7 +317,7 @@ impl World {
 
     fn schedule_at(&mut self, at: Time, event: Event) {
         self.order += 1;
-        self.queue.push(Reverse(Scheduled { at, order: self.order, event }));
+        self.queue.push(Reverse(Scheduled { at, order: self.order, event: Box::new(event) }));
     }
 
     /// Lets the next event happen. False if there is none.
@@ -333,11 +333,11 @@ impl World {
             // A process that goes on finds its timers and its sockets in any order.
             let jitter = between(&mut self.pause_random, Duration::ZERO, Duration::from_millis(2));
             let later = self.servers[node].paused_until + jitter;
-            self.schedule_at(later, event);
+            self.schedule_at(later, *event);
             return true;
         }
         self.events += 1;
-        self.happen(event);
+        self.happen(*event);
         self.carry_letters();
         true
     }

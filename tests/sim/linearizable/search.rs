@@ -41,6 +41,23 @@ impl Place {
         self.ordered[step / 64] >> (step % 64) & 1 == 1
     }
 
+    /// The operations before `end` that are not ordered, from `first` on.
+    fn open(&self, end: usize) -> impl Iterator<Item = usize> {
+        let mut next = self.first;
+        std::iter::from_fn(move || {
+            while next < end {
+                match (self.ordered[next / 64] >> (next % 64)).trailing_ones() {
+                    0 => {
+                        next += 1;
+                        return Some(next - 1);
+                    }
+                    ordered => next += ordered as usize,
+                }
+            }
+            None
+        })
+    }
+
     fn with(&self, step: usize, held: Option<Value>) -> Self {
         let mut next = self.clone();
         next.take(step, held);
@@ -119,13 +136,15 @@ impl Search {
     }
 
     fn explained(&self, place: &Place) -> usize {
-        (0..self.must).filter(|step| place.has(*step)).count()
+        let words = self.must / 64;
+        let whole: u32 = place.ordered[..words].iter().map(|word| word.count_ones()).sum();
+        whole as usize + (words * 64..self.must).filter(|step| place.has(*step)).count()
     }
 
     /// The time before which everything that may come next began.
     fn horizon(&self, place: &Place) -> u64 {
         let mut horizon = u64::MAX;
-        for step in (place.first..self.must).filter(|step| !place.has(*step)) {
+        for step in place.open(self.must) {
             let Step { invoked, answered, .. } = self.steps[step];
             if invoked > horizon {
                 break;
@@ -139,7 +158,7 @@ impl Search {
     fn answered_next(&self, place: &Place) -> Vec<usize> {
         let horizon = self.horizon(place);
         let began = |step: &usize| self.steps[*step].invoked <= horizon;
-        (place.first..self.must).take_while(began).filter(|step| !place.has(*step)).collect()
+        place.open(self.must).take_while(began).collect()
     }
 
     /// Orders whatever fits and can never change anything, again and again: each one may let the next begin. A write

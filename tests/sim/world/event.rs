@@ -219,7 +219,8 @@ pub enum Event {
 pub(super) struct Scheduled {
     pub(super) at: Time,
     pub(super) order: u64,
-    pub(super) event: Event,
+    /// Boxed, because the queue moves its items often.
+    pub(super) event: Box<Event>,
 }
 
 impl PartialEq for Scheduled {

@@ -78,7 +78,7 @@ impl Drop for Spare {
 }
 
 fn fill(fs: &dyn FileSystem, path: &Path, bytes: u64, unwanted: &AtomicBool) -> io::Result<Box<dyn File>> {
-    let zeros = vec![0; PIECE];
+    let zeros = vec![0; usize::try_from(bytes).map_or(PIECE, |bytes| bytes.min(PIECE))];
     let mut file = fs.create(path)?;
     let mut at = 0;
     while at < bytes {
