@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raft_types::LogIndex;
@@ -19,6 +19,12 @@ use crate::core::{Entry, EntryKind, SnapshotMeta};
 use crate::state_machine::{SnapshotWriter, StateMachine};
 use crate::storage::{SnapshotStore, StorageError};
 use crate::telemetry::{self, Saturation};
+
+/// After so many single entries, each within [`STAY_AWAKE`] of the one before, the thread waits for the next
+/// without sleeping: one client writes as fast as it can, and waking the thread would take half of its time.
+/// With several clients the processor has better things to do.
+const STREAK: u32 = 8;
+const STAY_AWAKE: Duration = Duration::from_micros(100);
 
 pub(super) enum Work {
     /// Consecutive committed entries.
@@ -211,10 +217,18 @@ enum Done {
 
 impl Caller {
     async fn serve(mut self, mut work: mpsc::Receiver<Work>) {
+        let mut streak = 0;
         let mut saturation = Saturation::new(telemetry::FSM_SATURATION);
         loop {
             saturation.idle();
+            let idle = Instant::now();
+            while streak >= STREAK && work.is_empty() && idle.elapsed() < STAY_AWAKE {
+                std::thread::yield_now();
+            }
             let Some(work) = work.recv().await else { break };
+            let single = matches!(&work, Work::Entries(entries) if entries.len() == 1);
+            let brisk = single && idle.elapsed() < STAY_AWAKE && !self.jobs.are_tasks();
+            streak = if brisk { STREAK.min(streak + 1) } else { 0 };
             saturation.busy();
             self.jobs.pause(Operation::Apply).await;
             let within = self.within;
