@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use autopilot::testing::FakeApplication;
+use autopilot::testing::{FakeApplication, TestCluster, cluster_conformance};
 use autopilot::{
     ApplicationError, ApplicationIntegration, Autopilot, Cluster, Config, Configuration, ConfigurationChange,
     EventKind, KnownServer, Ledger, NodeStatus, OrderError, Plan, RemovalPolicy, RequestError, Server,
@@ -395,4 +395,41 @@ async fn whoever_asked_is_told_why_the_engine_takes_a_server_in_only_half_or_not
         node.supervisor.stop().await;
         node.raft.shutdown().await;
     }
+}
+
+/// Servers of ours for the suite that every engine must pass.
+struct Ours {
+    network: MemoryNetwork,
+    running: Vec<Arc<Raft>>,
+}
+
+#[async_trait]
+impl TestCluster for Ours {
+    fn adapters(&self) -> Vec<Arc<dyn Cluster>> {
+        self.running.iter().map(|raft| Arc::clone(raft) as _).collect()
+    }
+
+    fn newcomer(&self) -> (ServerId, autopilot::ServerAddress) {
+        ("n4".into(), "n4:1".into())
+    }
+
+    async fn start_newcomer(&mut self) {
+        self.running.push(Arc::new(server(&self.network, "n4", Nothing).await));
+    }
+
+    async fn kill(&mut self, server: &Server) {
+        let at = self.running.iter().position(|raft| *raft.id() == server.id).unwrap();
+        self.running.remove(at).shutdown().await;
+    }
+}
+
+#[tokio::test]
+async fn our_raft_passes_the_suite_for_engines() {
+    let mut ours = Ours { network: MemoryNetwork::new(), running: Vec::new() };
+    let first = ["n1", "n2", "n3"].map(|id| Server::voter(id, format!("{id}:1")));
+    for voter in &first {
+        ours.running.push(Arc::new(server(&ours.network, voter.id.as_str(), Nothing).await));
+    }
+    ours.running[0].bootstrap(Configuration::new(first.to_vec())).await.unwrap();
+    cluster_conformance(&mut ours).await;
 }

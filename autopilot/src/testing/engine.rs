@@ -1,0 +1,238 @@
+//! What every [`Cluster`] must satisfy, on real servers.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use raft_types::{ConfigurationChange, LogIndex, Server, ServerAddress, ServerId};
+use tokio::time::{sleep, timeout};
+
+use crate::model::{ClusterError, ClusterView};
+use crate::ports::Cluster;
+
+/// How long anything may take that must happen.
+const PATIENCE: Duration = Duration::from_secs(60);
+/// How long a change is given that must not be made.
+const IN_VAIN: Duration = Duration::from_secs(1);
+/// A silence that an adapter must be able to show.
+const SILENCE: Duration = Duration::from_secs(1);
+
+/// Three running voters of some engine, for [`cluster_conformance`] to use up.
+#[async_trait]
+pub trait TestCluster: Send + Sync {
+    /// The adapters of the running servers, the same ones each time; or one that speaks for whoever leads.
+    fn adapters(&self) -> Vec<Arc<dyn Cluster>>;
+
+    /// A fourth server, which does not run yet. The engine may give it another id.
+    fn newcomer(&self) -> (ServerId, ServerAddress);
+
+    /// Starts it. It is a member by now.
+    async fn start_newcomer(&mut self);
+
+    /// Ends a server without a word to the others.
+    async fn kill(&mut self, server: &Server);
+}
+
+/// Takes an adapter through the life of a cluster: a server is added, promoted and demoted, leadership moves, a
+/// voter dies and is removed, and the quorum is lost. What its capabilities deny must be refused as unsupported.
+///
+/// # Panics
+/// With the rule that the adapter breaks.
+pub async fn cluster_conformance(servers: &mut dyn TestCluster) {
+    let (_, first) = leader(servers, "three voters are in contact", |view| in_contact(view) == 3).await;
+    assert_eq!(first.configuration.voters_count(), 3, "the suite begins with three voters");
+    let newcomer = joins(servers).await;
+    refuses(servers, &newcomer, first.configuration_index).await;
+    let promote =
+        ConfigurationChange::AddVoter { id: newcomer.id.clone(), address: newcomer.address.clone() };
+    assert!(
+        change(servers, &[promote]).await.configuration.is_voter(&newcomer.id),
+        "a promoted member votes"
+    );
+    demotes(servers, &newcomer).await;
+    hands_over(servers).await;
+    loses_voters(servers).await;
+}
+
+async fn joins(servers: &mut dyn TestCluster) -> Server {
+    let (id, address) = servers.newcomer();
+    let add = [ConfigurationChange::AddNonvoter { id, address: address.clone() }];
+    let view = change(servers, &add).await;
+    let added = view.configuration.server_at(&address).expect("an added server is a member").clone();
+    assert!(!view.configuration.is_voter(&added.id), "it is added without a vote");
+    assert_eq!(contact(&view, &added.id), None, "a server that never ran was never in contact");
+    assert_eq!(change(servers, &add).await.configuration, view.configuration, "adding twice adds once");
+    servers.start_newcomer().await;
+    leader(servers, "the newcomer catches up", |view| in_contact(view) == 4).await;
+    added
+}
+
+async fn refuses(servers: &dyn TestCluster, newcomer: &Server, outdated: LogIndex) {
+    let Server { id, address, .. } = newcomer;
+    let (adapter, before) = leader(servers, "somebody leads", |_| true).await;
+    if adapter.capabilities().compare_and_set {
+        let error = refusal(adapter.add_voter(id.clone(), address.clone(), Some(outdated)).await);
+        assert!(matches!(error, ClusterError::ConfigurationMoved { .. }), "an outdated change: {error:?}");
+    }
+    refusal(adapter.remove_server("nobody".into(), None).await);
+    refusal(adapter.transfer_leadership(id.clone()).await);
+    for other in servers.adapters().iter().filter(|other| !Arc::ptr_eq(other, &adapter)) {
+        let error = refusal(other.add_voter(id.clone(), address.clone(), None).await);
+        assert!(matches!(error, ClusterError::NotLeader { .. }), "a change on a follower: {error:?}");
+    }
+    let (_, after) = leader(servers, "somebody leads", |_| true).await;
+    assert_eq!(after.configuration, before.configuration, "a refusal changes nothing");
+}
+
+/// Leaves four voters, as it found them.
+async fn demotes(servers: &dyn TestCluster, newcomer: &Server) {
+    let (adapter, view) = leader(servers, "somebody leads", |_| true).await;
+    let demote = |server: &Server| ConfigurationChange::DemoteVoter { id: server.id.clone() };
+    let promote = |server: &Server| ConfigurationChange::AddVoter {
+        id: server.id.clone(),
+        address: server.address.clone(),
+    };
+    if !adapter.capabilities().demotion {
+        return unsupported(adapter.demote_voter(newcomer.id.clone(), None).await);
+    }
+    let mut demoted = newcomer;
+    let after = change(servers, &[demote(demoted)]).await.configuration;
+    assert!(
+        !after.is_voter(&demoted.id) && after.servers().len() == 4,
+        "a demoted voter stays without a vote"
+    );
+    if adapter.capabilities().atomic {
+        demoted = followers(&view).find(|voter| voter.id != newcomer.id).expect("there are three");
+        let after = change(servers, &[promote(newcomer), demote(demoted)]).await.configuration;
+        assert!(after.is_voter(&newcomer.id) && !after.is_voter(&demoted.id), "a swap moves the vote");
+    }
+    change(servers, &[promote(demoted)]).await;
+}
+
+async fn hands_over(servers: &dyn TestCluster) {
+    let (adapter, before) = leader(servers, "all are in contact", |view| in_contact(view) == 4).await;
+    let heir = &followers(&before).next().expect("there are three").id;
+    if !adapter.capabilities().transfer {
+        return unsupported(adapter.transfer_leadership(heir.clone()).await);
+    }
+    eventually("leadership is handed over", async || {
+        let (adapter, view) = leader(servers, "somebody leads", |_| true).await;
+        if view.id == *heir { Ok(()) } else { adapter.transfer_leadership(heir.clone()).await }
+    })
+    .await;
+    let (_, after) = leader(servers, "the heir leads", |view| view.id == *heir).await;
+    assert!(after.term > before.term, "another leader has a later term");
+}
+
+async fn loses_voters(servers: &mut dyn TestCluster) {
+    let (_, view) = leader(servers, "all are in contact", |view| in_contact(view) == 4).await;
+    let dead = followers(&view).next().expect("there are three");
+    servers.kill(dead).await;
+    leader(servers, "a dead voter falls silent", |view| {
+        contact(view, &dead.id).is_none_or(|it| it > SILENCE)
+    })
+    .await;
+    let after = change(servers, &[ConfigurationChange::RemoveServer { id: dead.id.clone() }]).await;
+    assert_eq!(after.configuration.server(&dead.id), None, "a removed server is no member");
+
+    let (adapter, view) = leader(servers, "the others are in contact", |view| in_contact(view) == 3).await;
+    for follower in followers(&view) {
+        servers.kill(follower).await;
+    }
+    let dead = followers(&view).next().expect("there are two");
+    let outcome = timeout(IN_VAIN, adapter.remove_server(dead.id.clone(), None)).await;
+    assert!(!matches!(outcome, Ok(Ok(_))), "no change succeeds without a quorum");
+}
+
+/// Makes a change as autopilot does: on what the leader shows, and again after an error.
+async fn change(servers: &dyn TestCluster, changes: &[ConfigurationChange]) -> ClusterView {
+    let (before, index) = eventually(&format!("{changes:?} is made"), async || {
+        let (adapter, view) = leader(servers, "somebody leads", |_| true).await;
+        let expected = crate::core::expected(view.configuration_index, adapter.capabilities());
+        let made = match changes[0].clone() {
+            _ if changes.len() > 1 => adapter.change_members(changes.to_vec(), expected),
+            ConfigurationChange::AddNonvoter { id, address } => adapter.add_nonvoter(id, address, expected),
+            ConfigurationChange::AddVoter { id, address } => adapter.add_voter(id, address, expected),
+            ConfigurationChange::DemoteVoter { id } => adapter.demote_voter(id, expected),
+            ConfigurationChange::RemoveServer { id } => adapter.remove_server(id, expected),
+        };
+        made.await.map(|index| (view, index))
+    })
+    .await;
+    let (_, after) = leader(servers, "the change shows", |view| view.configuration_index >= index).await;
+    let same = after.configuration == before.configuration;
+    assert!(same || index > before.configuration_index, "other members have a higher index");
+    after
+}
+
+/// Waits for a leader that may change members and shows this.
+async fn leader(
+    servers: &dyn TestCluster,
+    what: &str,
+    holds: impl Fn(&ClusterView) -> bool,
+) -> (Arc<dyn Cluster>, ClusterView) {
+    eventually(what, async || {
+        let mut views = Vec::new();
+        for adapter in servers.adapters() {
+            match adapter.view().await {
+                Ok(view) if view.is_leader && view.ready && view.configuration_committed && holds(&view) => {
+                    assert_eq!(view.leader.as_ref(), Some(&view.id), "a leader names itself");
+                    assert_eq!(view.configuration.validate(), Ok(()), "ids and addresses are unique");
+                    if adapter.caught_up().await.is_ok() {
+                        return Ok((adapter, view));
+                    }
+                }
+                other => views.push(other),
+            }
+        }
+        Err(views)
+    })
+    .await
+}
+
+async fn eventually<T, E: Debug>(what: &str, attempt: impl AsyncFn() -> Result<T, E>) -> T {
+    let mut last = None;
+    let attempts = async {
+        loop {
+            match attempt().await {
+                Ok(done) => return done,
+                Err(error) => last = Some(error),
+            }
+            sleep(Duration::from_millis(50)).await;
+        }
+    };
+    let outcome = timeout(PATIENCE, attempts).await;
+    outcome.unwrap_or_else(|_| panic!("waited in vain until {what}: {last:#?}"))
+}
+
+fn followers(view: &ClusterView) -> impl Iterator<Item = &Server> {
+    view.configuration.voters().filter(|voter| voter.id != view.id)
+}
+
+fn contact(view: &ClusterView, id: &ServerId) -> Option<Duration> {
+    view.stats.get(id)?.last_contact
+}
+
+/// How many members autopilot would call healthy.
+fn in_contact(view: &ClusterView) -> usize {
+    let follows = |id: &ServerId| {
+        contact(view, id).is_some_and(|contact| contact < SILENCE)
+            && view.stats[id].last_term == view.last.term
+            && view.last.index.ahead_of(view.stats[id].last_index) < 10
+    };
+    view.configuration.servers().iter().filter(|server| server.id == view.id || follows(&server.id)).count()
+}
+
+#[track_caller]
+fn refusal<T: Debug>(outcome: Result<T, ClusterError>) -> ClusterError {
+    let error = outcome.expect_err("it must be refused");
+    assert!(!error.may_have_changed(), "a refusal says that nothing has changed: {error:?}");
+    error
+}
+
+#[track_caller]
+fn unsupported<T: Debug>(outcome: Result<T, ClusterError>) {
+    let error = refusal(outcome);
+    assert!(matches!(error, ClusterError::Unsupported { .. }), "its capabilities deny it: {error:?}");
+}
