@@ -5,6 +5,7 @@
 
 pub(crate) mod autopilot;
 pub(crate) mod configuration;
+mod state;
 
 use std::collections::BTreeMap;
 

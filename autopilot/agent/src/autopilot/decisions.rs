@@ -2,7 +2,7 @@
 
 use autopilot::{Autopilot, Supervisor, Time};
 
-use crate::telemetry::DECISIONS;
+use crate::telemetry;
 
 /// Counts the decisions of each autopilot that runs here.
 pub(crate) async fn count(supervisor: &Supervisor) {
@@ -28,13 +28,6 @@ async fn follow(autopilot: &Autopilot) {
             continue;
         }
         counted = plan.at;
-        for decision in &plan.decisions {
-            let labels = [
-                ("action", decision.action.to_string()),
-                ("verdict", decision.verdict.to_string()),
-                ("reason", decision.reason.code().to_owned()),
-            ];
-            metrics::counter!(DECISIONS, &labels).increment(1);
-        }
+        telemetry::count_decisions(&plan);
     }
 }

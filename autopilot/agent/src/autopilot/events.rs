@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 use crate::api::autopilot as api;
 use crate::clock::unix_ms;
-use crate::telemetry::EVENTS;
+use crate::telemetry;
 
 /// Events that are kept, and as many changes: turns of health must not push out who changed what.
 const EVENTS_MAX: usize = 512;
@@ -107,8 +107,7 @@ async fn copy(log: &EventLog, autopilot: &Autopilot) {
         if event.sequence > told {
             told = event.sequence;
             tracing::info!(what = %event.what, server = %event.server, by = %event.actor, reason = %event.reason, "autopilot");
-            let labels = [("kind", event.what.to_string()), ("reason", event.reason.code().to_owned())];
-            metrics::counter!(EVENTS, &labels).increment(1);
+            telemetry::count_event(event);
             log.push(event, autopilot.now().since(event.at));
         }
     };

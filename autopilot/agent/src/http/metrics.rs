@@ -19,7 +19,7 @@ pub(super) async fn metrics(app: Arc<App>, call: Arc<Call>) -> Result<Reply, Api
         return Ok(Reply::json(&call, &Figures::read(text.as_deref().unwrap_or_default())));
     }
     Ok(match text {
-        Some(text) => Reply::new(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text),
+        Some(text) => Reply::new(StatusCode::OK, telemetry::TEXT_TYPE, text),
         None => Reply::empty()
             .with_header("x-consul-reason", "the program that runs this server keeps no figures"),
     })
@@ -49,11 +49,7 @@ fn report(app: &App) {
     metrics::gauge!("consul_raft_last_index").set(raft.last.index.0 as f64);
     // Only the leader knows. The others say so as Consul's do: it is no number.
     let state = app.supervisor.current().map(|autopilot| autopilot.state()).filter(|state| !state.is_empty());
-    let leader = |name: &'static str, value: Option<usize>| {
-        metrics::gauge!(name).set(value.map_or(f64::NAN, |value| value as f64));
-    };
-    leader("consul_autopilot_healthy", state.as_ref().map(|state| usize::from(state.healthy)));
-    leader("consul_autopilot_failure_tolerance", state.as_ref().map(|state| state.failure_tolerance));
+    telemetry::health(state.as_deref());
 }
 
 #[cfg(test)]

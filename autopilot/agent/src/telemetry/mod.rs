@@ -8,6 +8,7 @@ mod json;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use autopilot::{Event, Plan, State};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 
 pub(crate) use json::Figures;
@@ -20,9 +21,12 @@ const QUANTILES: [f64; 5] = [0.0, 0.5, 0.9, 0.99, 1.0];
 /// Datagrams of gossip that were not heard, by reason.
 pub(crate) const GOSSIP_REFUSED: &str = "autopilot_gossip_refused";
 /// What the leader's autopilot decided in each of its rounds, by action, verdict and the code of the reason.
-pub(crate) const DECISIONS: &str = "autopilot_decisions";
+const DECISIONS: &str = "autopilot_decisions";
 /// What it did and was told, by kind and the code of the reason.
-pub(crate) const EVENTS: &str = "autopilot_events";
+const EVENTS: &str = "autopilot_events";
+
+/// The content type of [`text`].
+pub(crate) const TEXT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 static RECORDER: OnceLock<PrometheusHandle> = OnceLock::new();
 
@@ -49,6 +53,30 @@ pub(crate) fn record() {
 /// All figures in the text format of Prometheus; `None` where they are not kept.
 pub(crate) fn text() -> Option<String> {
     RECORDER.get().map(|recorder| consul_names(&recorder.render()))
+}
+
+/// Tells how the cluster is. Without a state that is no number.
+#[allow(clippy::cast_precision_loss, reason = "figures for people")]
+pub(crate) fn health(state: Option<&State>) {
+    metrics::gauge!("consul_autopilot_healthy").set(state.map_or(f64::NAN, |state| state.healthy.into()));
+    let tolerance = state.map_or(f64::NAN, |state| state.failure_tolerance as f64);
+    metrics::gauge!("consul_autopilot_failure_tolerance").set(tolerance);
+}
+
+pub(crate) fn count_decisions(plan: &Plan) {
+    for decision in &plan.decisions {
+        let labels = [
+            ("action", decision.action.to_string()),
+            ("verdict", decision.verdict.to_string()),
+            ("reason", decision.reason.code().to_owned()),
+        ];
+        metrics::counter!(DECISIONS, &labels).increment(1);
+    }
+}
+
+pub(crate) fn count_event(event: &Event) {
+    let labels = [("kind", event.what.to_string()), ("reason", event.reason.code().to_owned())];
+    metrics::counter!(EVENTS, &labels).increment(1);
 }
 
 /// Tells how long the certificates of this server are good for. It is Consul's figure, in seconds.

@@ -2,14 +2,12 @@
 
 use std::sync::Arc;
 
-use autopilot::{Autopilot, HealthReason, NodeStatus, NodeType, ServerId, Severity, State, Time};
+use autopilot::{Autopilot, NodeStatus, ServerId, Severity, State};
 use axum::http::StatusCode;
 use promoter_plugins::Policies;
 
 use crate::api::Reason;
-use crate::api::autopilot::{
-    AutopilotState, Decision, Domain, DomainTolerance, Health, ServerHealth, ServerState, Upgrade,
-};
+use crate::api::autopilot::{AutopilotState, Health, ServerHealth, Upgrade};
 use crate::api::configuration::AutopilotConfiguration;
 use crate::app::{App, replicate};
 use crate::autopilot::policy::Rules;
@@ -124,58 +122,21 @@ fn alarming(call: &Call) -> Result<Option<Severity>, ApiError> {
 /// Everything that autopilot knows, and why it did or did not act.
 pub(crate) async fn state(app: Arc<App>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let (autopilot, state) = current(&app)?;
-    let plan = autopilot.last_plan();
-    let decisions = plan.decisions.iter().map(|decision| Decision {
-        server: decision.server.to_string(),
-        action: decision.action.to_string(),
-        verdict: decision.verdict.to_string(),
-        reason: Reason::new(decision.reason.code(), &decision.reason),
-    });
-    let now = autopilot.now();
-    let replicas = state.servers.values().filter(|server| server.node_type == NodeType::READ_REPLICA);
     let rules = rules(&app);
     let policies = rules.policies();
-    let body = AutopilotState {
-        healthy: state.healthy,
-        failure_tolerance: state.failure_tolerance,
-        optimistic_failure_tolerance: state.optimistic_failure_tolerance,
-        servers: state
-            .servers
-            .iter()
-            .map(|(id, server)| (id.to_string(), server_state(server, now, &rules)))
-            .collect(),
-        leader: state.leader.as_ref().map_or_else(String::new, ToString::to_string),
-        voters: state.voters.iter().map(ToString::to_string).collect(),
-        read_replicas: replicas.map(|server| server.id.to_string()).collect(),
+    let mut body = AutopilotState {
         redundancy_zones: policies.zones(&state).into_iter().map(|(name, it)| (name, it.into())).collect(),
         upgrade: policies.upgrade(&state).map(|info| Upgrade::new(info, |id| zone_of(&policies, &state, id))),
-        domain_tolerance: state.domain_tolerance.as_ref().map(domain_tolerance),
-        severity: state.severity.as_str().to_owned(),
-        quorum: state.quorum,
-        promoter: state.promoter.clone(),
-        configuration_index: state.configuration_index.0,
-        decisions: decisions.collect(),
         notes: notes(&app, &state),
+        ..AutopilotState::new(&state, &autopilot.last_plan(), autopilot.now())
     };
-    Ok(Reply::json(&call, &body))
-}
-
-fn domain_tolerance(tolerance: &autopilot::DomainTolerance) -> DomainTolerance {
-    let domain = |domain: &autopilot::DomainState| Domain {
-        voters: domain.voters,
-        healthy_voters: domain.healthy_voters,
-        standbys: domain.standbys,
-        expendable: domain.expendable,
-    };
-    DomainTolerance {
-        worst: tolerance.worst,
-        best: tolerance.best,
-        domains: tolerance.domains.iter().map(|(name, state)| (name.clone(), domain(state))).collect(),
+    for server in state.servers.values() {
+        if let Some(shown) = body.servers.get_mut(server.id.as_str()) {
+            shown.upgrade_version = rules.version(server).unwrap_or_default().to_owned();
+            shown.redundancy_zone = rules.zone(server).unwrap_or_default().to_owned();
+        }
     }
-}
-
-fn reasons(reasons: &[HealthReason]) -> Vec<Reason> {
-    reasons.iter().map(|reason| Reason::new(reason.code(), reason)).collect()
+    Ok(Reply::json(&call, &body))
 }
 
 /// What decides who votes.
@@ -186,34 +147,6 @@ fn rules(app: &App) -> Rules {
 /// The zone of a member, where there are zones.
 fn zone_of(policies: &Policies, state: &State, id: &ServerId) -> Option<String> {
     policies.zones.as_ref()?.zone(state.server(id)?).map(str::to_owned)
-}
-
-fn server_state(server: &autopilot::ServerState, now: Time, rules: &Rules) -> ServerState {
-    let healthy = server.health.healthy;
-    let stable_for = now.since(server.health.stable_since);
-    ServerState {
-        id: server.id.to_string(),
-        name: server.name.to_string(),
-        address: server.address.to_string(),
-        node_status: server.node_status.as_str().to_owned(),
-        version: server.version.to_string(),
-        last_contact: GoDuration(server.stats.last_contact.unwrap_or_default()),
-        last_term: server.stats.last_term.0,
-        last_index: server.stats.last_index.0,
-        healthy,
-        stable_since: date(server.health.stable_since, now, false),
-        upgrade_version: rules.version(server).unwrap_or_default().to_owned(),
-        redundancy_zone: rules.zone(server).unwrap_or_default().to_owned(),
-        read_replica: server.node_type == NodeType::READ_REPLICA,
-        status: server.raft_state.as_str().to_owned(),
-        meta: (*server.meta).clone(),
-        node_type: server.node_type.to_string(),
-        stable_for: healthy.then(|| GoDuration::of_millis(stable_for)),
-        joining_for: server.joining_for(now).map(GoDuration::of_millis),
-        reasons: reasons(&server.health.reasons),
-        doubts: reasons(&server.health.doubts),
-        blocked_by: server.blocked_by.as_ref().map(|blocked| Reason::new(blocked.code(), blocked)),
-    }
 }
 
 /// What people should know beside the figures. Nothing of it makes a cluster unhealthy.
