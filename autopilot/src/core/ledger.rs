@@ -57,6 +57,17 @@ impl Ledger {
         }
     }
 
+    /// Whether an earlier ledger of the same run tells all that this one does, but for the history of health.
+    /// Where writes are dear, this one need not be stored then.
+    #[must_use]
+    pub fn adds_only_health_to(&self, earlier: &Self) -> bool {
+        let lasting =
+            |it: &Self| (it.term, it.configuration_index, it.memory.stable_size, it.memory.tombstones.len());
+        lasting(self) == lasting(earlier)
+            && self.hand == earlier.hand
+            && self.memory.changes.len() <= earlier.memory.changes.len()
+    }
+
     /// The bytes to store: a line with a check of the rest, and the rest as JSON.
     ///
     /// # Panics

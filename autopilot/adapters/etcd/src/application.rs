@@ -1,0 +1,75 @@
+//! What autopilot asks of an application, answered from etcd itself.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use async_trait::async_trait;
+use autopilot::{ApplicationError, ApplicationIntegration, Config, Event, KnownServer, Ledger, StoredLedger};
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+
+use crate::cluster::EtcdCluster;
+
+/// Holds a line with the seconds since 1970, then the ledger.
+const LEDGER: &str = "/autopilot/ledger";
+/// By how much the clocks of two watchers may differ.
+const SKEW: Duration = Duration::from_secs(2);
+
+/// For one run of autopilot.
+pub(crate) struct Application {
+    pub(crate) cluster: Arc<EtcdCluster>,
+    pub(crate) config: Config,
+    pub(crate) acts: bool,
+    pub(crate) events: mpsc::Sender<Event>,
+    pub(crate) stored: Mutex<Option<Arc<Ledger>>>,
+}
+
+fn unix_time() -> Duration {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
+}
+
+#[async_trait]
+impl ApplicationIntegration for Application {
+    async fn config(&self) -> Option<Config> {
+        Some(self.config.clone())
+    }
+
+    async fn known_servers(&self) -> Result<Vec<KnownServer>, ApplicationError> {
+        Ok(self.cluster.known_servers().await?)
+    }
+
+    async fn notify_events(&self, events: &[Event]) {
+        for event in events {
+            // Whoever does not look misses some.
+            let _ = self.events.try_send(event.clone());
+        }
+    }
+
+    async fn load_ledger(&self) -> Result<Option<StoredLedger>, ApplicationError> {
+        let Some(kept) = self.cluster.survey().await?.leader()?.get(LEDGER).await? else { return Ok(None) };
+        let text = String::from_utf8_lossy(&kept.value()).into_owned();
+        let (made, ledger) = text.split_once('\n').unwrap_or_default();
+        // Autopilot would pause itself until an order comes, and a watcher takes none.
+        Ledger::decode(ledger.as_bytes())
+            .map_err(|error| format!("{error}; delete the key {LEDGER} to go on without it"))?;
+        let age =
+            made.parse().ok().and_then(|made| (unix_time() + SKEW).checked_sub(Duration::from_secs(made)));
+        Ok(Some(StoredLedger {
+            ledger: ledger.into(),
+            age: age.unwrap_or(Ledger::AGE_MAX * 2),
+            age_min: age.unwrap_or_default().saturating_sub(SKEW * 2),
+        }))
+    }
+
+    async fn store_ledger(&self, ledger: &Arc<Ledger>) -> Result<(), ApplicationError> {
+        let Some(lock) = self.cluster.lock.as_ref().filter(|_| self.acts) else { return Ok(()) };
+        // By default etcd keeps every value that a key ever had, until its disk quota is used up.
+        if self.stored.lock().as_ref().is_some_and(|stored| ledger.adds_only_health_to(stored)) {
+            return Ok(());
+        }
+        let value = [format!("{}\n", unix_time().as_secs()).into_bytes(), ledger.encode()].concat();
+        lock.put(self.cluster.survey().await?.leader()?, LEDGER, &value).await?;
+        *self.stored.lock() = Some(Arc::clone(ledger));
+        Ok(())
+    }
+}

@@ -1,0 +1,150 @@
+//! [`Cluster`] for etcd.
+
+use std::fmt;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use autopilot::{
+    Capabilities, Clock, Cluster, ClusterError, ClusterView, KnownServer, LogIndex, ServerAddress, ServerId,
+};
+use parking_lot::Mutex;
+use serde_json::Value;
+
+use crate::error::{CallError, OptionsError};
+use crate::gateway::WRITE_LIMIT;
+use crate::guard::{self, Change};
+use crate::lock::Lock;
+use crate::options::Options;
+use crate::survey::{Survey, Surveyor};
+
+/// Holds the change that a watcher asked for last.
+const INTENT: &str = "/autopilot/intent";
+
+/// An etcd cluster as its leader sees it, whichever member that is.
+///
+/// A server's id is the member's in hexadecimal digits, and its address the peer URLs. etcd chooses the id of
+/// a new member; the one given to [`Cluster::add_nonvoter`] is not used.
+///
+/// Each change is judged again on a fresh survey. It is refused if the members are not the expected ones, or,
+/// without `expected`, those of the last [`Cluster::view`]. A member that may be alive is never removed.
+pub struct EtcdCluster {
+    surveyor: tokio::sync::Mutex<Surveyor>,
+    /// The index of the configuration that the caller has seen last.
+    shown: Mutex<Option<LogIndex>>,
+    /// What a watcher must hold for a change.
+    pub(crate) lock: Option<Lock>,
+}
+
+impl fmt::Debug for EtcdCluster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("EtcdCluster").finish_non_exhaustive()
+    }
+}
+
+impl EtcdCluster {
+    /// Reads the certificates. Nothing is sent yet.
+    ///
+    /// # Errors
+    /// See [`OptionsError`].
+    pub fn new(options: Options) -> Result<Self, OptionsError> {
+        Ok(Self { surveyor: Surveyor::new(options)?.into(), shown: Mutex::default(), lock: None })
+    }
+
+    /// The members and whether they are alive, for an application that knows no better.
+    ///
+    /// # Errors
+    /// No member lists them. A retry is safe.
+    pub async fn known_servers(&self) -> Result<Vec<KnownServer>, ClusterError> {
+        Ok(self.survey().await?.known_servers())
+    }
+
+    /// The survey of a moment ago, or a new one.
+    pub(crate) async fn survey(&self) -> Result<Arc<Survey>, ClusterError> {
+        let mut surveyor = self.surveyor.lock().await;
+        match surveyor.recent() {
+            Some(last) => Ok(last),
+            None => surveyor.survey().await,
+        }
+    }
+
+    /// A survey that begins after the call.
+    async fn fresh_survey(&self) -> Result<Arc<Survey>, ClusterError> {
+        self.surveyor.lock().await.survey().await
+    }
+
+    async fn change(&self, change: Change, expected: Option<LogIndex>) -> Result<LogIndex, ClusterError> {
+        let expected = expected.or(*self.shown.lock());
+        // This clock goes on while the process or the machine stands still.
+        let clock = Clock::system();
+        let mut began = clock.now();
+        if let Some(lock) = &self.lock {
+            let survey = self.survey().await?;
+            began = clock.now();
+            // This goes through the log behind any change of unknown outcome, so the next survey shows that one.
+            lock.put(survey.leader()?, INTENT, change.to_string().as_bytes()).await?;
+        }
+        let survey = self.fresh_survey().await?;
+        let leader = survey.leader()?;
+        if expected.is_some_and(|expected| expected != survey.index) {
+            return Err(ClusterError::ConfigurationMoved { index: survey.index });
+        }
+        let Some((path, body)) = guard::request(&survey.members, &change)? else { return Ok(survey.index) };
+        if clock.now().since(began) > WRITE_LIMIT {
+            return Err(ClusterError::Refused {
+                reason: "what was read of etcd is too old by now".to_owned(),
+            });
+        }
+        leader.write::<Value>(path, body).await.map_err(CallError::of_change)?;
+        // It is made, also if nobody shows it yet.
+        let after = self.fresh_survey().await.map_or(survey.index.next(), |after| after.index);
+        *self.shown.lock() = Some(after);
+        Ok(after)
+    }
+}
+
+#[async_trait]
+impl Cluster for EtcdCluster {
+    fn capabilities(&self) -> Capabilities {
+        Capabilities { demotion: false, compare_and_set: false, ..Capabilities::default() }
+    }
+
+    async fn view(&self) -> Result<ClusterView, ClusterError> {
+        let survey = self.survey().await?;
+        *self.shown.lock() = Some(survey.index);
+        Ok(survey.view())
+    }
+
+    async fn add_nonvoter(
+        &self,
+        id: ServerId,
+        address: ServerAddress,
+        expected: Option<LogIndex>,
+    ) -> Result<LogIndex, ClusterError> {
+        self.change(Change::Add(id, address), expected).await
+    }
+
+    async fn add_voter(
+        &self,
+        id: ServerId,
+        address: ServerAddress,
+        expected: Option<LogIndex>,
+    ) -> Result<LogIndex, ClusterError> {
+        self.change(Change::Promote(id, address), expected).await
+    }
+
+    async fn demote_voter(&self, _: ServerId, _: Option<LogIndex>) -> Result<LogIndex, ClusterError> {
+        Err(ClusterError::Unsupported { what: "demote voters" })
+    }
+
+    async fn remove_server(
+        &self,
+        id: ServerId,
+        expected: Option<LogIndex>,
+    ) -> Result<LogIndex, ClusterError> {
+        self.change(Change::Remove(id), expected).await
+    }
+
+    async fn transfer_leadership(&self, to: ServerId) -> Result<(), ClusterError> {
+        self.change(Change::Transfer(to), None).await.map(drop)
+    }
+}

@@ -1,0 +1,124 @@
+//! What can go wrong with the options, and with a request.
+
+use std::path::PathBuf;
+
+use autopilot::ClusterError;
+
+/// The [`Options`](crate::Options) cannot be used. Nothing was sent; a retry fails again.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum OptionsError {
+    /// There is nobody to ask.
+    #[error("no endpoint is given; name the client URL of a member, such as http://127.0.0.1:2379")]
+    NoEndpoint,
+    /// An endpoint is no client URL.
+    #[error("the endpoint {endpoint:?} {problem}")]
+    Endpoint {
+        /// As given.
+        endpoint: String,
+        /// What is wrong with it.
+        problem: &'static str,
+    },
+    /// A certificate or key cannot be used.
+    #[error("cannot use {}: {problem}", .file.display())]
+    File {
+        /// Which one.
+        file: PathBuf,
+        /// What is wrong with it.
+        problem: String,
+    },
+}
+
+/// Why a request has no good answer.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum CallError {
+    /// It never reached etcd.
+    #[error("{0}")]
+    Unsent(String),
+    /// It may have been carried out.
+    #[error("{0}")]
+    Unanswered(String),
+    /// Only the text tells whether it was carried out: etcd has one code for refusals and for lost answers.
+    #[error("{0}{hint}", hint = hint(.0))]
+    Etcd(String),
+}
+
+/// What etcd says to a request whose token is missing or no longer good.
+const LOGIN: [&str; 3] = ["user name is empty", "invalid auth token", "revision of auth store is old"];
+
+/// What else it says when it has certainly changed nothing.
+const REFUSALS: [&str; 11] = [
+    "can only promote a learner member",
+    "unhealthy cluster",
+    "not enough started members",
+    "too many learner members",
+    "member not found",
+    "Peer URLs already exists",
+    "member ID already exist",
+    "given member URLs are invalid",
+    "bad leader transferee",
+    "rpc not supported for learner",
+    "permission denied",
+];
+
+fn hint(text: &str) -> &'static str {
+    let hints = [
+        ("user name is empty", "; give a user with the role root, and its password"),
+        ("permission denied", "; the user needs the role root"),
+        ("CommonName", "; give a certificate without a common name, and a user with its password"),
+        ("not supported for learner", "; name a voter as an endpoint"),
+    ];
+    hints.into_iter().find(|(words, _)| text.contains(words)).map_or("", |(_, hint)| hint)
+}
+
+impl CallError {
+    pub(crate) fn says(&self, words: &str) -> bool {
+        matches!(self, Self::Etcd(text) if text.contains(words))
+    }
+
+    pub(crate) fn wants_login(&self) -> bool {
+        LOGIN.iter().any(|words| self.says(words))
+    }
+
+    /// For a request that changes no members.
+    pub(crate) fn unavailable(self) -> ClusterError {
+        ClusterError::Unavailable { reason: self.to_string() }
+    }
+
+    /// For a change. After whatever is not known to be a refusal, it may have been made.
+    pub(crate) fn of_change(self) -> ClusterError {
+        let reason = self.to_string();
+        if matches!(self, Self::Unsent(_)) {
+            ClusterError::Unavailable { reason }
+        } else if self.says("etcdserver: not leader") {
+            ClusterError::NotLeader { leader: None }
+        } else if self.wants_login() || REFUSALS.iter().any(|words| self.says(words)) {
+            ClusterError::Refused { reason }
+        } else {
+            ClusterError::OutcomeUnknown { reason }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_may_have_been_made_unless_it_is_known_to_be_refused() {
+        let etcd = |text| CallError::Etcd(format!("etcdserver: {text}"));
+        for (error, maybe) in [
+            (etcd("unhealthy cluster"), false),
+            (etcd("can only promote a learner member which is in sync with leader"), false),
+            (etcd("not leader"), false),
+            (etcd("invalid auth token"), false),
+            (CallError::Unsent("connection refused".to_owned()), false),
+            (etcd("no leader"), true),
+            (etcd("request timed out, possibly due to previous leader failure"), true),
+            (etcd("words of a later version"), true),
+            (CallError::Unanswered("permission denied".to_owned()), true),
+        ] {
+            assert_eq!(error.clone().of_change().may_have_changed(), maybe, "{error:?}");
+        }
+    }
+}

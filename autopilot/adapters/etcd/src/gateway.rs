@@ -1,0 +1,159 @@
+//! Requests to one member. None is balanced or redirected, so it is known who answers. None is repeated,
+//! except after etcd has refused it for want of a token.
+
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use ureq::tls::TlsConfig;
+
+use crate::error::{CallError, OptionsError};
+use crate::options::Options;
+use crate::wire::{KeyValue, Range, base64};
+
+/// How long a request may take that goes through etcd's log.
+pub(crate) const WRITE_LIMIT: Duration = Duration::from_secs(3);
+
+/// What the clients of all members share.
+pub(crate) struct Access {
+    pub(crate) options: Options,
+    tls: TlsConfig,
+    /// One for all members, because a learner gives none.
+    token: Mutex<Option<String>>,
+}
+
+impl Access {
+    pub(crate) fn new(options: Options) -> Result<Arc<Self>, OptionsError> {
+        Ok(Arc::new(Self { tls: options.tls()?, options, token: Mutex::default() }))
+    }
+}
+
+/// The client of one URL. Clones share their connections.
+#[derive(Clone)]
+pub(crate) struct Gateway {
+    pub(crate) url: String,
+    agent: ureq::Agent,
+    access: Arc<Access>,
+}
+
+impl Gateway {
+    pub(crate) fn new(url: String, access: &Arc<Access>) -> Self {
+        let config = ureq::Agent::config_builder().http_status_as_error(false).max_redirects(0).proxy(None);
+        let agent = config.tls_config(access.tls.clone()).build().into();
+        Self { url, agent, access: Arc::clone(access) }
+    }
+
+    /// A question.
+    pub(crate) async fn ask<T: DeserializeOwned>(
+        &self,
+        path: &'static str,
+        body: Value,
+    ) -> Result<T, CallError> {
+        self.call(path, body, self.access.options.timeout).await
+    }
+
+    /// A request that changes something. It goes on when the future is dropped.
+    pub(crate) async fn write<T: DeserializeOwned>(
+        &self,
+        path: &'static str,
+        body: Value,
+    ) -> Result<T, CallError> {
+        self.call(path, body, WRITE_LIMIT).await
+    }
+
+    /// Reads a key once a quorum has confirmed that this member is up to date.
+    pub(crate) async fn get(&self, key: &str) -> Result<Option<KeyValue>, CallError> {
+        Ok(self.ask::<Range>("kv/range", json!({ "key": base64(key) })).await?.kvs.pop())
+    }
+
+    /// Its figures for Prometheus; empty where it does not show them.
+    pub(crate) async fn metrics(&self) -> Result<String, CallError> {
+        let request = self.agent.get(format!("{}/metrics", self.url));
+        let request = request.config().timeout_global(Some(self.access.options.timeout)).build();
+        blocking(move || match request.call()? {
+            mut answer if answer.status().is_success() => Ok(answer.body_mut().read_to_string()?),
+            _ => Ok(String::new()),
+        })
+        .await
+    }
+
+    async fn call<T: DeserializeOwned>(
+        &self,
+        path: &'static str,
+        body: Value,
+        limit: Duration,
+    ) -> Result<T, CallError> {
+        let this = self.clone();
+        let answer = blocking(move || {
+            let token = this.access.token.lock().clone();
+            match (this.post(path, &body, token.as_deref(), limit), &this.access.options.user) {
+                (Err(error), Some((name, password))) if error.wants_login() => {
+                    this.access.token.lock().take_if(|kept| Some(&*kept) == token.as_ref());
+                    this.post(path, &body, Some(&this.log_in(name, password)?), limit)
+                }
+                (answer, _) => answer,
+            }
+        });
+        serde_json::from_value(answer.await?)
+            .map_err(|error| CallError::Unanswered(format!("the answer is not one of etcd: {error}")))
+    }
+
+    fn log_in(&self, name: &str, password: &str) -> Result<String, CallError> {
+        let answer =
+            self.post("auth/authenticate", &json!({ "name": name, "password": password }), None, WRITE_LIMIT);
+        let answer =
+            answer.map_err(|error| CallError::Unsent(format!("cannot log in as {name}: {error}")))?;
+        let token = answer["token"].as_str().unwrap_or_default().to_owned();
+        *self.access.token.lock() = Some(token.clone());
+        Ok(token)
+    }
+
+    fn post(
+        &self,
+        path: &str,
+        body: &Value,
+        token: Option<&str>,
+        limit: Duration,
+    ) -> Result<Value, CallError> {
+        let mut request = self.agent.post(format!("{}/v3/{path}", self.url));
+        if let Some(token) = token {
+            request = request.header("authorization", token);
+        }
+        let mut answer = request.config().timeout_global(Some(limit)).build().send_json(body)?;
+        let (status, text) = (answer.status(), answer.body_mut().read_to_string()?);
+        // A stream has a line for each answer, and its errors are one level deeper.
+        let json = serde_json::Deserializer::from_str(&text).into_iter().next().and_then(Result::ok);
+        let json: Value = json.unwrap_or_default();
+        match json["message"].as_str().or_else(|| json["error"]["message"].as_str()) {
+            Some(message) => Err(CallError::Etcd(message.to_owned())),
+            None if status.is_success() => Ok(json),
+            None if status == 404 => Err(CallError::Unsent(
+                "there is no JSON gateway of etcd; is it a client URL, and is enable-grpc-gateway on?"
+                    .to_owned(),
+            )),
+            None => Err(CallError::Etcd(format!("{status}: {:.200}", text.trim()))),
+        }
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, CallError> + Send + 'static,
+) -> Result<T, CallError> {
+    tokio::task::spawn_blocking(work).await.map_err(|error| CallError::Unanswered(error.to_string()))?
+}
+
+impl From<ureq::Error> for CallError {
+    fn from(error: ureq::Error) -> Self {
+        match error {
+            ureq::Error::Io(error) if error.kind() == ErrorKind::ConnectionRefused => {
+                Self::Unsent("nothing listens there".to_owned())
+            }
+            ureq::Error::Io(error) => Self::Unanswered(error.to_string()),
+            ureq::Error::Timeout(_) => Self::Unanswered("no answer in time".to_owned()),
+            error => Self::Unanswered(error.to_string()),
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! The last word on a change, from a fresh survey. etcd compares a change with no configuration, and its own
+//! checks let a live voter go while a dead one stays.
+
+use std::fmt;
+
+use autopilot::{ClusterError, ConfigurationError, NodeStatus, ServerAddress, ServerId};
+use serde_json::{Value, json};
+
+use crate::survey::Member;
+use crate::versions::forbids_promotion;
+
+pub(crate) enum Change {
+    Add(ServerId, ServerAddress),
+    Promote(ServerId, ServerAddress),
+    Remove(ServerId),
+    Transfer(ServerId),
+}
+
+impl fmt::Display for Change {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Add(_, address) => write!(f, "add a learner at {address}"),
+            Self::Promote(id, _) => write!(f, "promote {id}"),
+            Self::Remove(id) => write!(f, "remove {id}"),
+            Self::Transfer(id) => write!(f, "hand leadership to {id}"),
+        }
+    }
+}
+
+/// `member update` would do it, and makes a learner a voter in some versions.
+const MOVE: ClusterError = ClusterError::Unsupported { what: "change the address of a member" };
+
+/// The path and body of the request that makes a change; `None` if things are so already.
+pub(crate) fn request(
+    members: &[Member],
+    change: &Change,
+) -> Result<Option<(&'static str, Value)>, ClusterError> {
+    let find = |id: &ServerId| {
+        let found = members.iter().find(|member| member.id() == *id);
+        found.ok_or_else(|| ConfigurationError::UnknownServer { id: id.clone() })
+    };
+    let is_at = |member: &Member, address: &ServerAddress| {
+        address.as_str().split(',').all(|url| member.listed.peer_urls.iter().any(|own| own == url))
+    };
+    let voters = || members.iter().filter(|member| !member.listed.is_learner);
+    let (all, following) = (voters().count(), voters().filter(|voter| voter.follows).count());
+    // Only who follows gets a vote and only who is dead loses one, so a quorum before is one after.
+    if following <= all / 2 {
+        return refused(format!("only {following} of {all} voters answer and follow the leader"));
+    }
+    Ok(Some(match change {
+        Change::Add(id, address) => match (find(id), members.iter().find(|member| is_at(member, address))) {
+            (Ok(member), _) if !is_at(member, address) => return Err(MOVE),
+            (_, Some(_)) => return Ok(None),
+            (_, None) => {
+                let urls: Vec<&str> = address.as_str().split(',').collect();
+                ("cluster/member/add", json!({ "peerURLs": urls, "isLearner": true }))
+            }
+        },
+        Change::Promote(id, address) => match find(id)? {
+            member if !is_at(member, address) => return Err(MOVE),
+            member if !member.listed.is_learner => return Ok(None),
+            member if !member.follows => {
+                return refused(format!("{} does not follow the leader", member.name()));
+            }
+            member => match members.iter().find_map(|member| forbids_promotion(&member.status.version)) {
+                Some(why) => return refused(why),
+                None => ("cluster/member/promote", json!({ "ID": member.listed.id.text() })),
+            },
+        },
+        Change::Remove(id) => match find(id)? {
+            member if member.liveness != NodeStatus::Failed => {
+                return refused(format!(
+                    "{} may be alive, and etcd takes no member back; stop it first",
+                    member.name()
+                ));
+            }
+            member => ("cluster/member/remove", json!({ "ID": member.listed.id.text() })),
+        },
+        Change::Transfer(id) => match find(id)? {
+            member if member.listed.is_learner || !member.follows || member.status.leads() => {
+                return refused(format!("{} is no voter that follows the leader", member.name()));
+            }
+            member => ("maintenance/transfer-leadership", json!({ "targetID": member.listed.id.text() })),
+        },
+    }))
+}
+
+const fn refused<T>(reason: String) -> Result<T, ClusterError> {
+    Err(ClusterError::Refused { reason })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::Number;
+
+    /// A letter for each member, from id 1 on: `V`oter or `L`earner, small when dead; `?` is out of reach.
+    fn members(letters: &str, version: &str) -> Vec<Member> {
+        let member = |(letter, id): (char, u64)| {
+            let mut member = Member { follows: letter.is_uppercase(), ..Member::default() };
+            (member.listed.id, member.listed.is_learner) = (Number(id), "Ll".contains(letter));
+            (member.listed.peer_urls, member.status.version) = (vec![format!("at{id}")], version.to_owned());
+            (member.status.header.member_id, member.status.leader) = (Number(id), Number(1));
+            member.liveness = match letter {
+                '?' => NodeStatus::Unknown,
+                'v' | 'l' => NodeStatus::Failed,
+                _ => NodeStatus::Alive,
+            };
+            member
+        };
+        letters.chars().zip(1..).map(member).collect()
+    }
+
+    #[test]
+    fn a_change_is_judged_by_how_the_members_are_now() {
+        let promote = || Change::Promote("4".into(), "at4".into());
+        for (letters, version, change, said) in [
+            ("VVvL", "3.5.24", promote(), "member/promote"),
+            ("VVVL", "3.5.19", promote(), "no learner is promoted"),
+            ("VVVl", "3.5.24", promote(), "does not follow"),
+            ("Vv?L", "3.5.24", promote(), "only 1 of 3"),
+            ("VVVV", "3.5.24", promote(), "Ok(None)"),
+            ("VVVv", "3.5.19", Change::Remove("4".into()), "member/remove"),
+            ("VVVv", "3.5.24", Change::Remove("3".into()), "may be alive"),
+            ("VVV?", "3.5.24", Change::Remove("4".into()), "may be alive"),
+            ("VVvv", "3.5.24", Change::Remove("4".into()), "only 2 of 4"),
+            ("VVVl", "3.5.24", Change::Add("new".into(), "at4".into()), "Ok(None)"),
+            ("VVVL", "3.5.24", Change::Add("4".into(), "at5".into()), "Unsupported"),
+            ("VVv", "3.5.24", Change::Transfer("2".into()), "transfer-leadership"),
+            ("VVv", "3.5.24", Change::Transfer("3".into()), "no voter that follows"),
+        ] {
+            let judged = format!("{:?}", request(&members(letters, version), &change));
+            assert!(judged.contains(said), "{letters}, {change}: {judged}");
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! Which of several watchers acts: the one whose lease holds a key in etcd.
+
+use std::time::Duration;
+
+use autopilot::ClusterError;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+
+use crate::error::CallError;
+use crate::gateway::Gateway;
+use crate::wire::{Lease, Number, Transaction, base64};
+
+pub(crate) const KEY: &str = "/autopilot/lock";
+/// How long the lock outlives a watcher that says nothing.
+pub(crate) const TTL: Duration = Duration::from_secs(10);
+
+/// Who holds the lock.
+pub(crate) enum Holder {
+    /// With another lease, somebody else may have held it in between.
+    This {
+        lease: Number,
+    },
+    Other {
+        name: String,
+    },
+}
+
+pub(crate) struct Lock {
+    name: String,
+    /// The last one that was granted. Only etcd knows whether it holds the key.
+    lease: Mutex<Option<Number>>,
+}
+
+impl Lock {
+    pub(crate) fn new(name: String) -> Self {
+        Self { name, lease: Mutex::default() }
+    }
+
+    fn lease(&self) -> Option<Number> {
+        *self.lease.lock()
+    }
+
+    /// Keeps the lock, or takes it if nobody holds it. Neither keeping nor waiting writes to etcd.
+    pub(crate) async fn contend(&self, leader: &Gateway) -> Result<Holder, CallError> {
+        let mut held = leader.get(KEY).await?;
+        if held.is_none() {
+            let Lease { id } = leader.write("lease/grant", json!({ "TTL": TTL.as_secs() })).await?;
+            *self.lease.lock() = Some(id);
+            let absent = json!({ "key": base64(KEY), "target": "CREATE", "create_revision": "0" });
+            let put = json!({ "key": base64(KEY), "value": base64(&self.name), "lease": id.text() });
+            put_if(leader, &absent, &put).await?;
+            held = leader.get(KEY).await?;
+        }
+        match held {
+            Some(held) if Some(held.lease) != self.lease() => {
+                Ok(Holder::Other { name: String::from_utf8_lossy(&held.value()).into_owned() })
+            }
+            Some(held) if renew(leader, held.lease).await? => Ok(Holder::This { lease: held.lease }),
+            _ => Err(CallError::Unsent("the lease has just run out".to_owned())),
+        }
+    }
+
+    /// Writes a key if this watcher holds the lock, which it then does for [`TTL`] from the call on.
+    pub(crate) async fn put(&self, leader: &Gateway, key: &str, value: &[u8]) -> Result<(), ClusterError> {
+        let lost = || ClusterError::Refused { reason: "this watcher does not hold the lock".to_owned() };
+        let lease = self.lease().ok_or_else(lost)?;
+        let held = json!({ "key": base64(KEY), "target": "LEASE", "lease": lease.text() });
+        let put = json!({ "key": base64(key), "value": base64(value) });
+        let written = renew(leader, lease).await.map_err(CallError::unavailable)?
+            && put_if(leader, &held, &put).await.map_err(CallError::unavailable)?;
+        written.then_some(()).ok_or_else(lost)
+    }
+
+    /// Lets the next watcher take over at once. Where that fails, the lease runs out.
+    pub(crate) async fn release(&self, leader: &Gateway) {
+        if let Some(lease) = self.lease() {
+            let _ = leader.write::<Value>("lease/revoke", json!({ "ID": lease.text() })).await;
+        }
+    }
+}
+
+/// False for a lease that has run out.
+async fn renew(leader: &Gateway, lease: Number) -> Result<bool, CallError> {
+    let answer: Value = leader.write("lease/keepalive", json!({ "ID": lease.text() })).await?;
+    Ok(answer["result"]["TTL"]
+        .as_str()
+        .and_then(|left| left.parse::<i64>().ok())
+        .is_some_and(|left| left > 0))
+}
+
+async fn put_if(leader: &Gateway, equal: &Value, put: &Value) -> Result<bool, CallError> {
+    let request = json!({ "compare": [equal], "success": [{ "request_put": put }] });
+    Ok(leader.write::<Transaction>("kv/txn", request).await?.succeeded)
+}

@@ -1,0 +1,146 @@
+//! Where etcd is, and how to get in.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio_rustls::rustls::crypto::ring;
+use tokio_rustls::rustls::pki_types::PrivateKeyDer;
+use tokio_rustls::rustls::sign::CertifiedKey;
+use ureq::http::Uri;
+use ureq::tls::{Certificate, ClientCert, PemItem, PrivateKey, RootCerts, TlsConfig, parse_pem};
+
+use crate::error::OptionsError;
+
+/// Where etcd is, and how to get in. Begin with [`Options::new`].
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct Options {
+    /// Client URLs of members; `HOST:PORT` will do. The others are found through them.
+    pub endpoints: Vec<String>,
+    /// The authority that signed the certificates of the members, a PEM file. With one, only HTTPS is spoken.
+    pub authority: Option<PathBuf>,
+    /// The own certificate and its key, PEM files.
+    pub identity: Option<(PathBuf, PathBuf)>,
+    /// Name and password of a user with the role `root`.
+    pub user: Option<(String, String)>,
+    /// How long a member may take for a question. Default: 400 ms. One that hangs delays each look by this, so
+    /// keep it below half of [`Intervals::query`](autopilot::Intervals::query).
+    pub timeout: Duration,
+}
+
+impl fmt::Debug for Options {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Options").field("endpoints", &self.endpoints).finish_non_exhaustive()
+    }
+}
+
+impl Options {
+    /// Plain HTTP without a user.
+    pub fn new<T: Into<String>>(endpoints: impl IntoIterator<Item = T>) -> Self {
+        let endpoints = endpoints.into_iter().map(Into::into).collect();
+        Self { endpoints, authority: None, identity: None, user: None, timeout: Duration::from_millis(400) }
+    }
+
+    /// The endpoints as URLs.
+    pub(crate) fn urls(&self) -> Result<Vec<String>, OptionsError> {
+        let given = self.endpoints.iter().filter(|endpoint| !endpoint.trim().is_empty());
+        let urls: Vec<String> = given.map(|endpoint| self.url(endpoint)).collect::<Result<_, _>>()?;
+        if urls.is_empty() { Err(OptionsError::NoEndpoint) } else { Ok(urls) }
+    }
+
+    /// One spelling for each URL. No password goes over plain HTTP once an authority is given, whatever a
+    /// member advertises.
+    pub(crate) fn url(&self, endpoint: &str) -> Result<String, OptionsError> {
+        // What stands before an @ is a secret.
+        let shown = endpoint.rsplit('@').next().unwrap_or_default();
+        let wrong = |problem| Err(OptionsError::Endpoint { endpoint: shown.to_owned(), problem });
+        let malformed = "is no URL such as http://127.0.0.1:2379";
+        if endpoint.contains('@') {
+            return wrong("has a user in it; give user and password apart from it");
+        }
+        let scheme = if self.authority.is_some() { "https" } else { "http" };
+        let text = endpoint.trim().trim_end_matches('/').to_ascii_lowercase();
+        let (place, usual) = match text.split_once("://") {
+            None => (text.as_str(), ":2379"),
+            Some((given, place)) if given == scheme => (place, ""),
+            Some(("https", _)) => return wrong("needs the certificate of an authority to trust"),
+            Some(("http", _)) => return wrong("is plain HTTP, although an authority to trust is given"),
+            Some(_) => return wrong(malformed),
+        };
+        match place.parse::<Uri>().ok().as_ref().and_then(Uri::authority) {
+            Some(found) if found.host() == place => Ok(format!("{scheme}://{place}{usual}")),
+            Some(found) if found == place && found.port_u16().is_some() && !found.host().is_empty() => {
+                Ok(format!("{scheme}://{place}"))
+            }
+            _ => wrong(malformed),
+        }
+    }
+
+    pub(crate) fn tls(&self) -> Result<TlsConfig, OptionsError> {
+        let authorities = self.authority.as_deref().map(certificates).transpose()?.unwrap_or_default();
+        let own = self.identity.as_ref().map(|(certificate, key)| match self.authority {
+            Some(_) => identity(certificate, key),
+            None => Err(unusable(certificate, &"no authority to trust is given")),
+        });
+        let tls = TlsConfig::builder().root_certs(RootCerts::new_with_certs(&authorities));
+        let tls = tls.unversioned_rustls_crypto_provider(Arc::new(ring::default_provider()));
+        Ok(tls.client_cert(own.transpose()?).build())
+    }
+}
+
+fn unusable(file: &Path, problem: &impl ToString) -> OptionsError {
+    OptionsError::File { file: file.to_owned(), problem: problem.to_string() }
+}
+
+fn read(file: &Path) -> Result<Vec<u8>, OptionsError> {
+    let bytes = std::fs::read(file).map_err(|error| unusable(file, &error))?;
+    Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec())
+}
+
+fn certificates(file: &Path) -> Result<Vec<Certificate<'static>>, OptionsError> {
+    let mut found = Vec::new();
+    for item in parse_pem(&read(file)?) {
+        if let PemItem::Certificate(certificate) = item.map_err(|error| unusable(file, &error))? {
+            found.push(certificate);
+        }
+    }
+    if found.is_empty() { Err(unusable(file, &"it holds no certificate in PEM")) } else { Ok(found) }
+}
+
+fn identity(certificate: &Path, key: &Path) -> Result<ClientCert, OptionsError> {
+    let chain = certificates(certificate)?;
+    let secret =
+        PrivateKey::from_pem(&read(key)?).map_err(|_| unusable(key, &"it holds no private key in PEM"))?;
+    // The client would notice only with its first request.
+    let der = PrivateKeyDer::try_from(secret.der().to_vec()).map_err(|error| unusable(key, &error))?;
+    CertifiedKey::from_der(vec![chain[0].der().to_vec().into()], der, &ring::default_provider())
+        .map_err(|error| unusable(key, &format!("it does not go with {}: {error}", certificate.display())))?;
+    Ok(ClientCert::new_with_certs(&chain, secret))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn endpoints_are_read_as_people_type_them() {
+        let plain = Options::new([""]);
+        assert!(matches!(plain.urls(), Err(OptionsError::NoEndpoint)));
+        for (typed, url) in [
+            (" HTTP://Host:1/ ", "http://host:1"),
+            ("host", "http://host:2379"),
+            ("[::1]:7", "http://[::1]:7"),
+            ("http://host", "http://host"),
+        ] {
+            assert_eq!(plain.url(typed).expect(typed), url);
+        }
+        for typed in ["https://a:1", "unix://a:1", "a:99999", "a:1/v3", ":1", "a b", "root:secret@a:1"] {
+            assert!(!plain.url(typed).expect_err(typed).to_string().contains("secret"));
+        }
+        let secure = Options { authority: Some("ca.pem".into()), ..plain };
+        assert_eq!(secure.url("a:1").expect("a host"), "https://a:1");
+        assert!(secure.url("http://a:1").is_err());
+    }
+}

@@ -1,0 +1,86 @@
+//! Versions of etcd with known defects in changes of members.
+
+/// Something that the people who run the cluster should know.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Note {
+    /// Never changes its name.
+    pub code: &'static str,
+    /// A sentence.
+    pub text: String,
+}
+
+/// Major, minor and patch.
+fn parse(version: &str) -> Option<(u32, u32, u32)> {
+    let mut numbers = version.split(['.', '-', '+']).map(|number| number.parse().ok());
+    Some((numbers.next()??, numbers.next()??, numbers.next()??))
+}
+
+/// Why no learner may be promoted while a member has this version.
+pub(crate) fn forbids_promotion(version: &str) -> Option<String> {
+    let why = match parse(version)? {
+        (..=2, ..) | (3, ..=3, _) => "has no learners; upgrade to 3.4 or later",
+        (3, 5, 1..20) => {
+            "does not store a promotion in full, so an upgrade to 3.6 would fail; upgrade to 3.5.24 or later"
+        }
+        (3, 6, ..4) => "may fail to start after a promotion; upgrade to 3.6.4 or later",
+        _ => return None,
+    };
+    Some(format!("no learner is promoted: etcd {version} {why}"))
+}
+
+/// What is to be said of a version. Some defects matter only while there is a learner.
+pub(crate) fn notes(version: &str, learners: bool) -> Vec<Note> {
+    let parsed = parse(version);
+    let warnings = [
+        (!matches!(parsed, Some((3, 4..=6, _))), "is not known here; autopilot is made for 3.4 to 3.6"),
+        (
+            matches!(parsed, Some((3, 5, 20..24))),
+            "may carry over a promotion that an earlier version did not store; go to 3.5.24 or later before 3.6",
+        ),
+        (
+            learners && matches!(parsed, Some((3, 4, ..24) | (3, 5, ..7))),
+            "may let a learner that never started be promoted by hand; autopilot does not do that",
+        ),
+        (
+            learners && matches!(parsed, Some((3, 4, _) | (3, 5, ..31) | (3, 6, ..12))),
+            "may take a learner for a voter after `member update`; do not run that on a learner",
+        ),
+    ];
+    let warnings = warnings.into_iter().filter(|(holds, _)| *holds);
+    let warnings =
+        warnings.map(|(_, text)| Note { code: "version-warning", text: format!("etcd {version} {text}") });
+    forbids_promotion(version)
+        .map(|text| Note { code: "version-refused", text })
+        .into_iter()
+        .chain(warnings)
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_defect_ends_with_the_version_that_mends_it() {
+        for (version, refused, warnings) in [
+            ("3.3.27", true, 1),
+            ("3.4.23", false, 2),
+            ("3.4.24", false, 1),
+            ("3.5.1", true, 2),
+            ("3.5.19", true, 1),
+            ("3.5.20", false, 2),
+            ("3.5.24", false, 1),
+            ("3.5.31", false, 0),
+            ("3.6.0-rc.1", true, 1),
+            ("3.6.4", false, 1),
+            ("3.6.12", false, 0),
+            ("3.7.0", false, 1),
+            ("new", false, 1),
+        ] {
+            assert_eq!(forbids_promotion(version).is_some(), refused, "{version}");
+            assert_eq!(notes(version, true).len(), warnings + usize::from(refused), "{version}");
+        }
+        assert_eq!(notes("3.4.23", false), []);
+    }
+}

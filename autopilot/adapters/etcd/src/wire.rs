@@ -1,0 +1,111 @@
+//! The answers of etcd's gateway. It writes numbers as texts and bytes as base64, and leaves out what is zero.
+
+use autopilot::ServerId;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use serde::Deserialize;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[serde(try_from = "String")]
+pub(crate) struct Number(pub(crate) u64);
+
+impl TryFrom<String> for Number {
+    type Error = std::num::ParseIntError;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        text.parse().map(Self)
+    }
+}
+
+impl Number {
+    /// The id of a member as etcdctl shows it.
+    pub(crate) fn server(self) -> ServerId {
+        format!("{:x}", self.0).into()
+    }
+
+    /// For a request.
+    pub(crate) fn text(self) -> String {
+        self.0.to_string()
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
+pub(crate) struct Header {
+    pub(crate) cluster_id: Number,
+    pub(crate) member_id: Number,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Status {
+    pub(crate) header: Header,
+    pub(crate) version: String,
+    pub(crate) leader: Number,
+    /// The commit index: etcd does not tell where a log ends.
+    pub(crate) raft_index: Number,
+    pub(crate) raft_term: Number,
+    pub(crate) is_learner: bool,
+    pub(crate) errors: Vec<String>,
+}
+
+impl Status {
+    pub(crate) fn leads(&self) -> bool {
+        self.leader == self.header.member_id
+    }
+}
+
+#[derive(Debug, Deserialize)]
+pub(crate) struct Members {
+    pub(crate) header: Header,
+    pub(crate) members: Vec<Listed>,
+}
+
+/// Name and client URLs are empty until it has started.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Listed {
+    #[serde(rename = "ID")]
+    pub(crate) id: Number,
+    pub(crate) name: String,
+    #[serde(rename = "peerURLs")]
+    pub(crate) peer_urls: Vec<String>,
+    #[serde(rename = "clientURLs")]
+    pub(crate) client_urls: Vec<String>,
+    #[serde(rename = "isLearner")]
+    pub(crate) is_learner: bool,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Range {
+    pub(crate) kvs: Vec<KeyValue>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct KeyValue {
+    value: String,
+    pub(crate) lease: Number,
+}
+
+impl KeyValue {
+    pub(crate) fn value(&self) -> Vec<u8> {
+        BASE64.decode(&self.value).unwrap_or_default()
+    }
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Transaction {
+    pub(crate) succeeded: bool,
+}
+
+#[derive(Debug, Deserialize)]
+pub(crate) struct Lease {
+    #[serde(rename = "ID")]
+    pub(crate) id: Number,
+}
+
+pub(crate) fn base64(bytes: impl AsRef<[u8]>) -> String {
+    BASE64.encode(bytes)
+}
