@@ -8,6 +8,7 @@
 )]
 
 mod documentation;
+mod etcd;
 mod faults;
 mod linearizable;
 mod locked;

@@ -26,6 +26,7 @@ mod operator;
 mod outcome;
 pub(crate) mod render;
 mod snapshot;
+mod watch;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -52,6 +53,9 @@ enum Verb {
     Agent(Box<agent::ServerArgs>),
     /// Start a cluster on this machine to watch, or to be shown with --story
     Dev(dev::DevArgs),
+    /// Look after a cluster of another engine: etcd
+    #[command(subcommand)]
+    Watch(watch::WatchVerb),
     /// List the servers that gossip knows
     Members(members::MembersArgs),
     /// Look after the cluster: autopilot and raft
@@ -102,6 +106,7 @@ pub fn command_line() -> ExitCode {
     let outcome = match &CommandLine::parse_from(args).verb {
         Verb::Agent(args) => return agent::run(args),
         Verb::Dev(args) => return dev::run(args),
+        Verb::Watch(verb) => return watch::run(verb),
         Verb::Members(args) => members::run(args, palette),
         Verb::Operator(verb) => operator::run(verb, palette),
         Verb::Kv(verb) => kv::run(verb),

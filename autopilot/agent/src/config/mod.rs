@@ -197,6 +197,13 @@ impl AgentConfig {
         Self::merge(file.unwrap_or_default(), args, more)
     }
 
+    /// The defaults with these tunables of autopilot, checked.
+    pub(crate) fn with_autopilot(autopilot: AutopilotSection) -> Result<Self, ConfigError> {
+        let mut config = Self::default();
+        config.overlay(Settings { autopilot, ..Settings::default() });
+        config.validate_durations().map(|()| config)
+    }
+
     /// What a file with these settings says.
     pub(crate) fn of_settings(settings: &impl Serialize) -> Result<(Self, Beside), ConfigError> {
         Self::merge(settings::read_value(settings)?, &AgentArgs::default(), &BesideArgs::default())

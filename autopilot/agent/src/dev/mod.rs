@@ -4,7 +4,7 @@
 //! how long each phase took. Everything runs on loopback, in a directory of its own that is removed at the end.
 
 mod directory;
-mod interrupt;
+pub(crate) mod interrupt;
 mod keys;
 mod observe;
 mod process;
@@ -12,7 +12,7 @@ mod report;
 mod screen;
 mod session;
 mod story;
-mod view;
+pub(crate) mod view;
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -1,0 +1,76 @@
+//! `autopilot watch`: autopilot beside a cluster of another engine.
+
+mod args;
+mod figures;
+mod picture;
+mod screen;
+
+use std::io::Write;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Context;
+use autopilot_etcd::{EtcdCluster, Watcher};
+use clap::Subcommand;
+use tokio::net::TcpListener;
+
+use crate::dev::interrupt::Interrupt;
+use args::EtcdArgs;
+use figures::Figures;
+use picture::Picture;
+use screen::Screen;
+
+/// Looks before the start is given up. The first one opens connections and logs in, and may be late.
+const FIRST_LOOKS: usize = 3;
+
+/// `watch`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum WatchVerb {
+    /// Show the health of an etcd cluster and what autopilot would do; with --act, do it
+    Etcd(Box<EtcdArgs>),
+}
+
+/// Watches until a signal comes, and gives the exit code.
+pub(crate) fn run(WatchVerb::Etcd(args): &WatchVerb) -> ExitCode {
+    watch(args).unwrap_or_else(|error| {
+        let _ = writeln!(std::io::stderr(), "Error: {}", super::render::clean(&format!("{error:#}")));
+        ExitCode::FAILURE
+    })
+}
+
+fn watch(args: &EtcdArgs) -> anyhow::Result<ExitCode> {
+    let settings = args.settings()?;
+    let pause = settings.intervals.update.min(Watcher::PAUSE_MAX);
+    let mut watcher = Watcher::new(EtcdCluster::new(args.options(&settings)?)?, settings);
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    if let Some(address) = args.metrics_addr {
+        let listener = runtime.block_on(TcpListener::bind(address));
+        runtime.spawn(figures::serve(listener.with_context(|| format!("cannot listen on {address}"))?));
+    }
+    let interrupt = Interrupt::listen()?;
+    let mut look = runtime.block_on(watcher.look());
+    for _ in 1..FIRST_LOOKS {
+        look = look.or_else(|_| runtime.block_on(watcher.look()));
+    }
+    let mut screen = Screen::new(args.format.format, args.once);
+    let ended = look.map(|first| {
+        let (mut look, mut figures) = (Ok(first), Figures::default());
+        loop {
+            let events = watcher.events();
+            figures.report(look.as_ref().ok(), &events);
+            let picture = Picture::new(&look, &events);
+            // One that acts goes on when nobody reads its output any more.
+            let unread = screen.show(&picture).is_err() && !args.act;
+            if args.once && !picture.state.healthy {
+                return ExitCode::from(2);
+            }
+            if args.once || unread || interrupt.wait(pause) {
+                return ExitCode::SUCCESS;
+            }
+            look = runtime.block_on(watcher.look());
+        }
+    });
+    runtime.block_on(watcher.stop());
+    runtime.shutdown_timeout(Duration::ZERO);
+    Ok(ended?)
+}

@@ -1,0 +1,153 @@
+//! What one look shows: as JSON, and as lines for people.
+
+use autopilot::{ClusterError, Event, EventKind, Plan, State};
+use autopilot_etcd::{Duty, Report};
+use serde::Serialize;
+
+use crate::api::Reason;
+use crate::api::autopilot::{AutopilotState, ServerState};
+use crate::cli::render::{Cell, Palette, Style, Table, clean};
+use crate::duration::{GoDuration, short};
+
+/// The agent's state of autopilot, and more keys.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Picture {
+    duty: Reason,
+    #[serde(flatten)]
+    pub(super) state: AutopilotState,
+    steps: Vec<Step>,
+    pub(super) events: Vec<Happened>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Step {
+    action: String,
+    server: String,
+    wait: GoDuration,
+    reason: Reason,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Happened {
+    pub(super) kind: String,
+    pub(super) server: String,
+    pub(super) reason: Reason,
+}
+
+impl Picture {
+    pub(super) fn new(look: &Result<Report, ClusterError>, events: &[Event]) -> Self {
+        // Refusals stand among the decisions. The health in a watcher's ledger is mostly too old, by design.
+        let events = events.iter().filter(|event| {
+            !matches!(event.what, EventKind::Refused | EventKind::LedgerTaken | EventKind::LedgerRefused)
+        });
+        let events = events.map(|Event { what, server, reason, .. }| Happened {
+            kind: what.to_string(),
+            server: server.to_string(),
+            reason: Reason::new(reason.code(), reason),
+        });
+        let report = match look {
+            Ok(report) => report,
+            Err(error) => {
+                let state = AutopilotState::new(&State::default(), &Plan::default(), autopilot::Time::ZERO);
+                return Self {
+                    duty: Reason::new("unreachable", error),
+                    state,
+                    steps: Vec::new(),
+                    events: events.collect(),
+                };
+            }
+        };
+        let mut state = AutopilotState::new(&report.state, &report.plan, report.state.at);
+        state.notes = report.notes.iter().map(|note| Reason::new(note.code, &note.text)).collect();
+        let duty = match &report.duty {
+            Duty::Watching => Reason::new("watching", &"nothing is changed without --act"),
+            Duty::Acting => Reason::new("acting", &"this watcher holds the lock"),
+            Duty::Waiting(why) => Reason::new("waiting", why),
+        };
+        let steps = report.proposal.iter().flat_map(|proposal| &proposal.steps).map(|step| Step {
+            action: step.planned.step.action().to_string(),
+            server: step.planned.step.id().to_string(),
+            wait: GoDuration::of_millis(step.wait),
+            reason: Reason::new(step.planned.reason.code(), &step.planned.reason),
+        });
+        Self { duty, state, steps: steps.collect(), events: events.collect() }
+    }
+
+    /// What it says without the numbers that move by themselves: a log needs the picture only when this changes.
+    pub(super) fn gist(&self) -> Vec<String> {
+        let servers = self.state.servers.values().map(|it| format!("{} {} {}", it.id, it.status, it.healthy));
+        let steps = self.steps.iter().map(|step| format!("{} {}", step.action, step.server));
+        let notes = self.state.notes.iter().chain([&self.duty]).map(|note| note.text.clone());
+        servers.chain(steps).chain(notes).collect()
+    }
+
+    fn name<'a>(&'a self, id: &'a str) -> &'a str {
+        self.state
+            .servers
+            .get(id)
+            .map(|server| server.name.as_str())
+            .filter(|name| !name.is_empty())
+            .unwrap_or(id)
+    }
+
+    /// Whether the cluster is well, and the table of its members.
+    pub(super) fn table(&self, palette: Palette, width: usize) -> Vec<String> {
+        let AutopilotState { servers, severity, failure_tolerance, .. } = &self.state;
+        if servers.is_empty() {
+            return Vec::new();
+        }
+        let mut servers: Vec<&ServerState> = servers.values().collect();
+        servers.sort_by_key(|server| (server.name.is_empty(), &server.name));
+        let mut table = Table::new(&["Member", "ID", "Role", "Health", "Version", "Index", "Peer URL"]);
+        for server in servers {
+            let health = match server.healthy {
+                true => Cell::styled("healthy", Style::Good),
+                false => Cell::styled("unhealthy", Style::Bad),
+            };
+            let role = if server.is_voter() { &server.status } else { "learner" };
+            let ServerState { name, id, version, last_index, address, .. } = server;
+            table.row([
+                name.into(),
+                id.into(),
+                role.into(),
+                health,
+                version.into(),
+                last_index.to_string().into(),
+                address.into(),
+            ]);
+        }
+        let head = format!("etcd: {severity}, failure tolerance {failure_tolerance}");
+        [vec![head, String::new()], table.lines(palette, width), vec![String::new()]].concat()
+    }
+
+    /// Why things are so, and what comes next.
+    pub(super) fn remarks(&self) -> Vec<String> {
+        let mut lines = vec![format!("{}: {}", self.duty.code, self.duty.text)];
+        let is_planned = |id: &str| self.steps.iter().any(|step| step.server == id);
+        // Without a leader all are unhealthy for that one reason, which a note gives.
+        for server in self.state.servers.values().filter(|_| !self.state.leader.is_empty()) {
+            let name = self.name(&server.id);
+            if let Some(reason) = server.reasons.first() {
+                lines.push(format!("{name} is unhealthy: {}", reason.text));
+            } else if let Some(reason) = server.blocked_by.as_ref().filter(|_| !is_planned(&server.id)) {
+                lines.push(format!("{name} does not vote: {}", reason.text));
+            }
+            let kept = self.state.decisions.iter().find(|it| it.server == server.id && it.action == "remove");
+            lines.extend(
+                kept.filter(|_| !is_planned(&server.id))
+                    .map(|it| format!("{name} stays: {}", it.reason.text)),
+            );
+        }
+        let will = if self.duty.code == "acting" { "will" } else { "would" };
+        for Step { action, server, wait, reason } in &self.steps {
+            let action = if action == "transfer" { "hand leadership to" } else { action };
+            let when = if wait.0.is_zero() { "now".to_owned() } else { format!("in {}", short(wait.0)) };
+            lines.push(format!("{will} {action} {} {when}: {}", self.name(server), reason.text));
+        }
+        lines.extend(self.state.notes.iter().map(|note| format!("note: {}", note.text)));
+        lines.iter().map(|line| clean(line)).collect()
+    }
+}

@@ -1,0 +1,166 @@
+//! Processes of etcd on loopback: the program that `ETCD` names, or the one on the path.
+
+use std::io::Write;
+use std::process::{Child, Command, Stdio};
+
+use live_tests::agent::free_port;
+use live_tests::http::request;
+use live_tests::wait;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+/// Killed when it is dropped.
+pub(super) struct Process(pub(super) Child);
+
+impl Process {
+    pub(super) fn signal(&self, name: &str) {
+        assert!(Command::new("kill").args([name, &self.0.id().to_string()]).status().unwrap().success());
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+pub(super) struct Member {
+    pub(super) name: String,
+    pub(super) client: String,
+    pub(super) peer: String,
+    /// These come last, so they win.
+    pub(super) flags: Vec<String>,
+    pub(super) process: Option<Process>,
+}
+
+/// Places for four members, `n0` to `n3`.
+pub(super) struct Etcd {
+    pub(super) members: Vec<Member>,
+    pub(super) folder: TempDir,
+}
+
+fn program() -> Command {
+    Command::new(std::env::var_os("ETCD").unwrap_or_else(|| "etcd".into()))
+}
+
+pub(super) fn url() -> String {
+    format!("http://127.0.0.1:{}", free_port())
+}
+
+/// Why the tests cannot be run, if so.
+fn obstacle() -> Option<&'static str> {
+    if !live_tests::full() {
+        return Some("it is slow; set FULL=1");
+    }
+    let Ok(said) = program().arg("--version").output() else {
+        return Some("there is no etcd (Debian: etcd-server)");
+    };
+    let refused = regex::Regex::new(r"etcd Version: 3\.([0-3]\.|5\.1?\d\s|6\.[0-3]\s)").unwrap();
+    refused
+        .is_match(&String::from_utf8_lossy(&said.stdout))
+        .then_some("this etcd must not promote; name another in ETCD")
+}
+
+impl Etcd {
+    /// Nothing runs yet. `None` where the test is skipped.
+    pub(super) fn new() -> Option<Self> {
+        if let Some(why) = obstacle() {
+            // Past the harness, which hides what a passing test prints.
+            let test = std::thread::current().name().unwrap_or_default().to_owned();
+            std::io::stderr().write_all(format!("SKIPPED {test}: {why}\n").as_bytes()).unwrap();
+            return None;
+        }
+        let member = |number| Member {
+            name: format!("n{number}"),
+            client: url(),
+            peer: url(),
+            flags: Vec::new(),
+            process: None,
+        };
+        Some(Self { members: (0..4).map(member).collect(), folder: tempfile::tempdir().unwrap() })
+    }
+
+    pub(super) fn of_three() -> Option<Self> {
+        Some(Self::new()?.found(3))
+    }
+
+    /// Starts a cluster of the first members.
+    pub(super) fn found(mut self, count: usize) -> Self {
+        (0..count).for_each(|member| self.start(member, count, "new"));
+        (0..count).for_each(|member| drop(self.insist(member, "kv/range", &json!({ "key": "YQ==" }))));
+        self
+    }
+
+    pub(super) fn start(&mut self, member: usize, count: usize, state: &str) {
+        let all: Vec<String> =
+            self.members[..count].iter().map(|it| format!("{}={}", it.name, it.peer)).collect();
+        let Member { name, client, peer, flags, process } = &mut self.members[member];
+        let mut command = program();
+        command.current_dir(self.folder.path()).args(["--name", name, "--bcrypt-cost", "4", "--pre-vote"]);
+        command.args(["--listen-client-urls", client, "--advertise-client-urls", client]);
+        command.args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]);
+        command.args(["--initial-cluster", &all.join(","), "--initial-cluster-state", state]).args(flags);
+        *process = Some(Process(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()));
+    }
+
+    pub(super) fn kill(&mut self, member: usize) {
+        self.members[member].process = None;
+    }
+
+    fn call(&self, member: usize, path: &str, body: &Value) -> Result<Value, String> {
+        let url = format!("{}/v3/{path}", self.members[member].client);
+        serde_json::from_str(&request("POST", &url, body.to_string().as_bytes())?.ok()?)
+            .map_err(|it| it.to_string())
+    }
+
+    pub(super) fn insist(&self, member: usize, path: &str, body: &Value) -> Value {
+        wait(path, || self.call(member, path, body))
+    }
+
+    /// Makes `n3` a learner, without starting it.
+    pub(super) fn add(&self) {
+        self.insist(
+            0,
+            "cluster/member/add",
+            &json!({ "peerURLs": [self.members[3].peer], "isLearner": true }),
+        );
+        self.wait_for("n0 n1 n2 (n3)");
+    }
+
+    pub(super) fn join(&mut self) {
+        self.add();
+        self.start(3, 4, "existing");
+    }
+
+    /// The members as this one lists them, learners in brackets.
+    pub(super) fn listed_by(&self, member: usize) -> String {
+        let list = self.insist(member, "cluster/member/list", &json!({}));
+        let shown = |member: &Member| {
+            let listed = list["members"].as_array()?.iter().find(|it| it["peerURLs"][0] == member.peer)?;
+            Some(if listed["isLearner"] == true { format!("({})", member.name) } else { member.name.clone() })
+        };
+        self.members.iter().filter_map(shown).collect::<Vec<_>>().join(" ")
+    }
+
+    /// Until the running founders among these list them so.
+    pub(super) fn wait_for(&self, members: &str) {
+        for member in (0..3)
+            .filter(|it| self.members[*it].process.is_some() && members.contains(&self.members[*it].name))
+        {
+            wait(members, || match self.listed_by(member) {
+                listed if listed == members => Ok(()),
+                listed => Err(listed),
+            });
+        }
+    }
+
+    pub(super) fn status(&self, member: usize) -> Value {
+        self.insist(member, "maintenance/status", &json!({}))
+    }
+
+    pub(super) fn leads(&self, member: usize) -> bool {
+        let status = self.status(member);
+        status["leader"] == status["header"]["member_id"]
+    }
+}
