@@ -1,0 +1,78 @@
+//! Servers of openraft in one program, each with autopilot: a learner is promoted, a dead voter is removed, and
+//! leadership is handed on.
+//!
+//! `cargo run -p autopilot-openraft --all-features --example heal`
+
+mod network;
+
+use std::collections::BTreeSet;
+use std::error::Error;
+use std::time::Duration;
+
+use autopilot::testing::FakeApplication;
+use autopilot::{Autopilot, Config, KnownServer, NodeStatus, State, Supervisor, supervise};
+use autopilot_openraft::OpenRaftCluster;
+use network::Network;
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<(), Box<dyn Error>> {
+    // A real one says who is alive from gossip, or from whatever runs the servers.
+    let application = FakeApplication::default();
+    let second = Duration::from_secs(1);
+    let mut config = Config {
+        server_stabilization_time: second,
+        last_contact_threshold: second,
+        min_quorum: 3,
+        ..Config::default()
+    };
+    (config.removal.voter_after, config.health.suspension) = (Some(second), second);
+    application.set_config(Some(config));
+
+    let (network, mut rafts, mut supervisors) = (Network::default(), Vec::new(), Vec::new());
+    for id in 0..4 {
+        application.know(KnownServer::alive(id.to_string(), id.to_string()));
+        let raft = network.start(id).await;
+        let cluster = OpenRaftCluster::new(raft.clone());
+        let leadership = cluster.leadership();
+        let autopilot = Autopilot::builder(cluster, application.clone());
+        supervisors
+            .push(supervise(leadership, autopilot.update_interval(second / 2).reconcile_interval(second)));
+        rafts.push(raft);
+    }
+    rafts[0].initialize(BTreeSet::from([0, 1, 2])).await?;
+    until(&supervisors[0], |state| state.healthy).await?;
+
+    rafts[0].add_learner(3, (), false).await?;
+    until(&supervisors[0], |state| state.voters.len() == 4).await?;
+
+    rafts[1].shutdown().await?;
+    application.status("1", NodeStatus::Failed);
+    let autopilot = until(&supervisors[0], |state| state.healthy && state.servers.len() == 3).await?;
+
+    autopilot.transfer_leadership(Some("3".into())).await?;
+    until(&supervisors[3], |state| state.healthy && state.voters.len() == 3).await?;
+
+    for supervisor in &supervisors {
+        supervisor.stop().await;
+    }
+    for event in application.events().iter().filter(|event| event.is_change()) {
+        println!("server {} {}: {}", event.server, event.what, event.reason);
+    }
+    Ok(())
+}
+
+/// Waits until this server leads, and its autopilot shows such a state.
+async fn until(server: &Supervisor, holds: impl Fn(&State) -> bool) -> Result<Autopilot, String> {
+    for _ in 0..1200 {
+        if let Some(autopilot) = server.current().filter(|autopilot| holds(&autopilot.state())) {
+            return Ok(autopilot);
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    Err(format!("waited in vain: {:?}", server.current().map(|autopilot| autopilot.last_plan())))
+}
+
+#[test]
+fn a_learner_is_promoted_a_dead_voter_removed_and_leadership_handed_on() {
+    main().unwrap();
+}

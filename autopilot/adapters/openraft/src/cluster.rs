@@ -1,0 +1,278 @@
+//! [`Cluster`] for any version of openraft.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use autopilot::{
+    Capabilities, Cluster, ClusterError, ClusterView, Configuration, ConfigurationChange, ConfigurationError,
+    EntryId, Leadership, LeadershipSource, LogIndex, Server, ServerAddress, ServerId, ServerStats,
+};
+use parking_lot::Mutex;
+use tokio::time::{sleep, timeout};
+
+use crate::engine::{Change, Engine, Seen, unknown};
+use crate::progress::Progress;
+
+/// How often the metrics are looked at while something is waited for. They change with every write.
+const PAUSE: Duration = Duration::from_millis(20);
+/// How long the metrics may take to show what was asked for.
+const SHOW_LIMIT: Duration = Duration::from_secs(4);
+
+type ToAddress<Id, Node> = Box<dyn Fn(&Id, &Node) -> ServerAddress + Send + Sync>;
+type ToNode<Id, Node> = Box<dyn Fn(&ServerId, &ServerAddress) -> Option<(Id, Node)> + Send + Sync>;
+
+/// One server of openraft as autopilot's engine; `R` is its `openraft::Raft`. A server's id is the `Display` of
+/// its node id.
+pub struct OpenRaftCluster<R: Engine> {
+    raft: R,
+    address: ToAddress<R::Id, R::Node>,
+    node: Option<ToNode<R::Id, R::Node>>,
+    progress: Mutex<Progress>,
+    /// The index of the configuration that the caller has seen last.
+    shown: Mutex<Option<LogIndex>>,
+}
+
+impl<R: Engine> fmt::Debug for OpenRaftCluster<R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("OpenRaftCluster").finish_non_exhaustive()
+    }
+}
+
+impl<R: Engine> OpenRaftCluster<R> {
+    /// The program adds learners as before, with `add_learner`. The id of each server stands for its address.
+    pub fn new(raft: R) -> Self {
+        let address = Box::new(|id: &R::Id, _: &R::Node| id.to_string().into());
+        Self { raft, address, node: None, progress: Mutex::default(), shown: Mutex::default() }
+    }
+
+    /// Lets autopilot show addresses and add servers: `address` tells the address of a node, and `node` makes
+    /// the node of a server, or `None` of an id or address that makes no sense.
+    #[must_use]
+    pub fn with_nodes(
+        self,
+        address: impl Fn(&R::Id, &R::Node) -> ServerAddress + Send + Sync + 'static,
+        node: impl Fn(&ServerId, &ServerAddress) -> Option<(R::Id, R::Node)> + Send + Sync + 'static,
+    ) -> Self {
+        Self { address: Box::new(address), node: Some(Box::new(node)), ..self }
+    }
+
+    /// For [`supervise`](autopilot::supervise()). It ends when the server is shut down.
+    pub fn leadership(&self) -> impl LeadershipSource + use<R> {
+        Following { raft: self.raft.clone(), told: None }
+    }
+
+    fn configuration(&self, seen: &Seen<R::Id, R::Node>) -> Configuration {
+        let server = |(id, node), votes| match votes {
+            true => Server::voter(server_id(id), (self.address)(id, node)),
+            false => Server::nonvoter(server_id(id), (self.address)(id, node)),
+        };
+        let (new, old) = (seen.voters.last(), seen.voters.iter().rev().nth(1));
+        let servers = seen.nodes.iter().map(|it| server(it, new.is_some_and(|new| new.contains(it.0))));
+        let outgoing = seen.nodes.iter().filter(|it| old.is_some_and(|old| old.contains(it.0)));
+        Configuration::joint(servers.collect(), outgoing.map(|it| server(it, true)).collect())
+    }
+
+    fn leading(&self) -> Result<Seen<R::Id, R::Node>, ClusterError> {
+        match self.raft.seen()? {
+            seen if seen.leads => Ok(seen),
+            seen => Err(ClusterError::NotLeader { leader: seen.leader.as_ref().map(server_id) }),
+        }
+    }
+
+    /// The one change of openraft that leads from one configuration to another.
+    fn difference(
+        &self,
+        seen: &Seen<R::Id, R::Node>,
+        before: &Configuration,
+        after: &Configuration,
+    ) -> Result<Change<R::Id, R::Node>, ClusterError> {
+        let cannot = |what| Err(ClusterError::Unsupported { what });
+        let members = |are: &dyn Fn(&ServerId) -> bool| -> BTreeSet<R::Id> {
+            seen.nodes.keys().filter(|id| are(&server_id(id))).cloned().collect()
+        };
+        let gain = members(&|id| !before.is_voter(id) && after.is_voter(id));
+        let lose = members(&|id| before.is_voter(id) && !after.is_voter(id));
+        let gone = members(&|id| after.server(id).is_none());
+        let moved = members(&|id| {
+            before.server(id).zip(after.server(id)).is_some_and(|(a, b)| a.address != b.address)
+        });
+        let new: Vec<&Server> = after.servers().iter().filter(|it| before.server(&it.id).is_none()).collect();
+        let same_votes = gain.is_empty() && lose.is_empty();
+        match (&new[..], gone.first()) {
+            // openraft would take whoever answers at the new address for the old server.
+            _ if !moved.is_empty() => cannot("change the address of a member"),
+            _ if lose.contains(&seen.id) => cannot("take the vote of its leader"),
+            ([], _) if gone.is_empty() || gone == lose => {
+                Ok(Change::Votes { gain, lose, retain: gone.is_empty() })
+            }
+            ([], Some(id)) if same_votes && gone.len() == 1 => Ok(Change::RemoveLearner(id.clone())),
+            ([Server { id, address, .. }], None) if same_votes && !after.is_voter(id) => {
+                let Some(node) = &self.node else { return cannot("add servers without `with_nodes`") };
+                let made = node(id, address).filter(|(made, _)| server_id(made) == *id);
+                let reason = format!("{id} at {address} makes no node of openraft");
+                made.map(|(id, node)| Change::AddLearner(id, node)).ok_or(ClusterError::Refused { reason })
+            }
+            _ => cannot("make this change in one step"),
+        }
+    }
+
+    async fn perform(&self, change: Change<R::Id, R::Node>, on: LogIndex) -> Result<LogIndex, ClusterError> {
+        // Dropped between its two steps, a change would leave the configuration joint.
+        let raft = self.raft.clone();
+        let index = tokio::spawn(async move { raft.change(change, on).await }).await.map_err(unknown)??;
+        *self.shown.lock() = Some(index);
+        self.shows(|seen| seen.applied.index >= index).await;
+        Ok(index)
+    }
+
+    /// Whether the metrics show this in time.
+    async fn shows(&self, holds: impl Fn(&Seen<R::Id, R::Node>) -> bool + Send + Sync) -> bool {
+        let waiting = async {
+            while !self.raft.seen().is_ok_and(|seen| holds(&seen)) {
+                sleep(PAUSE).await;
+            }
+        };
+        timeout(SHOW_LIMIT, waiting).await.is_ok()
+    }
+}
+
+fn server_id(id: &impl fmt::Display) -> ServerId {
+    id.to_string().into()
+}
+
+#[async_trait]
+impl<R: Engine> Cluster for OpenRaftCluster<R> {
+    fn capabilities(&self) -> Capabilities {
+        R::capabilities()
+    }
+
+    async fn view(&self) -> Result<ClusterView, ClusterError> {
+        let seen = self.raft.seen()?;
+        *self.shown.lock() = Some(seen.configuration.index);
+        let stats = |id: &R::Id| {
+            let matched = seen.matched.get(id).copied().unwrap_or_default();
+            let last_contact = seen.contacts.as_ref().and_then(|contacts| contacts.get(id).copied());
+            (server_id(id), ServerStats { last_contact, last_term: matched.term, last_index: matched.index })
+        };
+        let mut view = ClusterView {
+            id: server_id(&seen.id),
+            term: seen.term,
+            leader: seen.leader.as_ref().map(server_id),
+            is_leader: seen.leads,
+            ready: seen.leads && seen.applied.term == seen.term,
+            configuration: self.configuration(&seen),
+            configuration_index: seen.configuration.index,
+            configuration_committed: seen.applied.index >= seen.configuration.index,
+            last: EntryId { term: if seen.leads { seen.term } else { seen.applied.term }, index: seen.last },
+            stats: seen.nodes.keys().filter(|id| seen.leads && **id != seen.id).map(stats).collect(),
+            installing: BTreeSet::new(),
+        };
+        if seen.contacts.is_none() {
+            self.progress.lock().measure(&mut view, Instant::now());
+        }
+        Ok(view)
+    }
+
+    /// Also finishes a change that an earlier leader has left joint. openraft does not, and until then
+    /// autopilot would take no step.
+    async fn caught_up(&self) -> Result<(), ClusterError> {
+        self.raft.linearizable_read().await?;
+        let seen = self.leading()?;
+        if seen.voters.len() > 1 && seen.configuration.term != seen.term {
+            let finish = Change::Votes { gain: BTreeSet::new(), lose: BTreeSet::new(), retain: true };
+            self.perform(finish, seen.configuration.index).await?;
+        }
+        Ok(())
+    }
+
+    async fn add_nonvoter(
+        &self,
+        id: ServerId,
+        address: ServerAddress,
+        expected: Option<LogIndex>,
+    ) -> Result<LogIndex, ClusterError> {
+        self.change_members(vec![ConfigurationChange::AddNonvoter { id, address }], expected).await
+    }
+
+    async fn add_voter(
+        &self,
+        id: ServerId,
+        address: ServerAddress,
+        expected: Option<LogIndex>,
+    ) -> Result<LogIndex, ClusterError> {
+        self.change_members(vec![ConfigurationChange::AddVoter { id, address }], expected).await
+    }
+
+    async fn demote_voter(&self, id: ServerId, expected: Option<LogIndex>) -> Result<LogIndex, ClusterError> {
+        self.change_members(vec![ConfigurationChange::DemoteVoter { id }], expected).await
+    }
+
+    async fn remove_server(
+        &self,
+        id: ServerId,
+        expected: Option<LogIndex>,
+    ) -> Result<LogIndex, ClusterError> {
+        self.change_members(vec![ConfigurationChange::RemoveServer { id }], expected).await
+    }
+
+    async fn change_members(
+        &self,
+        changes: Vec<ConfigurationChange>,
+        expected: Option<LogIndex>,
+    ) -> Result<LogIndex, ClusterError> {
+        let seen = self.leading()?;
+        let (before, index) = (self.configuration(&seen), seen.configuration.index);
+        // Autopilot names no configuration to an engine that cannot compare. It has decided on its last view.
+        let shown = self.shown.lock().filter(|_| !R::capabilities().compare_and_set);
+        if expected.or(shown).is_some_and(|expected| expected != index) {
+            return Err(ClusterError::ConfigurationMoved { index });
+        }
+        if seen.applied.term != seen.term {
+            return Err(ClusterError::NotReady);
+        }
+        if before.is_joint() || seen.applied.index < index {
+            return Err(ClusterError::ChangeInProgress { index });
+        }
+        match before.apply_all(&changes)?.settled() {
+            after if after == before => Ok(index),
+            after => self.perform(self.difference(&seen, &before, &after)?, index).await,
+        }
+    }
+
+    async fn transfer_leadership(&self, to: ServerId) -> Result<(), ClusterError> {
+        let seen = self.leading()?;
+        let heir = seen.nodes.keys().find(|id| server_id(id) == to);
+        let heir = heir.ok_or_else(|| ConfigurationError::UnknownServer { id: to.clone() })?;
+        if *heir == seen.id || !seen.voters.iter().all(|voters| voters.contains(heir)) {
+            return Err(ClusterError::Refused { reason: format!("{to} is no other voter") });
+        }
+        self.raft.begin_transfer(heir.clone()).await?;
+        match self.shows(|seen| seen.leader.as_ref() == Some(heir)).await {
+            true => Ok(()),
+            false => {
+                Err(unknown(format!("{to} does not lead yet; does the network implement `transfer_leader`?")))
+            }
+        }
+    }
+}
+
+struct Following<R> {
+    raft: R,
+    told: Option<Leadership>,
+}
+
+#[async_trait]
+impl<R: Engine> LeadershipSource for Following<R> {
+    async fn next(&mut self) -> Option<Leadership> {
+        loop {
+            let Seen { leads, term, .. } = self.raft.seen().ok()?;
+            let now = if leads { Leadership::Leader { term } } else { Leadership::Follower };
+            if self.told.replace(now) != Some(now) {
+                return Some(now);
+            }
+            sleep(PAUSE).await;
+        }
+    }
+}

@@ -1,0 +1,32 @@
+//! Contacts where openraft tells of none: a server is in contact while it takes the entries that there are.
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use autopilot::{ClusterView, LogIndex, ServerId, Term};
+
+/// What the look before has shown.
+#[derive(Debug, Default)]
+pub(crate) struct Progress {
+    term: Term,
+    last: LogIndex,
+    /// How far each server was, and when it was last in contact.
+    servers: BTreeMap<ServerId, (LogIndex, Option<Instant>)>,
+}
+
+impl Progress {
+    /// Fills in the contacts.
+    pub(crate) fn measure(&mut self, view: &mut ClusterView, now: Instant) {
+        let new = Self { term: view.term, last: view.last.index, servers: BTreeMap::new() };
+        let before = std::mem::replace(self, new);
+        for (id, stats) in &mut view.stats {
+            let contact = match before.servers.get(id).filter(|_| before.term == view.term) {
+                Some((had, _)) if stats.last_index > *had || stats.last_index >= before.last => Some(now),
+                Some((_, contact)) => *contact,
+                None => (stats.last_index >= view.last.index).then_some(now),
+            };
+            stats.last_contact = contact.map(|at| now - at);
+            self.servers.insert(id.clone(), (stats.last_index, contact));
+        }
+    }
+}

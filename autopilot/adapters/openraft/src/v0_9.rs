@@ -1,0 +1,68 @@
+//! openraft 0.9.
+
+use async_trait::async_trait;
+use autopilot::{Capabilities, ClusterError, EntryId, LogIndex, Term};
+use openraft09::impls::OneshotResponder;
+use openraft09::{ChangeMembers, LogId, Raft, RaftTypeConfig};
+
+use crate::engine::{Change, Engine, Seen, unavailable, unknown};
+
+#[async_trait]
+impl<C: RaftTypeConfig<Responder = OneshotResponder<C>>> Engine for Raft<C> {
+    type Id = C::NodeId;
+    type Node = C::Node;
+
+    fn capabilities() -> Capabilities {
+        Capabilities { transfer: false, compare_and_set: false, ..Capabilities::default() }
+    }
+
+    fn seen(&self) -> Result<Seen<Self::Id, Self::Node>, ClusterError> {
+        let metrics = self.metrics().borrow().clone();
+        metrics.running_state.map_err(unavailable)?;
+        let entry = |id: &LogId<C::NodeId>| EntryId::new(id.leader_id.term, id.index);
+        let (members, matched) = (metrics.membership_config, metrics.replication.into_iter().flatten());
+        Ok(Seen {
+            id: metrics.id,
+            term: Term(metrics.current_term),
+            leader: metrics.current_leader,
+            leads: metrics.state.is_leader(),
+            last: LogIndex(metrics.last_log_index.unwrap_or_default()),
+            applied: metrics.last_applied.as_ref().map(entry).unwrap_or_default(),
+            configuration: members.log_id().as_ref().map(entry).unwrap_or_default(),
+            voters: members.membership().get_joint_config().clone(),
+            nodes: members.nodes().map(|(id, node)| (id.clone(), node.clone())).collect(),
+            matched: matched.filter_map(|(id, matched)| Some((id, entry(&matched?)))).collect(),
+            contacts: None,
+        })
+    }
+
+    async fn linearizable_read(&self) -> Result<(), ClusterError> {
+        self.ensure_linearizable().await.map(drop).map_err(unavailable)
+    }
+
+    async fn change(
+        &self,
+        change: Change<Self::Id, Self::Node>,
+        _: LogIndex,
+    ) -> Result<LogIndex, ClusterError> {
+        let (change, retain) = match change {
+            Change::AddLearner(id, node) => (ChangeMembers::AddNodes([(id, node)].into()), true),
+            Change::RemoveLearner(id) => (ChangeMembers::RemoveNodes([id].into()), true),
+            Change::Votes { gain, lose, retain } if lose.is_empty() => {
+                (ChangeMembers::AddVoterIds(gain), retain)
+            }
+            Change::Votes { gain, lose, retain } if gain.is_empty() => {
+                (ChangeMembers::RemoveVoters(lose), retain)
+            }
+            // To name all voters would undo a change that somebody else makes at this moment.
+            Change::Votes { .. } => {
+                return Err(ClusterError::Unsupported { what: "move a vote in one step" });
+            }
+        };
+        Ok(LogIndex(self.change_membership(change, retain).await.map_err(unknown)?.log_id.index))
+    }
+
+    async fn begin_transfer(&self, _: Self::Id) -> Result<(), ClusterError> {
+        Err(ClusterError::Unsupported { what: "hand over leadership" })
+    }
+}
