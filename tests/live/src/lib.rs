@@ -29,6 +29,11 @@ struct Embedding;
 #[doc = include_str!("../../../docs/election.md")]
 struct Election;
 
+/// The program for etcd in docs/engines.md compiles.
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/engines.md")]
+struct Engines;
+
 pub mod agent;
 pub mod blocks;
 pub mod cluster;
