@@ -91,7 +91,8 @@ fn nothing_is_left_over_in_the_source() {
     // Put together here so that this file does not find itself.
     let marks =
         [["TO", "DO"], ["FIX", "ME"], ["XX", "X"], ["dbg", "!("], ["todo", "!("], ["unimplemented", "!("]];
-    let attributes = [["#[ig", "nore"]];
+    // An ignored test needs a reason.
+    let attributes = [["#[ig", "nore]"]];
     let mut found = Vec::new();
     for source in product() {
         for [a, b] in marks.iter().chain(&attributes) {
