@@ -38,6 +38,11 @@ impl Cluster for Raft {
         Ok(())
     }
 
+    async fn write_noop(&self) -> Result<(), ClusterError> {
+        let written = self.barrier().await;
+        written.map(drop).map_err(|error| ClusterError::OutcomeUnknown { reason: error.to_string() })
+    }
+
     async fn add_nonvoter(
         &self,
         id: ServerId,
@@ -94,6 +99,10 @@ impl Cluster for WeakRaft {
 
     async fn caught_up(&self) -> Result<(), ClusterError> {
         running(self)?.caught_up().await
+    }
+
+    async fn write_noop(&self) -> Result<(), ClusterError> {
+        running(self)?.write_noop().await
     }
 
     async fn add_nonvoter(
@@ -173,7 +182,7 @@ fn view(id: &ServerId, metrics: &Metrics, now: Time) -> ClusterView {
         let own = ServerStats {
             last_contact: Some(Duration::ZERO),
             last_term: metrics.last.term,
-            last_index: metrics.last.index,
+            last_index: metrics.durable_index,
         };
         stats.insert(id.clone(), own);
     }

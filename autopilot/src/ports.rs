@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use raft_types::{ConfigurationChange, LogIndex, ServerAddress, ServerId};
 
 use crate::model::{
-    Capabilities, ClusterError, ClusterView, Config, Event, KnownServer, Ledger, ServerStats, State,
+    Capabilities, ClusterError, ClusterView, Config, Event, Finding, KnownServer, Ledger, ServerStats, State,
     Witnesses,
 };
 use crate::promoter::Promoter;
@@ -45,6 +45,44 @@ pub trait Cluster: Send + Sync + 'static {
     /// # Errors
     /// Nothing is changed by asking; any error may be retried.
     async fn caught_up(&self) -> Result<(), ClusterError> {
+        Ok(())
+    }
+
+    /// Appends an entry that has no effect on the state machine. Autopilot then watches
+    /// [`ClusterView::stats`] to learn which servers persist it. The call may wait for the commit.
+    ///
+    /// The default returns [`ClusterError::Unsupported`]. Servers then only have to hold the leader's whole
+    /// log, so a disk that hangs in an idle cluster goes unnoticed until the next write.
+    ///
+    /// # Errors
+    /// The entry may or may not have been appended. A retry is safe.
+    async fn write_noop(&self) -> Result<(), ClusterError> {
+        Err(ClusterError::Unsupported { what: "write a no-op" })
+    }
+
+    /// Returns whether a no-op would interrupt other work right now, such as a snapshot transfer. Autopilot
+    /// then skips its periodic probe, but still writes a no-op before it acts. Default: false.
+    fn noop_is_disruptive(&self) -> bool {
+        false
+    }
+
+    /// Returns the conditions that keep the cluster from taking writes, such as an exhausted quota. Called in
+    /// each round, right after [`Cluster::view`]. While there is an alarm, the cluster is unhealthy, autopilot
+    /// takes no step and no member is safe to stop. Default: none.
+    ///
+    /// # Errors
+    /// An error counts like one of [`Cluster::view`]. A retry is safe.
+    async fn alarms(&self) -> Result<Vec<Finding>, ClusterError> {
+        Ok(Vec::new())
+    }
+
+    /// Leaves the joint configuration in force, if there is one. Called when a committed joint configuration
+    /// lasts from one round to the next. The default does nothing, for an engine that always finishes a change
+    /// by itself.
+    ///
+    /// # Errors
+    /// As for [`Cluster::add_nonvoter`]. Autopilot tries again in the next round.
+    async fn finish_joint_change(&self) -> Result<(), ClusterError> {
         Ok(())
     }
 
@@ -164,6 +202,13 @@ pub trait ApplicationIntegration: Send + Sync + 'static {
         BTreeMap::new()
     }
 
+    /// Returns how many followers can (`alive`) and cannot (`dead`) connect to this server, for an application
+    /// that forwards requests to the leader. If most cannot, the leader transfers leadership at once, so report
+    /// only failures that persist. Called in each round. Default: unknown.
+    async fn leader_reachability(&self) -> Option<Witnesses> {
+        None
+    }
+
     /// The ledger that [`ApplicationIntegration::store_ledger`] stored last, by whichever leader. Asked when
     /// a run begins to lead, and not before the engine says that everything committed by then is applied
     /// ([`Cluster::caught_up`]): so an application that keeps it in its replicated state answers from there.
@@ -229,6 +274,22 @@ impl<T: Cluster + ?Sized> Cluster for Arc<T> {
 
     async fn caught_up(&self) -> Result<(), ClusterError> {
         (**self).caught_up().await
+    }
+
+    async fn write_noop(&self) -> Result<(), ClusterError> {
+        (**self).write_noop().await
+    }
+
+    fn noop_is_disruptive(&self) -> bool {
+        (**self).noop_is_disruptive()
+    }
+
+    async fn alarms(&self) -> Result<Vec<Finding>, ClusterError> {
+        (**self).alarms().await
+    }
+
+    async fn finish_joint_change(&self) -> Result<(), ClusterError> {
+        (**self).finish_joint_change().await
     }
 
     async fn add_nonvoter(
@@ -302,6 +363,10 @@ impl<T: ApplicationIntegration + ?Sized> ApplicationIntegration for Arc<T> {
 
     async fn witnesses(&self, silent: &[ServerId]) -> BTreeMap<ServerId, Witnesses> {
         (**self).witnesses(silent).await
+    }
+
+    async fn leader_reachability(&self) -> Option<Witnesses> {
+        (**self).leader_reachability().await
     }
 
     async fn load_ledger(&self) -> Result<Option<StoredLedger>, ApplicationError> {

@@ -176,7 +176,7 @@ fn whether_a_server_may_stop_depends_on_who_stays() {
     let leaving = three().with(|inputs| {
         inputs.hand.leaving.insert(id("n3"), inputs.now + Duration::from_secs(1));
     });
-    assert_eq!(ask(&leaving, "n2").0, ["quorum-after"], "another was let go a moment ago");
+    assert_eq!(ask(&leaving, "n2").0, ["quorum-after", "stop-hold"], "another was let go a moment ago");
     let full = three().with(|inputs| {
         let leaving = (0..Hand::ORDERS_MAX).map(|number| id(&format!("gone{number}")));
         inputs.hand.leaving.extend(leaving.map(|id| (id, inputs.now + Duration::from_secs(1))));

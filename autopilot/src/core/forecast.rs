@@ -8,6 +8,7 @@ use raft_types::{LogIndex, Term, Time};
 use serde::{Deserialize, Serialize};
 
 use super::inputs::{Inputs, Mode, Round};
+use super::progress;
 use crate::model::{Action, Actor, Performed, PlannedStep, Step, duration_text};
 use crate::promoter::Promoter;
 
@@ -94,6 +95,7 @@ impl Proposal {
             paper.memory = std::mem::take(&mut round.memory);
             // The clock of the paper jumps, and that is no reason to doubt what is seen on it.
             paper.memory.last_state_at = Some(paper.now);
+            paper.memory.servers.values_mut().filter(|seen| seen.healthy).for_each(progress::reset);
             if let (true, Some(last)) = (stepped, proposal.steps.last()) {
                 note(&mut paper, &last.planned);
             }

@@ -11,7 +11,9 @@ use raft_types::{EntryId, LogIndex, ServerId, Term, Time};
 
 use super::flaps;
 use super::inputs::Inputs;
-use crate::model::{Config, HealthPolicy, HealthReason, NodeStatus, ServerHealth, ServerMemory, ServerStats};
+use crate::model::{
+    Config, HealthPolicy, HealthReason, NodeStatus, ServerHealth, ServerMemory, ServerStats, Witnesses,
+};
 
 /// The newest measurement of a server, with its time.
 #[derive(Clone, Copy, Debug)]
@@ -106,11 +108,12 @@ pub(super) fn sample(
 }
 
 /// Judges one server, into `health`. `seen` is what was seen of it before, and is brought up to date;
-/// `before` tells whether anything was.
+/// `before` tells whether anything was. `fault` is a stall or an unreachable leader, and counts at once.
 pub(super) fn judge(
     by: &Thresholds<'_>,
     status: NodeStatus,
     sample: &Sample,
+    fault: Option<HealthReason>,
     seen: &mut ServerMemory,
     before: bool,
     health: &mut ServerHealth,
@@ -130,13 +133,20 @@ pub(super) fn judge(
         sampled_verdict(seen, policy, was_healthy, doubts.is_empty())
     };
     // Beside another reason there is no doubt left.
-    if verdict.is_some() || !reasons.is_empty() {
+    if verdict.is_some() || fault.is_some() || !reasons.is_empty() {
         reasons.extend(verdict.flatten());
         reasons.append(doubts);
+    }
+    // Silence already explains a lack of progress.
+    if !reasons.iter().any(HealthReason::is_silence) {
+        reasons.extend(fault);
     }
     let healthy = reasons.is_empty();
     if was_healthy != Some(healthy) {
         (seen.since, seen.credit) = (now, Duration::ZERO);
+    }
+    if !healthy && matches!(status, NodeStatus::Alive | NodeStatus::Unknown) {
+        seen.credit = now.since(seen.since);
     }
     // A leader that has lost its place says nothing about the others.
     let turned_bad =
@@ -145,6 +155,14 @@ pub(super) fn judge(
     seen.healthy = healthy;
     seen.proven |= healthy;
     (health.healthy, health.stable_since) = (healthy, seen.since);
+}
+
+/// Returns the reason if this is the leader and most followers cannot connect to it.
+pub(super) fn unreachable(inputs: &Inputs, id: &ServerId, status: NodeStatus) -> Option<HealthReason> {
+    let Witnesses { dead, alive } = *inputs.witnesses.get(id)?;
+    let leads = inputs.view.is_leader && inputs.view.id == *id && status == NodeStatus::Alive;
+    (leads && dead > alive)
+        .then(|| HealthReason::Unreachable { failed: dead, of: dead.saturating_add(alive) })
 }
 
 /// What counts at once: without a leader, by the word of the application, or without a measurement.

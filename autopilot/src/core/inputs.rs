@@ -47,6 +47,7 @@ pub struct Inputs {
     #[serde(default)]
     pub orders_unread: Option<String>,
     /// What other servers say about those that the leader does not hear from, if anybody was asked.
+    /// The leader's own entry counts the followers that can and cannot connect to it.
     #[serde(default)]
     pub witnesses: BTreeMap<ServerId, Witnesses>,
     /// The promoter that does not answer, if it does not: then none is asked. Everybody is judged, nobody

@@ -8,9 +8,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::flaps;
 use super::hash::fnv;
 use super::inputs::Inputs;
+use super::{flaps, progress};
 use crate::model::{
     CHANGES_REMEMBERED_MAX, Config, Hand, Ledger, LedgerError, Memory, Order, ServerMemory, State,
 };
@@ -158,6 +158,7 @@ impl Ledger {
                 false => Duration::ZERO,
             };
             (seen.since, seen.stats_at, seen.sampled_at) = (ORIGIN, None, None);
+            progress::reset(seen);
         }
         // This leader is not ill because the last one was.
         (memory.first_state_at, memory.last_state_at, memory.suspended) = (None, None, None);

@@ -5,14 +5,15 @@
 //! to remove it: then it is missed, and that number stays. When a person, a promoter or a server that leaves
 //! lowers the number of voters, the number follows.
 //!
-//! All steps together have a rate. Removals have a budget and a cool-down, whatever their cause.
+//! All steps together have a rate. Removals have a budget and a cool-down, whatever their cause. Repairs
+//! are exempt from all three.
 
 use std::time::Duration;
 
 use raft_types::Time;
 
 use super::inputs::Inputs;
-use crate::model::{Config, Reason, State};
+use crate::model::{Config, Reason, ServerState, State, Step};
 
 /// Whether so many voters may be left.
 pub(super) fn min_quorum(config: &Config, voters: usize) -> Result<(), Reason> {
@@ -65,6 +66,27 @@ pub(super) fn may_shrink(config: &Config, state: &State) -> Result<(), Reason> {
         return Err(Reason::Floor { voters: left, size });
     }
     Ok(())
+}
+
+/// Returns whether the server is an unhealthy voter whose replacement already votes.
+pub(super) fn is_replaced(state: &State, server: &ServerState) -> bool {
+    let voters = state.voters.len();
+    server.is_voter() && !server.health.healthy && state.stable_size.is_some_and(|size| voters > size)
+}
+
+/// Returns whether the step is part of replacing an unhealthy or lost voter, or an unhealthy leader.
+pub(super) fn is_repair(state: &State, step: &Step) -> bool {
+    let unhealthy = |id| state.server(id).is_some_and(|server| !server.health.healthy);
+    match step {
+        Step::Swap { out, .. } => unhealthy(out),
+        Step::Promote { .. } => {
+            state.healthy_voters_count() < state.voters.len().max(state.stable_size.unwrap_or(0))
+        }
+        Step::Demote { id } | Step::Remove { id, .. } => {
+            state.server(id).is_some_and(|it| is_replaced(state, it))
+        }
+        Step::Transfer { .. } => state.leader.as_ref().is_some_and(unhealthy),
+    }
 }
 
 /// How long until fewer than `max` of these times lie within the last `window`; `None` if that is so now.

@@ -6,24 +6,30 @@
 //! safety and limits) → plan (at most one step) → why each server does not vote yet → events. Nothing here
 //! reads a clock, asks anybody or performs anything.
 //!
-//! [`Run`] carries what one round leaves to the next.
+//! [`Run`] carries what one round leaves to the next. Before the driver performs a step, it checks
+//! [`Conditions`] for alarms and confirms the step with a [`Probe`].
 //!
 //! Not here: gathering the inputs and performing the step, which are the driver's.
 
 mod add;
+mod conditions;
 mod drain;
+mod evacuate;
 mod events;
 mod explain;
 mod flaps;
 mod forecast;
 mod hash;
 mod health;
+mod holds;
 mod inputs;
 mod leave;
 mod ledger;
 mod limits;
 mod plan;
 mod policy;
+mod probe;
+mod progress;
 pub(crate) mod removal;
 mod replay;
 mod returning;
@@ -31,6 +37,7 @@ mod reuse;
 mod run;
 mod safe_to_stop;
 mod safety;
+mod shortfall;
 mod state;
 mod suspension;
 mod swap;
@@ -38,12 +45,14 @@ mod tolerance;
 mod wishes;
 
 pub use add::{AddPlan, AddRefusal, may_evict, plan_add};
+pub use conditions::Conditions;
 pub use drain::successor;
 pub use explain::{Explanation, Fact, Topic, explain};
 pub use forecast::{Proposal, ProposedStep};
 pub use inputs::{CoolDown, Inputs, KnownServers, Mode, News, Round, SilentPromoter};
 pub use leave::{Leave, leave};
 pub use ledger::Takeover;
+pub use probe::Probe;
 pub use replay::{Record, RecordedRound, Replay, ReplayedRound, replay};
 pub use reuse::Spare;
 pub use run::{Gathered, Run, everybody_answered, expected};
@@ -90,8 +99,7 @@ impl Round {
     }
 }
 
-/// Everything that could be done: a vote that changes hands, what was ordered, what the promoter wishes, who
-/// is dead.
+/// Collects the candidate steps, most urgent first.
 fn consider(
     inputs: &Inputs,
     input: &PromoterInput<'_>,
@@ -102,7 +110,7 @@ fn consider(
     let wanted = wishes::wishes(inputs, input, safety, policy);
     let removals = removal::removals(inputs, input, safety, policy);
     let swap = swap::swap(inputs, input.config, state, safety, &wanted, &removals);
-    let mut wishes: Vec<_> = swap.into_iter().collect();
+    let mut wishes: Vec<_> = evacuate::transfer(inputs, state).into_iter().chain(swap).collect();
     wishes.extend(drain::drains(inputs, state, safety));
     wishes.extend(wanted);
     Considered { wishes, removals: removals.into_iter().map(|removal| removal.candidate).collect() }

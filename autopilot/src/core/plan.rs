@@ -58,31 +58,39 @@ pub(super) fn plan(
         plan.decisions.push(Decision { server, action, verdict: Verdict::Refused, reason });
     }
     let gate = gate(inputs);
-    let unasked = gate.clone().or_else(|| unasked_gate(inputs, config));
-    let for_wishes = unasked.or(match inputs.mode {
-        Mode::Watch | Mode::Prune => Some(Reason::NextRound),
-        Mode::Reconcile => None,
-    });
-    let for_removals = match inputs.mode {
-        Mode::Prune => gate,
-        Mode::Watch | Mode::Reconcile => for_wishes.clone(),
-    };
-    for candidate in considered.wishes {
-        consider(inputs, &mut plan, candidate, for_wishes.as_ref(), suspended);
+    let unasked = gate.clone().or_else(|| unasked_gate(inputs));
+    let rate = limits::rate(inputs, config);
+    let not_due = (inputs.mode != Mode::Reconcile).then_some(Reason::NextRound);
+    let mut retry = None;
+    for candidate in considered.wishes.into_iter().chain(considered.removals) {
+        let repair =
+            candidate.judged.as_ref().ok().filter(|(step, _)| limits::is_repair(state, step)).cloned();
+        let gate = match (inputs.mode, candidate.action) {
+            (Mode::Prune, Action::Remove) => gate.as_ref(),
+            _ => unasked.as_ref().or(rate.as_ref().filter(|_| repair.is_none())).or(not_due.as_ref()),
+        };
+        let at = plan.decisions.len();
+        consider(inputs, &mut plan, candidate, gate, suspended);
+        if matches!(plan.decisions[at].reason, Reason::CoolDown { .. }) {
+            retry = repair.map(|repair| (at, repair)).or(retry);
+        }
     }
-    for candidate in considered.removals {
-        consider(inputs, &mut plan, candidate, for_removals.as_ref(), suspended);
+    // The cool-down after a failure only serves to give other steps a turn, so it does not delay a repair.
+    let degraded = state.healthy_voters_count() < state.voters.len() && inputs.mode == Mode::Reconcile;
+    if let Some((at, (step, reason))) = retry.filter(|_| degraded && plan.step.is_none()) {
+        (plan.decisions[at].verdict, plan.decisions[at].reason) = (Verdict::Chosen, reason.clone());
+        plan.step = Some(PlannedStep { step, reason });
     }
     plan
 }
 
 /// Why nothing may be changed without being asked.
-fn unasked_gate(inputs: &Inputs, config: &Config) -> Option<Reason> {
+fn unasked_gate(inputs: &Inputs) -> Option<Reason> {
     if !inputs.reconciliation_enabled {
         return Some(Reason::ReconciliationDisabled);
     }
     let (hand, now) = (&inputs.hand, inputs.now);
-    hand.pause(now).or_else(|| hand.maintenance(None, now)).or_else(|| limits::rate(inputs, config))
+    hand.pause(now).or_else(|| hand.maintenance(None, now))
 }
 
 /// Why nobody may change members in this round, requests included.

@@ -10,7 +10,9 @@ use super::limits;
 use super::plan::Candidate;
 use super::policy::Policy;
 use super::safety::Safety;
-use crate::model::{Action, Config, DeadClass, NodeStatus, Reason, ServerState, State, Step, Witnesses};
+use crate::model::{
+    Action, Config, DeadClass, NodeStatus, Reason, ServerMemory, ServerState, State, Step, Witnesses,
+};
 use crate::promoter::{DeadServers, PromoterInput};
 
 /// One removal that was considered.
@@ -99,30 +101,44 @@ fn judge(
             .and_then(|()| corroborated(inputs, input.config, server))
             .and_then(|()| grace(inputs, input, server, policy)),
     };
-    let in_time = surely_dead.and_then(|()| match asked {
-        true => Ok(()),
-        false => limits::removal_pace(inputs, input.config, server.is_voter()),
-    });
+    let in_time =
+        surely_dead.clone().and_then(|()| match asked || limits::is_replaced(input.state, server) {
+            true => Ok(()),
+            false => limits::removal_pace(inputs, input.config, server.is_voter()),
+        });
     let cause = if server.known { Reason::Failed { status: server.node_status } } else { Reason::Stale };
     let replaceable =
-        (server.is_voter() && may_go.is_ok() && in_time.is_ok()).then(|| (class, cause.clone()));
+        (server.is_voter() && may_go.is_ok() && surely_dead.is_ok()).then(|| (class, cause.clone()));
     let step = Step::Remove { id: server.id.clone(), class };
     let judged = may_go.and(numbers).and(in_time).map(|()| (step, cause));
     let candidate = Candidate { server: server.id.clone(), action: Action::Remove, judged };
     Removal { candidate, replaceable }
 }
 
-/// Whether a voter may lose its vote because a promoter wishes it. For an unhealthy voter that is a removal
-/// by another name, so the limits of removals hold. Other servers are asked only about one that the
-/// application calls dead: they would contradict if it were merely behind.
-pub(super) fn vote_lost(inputs: &Inputs, config: &Config, server: &ServerState) -> Result<(), Reason> {
+/// Checks a demotion that the promoter requests. Demoting an unhealthy voter that has no replacement shrinks the
+/// cluster like a removal, so the limits of removals apply.
+pub(super) fn vote_lost(
+    inputs: &Inputs,
+    input: &PromoterInput<'_>,
+    server: &ServerState,
+) -> Result<(), Reason> {
     if server.health.healthy {
         return Ok(());
     }
-    if server.node_status != NodeStatus::Alive && !left_on_purpose(server) {
-        corroborated(inputs, config, server)?;
+    witnessed(inputs, input.config, server)?;
+    match limits::is_replaced(input.state, server) {
+        true => Ok(()),
+        false => limits::removal_pace(inputs, input.config, true),
     }
-    limits::removal_pace(inputs, config, true)
+}
+
+/// Checks that enough witnesses confirm the failure. They are only asked about a server that the application
+/// does not report as alive: they would contradict if it were merely behind.
+pub(super) fn witnessed(inputs: &Inputs, config: &Config, server: &ServerState) -> Result<(), Reason> {
+    match server.node_status == NodeStatus::Alive || left_on_purpose(server) {
+        true => Ok(()),
+        false => corroborated(inputs, config, server),
+    }
 }
 
 fn left_on_purpose(server: &ServerState) -> bool {
@@ -189,7 +205,8 @@ fn grace(
     if silent_for <= input.config.last_contact_threshold {
         return Err(Reason::StillAnswers { last_contact: silent_for });
     }
-    let down_for = inputs.now.since(server.health.stable_since);
+    let before = inputs.memory.servers.get(&server.id).filter(|seen| !seen.healthy);
+    let down_for = inputs.now.since(before.map_or(server.health.stable_since, ServerMemory::dead_since));
     match required.saturating_sub(down_for.min(silent_for)) {
         Duration::ZERO => Ok(()),
         left => Err(Reason::Grace { left, required }),

@@ -125,7 +125,13 @@ impl History {
     /// elsewhere.
     fn goes_on(&self, next: &Memory) -> bool {
         let about_health = |memory: &Memory| (memory.first_state_at, memory.stable_size);
-        about_health(&self.recorded) == about_health(next) && self.recorded.servers == next.servers
+        // A probe moves the stall timer between two rounds.
+        let servers = |memory: &Memory| {
+            let mut servers = memory.servers.clone();
+            servers.values_mut().for_each(|seen| seen.progress_at = None);
+            servers
+        };
+        about_health(&self.recorded) == about_health(next) && servers(&self.recorded) == servers(next)
     }
 
     /// The replay's judgement, and what was done before the next record. Where the replay judged as it was

@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use raft_types::{LogIndex, ServerId, Term, Time};
 
+use super::holds::Holds;
 use super::inputs::{CoolDown, Inputs, KnownServers, Mode};
-use super::returning;
+use super::probe::Probe;
+use super::{evacuate, progress, returning};
 use crate::model::{
     Capabilities, ClusterError, ClusterView, Config, Hand, HealthReason, KnownServer, Memory, NodeStatus,
     Performed, Plan, ServerState, ServerStats, State, Step, Witnesses,
@@ -21,6 +23,9 @@ const COOL_DOWN_INTERVALS: u32 = 2;
 /// How many steps may be waiting after a failure: far more than can fail within the time that each waits.
 /// Beyond that the one that has waited for longest waits no more.
 const COOL_DOWNS_MAX: usize = 64;
+/// The bounds of the time between two periodic probes, which otherwise is the reconcile interval.
+const PROBE_INTERVAL_MIN: Duration = Duration::from_secs(5);
+const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
 /// What one run carries from round to round.
 ///
@@ -42,6 +47,10 @@ pub struct Run {
     known_at: Time,
     cool_downs: Vec<CoolDown>,
     next_reconcile: Time,
+    last_probe: Time,
+    holds: Holds,
+    /// When the demotion of each unhealthy server was charged to the removal budget.
+    charged: BTreeMap<ServerId, Time>,
 }
 
 /// What the engine, the people and the application said for one round, beside what [`Run::heard`] took.
@@ -75,6 +84,9 @@ impl Run {
             known_at: now,
             cool_downs: Vec::new(),
             next_reconcile: now + reconcile,
+            last_probe: now,
+            holds: Holds::default(),
+            charged: BTreeMap::new(),
         }
     }
 
@@ -111,6 +123,37 @@ impl Run {
     #[must_use]
     pub fn awaits_vote(&self, state: &State, now: Time) -> bool {
         self.config.as_ref().is_some_and(|config| returning::is_awaited(&self.memory, config, state, now))
+    }
+
+    /// Makes the next update a reconcile if the leader should transfer leadership because it is unhealthy.
+    pub fn check_leader(&mut self, state: &State) {
+        if evacuate::cause(state).is_some() {
+            self.reconcile_soon(state.at);
+        }
+    }
+
+    /// Returns whether the periodic probe is due, and if so schedules the next one.
+    pub fn probe_due(&mut self, now: Time) -> bool {
+        let interval = self.reconcile.clamp(PROBE_INTERVAL_MIN, PROBE_INTERVAL_MAX);
+        // Updates are not exactly periodic, and missing one would add a whole update interval.
+        let due = now.since(self.last_probe) + self.update / 2 >= interval;
+        if due {
+            self.last_probe = now;
+        }
+        due
+    }
+
+    /// Records a finished probe: the time for which it waited for a server counts towards that server's stall.
+    pub fn probed(&mut self, probe: &Probe) {
+        for (id, seen) in self.memory.servers.iter_mut().filter(|(_, seen)| seen.healthy) {
+            seen.progress_at = seen.progress_at.or(probe.lacking_since(id));
+        }
+    }
+
+    /// Ends the `safe_to_stop` holds of servers that have restarted and are healthy, and returns those servers.
+    /// Call it after each round and after placing a hold.
+    pub fn end_holds(&mut self, hand: &mut Hand, state: &State) -> Vec<ServerId> {
+        self.holds.end(hand, state, &self.known)
     }
 
     /// Takes what the application answered. `config` is `None` when it did not answer or with something
@@ -190,6 +233,7 @@ impl Run {
         if self.memory.last_state_at.is_some_and(|at| now.since(at) > self.age_max()) {
             self.memory.first_state_at = None;
             self.memory.servers.values_mut().for_each(|s| (s.since, s.credit) = (now, Duration::ZERO));
+            self.memory.servers.values_mut().filter(|seen| seen.healthy).for_each(progress::reset);
         }
     }
 
@@ -202,7 +246,30 @@ impl Run {
 
     /// Notes that a step was performed.
     pub fn performed(&mut self, step: &Step, how: &Performed<'_>) {
+        match step {
+            Step::Demote { id } if self.memory.servers.get(id).is_some_and(|seen| !seen.healthy) => {
+                self.refund(id);
+                self.charged.insert(id.clone(), how.at);
+            }
+            Step::Remove { id, .. } | Step::Swap { out: id, class: Some(_), .. } => self.refund(id),
+            _ => {}
+        }
         self.memory.performed(step, how);
+    }
+
+    /// Notes that a server was removed on request, and whether it was a voter.
+    pub fn removed(&mut self, id: &ServerId, voted: bool, how: &Performed<'_>) {
+        self.refund(id);
+        self.memory.removed(id, voted, how);
+    }
+
+    /// Takes back the earlier charge of a server that is about to be charged again.
+    fn refund(&mut self, id: &ServerId) {
+        let removals = &mut self.memory.removals;
+        if let Some(at) = self.charged.remove(id).and_then(|at| removals.iter().position(|it| *it == at)) {
+            removals.remove(at);
+        }
+        self.charged.retain(|_, at| removals.contains(at));
     }
 
     /// Notes that a step failed. It waits then, unless the engine only says that things moved on: the next
@@ -211,6 +278,10 @@ impl Run {
     /// It waits for two intervals, and for one more for each other step that waits: so however many steps
     /// fail every time, a round comes in which all of them wait, and it is the turn of another.
     pub fn failed(&mut self, now: Time, step: &Step, error: &ClusterError) {
+        if matches!((step, error), (Step::Swap { .. }, ClusterError::Unsupported { .. })) {
+            // The same replacement is made in two steps instead.
+            self.reconcile_soon(now);
+        }
         if waits(error) {
             self.cool_downs.retain(|cool| cool.until > now && cool.step != *step);
             if self.cool_downs.len() >= COOL_DOWNS_MAX {

@@ -31,6 +31,10 @@ pub fn safe_to_stop(state: &State, hand: &Hand, server: &ServerId, now: Time) ->
         // Without a vote it is missed by nobody, even while the cluster has no quorum.
         if member.is_voter() && healthy < state.quorum {
             reasons.push(Reason::QuorumAfter { healthy, quorum: state.quorum });
+            for other in state.voters.iter().filter(|id| *id != server) {
+                let hold = hand.leaves_within(other, now);
+                reasons.extend(hold.map(|left| Reason::StopHold { server: other.clone(), left }));
+            }
         }
     }
     let others = hand.leaving.keys().filter(|id| *id != server && leaving(id)).count();

@@ -8,6 +8,7 @@ use raft_types::{Server, ServerId, Suffrage, Time};
 use super::health::{self, Thresholds};
 use super::inputs::Inputs;
 use super::policy::Policy;
+use super::progress::Progress;
 use super::reuse::{self, Spare, Walk, share};
 use super::{flaps, limits, returning, tolerance};
 use crate::model::{
@@ -88,8 +89,11 @@ fn look_at(member: &Server, sources: &mut Sources<'_>, server: &mut ServerState,
     // A member that the application does not know has left as far as it is concerned.
     let node_status = known.map_or(NodeStatus::Left, |server| server.node_status);
     let sample = health::sample(inputs, view.id == *id, measured, before);
-    health::judge(thresholds, node_status, &sample, seen, before.is_some(), &mut server.health);
-    (seen.stats, seen.stats_at) = (sample.stats, sample.at);
+    let progress = Progress::measure(inputs, config, thresholds.leader, id, &sample.stats);
+    let fault =
+        progress.stall(config, sample.at, seen).or_else(|| health::unreachable(inputs, id, node_status));
+    health::judge(thresholds, node_status, &sample, fault, seen, before.is_some(), &mut server.health);
+    (seen.stats, seen.stats_at) = (ServerStats { last_index: progress.durable, ..sample.stats }, sample.at);
     if let Some(known) = known {
         // A member that the application forgets later keeps its name, so that people know who it was, and its
         // metadata, by which a promoter tells what it was.
@@ -111,6 +115,7 @@ fn look_at(member: &Server, sources: &mut Sources<'_>, server: &mut ServerState,
     };
     let arrived_before = before.map(|before| before.stats.last_index);
     server.joining_until = health::joining_until(thresholds, id, votes, arrived_before, seen);
+    progress.finish(!votes && !seen.proven, seen);
     (server.known, server.node_status, server.suffrage) = (known.is_some(), node_status, member.suffrage);
     (server.stats, server.stats_at) = (sample.stats, sample.at);
     let required = config.server_stabilization_time;

@@ -52,14 +52,7 @@ fn in_contact(inputs: &Inputs, config: &Config, server: &ServerState) -> bool {
 fn fell_silent(inputs: &Inputs, config: &Config, server: &ServerState) -> bool {
     let health = &server.health;
     let recently = inputs.now.since(health.stable_since) < config.health.suspension;
-    recently && health.reasons.iter().any(is_silence) && server.id != inputs.view.id
-}
-
-const fn is_silence(reason: &HealthReason) -> bool {
-    matches!(
-        reason,
-        HealthReason::NoStats { .. } | HealthReason::NoContact | HealthReason::LastContact { .. }
-    )
+    recently && health.reasons.iter().any(HealthReason::is_silence) && server.id != inputs.view.id
 }
 
 /// Why nothing may be taken away now.

@@ -8,7 +8,7 @@ use raft_types::ServerId;
 
 use super::inputs::Inputs;
 use super::plan::Candidate;
-use super::removal::{Removal, vote_lost};
+use super::removal::{Removal, witnessed};
 use super::safety::Safety;
 use crate::model::{Action, Config, DeadClass, Reason, ServerState, State, Step};
 
@@ -63,17 +63,22 @@ fn unfit<'a>(
     state: &'a State,
     wishes: &'a [Candidate],
 ) -> impl Iterator<Item = Loser<'a>> {
-    let may_lose = |server: &ServerState| !server.health.healthy && vote_lost(inputs, config, server).is_ok();
+    let may_lose = |server: &ServerState| !server.health.healthy && witnessed(inputs, config, server).is_ok();
     let unfit = move |id: &ServerId| state.server(id).is_some_and(may_lose);
     wishes.iter().filter(move |wish| wish.action == Action::Demote && unfit(&wish.server)).filter_map(
         |wish| {
             let why = match &wish.judged {
-                Ok((_, why)) => why,
+                Ok((_, why)) => why.to_string(),
                 // What speaks against it is only that there would be one voter fewer.
-                Err(why @ (Reason::MinQuorum { .. } | Reason::QuorumAfter { .. })) => why,
+                Err(
+                    Reason::MinQuorum { .. }
+                    | Reason::QuorumAfter { .. }
+                    | Reason::RemovalBudget { .. }
+                    | Reason::RemovalCoolDown { .. },
+                ) => state.server(&wish.server)?.health.reasons.first()?.to_string(),
                 Err(_) => return None,
             };
-            Some(Loser { id: &wish.server, why: why.to_string(), class: None })
+            Some(Loser { id: &wish.server, why, class: None })
         },
     )
 }

@@ -12,9 +12,11 @@ use super::{removal, returning};
 use crate::model::{Action, Reason, ServerState, State, Step};
 use crate::promoter::{Changes, PromoterInput, Wish};
 
-/// The promoter's wishes in the order of hashicorp/raft-autopilot: with an odd number of voters one unhealthy
-/// voter is demoted first, so that its replacement does not make the number even while one is down; then
-/// promotions, demotions, and leadership last.
+/// Returns the promoter's promotions, demotions and leadership transfer, in that order, so that the number of
+/// voters does not fall during a replacement.
+///
+/// Without `removal.swap` the order is that of hashicorp/raft-autopilot: with an odd number of voters, one
+/// unhealthy voter is demoted first.
 pub(super) fn wishes(
     inputs: &Inputs,
     input: &PromoterInput<'_>,
@@ -38,16 +40,20 @@ pub(super) fn wishes(
             Some(reason) => return Err(reason),
             None => safety.demotion(server)?,
         }
-        removal::vote_lost(inputs, input.config, server)?;
+        removal::vote_lost(inputs, input, server)?;
         Ok(Step::Demote { id: server.id.clone() })
     });
     let transfer = judge(input.state, policy, Action::Transfer, leader.as_slice(), |_, server| {
         free(inputs, server)?;
         safety.transfer(server)?;
+        // A preferred leader that keeps failing would otherwise get leadership back every time.
+        if server.flapping_until.is_some_and(|until| until > inputs.now) {
+            return Err(safety.probation(server));
+        }
         Ok(Step::Transfer { id: server.id.clone() })
     });
     let mut ordered = Vec::new();
-    if input.state.voters.len() % 2 == 1 {
+    if !input.config.removal.swap && input.state.voters.len() % 2 == 1 {
         let unhealthy = |id: &ServerId| input.state.server(id).is_some_and(|server| !server.health.healthy);
         // The order follows what is wanted, not what is safe: safety judges each in its turn.
         let sensible = |candidate: &Candidate| {

@@ -168,7 +168,7 @@ impl Builder {
             before.stop().await;
         }
         let (requests, received) = mpsc::channel(COMMANDS_MAX);
-        let (published, Shown { state, plan, status, hand }) = Published::new();
+        let (published, Shown { state, plan, status, hand, findings }) = Published::new();
         let shared = Arc::new(Shared {
             term,
             epoch: self.clock.now(),
@@ -180,6 +180,7 @@ impl Builder {
             plan,
             status,
             hand,
+            findings,
             events: broadcast::Sender::new(Autopilot::EVENTS_MAX),
         });
         let ports = Ports {

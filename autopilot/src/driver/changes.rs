@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use super::command::Reply;
 use super::error::RequestError;
 use super::task::Task;
+use crate::core::Mode;
 use crate::model::{
     Actor, ClusterError, ClusterView, Event, EventKind, InputsHash, Performed, Plan, PlannedStep, Reason,
     Step,
@@ -187,7 +188,7 @@ impl Task {
                 done(step)
             }
             Change::Remove { id, voted } => {
-                self.run.memory.removed(id, *voted, &how);
+                self.run.removed(id, *voted, &how);
                 EventKind::Removed
             }
             Change::Add { id, .. } => {
@@ -298,7 +299,7 @@ impl Task {
     }
 
     /// Performs the step of the newest plan on the configuration it was decided on, and waits for the
-    /// outcome. Where the look that it rests on is too old by now, it is not taken, and that is said.
+    /// outcome. The step is deferred, with the reason, unless [`Task::clear`] allows it.
     ///
     /// # Errors
     /// Why it was not made, as far as anybody can tell.
@@ -309,17 +310,71 @@ impl Task {
         by: &Actor,
     ) -> Result<Option<LogIndex>, Reason> {
         let PlannedStep { step, reason } = planned;
-        let now = self.now();
-        if self.run.is_outdated(plan, now) {
-            let outdated = Reason::Outdated { age: now.since(plan.at) };
-            tracing::warn!(%step, reason = %outdated, "a step is not taken");
-            self.put_off(&outdated);
-            return Err(outdated);
+        if let Err(refusal) = self.clear(plan, &step, by).await {
+            tracing::warn!(%step, reason = %refusal, "a step is not taken");
+            self.put_off(&refusal);
+            return Err(refusal);
+        }
+        if matches!(reason, Reason::LeaderUnhealthy { .. }) {
+            // The next leader must know that this server failed, or a policy may move leadership straight back.
+            self.keep_history().await;
         }
         let inputs = self.records.newest().map(|record| record.inputs.hash_of_all());
         let basis = Basis { index: plan.configuration_index, inputs };
         let made = self.change(Asked { change: Change::Step(step), reason, by: by.clone(), basis }).await;
         made.map_err(|error| Reason::EngineRefused { error: error.to_string() })
+    }
+
+    /// Makes the last checks before a step: there is no alarm, the plan is recent, and a probe confirms it.
+    async fn clear(&mut self, plan: &Plan, step: &Step, by: &Actor) -> Result<(), Reason> {
+        self.check_plan(plan)?;
+        let state = self.shared.state.borrow().clone();
+        if let Err(refusal) = self.confirm(&state, step).await {
+            self.tell(self.event(EventKind::Refused, step.id().clone(), refusal.clone()));
+            // Another standby may be able to take over.
+            if state.healthy_voters_count() < state.voters.len() {
+                self.reconcile_soon();
+            }
+            return Err(refusal);
+        }
+        if !self.run.is_outdated(plan, self.now()) {
+            return Ok(());
+        }
+        // A slow disk held the probe up, so a new round must choose the same step.
+        let mode = self.records.newest().map_or(Mode::Watch, |record| record.inputs.mode);
+        let again = match mode == Mode::Reconcile && *by != Actor::AUTOPILOT {
+            true => self.approved_round().await.map(|round| round.plan.into()),
+            false => self.consider(mode).await,
+        };
+        let again = again.map_err(|error| Reason::EngineRefused { error: error.to_string() })?;
+        let index = again.configuration_index;
+        if index != plan.configuration_index || again.step.as_ref().is_none_or(|it| it.step != *step) {
+            return Err(Reason::Overtaken { index });
+        }
+        self.check_plan(&again)
+    }
+
+    fn check_plan(&self, plan: &Plan) -> Result<(), Reason> {
+        let now = self.now();
+        if self.run.is_outdated(plan, now) {
+            return Err(Reason::Outdated { age: now.since(plan.at) });
+        }
+        self.conditions.alarm().map_or(Ok(()), Err)
+    }
+
+    /// Asks the engine to leave a committed joint configuration that has lasted since the previous update.
+    pub(super) async fn finish_joint_change(&mut self) {
+        let state = self.shared.state.borrow().clone();
+        let abandoned = self.conditions.joint_for(state.at) > self.ports.intervals.update / 2;
+        if !abandoned || !state.configuration_committed || !self.may_write() {
+            return;
+        }
+        let (begun, index) = (self.now(), state.configuration_index);
+        tracing::info!(%index, "finishing an abandoned joint configuration");
+        if let Err(error) = self.ports.finish_joint_change().await {
+            tracing::warn!(%index, %error, "failed to finish the joint configuration");
+        }
+        self.was_busy(begun, self.ports.intervals.change);
     }
 }
 

@@ -13,7 +13,7 @@ use super::command::{Command, Join, Request};
 use super::error::{AddServerError, ApplyError, PruneError, RemoveServerError, RequestError};
 use crate::core::{Explanation, Proposal, Record, RecordedRound, explain};
 use crate::model::{
-    Actor, AddServerOutcome, ApplyReport, Event, Hand, Plan, PruneReport, ServerHealth, State,
+    Actor, AddServerOutcome, ApplyReport, Event, Finding, Hand, Plan, PruneReport, ServerHealth, State,
 };
 use crate::ports::{ApplicationIntegration, Cluster};
 
@@ -53,6 +53,7 @@ pub(super) struct Shared {
     pub(super) plan: watch::Receiver<Arc<Plan>>,
     pub(super) status: watch::Receiver<Status>,
     pub(super) hand: watch::Receiver<Arc<Hand>>,
+    pub(super) findings: watch::Receiver<Arc<[Finding]>>,
     pub(super) events: broadcast::Sender<Event>,
 }
 
@@ -98,6 +99,13 @@ impl Autopilot {
     #[must_use]
     pub fn last_plan(&self) -> Arc<Plan> {
         self.shared.plan.borrow().clone()
+    }
+
+    /// Returns what needs an operator's attention as of the last round: the engine's alarms, why failure
+    /// tolerance is lower than it could be (`low-tolerance`), and slow disks (`slow-disk`). Empty after a stop.
+    #[must_use]
+    pub fn findings(&self) -> Arc<[Finding]> {
+        self.shared.findings.borrow().clone()
     }
 
     /// Follows what happens from now on. A reader that is more than [`Autopilot::EVENTS_MAX`] events behind
@@ -198,6 +206,7 @@ impl Autopilot {
 
     /// Hands leadership to another voter because somebody says so: to the one named, or to the healthy one
     /// that serves best and is not held back by an order. Returns to whom, once this server no longer leads.
+    /// The transfer is refused unless the target and a quorum persist a test write.
     ///
     /// # Errors
     /// See [`RequestError`]. Members are never changed by this. After an error this server may or may not

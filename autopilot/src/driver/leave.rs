@@ -42,7 +42,20 @@ impl Task {
         self.ready().await?;
         for _ in 0..STEPS_MAX {
             let decided = self.decide().await?;
-            match leave(&decided.record.inputs, &decided.state, &id) {
+            let next = leave(&decided.record.inputs, &decided.state, &id);
+            let change = match next.clone() {
+                Leave::Replace { id, address } => Some(Step::Promote { id, address }),
+                // For the quorum, a voter that leaves is the same as one that is demoted.
+                Leave::Free if decided.state.voters.contains(&id) => Some(Step::Demote { id: id.clone() }),
+                _ => None,
+            };
+            if let Some(step) = change
+                && let Err(reason) = self.confirm(&decided.state, &step).await
+            {
+                self.leading_view().await?;
+                return Ok(LeaveAnswer::Needed { reason, soon: true });
+            }
+            match next {
                 Leave::Gone => return Ok(LeaveAnswer::Left),
                 Leave::Last => return Ok(LeaveAnswer::Last),
                 Leave::Needed { reason, soon } => return Ok(LeaveAnswer::Needed { reason, soon }),

@@ -18,6 +18,7 @@ mod leave;
 mod ledger;
 mod orders;
 mod ports;
+mod probing;
 mod propose;
 mod request;
 mod supervise;

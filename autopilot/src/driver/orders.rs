@@ -10,8 +10,10 @@ use super::command::Command;
 use super::error::{OrderError, RequestError};
 use super::handle::Autopilot;
 use super::task::Task;
-use crate::core::{Mode, safe_to_stop};
-use crate::model::{Actor, Event, EventKind, Hand, Instruction, Ledger, Reason, StopAnswer, Tombstone};
+use crate::core::{Mode, Probe, safe_to_stop};
+use crate::model::{
+    Actor, Event, EventKind, Hand, Instruction, Ledger, Reason, State, StopAnswer, Tombstone,
+};
 
 impl Autopilot {
     /// This handle under a name: what is asked through it is attributed to that name in events and orders.
@@ -96,9 +98,11 @@ impl Autopilot {
         self.shared.hand.borrow().clone()
     }
 
-    /// Whether this server may be stopped now, from a fresh look. After a yes it counts as gone in the
-    /// answers about others for [`Hand::LEAVING`], so that two who ask at once are not both let go; the
-    /// application has stored that by then.
+    /// Returns whether this server may be stopped now. The remaining voters must persist a test write, so the
+    /// call can take as long as [`Config::stall_timeout`](crate::Config::stall_timeout).
+    ///
+    /// A yes places a hold, which the application has stored by then: the server counts as gone until it has
+    /// restarted and is healthy, or for [`Hand::LEAVING`]. Two concurrent callers cannot break the quorum.
     ///
     /// # Errors
     /// See [`RequestError`]; also on a server that does not lead. Dropping the future does not undo anything.
@@ -166,18 +170,60 @@ impl Task {
         self.ready().await?;
         self.look(Mode::Watch).await?;
         self.expire_orders();
-        let now = self.now();
-        let answer = safe_to_stop(&self.shared.state.borrow(), &self.hand, &server, now);
+        let answer = self.judge_stop(&server).await?;
         if answer.safe {
             self.release(server, by).await?;
         }
         Ok(answer)
     }
 
+    /// Decides on the latest round, and confirms a yes with a probe.
+    async fn judge_stop(&mut self, server: &ServerId) -> Result<StopAnswer, RequestError> {
+        let (shared, hand) = (self.shared.clone(), self.hand.clone());
+        let state = shared.state.borrow().clone();
+        let mut answer = safe_to_stop(&state, &hand, server, self.now());
+        let Some(member) = state.server(server) else { return Ok(answer) };
+        // The answer reports the remaining tolerance, so voters beyond the quorum get time to respond too.
+        let enough = |probe: &Probe| {
+            let waited = shared.now().since(probe.began()) > Probe::SLOW;
+            let all = state.voters.iter().all(|id| probe.has_persisted(id));
+            all || (waited && probe.safe_to_stop(&state, &hand, server, shared.now()).safe)
+        };
+        // In a joint configuration, a non-voter may still be one of the outgoing voters.
+        let joint = self.records.newest().is_some_and(|record| record.inputs.view.configuration.is_joint());
+        if answer.safe
+            && (member.is_voter() || joint)
+            && let Some(probe) = self.probe(enough).await
+        {
+            if self.now().since(state.at) > Probe::SLOW {
+                self.look(Mode::Watch).await?;
+            }
+            answer = probe.safe_to_stop(&shared.state.borrow(), &self.hand, server, self.now());
+        }
+        if let Some(alarm) = self.conditions.alarm() {
+            answer.reasons.push(alarm);
+            (answer.safe, answer.failure_tolerance) = (false, 0);
+        }
+        Ok(answer)
+    }
+
+    /// Ends the holds of servers that have restarted and are healthy again.
+    pub(super) fn end_holds(&mut self, state: &State) {
+        for server in self.run.end_holds(&mut self.hand, state) {
+            tracing::info!(%server, "the server is back and healthy; its safe-to-stop hold has ended");
+            self.show_hand();
+            // The next leader would not know of the restart. A reconcile stores the ledger.
+            self.unstored = true;
+            self.reconcile_soon();
+        }
+    }
+
     /// From now on the server counts as one that goes.
     pub(super) async fn release(&mut self, server: ServerId, by: &Actor) -> Result<(), RequestError> {
         let until = self.now() + Hand::LEAVING;
         self.hand.leaving.insert(server.clone(), until);
+        let state = self.shared.state.borrow().clone();
+        self.end_holds(&state);
         let released = self.event(EventKind::Released, server, Reason::Requested);
         self.tell(Event { actor: by.clone(), ..released });
         self.show_hand();

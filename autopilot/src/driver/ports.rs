@@ -12,7 +12,7 @@ use super::changes::Change;
 use super::isolate::{CallError, CallSlot};
 use crate::core::{Gathered, KnownServers, Run, expected};
 use crate::model::{
-    Capabilities, ClusterError, ClusterView, Config, Event, Hand, KnownServer, Ledger, NodeStatus,
+    Capabilities, ClusterError, ClusterView, Config, Event, Finding, Hand, KnownServer, Ledger, NodeStatus,
     ServerStats, State, Step, Witnesses,
 };
 use crate::ports::{ApplicationIntegration, Cluster, StoredLedger};
@@ -34,6 +34,8 @@ pub(super) struct CallSlots {
     view: CallSlot,
     catch_up: CallSlot,
     change: CallSlot,
+    noop: CallSlot,
+    reachability: CallSlot,
     config: CallSlot,
     policy: CallSlot,
     known: CallSlot,
@@ -49,15 +51,47 @@ pub(super) struct CallSlots {
 
 impl Ports {
     pub(super) async fn view(&self) -> Result<ClusterView, ClusterError> {
-        self.engine().await.map(|(view, _)| view)
+        let cluster = self.cluster.clone();
+        let answer = self.slots.view.call(self.intervals.query, async move { cluster.view().await });
+        answer.await.unwrap_or_else(|error| Err(ClusterError::Unavailable { reason: error.to_string() }))
     }
 
-    /// What the engine shows, and what it can do.
-    async fn engine(&self) -> Result<(ClusterView, Capabilities), ClusterError> {
+    /// Returns the engine's view, capabilities and alarms.
+    async fn engine(&self) -> Result<(ClusterView, Capabilities, Vec<Finding>), ClusterError> {
         let cluster = self.cluster.clone();
-        let shown = async move { Ok((cluster.view().await?, cluster.capabilities())) };
+        let shown =
+            async move { Ok((cluster.view().await?, cluster.capabilities(), cluster.alarms().await?)) };
         let answer = self.slots.view.call(self.intervals.query, shown);
         answer.await.unwrap_or_else(|error| Err(ClusterError::Unavailable { reason: error.to_string() }))
+    }
+
+    pub(super) fn write_noop(
+        &self,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<(), ClusterError>> + use<> {
+        let (cluster, slots) = (self.cluster.clone(), self.slots.clone());
+        async move {
+            let answer = slots.noop.call(timeout, async move { cluster.write_noop().await });
+            answer
+                .await
+                .unwrap_or_else(|error| Err(ClusterError::OutcomeUnknown { reason: error.to_string() }))
+        }
+    }
+
+    pub(super) async fn noop_is_disruptive(&self) -> bool {
+        let cluster = self.cluster.clone();
+        let answer = self.slots.view.call(self.intervals.query, async move { cluster.noop_is_disruptive() });
+        answer.await.unwrap_or(true)
+    }
+
+    pub(super) async fn finish_joint_change(&self) -> Result<(), ClusterError> {
+        self.change(|cluster| async move { cluster.finish_joint_change().await }).await
+    }
+
+    async fn leader_reachability(&self) -> Option<Witnesses> {
+        let application = self.application.clone();
+        let asked = async move { application.leader_reachability().await };
+        self.slots.reachability.call(self.intervals.query, asked).await.ok().flatten()
     }
 
     pub(super) async fn caught_up(&self, patience: Duration) -> Result<(), ClusterError> {
@@ -66,19 +100,25 @@ impl Ports {
         answer.await.unwrap_or_else(|error| Err(ClusterError::Unavailable { reason: error.to_string() }))
     }
 
-    /// What both sides say. What was ordered is the task's to add.
-    pub(super) async fn gather(&self, now: Time, run: &mut Run) -> Result<Gathered, ClusterError> {
-        let (engine, config, known) = tokio::join!(self.engine(), self.config(), self.known());
-        let (view, capabilities) = engine?;
+    /// What both sides say, and the engine's alarms. What was ordered is the task's to add.
+    pub(super) async fn gather(
+        &self,
+        now: Time,
+        run: &mut Run,
+    ) -> Result<(Gathered, Vec<Finding>), ClusterError> {
+        let (engine, config, known, reachability) =
+            tokio::join!(self.engine(), self.config(), self.known(), self.leader_reachability());
+        let (view, capabilities, alarms) = engine?;
         if let Err(error) = &known {
             tracing::warn!(%error, "the application did not say which servers it knows");
         }
         run.heard(now, config, known);
         let asked = run.config().is_some_and(|config| config.health.witnesses > 0);
         let known = run.known();
-        let (fetched, witnesses) = tokio::join!(self.fetch(known), self.witnesses(asked, &view, known));
+        let (fetched, mut witnesses) = tokio::join!(self.fetch(known), self.witnesses(asked, &view, known));
+        witnesses.extend(reachability.filter(|_| view.is_leader).map(|counts| (view.id.clone(), counts)));
         let (hand, reconciliation_enabled) = (Hand::default(), false);
-        Ok(Gathered { view, capabilities, fetched, witnesses, hand, reconciliation_enabled })
+        Ok((Gathered { view, capabilities, fetched, witnesses, hand, reconciliation_enabled }, alarms))
     }
 
     /// What others say about the members that the application does not call alive.
@@ -160,7 +200,7 @@ impl Ports {
 
     /// An application that measures and fails to is one that measured nobody; the measurements remembered
     /// then age.
-    async fn fetch(&self, known: &KnownServers) -> Option<BTreeMap<ServerId, ServerStats>> {
+    pub(super) async fn fetch(&self, known: &KnownServers) -> Option<BTreeMap<ServerId, ServerStats>> {
         let there = |server: &&KnownServer| server.node_status != NodeStatus::Left;
         let servers: Vec<KnownServer> = known.servers.values().filter(there).cloned().collect();
         let application = self.application.clone();

@@ -129,7 +129,7 @@ impl Task {
 
     /// A round that may take a step because a person approved it, whatever is switched off for autopilot
     /// itself.
-    async fn approved_round(&mut self) -> Result<Round, ClusterError> {
+    pub(super) async fn approved_round(&mut self) -> Result<Round, ClusterError> {
         let mut inputs = self.inputs(Mode::Reconcile).await?;
         inputs.reconciliation_enabled = true;
         inputs.hand.paused = None;

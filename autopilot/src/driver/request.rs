@@ -197,6 +197,8 @@ impl Task {
     ) -> Result<LogIndex, ClusterError> {
         let voted = decided.record.inputs.view.configuration.is_voter(&id);
         let index = self.request(Change::Remove { id, voted }, decided.basis()?, by).await?;
+        // A standby may have to fill the gap.
+        self.reconcile_soon();
         self.refresh().await;
         self.keep_removals().await;
         Ok(index)
@@ -222,8 +224,28 @@ impl Task {
 
     async fn successor(&mut self, to: Option<ServerId>) -> Result<(ServerId, Basis), ClusterError> {
         let decided = self.decide().await?;
-        let to = to.or_else(|| successor(&decided.record.inputs, &decided.state));
-        let to = to.ok_or_else(|| ClusterError::Refused { reason: Reason::NoSuccessor.to_string() })?;
+        let refused = |reason: Reason| ClusterError::Refused { reason: reason.to_string() };
+        let mut candidates = State::clone(&decided.state);
+        let to = loop {
+            let id = to.clone().or_else(|| successor(&decided.record.inputs, &candidates));
+            let id = id.ok_or_else(|| refused(Reason::NoSuccessor))?;
+            // The engine reports an invalid target.
+            if !decided.state.voters.contains(&id) {
+                break id;
+            }
+            match self.confirm(&decided.state, &Step::Transfer { id: id.clone() }).await {
+                Ok(()) => break id,
+                Err(Reason::Unproven { servers }) if to.is_none() && servers == [id.clone()] => {
+                    candidates.voters.retain(|voter| *voter != id);
+                    candidates.servers.remove(&id);
+                }
+                Err(Reason::NotLeader) => return Err(ClusterError::NotLeader { leader: None }),
+                Err(reason) => return Err(refused(reason)),
+            }
+        };
+        if self.unstored {
+            self.keep_history().await;
+        }
         // Leadership moves whatever members are being changed.
         let index = decided.record.inputs.view.configuration_index;
         Ok((to, Basis { index, inputs: decided.hash() }))

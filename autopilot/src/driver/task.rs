@@ -14,11 +14,15 @@ use super::command::Request;
 use super::handle::{Shared, Status};
 use super::isolate::CallError;
 use super::ports::Ports;
+use super::probing::Probing;
 use super::propose::Records;
 use super::timeline::Timeline;
-use crate::core::{Gathered, Inputs, Mode, News, Round, Run, SilentPromoter, Spare, everybody_answered};
+use crate::core::{
+    Conditions, Gathered, Inputs, Mode, News, Round, Run, SilentPromoter, Spare, everybody_answered,
+};
 use crate::model::{
-    Actor, ClusterError, ClusterView, Config, EventKind, Hand, KnownServer, Plan, Reason, State, Verdict,
+    Actor, ClusterError, ClusterView, Config, EventKind, Finding, Hand, KnownServer, Plan, Reason, State,
+    Verdict,
 };
 use crate::promoter::{Promoter, StablePromoter};
 
@@ -38,6 +42,7 @@ pub(super) struct Published {
     plan: watch::Sender<Arc<Plan>>,
     status: watch::Sender<Status>,
     hand: watch::Sender<Arc<Hand>>,
+    findings: watch::Sender<Arc<[Finding]>>,
 }
 
 /// What the handles read of it.
@@ -46,6 +51,7 @@ pub(super) struct Shown {
     pub(super) plan: watch::Receiver<Arc<Plan>>,
     pub(super) status: watch::Receiver<Status>,
     pub(super) hand: watch::Receiver<Arc<Hand>>,
+    pub(super) findings: watch::Receiver<Arc<[Finding]>>,
 }
 
 impl Published {
@@ -54,13 +60,21 @@ impl Published {
         let (plan, plans) = watch::channel(Arc::default());
         let (status, statuses) = watch::channel(Status::Running);
         let (hand, hands) = watch::channel(Arc::default());
-        let shown = Shown { state: states, plan: plans, status: statuses, hand: hands };
-        (Self { state, plan, status, hand }, shown)
+        let findings = watch::Sender::new(Arc::default());
+        let shown = Shown {
+            state: states,
+            plan: plans,
+            status: statuses,
+            hand: hands,
+            findings: findings.subscribe(),
+        };
+        (Self { state, plan, status, hand, findings }, shown)
     }
 
     fn clear(&self) {
         self.state.send_replace(Arc::default());
         self.plan.send_replace(Arc::default());
+        self.findings.send_replace(Arc::default());
     }
 }
 
@@ -80,6 +94,8 @@ pub(super) struct Task {
     published: Published,
     pub(super) run: Run,
     pub(super) hand: Hand,
+    pub(super) conditions: Conditions,
+    pub(super) periodic_probe: Option<Probing>,
     pub(super) timeline: Timeline,
     /// The tunables of the last round.
     pub(super) config: Config,
@@ -119,6 +135,8 @@ impl Task {
             published,
             run,
             hand: Hand::default(),
+            conditions: Conditions::default(),
+            periodic_probe: None,
             timeline: Timeline::default(),
             config: Config::default(),
             policy: Err(CallError::Blocked),
@@ -150,6 +168,7 @@ impl Task {
         let _ = cancel.run_until_cancelled(self.first_look()).await;
         let _ = ready.send(());
         let _ = cancel.run_until_cancelled(self.serve()).await;
+        self.periodic_probe = None;
         self.settle_last().await;
         self.published.clear();
         self.ports.notify(Arc::default(), self.timeline.take_untold()).await;
@@ -165,6 +184,7 @@ impl Task {
             tokio::select! {
                 Some(request) = self.requests.recv() => self.answer(request).await,
                 _ = updates.tick() => self.update().await,
+                () = Probing::due(self.periodic_probe.as_mut()) => self.poll_periodic_probe().await,
                 () = tokio::time::sleep(RETURN_PAUSE), if awaits => self.welcome().await,
             }
         }
@@ -172,14 +192,21 @@ impl Task {
 
     /// One update, which is a reconcile as well when that is due.
     async fn update(&mut self) {
-        match self.run.mode(self.now()) {
-            Mode::Watch => {
-                // What could not be seen was told.
-                let _ = self.look(Mode::Watch).await;
-            }
-            _ if self.reconcile().await.is_ok() => self.keep_history().await,
-            _ => {}
+        self.run.check_leader(&self.shared.state.borrow().clone());
+        let watches = self.run.mode(self.now()) == Mode::Watch;
+        let seen = match watches {
+            true => self.look(Mode::Watch).await.is_ok(),
+            false => self.reconcile().await.is_ok(),
+        };
+        // The failure is already logged.
+        if !seen {
+            return;
         }
+        if !watches {
+            self.keep_history().await;
+        }
+        self.finish_joint_change().await;
+        self.begin_periodic_probe().await;
     }
 
     /// Looks out of turn, because a server is back whose vote is missed.
@@ -242,7 +269,8 @@ impl Task {
     pub(super) async fn compute_state(&mut self) -> Result<Arc<State>, ClusterError> {
         let inputs = self.inputs(Mode::Watch).await?;
         self.run.memory = inputs.memory.clone();
-        let (_, round) = self.round(inputs).await;
+        let (_, mut round) = self.round(inputs).await;
+        self.conditions.apply(&mut round.state);
         Ok(Arc::new(round.state))
     }
 
@@ -324,13 +352,14 @@ impl Task {
                 self.policy = self.policy.clone().or(Err(error));
             }
         }
-        let gathered = match gathered {
+        let (gathered, alarms) = match gathered {
             Ok(gathered) => gathered,
             Err(error) => {
                 self.blind(&error);
                 return Err(error);
             }
         };
+        self.conditions.observe(asked_at, &gathered.view, alarms);
         // Before the round, which counts what was changed.
         self.settle(&gathered.view).await;
         let gathered = Gathered {
@@ -346,7 +375,7 @@ impl Task {
         Ok(inputs)
     }
 
-    pub(super) fn publish(&mut self, inputs: Inputs, round: Round) -> Arc<Plan> {
+    pub(super) fn publish(&mut self, inputs: Inputs, mut round: Round) -> Arc<Plan> {
         for News { what, server, reason } in round.events {
             if what == EventKind::Refused {
                 tracing::info!(%server, %reason, "refused");
@@ -357,12 +386,32 @@ impl Task {
         let (step, settings) = (round.plan.step.clone(), self.settings.clone());
         self.spare.memory = self.records.push(inputs, step, settings).unwrap_or_default();
         self.run.memory = round.memory;
+        self.conditions.apply(&mut round.state);
+        self.publish_findings(self.conditions.findings(&round.state, &round.plan));
+        self.end_holds(&round.state);
         let plan = Arc::new(round.plan);
         let overtaken = self.published.state.send_replace(Arc::new(round.state));
         self.spare.state = Arc::try_unwrap(overtaken).unwrap_or_default();
         self.published.plan.send_replace(plan.clone());
         self.untold = true;
         plan
+    }
+
+    /// Publishes the findings and logs the new ones.
+    fn publish_findings(&self, findings: Vec<Finding>) {
+        let findings: Arc<[Finding]> = findings.into();
+        let before = self.published.findings.send_replace(findings.clone());
+        for finding in findings.iter() {
+            if !before.iter().any(|old| old.code == finding.code && old.server == finding.server) {
+                tracing::warn!(code = finding.code, "{finding}");
+            }
+        }
+    }
+
+    /// Returns whether the latest round allows this run to write to the log without a request.
+    pub(super) fn may_write(&self) -> bool {
+        let Some(inputs) = self.records.newest().map(|record| &record.inputs) else { return false };
+        self.leads(&inputs.view) && inputs.reconciliation_enabled && inputs.config.is_some()
     }
 
     /// Shows that the step of the newest plan is not taken after all, and why.

@@ -50,7 +50,8 @@ pub struct ClusterView {
     pub configuration_committed: bool,
     /// The last entry of the server's own log.
     pub last: EntryId,
-    /// What is measured about members. A leader that has no entry for itself is taken to be up to date.
+    /// What is measured about members. The leader's own entry holds its last durable index; without one, its
+    /// whole log counts as durable. Leave out a member that could not be measured.
     pub stats: BTreeMap<ServerId, ServerStats>,
     /// To whom a snapshot is on its way, so that no progress in the log is to be expected.
     #[serde(default)]

@@ -85,6 +85,31 @@ pub enum HealthReason {
         /// With so many it counts as unhealthy.
         limit: u32,
     },
+    /// It is behind the leader's log and has persisted nothing for too long, as with a hung disk.
+    Stalled {
+        /// How many entries it has yet to persist.
+        behind: u64,
+        /// How long it has made no progress, at least.
+        #[serde(with = "duration_text")]
+        stalled_for: Duration,
+        /// The stall timeout.
+        #[serde(with = "duration_text")]
+        limit: Duration,
+    },
+    /// It is the leader, and most followers cannot connect to it.
+    Unreachable {
+        /// How many followers failed to connect.
+        failed: usize,
+        /// How many tried.
+        of: usize,
+    },
+}
+
+impl HealthReason {
+    /// Returns whether the reason is a lack of responses.
+    pub(crate) const fn is_silence(&self) -> bool {
+        matches!(self, Self::NoStats { .. } | Self::NoContact | Self::LastContact { .. })
+    }
 }
 
 impl fmt::Display for HealthReason {
@@ -109,6 +134,11 @@ impl fmt::Display for HealthReason {
             Self::RecentMisses { bad, of, limit } => {
                 write!(f, "{bad} of the last {of} measurements were bad, fewer than {limit} may be")
             }
+            Self::Stalled { behind, stalled_for, limit } => {
+                let (stalled, limit) = (duration_text::short(*stalled_for), duration_text::short(*limit));
+                write!(f, "stalled: {behind} behind and nothing written to disk for {stalled}, limit {limit}")
+            }
+            Self::Unreachable { failed, of } => write!(f, "{failed} of {of} followers cannot connect to it"),
         }
     }
 }

@@ -57,7 +57,8 @@ pub struct ServerMemory {
     pub healthy: bool,
     /// Since when it has been like that.
     pub since: Time,
-    /// How much longer it had been healthy by then, by the word of an earlier leader.
+    /// Time in its favour. If healthy: how long an earlier leader had seen it healthy before `since`. If
+    /// unhealthy: how long after `since` the application still did not report it as dead.
     #[serde(with = "duration_text")]
     pub credit: Duration,
     /// The newest measurement.
@@ -76,8 +77,15 @@ pub struct ServerMemory {
     pub flapping: bool,
     /// Whether it was ever seen healthy.
     pub proven: bool,
-    /// When it last made progress while joining.
+    /// While it is joining or behind: when it last made progress, or was first seen behind.
     pub progress_at: Option<Time>,
+}
+
+impl ServerMemory {
+    /// Returns the time from which an unhealthy server can have been dead.
+    pub(crate) fn dead_since(&self) -> Time {
+        self.since + self.credit
+    }
 }
 
 /// Nothing is taken away for a while.
@@ -131,12 +139,13 @@ impl Memory {
                 }
             }
             Step::Swap { out: id, class: Some(_), .. } => self.removed(id, true, how),
-            Step::Swap { out: id, class: None, .. } | Step::Demote { id } => {
+            Step::Demote { id } => {
                 if self.servers.get(id).is_some_and(|seen| !seen.healthy) {
                     self.note_removal(true, how.at);
                 }
             }
-            Step::Promote { .. } | Step::Transfer { .. } => {}
+            // A swap that only demotes leaves as many members and voters as before.
+            Step::Swap { class: None, .. } | Step::Promote { .. } | Step::Transfer { .. } => {}
         }
     }
 

@@ -178,7 +178,7 @@ pub struct ServerStats {
     pub last_contact: Option<Duration>,
     /// The term of the last entry known to be in its log.
     pub last_term: Term,
-    /// The index of the last entry known to be in its log.
+    /// The index of the last entry known to be durable in its log.
     pub last_index: LogIndex,
 }
 

@@ -23,7 +23,8 @@ pub struct State {
     pub first_state_at: Time,
     /// The Raft term in which it was computed.
     pub term: Term,
-    /// Whether every member is healthy, those without a vote included (the compatible meaning).
+    /// Whether every member is healthy, those without a vote included (the compatible meaning), and the
+    /// engine reports no alarm.
     pub healthy: bool,
     /// How bad it is, members without a vote weighing less.
     pub severity: Severity,
@@ -143,6 +144,11 @@ pub struct ServerState {
 }
 
 impl ServerState {
+    /// Returns its name for messages, or its id if it has no name.
+    pub(crate) fn label(&self) -> &str {
+        if self.name.is_empty() { self.id.as_str() } else { &self.name }
+    }
+
     /// Whether it counts towards quorums.
     #[must_use]
     pub fn is_voter(&self) -> bool {

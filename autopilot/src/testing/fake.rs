@@ -185,7 +185,11 @@ impl FakeCluster {
             return Err(ClusterError::ConfigurationMoved { index: view.configuration_index });
         }
         view.configuration = view.configuration.apply_all(&changes)?.settled();
-        view.last.index = view.last.index.next();
+        let before = view.last.index;
+        view.last.index = before.next();
+        for stats in view.stats.values_mut().filter(|stats| stats.last_index == before) {
+            stats.last_index = view.last.index;
+        }
         view.configuration_index = view.last.index;
         let index = view.configuration_index;
         played.performed.extend(changes);

@@ -23,6 +23,8 @@ pub struct Metrics {
     pub ready: bool,
     /// The last entry of its log.
     pub last: EntryId,
+    /// The last entry that is durable on its own disk.
+    pub durable_index: LogIndex,
     /// Bytes of the entries that it keeps in memory, which is the log since the last compaction.
     pub log_bytes: usize,
     /// Bytes of the applied entries that are in no snapshot yet.
@@ -184,6 +186,7 @@ pub(super) fn metrics_of(core: &RaftCore, observers: &Observers) -> Metrics {
         leader: core.leader().cloned(),
         ready: core.is_ready(),
         last: core.last(),
+        durable_index: core.durable_index(),
         log_bytes: core.log_bytes(),
         bytes_since_snapshot: core.bytes_since_snapshot(),
         commit_index: core.commit_index(),

@@ -75,6 +75,20 @@ impl Config {
     /// The shortest `last_contact_threshold`.
     pub const LAST_CONTACT_THRESHOLD_MIN: Duration = Duration::from_millis(1);
 
+    /// The shortest [`Config::stall_timeout`]. It allows for two consecutive syncs of 1.5 s.
+    pub const STALL_TIMEOUT_MIN: Duration = Duration::from_millis(3_500);
+
+    /// Returns how long a server may be behind without persisting anything, which is also how long a write
+    /// probe waits: [`Config::STALL_TIMEOUT_MIN`], or `last_contact_threshold` if that is longer, up to a minute.
+    ///
+    /// Returns `None` under [`HealthPolicy::reference`], which has neither stall detection nor probes.
+    #[must_use]
+    pub fn stall_timeout(&self) -> Option<Duration> {
+        let reference = HealthPolicy { witnesses: self.health.witnesses, ..HealthPolicy::reference() };
+        let timeout = self.last_contact_threshold.clamp(Self::STALL_TIMEOUT_MIN, Duration::from_secs(60));
+        (self.health != reference).then_some(timeout)
+    }
+
     /// The plain rules of hashicorp/raft-autopilot: one sample decides about health, a dead voter goes once
     /// it has been dead for `server_stabilization_time`, down to the quorum, and nothing limits how often.
     #[must_use]

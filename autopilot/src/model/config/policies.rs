@@ -53,6 +53,7 @@ pub struct HealthPolicy {
 
 impl HealthPolicy {
     /// One sample decides, nobody counts flaps, nothing is suspended, joining members are ordinary ones.
+    /// Exactly these values also turn off stall detection and write probes.
     #[must_use]
     pub const fn reference() -> Self {
         Self {
@@ -134,6 +135,8 @@ pub struct RemovalPolicy {
     /// How many servers may lose their membership, or their vote for being unhealthy, within `window`, for
     /// whatever cause: what a person asks for is counted and not held back. Default: 5; 0 is without limit;
     /// at most 256.
+    ///
+    /// A server counts once. Neither the budget nor `cool_down` delays the replacement of an unhealthy voter.
     pub budget: usize,
     /// See `budget`. Default: 10 min; from 1 s to a day.
     #[serde(with = "duration_text")]
@@ -199,7 +202,8 @@ impl Default for RemovalPolicy {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ChangePolicy {
-    /// How many steps it takes within `window`. Default: 30; 0 is without limit; at most 256.
+    /// How many steps it takes within `window`. Default: 30; 0 is without limit; at most 256. Steps that
+    /// replace an unhealthy voter are counted but never delayed.
     pub max: usize,
     /// See `max`. Default: 1 min; from 1 s to a day.
     #[serde(with = "duration_text")]

@@ -86,6 +86,11 @@ meanings! { Reason {
     Self::NotMember => "not-member", "it is no member, so nothing depends on it";
     Self::Draining => "draining", "it still votes or leads; its vote and leadership are being given away";
     Self::DrainDone => "drain-done", "a drained server has neither vote nor leadership any more and may be stopped";
+    Self::Unproven { .. } => "unproven", "a server on which the result depends did not persist the entry of a write probe";
+    Self::SlowDisk { .. } => "slow-disk", "after the stop, every commit would wait for a server that takes more than 1 s to persist an entry";
+    Self::StopHold { .. } => "stop-hold", "another voter was approved to stop and has not restarted yet";
+    Self::Alarm { .. } => "alarm", "the engine reports that the cluster cannot take writes, or a joint configuration is unfinished";
+    Self::LeaderUnhealthy { .. } => "leader-unhealthy", "leadership moves because the leader is `stalled` or `unreachable`";
 } Self::Health(reason) => reason.row() }
 
 meanings! { HealthReason {
@@ -97,6 +102,8 @@ meanings! { HealthReason {
     Self::LastTerm { .. } => "last-term", "the last entry of its log is from another term than the leader's last entry";
     Self::TrailingLogs { .. } => "trailing-logs", "its log is more than `max_trailing_logs` entries behind the leader's";
     Self::RecentMisses { .. } => "recent-misses", "this measurement is good, but `health.bad_samples` of the last `health.samples` were not";
+    Self::Stalled { .. } => "stalled", "it is behind and has persisted nothing for the stall timeout, as with a hung disk";
+    Self::Unreachable { .. } => "unreachable", "it is the leader, and most followers cannot connect to it";
 } }
 
 impl Reason {

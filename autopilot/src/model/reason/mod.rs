@@ -273,6 +273,25 @@ pub enum Reason {
     Draining,
     /// It has neither vote nor leadership any more and may be stopped.
     DrainDone,
+    /// The result depends on these servers, and they did not persist the entry of a write probe.
+    Unproven { servers: Vec<ServerId> },
+    /// Commits would have to wait for one of these servers, which took longer than `limit` to persist an entry.
+    SlowDisk {
+        servers: Vec<ServerId>,
+        #[serde(with = "duration_text")]
+        limit: Duration,
+    },
+    /// Another voter was approved to stop and has not restarted yet.
+    StopHold {
+        server: ServerId,
+        /// When the hold expires at the latest.
+        #[serde(with = "duration_text")]
+        left: Duration,
+    },
+    /// The cluster cannot take writes; `alarm` is the code of the [`Finding`](crate::Finding).
+    Alarm { alarm: String, text: String },
+    /// The leader's disk has stalled, or its followers cannot connect to it.
+    LeaderUnhealthy { leader: ServerId, why: String },
     /// A rule of health does not hold.
     #[serde(untagged)]
     Health(HealthReason),
@@ -294,6 +313,7 @@ impl Reason {
             | Self::Suspended { left, .. }
             | Self::Joining { left }
             | Self::Leaving { left }
+            | Self::StopHold { left, .. }
             | Self::Flapping { left, .. } => Some(*left),
             _ => None,
         }

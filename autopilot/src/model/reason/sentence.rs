@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use raft_types::ServerId;
+
 use super::Reason;
 use super::duration_text::short;
 
@@ -163,6 +165,26 @@ fn vote(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 "it is back after it was removed for its silence; {after} may fail with its vote, {before} without"
             )
         }
+        other => evidence(other, f),
+    }
+}
+
+/// The sentences about the ability to commit.
+fn evidence(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    let list = |servers: &[ServerId]| servers.iter().map(ServerId::as_str).collect::<Vec<_>>().join(", ");
+    match reason {
+        Reason::Unproven { servers } => write!(f, "{} did not persist a test write in time", list(servers)),
+        Reason::SlowDisk { servers, limit } => {
+            let (servers, limit) = (list(servers), short(*limit));
+            write!(f, "commits would wait for the slow disk of {servers} (more than {limit} per write)")
+        }
+        Reason::StopHold { server, left } => write!(
+            f,
+            "{server} was approved to stop; that hold ends when it has restarted or is uncordoned, or in {}",
+            short(*left)
+        ),
+        Reason::Alarm { text, .. } => f.write_str(text),
+        Reason::LeaderUnhealthy { leader, why } => write!(f, "leader {leader} is unhealthy: {why}"),
         other => f.write_str(other.code()),
     }
 }

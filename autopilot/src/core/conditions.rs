@@ -1,0 +1,92 @@
+//! Tracks conditions that the per-server health rules do not cover: alarms, an unfinished joint
+//! configuration, and slow disks.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use raft_types::{LogIndex, ServerId, Time};
+
+use super::probe::Probe;
+use super::shortfall;
+use crate::model::duration_text::short;
+use crate::model::{ClusterView, Config, Finding, Plan, Reason, Severity, State};
+
+/// The alarms and slow disks that one run knows of. The driver updates it in each round and after each probe.
+#[derive(Clone, Debug, Default)]
+pub struct Conditions {
+    alarms: Vec<Finding>,
+    /// The joint configuration in force, and when it was first seen.
+    joint: Option<(LogIndex, Time)>,
+    slow: BTreeSet<ServerId>,
+}
+
+impl Conditions {
+    /// Records the view and the engine's alarms of one round.
+    pub fn observe(&mut self, now: Time, view: &ClusterView, alarms: Vec<Finding>) {
+        self.alarms = alarms;
+        self.slow.retain(|id| view.configuration.server(id).is_some());
+        let index = view.configuration_index;
+        let same = self.joint.filter(|(seen, _)| *seen == index);
+        self.joint = view.configuration.is_joint().then(|| same.unwrap_or((index, now)));
+        if self.joint_for(now) >= Config::STALL_TIMEOUT_MIN {
+            let text = format!(
+                "the membership change at index {index} is unfinished, so writes need a quorum of both the old \
+                 and the new voters; bring back any voter that is down"
+            );
+            self.alarms.push(Finding::new("joint-configuration", text));
+        }
+    }
+
+    /// Records which servers a probe found slow or fast.
+    pub fn probed(&mut self, probe: &Probe, state: &State) {
+        for id in state.servers.keys() {
+            match probe.is_slow(id) {
+                Some(true) => self.slow.insert(id.clone()),
+                Some(false) => self.slow.remove(id),
+                None => continue,
+            };
+        }
+    }
+
+    /// Returns how long the same joint configuration has been in force; zero without one.
+    #[must_use]
+    pub fn joint_for(&self, now: Time) -> Duration {
+        self.joint.map_or(Duration::ZERO, |(_, since)| now.since(since))
+    }
+
+    /// Returns the first alarm, as the reason for a refusal.
+    #[must_use]
+    pub fn alarm(&self) -> Option<Reason> {
+        self.alarms.first().map(|alarm| Reason::Alarm { alarm: alarm.code.clone(), text: alarm.text.clone() })
+    }
+
+    /// Marks the cluster unhealthy while there is an alarm.
+    pub fn apply(&self, state: &mut State) {
+        if self.alarms.is_empty() {
+            return;
+        }
+        (state.healthy, state.severity) = (false, Severity::QuorumAtRisk);
+        (state.failure_tolerance, state.optimistic_failure_tolerance) = (0, 0);
+        if let Some(tolerance) = &mut state.domain_tolerance {
+            (tolerance.worst, tolerance.best) = (0, 0);
+            tolerance.domains.values_mut().for_each(|domain| domain.expendable = false);
+        }
+    }
+
+    /// Returns the alarms, or else the causes of a low failure tolerance, followed by the slow disks.
+    #[must_use]
+    pub fn findings(&self, state: &State, plan: &Plan) -> Vec<Finding> {
+        let mut findings = match self.alarms.is_empty() {
+            true => shortfall::findings(state, plan),
+            false => self.alarms.clone(),
+        };
+        let slow = self.slow.iter().filter_map(|id| state.server(id));
+        for server in slow.filter(|server| !server.health.reasons.iter().any(|reason| reason.is_silence())) {
+            let (name, limit) = (server.label(), short(Probe::SLOW));
+            let text =
+                format!("{name} is slow: it took more than {limit} to persist an entry; check its disk");
+            findings.push(Finding::new("slow-disk", text).about(server.id.clone()));
+        }
+        findings
+    }
+}

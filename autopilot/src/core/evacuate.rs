@@ -1,0 +1,39 @@
+//! Moves leadership away from a leader whose disk has stalled or that its followers cannot reach.
+
+use super::inputs::Inputs;
+use super::plan::Candidate;
+use crate::model::{Action, HealthReason, Reason, ServerState, State, Step, server_order};
+
+/// Returns why the leader should transfer leadership, if it should.
+pub(super) fn cause(state: &State) -> Option<&HealthReason> {
+    let mut reasons = state.server(state.leader.as_ref()?)?.health.reasons.iter();
+    reasons.find(|reason| matches!(reason, HealthReason::Stalled { .. } | HealthReason::Unreachable { .. }))
+}
+
+/// Returns the transfer, or the reason why none is possible.
+pub(super) fn transfer(inputs: &Inputs, state: &State) -> Option<Candidate> {
+    let (cause, leader) = (cause(state)?, state.leader.as_ref()?);
+    let refused = |reason| Some(Candidate::refused(leader, Action::Transfer, reason));
+    if !inputs.capabilities.transfer {
+        return refused(Reason::Unsupported { what: String::from("transfer leadership") });
+    }
+    // An unreachable leader receives no gossip either, so only replication shows which followers work.
+    let unreachable = matches!(cause, HealthReason::Unreachable { .. });
+    let replicates = |server: &&ServerState| {
+        let mut problems = server.health.reasons.iter().chain(&server.health.doubts);
+        problems.all(|problem| unreachable && matches!(problem, HealthReason::NotAlive { .. }))
+    };
+    let followers = || state.servers.values().filter(|server| server.is_voter()).filter(replicates);
+    // The next leader cannot count on this one.
+    let healthy = followers().count();
+    if healthy < state.quorum {
+        return refused(Reason::QuorumAfter { healthy, quorum: state.quorum });
+    }
+    let eligible = followers().filter(|server| !inputs.hand.holds_back(&server.id, inputs.now));
+    let Some(target) = eligible.min_by(|a, b| server_order(a, b)) else {
+        return refused(Reason::NoSuccessor);
+    };
+    let reason = Reason::LeaderUnhealthy { leader: leader.clone(), why: cause.to_string() };
+    let judged = Ok((Step::Transfer { id: target.id.clone() }, reason));
+    Some(Candidate { server: target.id.clone(), action: Action::Transfer, judged })
+}

@@ -1,0 +1,50 @@
+//! Ends the hold that a yes from `safe_to_stop` places, once the server has restarted and is healthy again.
+//!
+//! Health alone is not enough: the server is also healthy between the yes and its stop.
+
+use std::collections::BTreeMap;
+
+use raft_types::{ServerId, Time};
+
+use super::inputs::KnownServers;
+use crate::model::{Hand, HealthReason, State};
+
+/// What this leader has observed of each server in [`Hand::leaving`].
+#[derive(Clone, Debug, Default)]
+pub(super) struct Holds(BTreeMap<ServerId, Hold>);
+
+#[derive(Clone, Copy, Debug)]
+struct Hold {
+    /// Identifies the hold: another yes starts a new one.
+    until: Time,
+    /// The server's incarnation when the hold was first observed.
+    incarnation: Option<u64>,
+    was_down: bool,
+}
+
+impl Holds {
+    /// Removes the holds that are over, and returns their servers.
+    pub(super) fn end(&mut self, hand: &mut Hand, state: &State, known: &KnownServers) -> Vec<ServerId> {
+        self.0.retain(|id, hold| hand.leaving.get(id) == Some(&hold.until));
+        let mut ended = Vec::new();
+        for (id, &until) in hand.leaving.iter() {
+            let Some(health) = state.server(id).map(|server| &server.health) else { continue };
+            let incarnation = known.servers.get(id).and_then(|server| server.incarnation);
+            let Some(hold) = self.0.get_mut(id) else {
+                self.0.insert(id.clone(), Hold { until, incarnation, was_down: false });
+                continue;
+            };
+            hold.incarnation = hold.incarnation.or(incarnation);
+            let silent = |reason: &HealthReason| matches!(reason, HealthReason::LastContact { .. });
+            hold.was_down |= health.reasons.iter().any(silent);
+            // Silence may be a network fault, so it only counts where the application reports no incarnations.
+            let restarted =
+                if incarnation.is_some() { incarnation > hold.incarnation } else { hold.was_down };
+            if restarted && health.healthy && health.doubts.is_empty() {
+                ended.push(id.clone());
+            }
+        }
+        ended.retain(|id| hand.stays(id));
+        ended
+    }
+}

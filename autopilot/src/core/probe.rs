@@ -1,0 +1,197 @@
+//! The write probe: proof that the servers on which a decision depends can persist an entry.
+//!
+//! Health describes the past, and in an idle cluster it says nothing about disks. The driver therefore writes
+//! a no-op right before it acts, and records here which servers persist it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use raft_types::{LogIndex, ServerId, Term, Time};
+
+use super::safe_to_stop::safe_to_stop;
+use crate::model::{ClusterView, Hand, HealthReason, Reason, ServerState, State, Step, StopAnswer};
+
+/// Records which servers persist an entry that was appended after the probe began.
+///
+/// Call [`Probe::begin`], write a no-op, and pass views to [`Probe::observe`] until the decision is confirmed
+/// or [`Config::stall_timeout`](crate::Config::stall_timeout) has passed.
+#[derive(Clone, Debug)]
+pub struct Probe {
+    began: Time,
+    term: Term,
+    /// The end of the leader's log when the probe began.
+    last: LogIndex,
+    /// The index that a server must persist.
+    target: LogIndex,
+    /// When the leader's log was first seen to contain `target`.
+    appended_at: Option<Time>,
+    /// When each server was first seen to have persisted it.
+    persisted: BTreeMap<ServerId, Time>,
+    /// The servers that still lacked it after [`Probe::SLOW`].
+    late: BTreeSet<ServerId>,
+    configuration_index: LogIndex,
+    joint: bool,
+    deposed: bool,
+}
+
+impl Probe {
+    /// A server that needs longer than this to persist an entry is slow.
+    pub const SLOW: Duration = Duration::from_secs(1);
+
+    /// Begins a probe from a view that was taken before the no-op is written.
+    #[must_use]
+    pub fn begin(now: Time, view: &ClusterView) -> Self {
+        Self {
+            began: now,
+            term: view.term,
+            last: view.last.index,
+            target: view.last.index.next(),
+            appended_at: None,
+            persisted: BTreeMap::new(),
+            late: BTreeSet::new(),
+            configuration_index: view.configuration_index,
+            joint: view.configuration.is_joint(),
+            deposed: !view.is_leader,
+        }
+    }
+
+    /// For an engine that cannot write a no-op: servers only have to persist the log as it was at the start.
+    pub const fn without_noop(&mut self) {
+        self.target = self.last;
+    }
+
+    /// Records a view. `now` is the time at which it was requested.
+    pub fn observe(&mut self, now: Time, view: &ClusterView) {
+        (self.configuration_index, self.joint) = (view.configuration_index, view.configuration.is_joint());
+        self.deposed |= !view.is_leader || view.term != self.term;
+        if self.deposed || view.last.index < self.target {
+            return;
+        }
+        let overdue = now.since(*self.appended_at.get_or_insert(now)) > Self::SLOW;
+        for id in view.configuration.servers().iter().map(|server| &server.id) {
+            let own = (*id == view.id).then_some(view.last.index);
+            let Some(durable) = view.stats.get(id).map(|stats| stats.last_index).or(own) else { continue };
+            if durable >= self.target {
+                self.persisted.entry(id.clone()).or_insert(now);
+            } else if overdue && !self.has_persisted(id) {
+                self.late.insert(id.clone());
+            }
+        }
+    }
+
+    /// Returns when the probe began.
+    #[must_use]
+    pub const fn began(&self) -> Time {
+        self.began
+    }
+
+    /// Returns whether the server has persisted the entry.
+    #[must_use]
+    pub fn has_persisted(&self, id: &ServerId) -> bool {
+        self.persisted.contains_key(id)
+    }
+
+    /// Returns whether waiting longer is pointless: every server that responds to the leader and is not known
+    /// to be stalled has persisted the entry, or leadership is lost.
+    #[must_use]
+    pub fn is_complete(&self, state: &State) -> bool {
+        let awaited = |server: &&ServerState| {
+            let mut problems = server.health.reasons.iter();
+            !problems.any(|problem| problem.is_silence() || matches!(problem, HealthReason::Stalled { .. }))
+        };
+        self.deposed || state.servers.values().filter(awaited).all(|server| self.has_persisted(&server.id))
+    }
+
+    /// Returns whether the step needs a probe. Only the removal of a non-voter does not.
+    #[must_use]
+    pub const fn is_required(step: &Step) -> bool {
+        !matches!(step, Step::Remove { class, .. } if !class.is_voter())
+    }
+
+    /// Checks that the server that gains a vote or leadership has persisted the entry, and that a quorum of
+    /// the resulting configuration has. A swap also needs a quorum of the current one.
+    ///
+    /// # Errors
+    /// The reason why the step must not be taken now.
+    pub fn confirm_step(&self, state: &State, hand: &Hand, step: &Step) -> Result<(), Reason> {
+        if !Self::is_required(step) {
+            return Ok(());
+        }
+        let transfer = matches!(step, Step::Transfer { .. });
+        if self.deposed || !transfer {
+            self.still_applies(state)?;
+        }
+        let (loser, gainer) = (step.loser(), Some(step.id()).filter(|id| Some(*id) != step.loser()));
+        if let Some(id) = gainer.filter(|id| !self.has_persisted(id)) {
+            return Err(Reason::Unproven { servers: vec![id.clone()] });
+        }
+        if matches!(step, Step::Swap { .. }) {
+            self.quorum_of(state.voters.iter(), |_| true)?;
+        }
+        let after = state.voters.iter().filter(|id| Some(*id) != loser).chain(gainer.filter(|_| !transfer));
+        self.quorum_of(after, |id| loser.is_none() || hand.leaves_within(id, self.began).is_none())
+    }
+
+    /// Like [`safe_to_stop`], but counts only voters that have persisted the entry. Also refuses if commits
+    /// would have to wait for a slow disk after the stop and do not before.
+    #[must_use]
+    pub fn safe_to_stop(&self, state: &State, hand: &Hand, server: &ServerId, now: Time) -> StopAnswer {
+        let mut answer = safe_to_stop(state, hand, server, now);
+        let Some(member) = state.server(server).filter(|_| answer.safe) else { return answer };
+        let stays = |id: &ServerId| id != server && hand.leaves_within(id, now).is_none();
+        let remaining = state.servers.values().filter(|it| it.is_undoubted_voter() && stays(&it.id));
+        let (proved, unproven): (Vec<_>, Vec<_>) =
+            remaining.map(|it| it.id.clone()).partition(|id| self.has_persisted(id));
+        let slow: Vec<_> = proved.iter().filter(|id| self.late.contains(*id)).cloned().collect();
+        let fast = |id: &&ServerId| self.has_persisted(id) && !self.late.contains(*id);
+        let fast_now = state.voters.iter().filter(fast).count() >= state.quorum;
+        answer.reasons.extend(self.still_applies(state).err());
+        if member.is_voter() && proved.len() < state.quorum {
+            answer.reasons.push(Reason::Unproven { servers: unproven });
+        } else if member.is_voter() && fast_now && proved.len() - slow.len() < state.quorum {
+            answer.reasons.push(Reason::SlowDisk { servers: slow, limit: Self::SLOW });
+        }
+        answer.failure_tolerance = proved.len().saturating_sub(state.quorum);
+        answer.safe = answer.reasons.is_empty();
+        answer
+    }
+
+    /// Returns since when the server is known to lack the entry.
+    pub(super) fn lacking_since(&self, id: &ServerId) -> Option<Time> {
+        self.appended_at.filter(|_| self.late.contains(id) && !self.has_persisted(id))
+    }
+
+    /// Returns whether the server is slow, or `None` if the observations do not show it.
+    pub(super) fn is_slow(&self, id: &ServerId) -> Option<bool> {
+        let prompt = self.persisted.get(id)?.since(self.began) <= Self::SLOW;
+        let late = self.late.contains(id);
+        (prompt || late).then_some(late)
+    }
+
+    /// Checks that leader and configuration are still those of `state`.
+    fn still_applies(&self, state: &State) -> Result<(), Reason> {
+        let index = self.configuration_index;
+        if self.deposed {
+            Err(Reason::NotLeader)
+        } else if self.joint {
+            Err(Reason::ChangeInProgress { index })
+        } else if index != state.configuration_index {
+            Err(Reason::Overtaken { index })
+        } else {
+            Ok(())
+        }
+    }
+
+    fn quorum_of<'a>(
+        &self,
+        voters: impl Iterator<Item = &'a ServerId>,
+        counts: impl Fn(&ServerId) -> bool,
+    ) -> Result<(), Reason> {
+        let (proved, others): (Vec<_>, Vec<_>) = voters.partition(|id| self.has_persisted(id) && counts(id));
+        if proved.len() > others.len() {
+            return Ok(());
+        }
+        let servers = others.into_iter().filter(|id| !self.has_persisted(id)).cloned().collect();
+        Err(Reason::Unproven { servers })
+    }
+}

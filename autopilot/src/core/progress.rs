@@ -1,0 +1,71 @@
+//! Detects servers that are behind the leader's log and persist nothing.
+//!
+//! A server with a hung disk still answers heartbeats, and under light load it trails by only a few entries.
+//! [`ServerMemory::progress_at`] is the timer: it starts when a round finds the server behind, restarts when
+//! its durable index moves, and stops when it has caught up.
+
+use raft_types::{EntryId, LogIndex, ServerId, Time};
+
+use super::inputs::Inputs;
+use crate::model::{Config, HealthReason, ServerMemory, ServerStats};
+
+/// One measurement of how much of the leader's log a server has persisted.
+pub(super) struct Progress {
+    pub(super) durable: LogIndex,
+    behind: u64,
+    installing: bool,
+}
+
+impl Progress {
+    pub(super) fn measure(
+        inputs: &Inputs,
+        config: &Config,
+        leader: Option<EntryId>,
+        id: &ServerId,
+        stats: &ServerStats,
+    ) -> Self {
+        let view = &inputs.view;
+        // The leader's sample holds the end of its log, which may not be on its disk yet.
+        let own = (view.is_leader && view.id == *id).then(|| view.stats.get(id)).flatten();
+        let durable = own.unwrap_or(stats).last_index;
+        let responds = stats.last_contact.is_some_and(|contact| contact <= config.last_contact_threshold);
+        Self {
+            durable,
+            behind: leader.map_or(0, |leader| leader.index.ahead_of(durable)),
+            installing: responds && view.installing.contains(id),
+        }
+    }
+
+    /// Starts or restarts the timer, and returns the reason if it has expired.
+    pub(super) fn stall(
+        &self,
+        config: &Config,
+        measured_at: Option<Time>,
+        seen: &mut ServerMemory,
+    ) -> Option<HealthReason> {
+        let (limit, at) = (config.stall_timeout()?, measured_at?);
+        if self.behind == 0 {
+            return None;
+        }
+        if self.installing || self.durable != seen.stats.last_index {
+            seen.progress_at = Some(at);
+        }
+        let stalled_for = at.since(*seen.progress_at.get_or_insert(at));
+        (stalled_for >= limit).then_some(HealthReason::Stalled { behind: self.behind, stalled_for, limit })
+    }
+
+    /// Stops the timer of a server that has caught up. A joining server keeps it, because the same timestamp
+    /// protects it from removal.
+    pub(super) fn finish(&self, joining: bool, seen: &mut ServerMemory) {
+        if self.behind == 0 && !joining {
+            seen.progress_at = None;
+        }
+    }
+}
+
+/// Discards the timer after a period in which the server was not observed.
+pub(super) fn reset(seen: &mut ServerMemory) {
+    if seen.proven {
+        seen.progress_at = None;
+    }
+}

@@ -1,0 +1,90 @@
+//! Explains why failure tolerance stays below what the running servers could provide.
+
+use std::time::Duration;
+
+use crate::model::{Action, Finding, Plan, Reason, ServerState, State};
+
+/// A wait that ends within this time is part of normal operation and is not reported.
+const SHORT_WAIT: Duration = Duration::from_secs(15);
+/// The most servers for which a cause is reported.
+const CAUSES_MAX: usize = 5;
+
+/// Returns one finding, with cause and remedy, for each server that keeps failure tolerance low.
+pub(super) fn findings(state: &State, plan: &Plan) -> Vec<Finding> {
+    let (voters, healthy) = (state.voters.len(), state.healthy_voters_count());
+    let standbys = || {
+        let healthy = state.servers.values().filter(|server| server.health.healthy);
+        let blocked = healthy.filter_map(|server| Some((server, &server.blocked_by.as_ref()?.reason)));
+        blocked.filter(|(_, reason)| !matches!(reason, Reason::NeverVotes { .. }))
+    };
+    // A promoter may limit the number of voters on purpose, so its standbys only count for filling gaps.
+    let wanted = standbys().filter(|(_, reason)| !matches!(reason, Reason::NotWanted { .. })).count();
+    let usable = (healthy + standbys().count()).min((healthy + wanted).max(voters | 1));
+    let possible = usable.saturating_sub(1) / 2;
+    if possible <= state.failure_tolerance || state.leader.is_none() {
+        return Vec::new();
+    }
+    let unhealthy = state.servers.values().filter(|server| server.is_voter() && !server.health.healthy);
+    let mut causes: Vec<_> = standbys().map(|(server, reason)| (server, Some(reason))).collect();
+    causes.extend(unhealthy.map(|server| (server, obstacle(plan, server))));
+    let moving = |reason: &Reason| matches!(reason, Reason::NextRound | Reason::ChangeInProgress { .. });
+    let imminent = plan.step.is_some() || plan.decisions.iter().any(|decision| moving(&decision.reason));
+    if imminent || causes.iter().any(|(_, reason)| reason.is_some_and(ends_soon)) {
+        return Vec::new();
+    }
+    // The most specific causes come first.
+    causes.sort_by_key(|(_, reason)| matches!(reason, Some(Reason::NotWanted { .. })));
+    let finding = |(server, reason): (&ServerState, Option<&Reason>)| {
+        let (actual, cause) = (state.failure_tolerance, cause(server, reason));
+        let text = format!("failure tolerance is {actual} and could be {possible}: {cause}");
+        Finding::new("low-tolerance", text).about(server.id.clone())
+    };
+    causes.into_iter().take(CAUSES_MAX).map(finding).collect()
+}
+
+/// Returns why the unhealthy voter is neither demoted nor removed, if either was considered.
+fn obstacle<'a>(plan: &'a Plan, server: &ServerState) -> Option<&'a Reason> {
+    let mut about = plan.decisions.iter().filter(|decision| decision.server == server.id);
+    about.find(|it| matches!(it.action, Action::Demote | Action::Remove)).map(|decision| &decision.reason)
+}
+
+fn ends_soon(reason: &Reason) -> bool {
+    matches!(reason, Reason::Probation { left, .. } | Reason::Grace { left, .. } if *left <= SHORT_WAIT)
+}
+
+fn cause(server: &ServerState, reason: Option<&Reason>) -> String {
+    let name = server.label();
+    match reason {
+        Some(reason) if server.is_voter() => {
+            format!("unhealthy voter {name} keeps its vote ({reason}); {}", remedy(reason))
+        }
+        Some(reason) => format!("standby {name} is not promoted ({reason}); {}", remedy(reason)),
+        None => {
+            let why = server.health.reasons.first().map(ToString::to_string).unwrap_or_default();
+            format!("voter {name} is running but unhealthy ({why}); repair, drain or stop it")
+        }
+    }
+}
+
+fn remedy(reason: &Reason) -> &'static str {
+    match reason {
+        Reason::Paused { .. } => "resume autopilot",
+        Reason::Maintenance { .. } => "end the maintenance window",
+        Reason::Cordoned { .. } | Reason::Leaving { .. } => "uncordon it",
+        Reason::Drained { .. } => "undrain it",
+        Reason::ReconciliationDisabled => "allow autopilot to make changes",
+        Reason::CleanupDisabled => "enable cleanup_dead_servers, or remove it",
+        Reason::Floor { .. } => "add a server, remove this one, or set min_quorum to permit its removal",
+        Reason::MinQuorum { .. } => "add a server, or lower min_quorum",
+        Reason::NotReplaced { .. } => "add a server, or remove this one",
+        Reason::RemovalBudget { .. } | Reason::RemovalCoolDown { .. } | Reason::Grace { .. } => {
+            "wait, add a server, or remove this one"
+        }
+        Reason::NotWanted { .. } | Reason::KeptByPolicy { .. } | Reason::PromoterFault { .. } => {
+            "check the policy, and any cordon or drain of this server"
+        }
+        Reason::NoQuorum { .. } | Reason::QuorumAfter { .. } => "bring the unhealthy voters back",
+        reason if reason.left().is_some() => "wait, or add a server",
+        _ => "fix that cause, or replace the server",
+    }
+}
