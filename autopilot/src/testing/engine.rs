@@ -55,7 +55,7 @@ pub async fn cluster_conformance(servers: &mut dyn TestCluster) {
     loses_voters(servers).await;
 }
 
-async fn joins(servers: &mut dyn TestCluster) -> Server {
+pub(super) async fn joins(servers: &mut dyn TestCluster) -> Server {
     let (id, address) = servers.newcomer();
     let add = [ConfigurationChange::AddNonvoter { id, address: address.clone() }];
     let view = change(servers, &add).await;
@@ -167,7 +167,7 @@ async fn change(servers: &dyn TestCluster, changes: &[ConfigurationChange]) -> C
 }
 
 /// Waits for a leader that may change members and shows this.
-async fn leader(
+pub(super) async fn leader(
     servers: &dyn TestCluster,
     what: &str,
     holds: impl Fn(&ClusterView) -> bool,
@@ -191,7 +191,7 @@ async fn leader(
     .await
 }
 
-async fn eventually<T, E: Debug>(what: &str, attempt: impl AsyncFn() -> Result<T, E>) -> T {
+pub(super) async fn eventually<T, E: Debug>(what: &str, attempt: impl AsyncFn() -> Result<T, E>) -> T {
     let mut last = None;
     let attempts = async {
         loop {
@@ -206,7 +206,7 @@ async fn eventually<T, E: Debug>(what: &str, attempt: impl AsyncFn() -> Result<T
     outcome.unwrap_or_else(|_| panic!("waited in vain until {what}: {last:#?}"))
 }
 
-fn followers(view: &ClusterView) -> impl Iterator<Item = &Server> {
+pub(super) fn followers(view: &ClusterView) -> impl Iterator<Item = &Server> {
     view.configuration.voters().filter(|voter| voter.id != view.id)
 }
 
@@ -215,7 +215,7 @@ fn contact(view: &ClusterView, id: &ServerId) -> Option<Duration> {
 }
 
 /// How many members autopilot would call healthy.
-fn in_contact(view: &ClusterView) -> usize {
+pub(super) fn in_contact(view: &ClusterView) -> usize {
     let follows = |id: &ServerId| {
         contact(view, id).is_some_and(|contact| contact < SILENCE)
             && view.stats[id].last_term == view.last.term

@@ -8,6 +8,10 @@ mod conformance;
 #[cfg(feature = "tokio")]
 mod engine;
 mod fake;
+#[cfg(feature = "tokio")]
+mod faults;
+#[cfg(feature = "tokio")]
+mod pilots;
 mod situation;
 
 #[cfg(feature = "tokio")]
@@ -16,4 +20,6 @@ pub use conformance::promoter_conformance;
 #[cfg(feature = "tokio")]
 pub use engine::{TestCluster, cluster_conformance};
 pub use fake::{Behaviour, FakeApplication, FakeCluster};
+#[cfg(feature = "tokio")]
+pub use faults::{FaultScenario, FaultyCluster, fault_conformance};
 pub use situation::Situation;
