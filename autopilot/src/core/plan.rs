@@ -161,7 +161,7 @@ pub(super) fn blocked(
     // The first decision about a server stands; a repeated name is only a complaint.
     let decided: BTreeMap<&ServerId, &Decision> = promotions.rev().map(|d| (&d.server, d)).collect();
     let mut first = None;
-    for server in servers.values_mut().filter(|server| !server.is_voter()) {
+    for server in servers.values_mut() {
         server.blocked_by = blocked_by(inputs, safety, decided.get(&server.id).copied(), policy, server);
         let earliest = server.blocked_by.as_ref().and_then(|blocked| blocked.earliest);
         first = first.into_iter().chain(earliest.filter(|at| *at > inputs.now)).min();
@@ -198,7 +198,10 @@ fn blocked_by(
         return Some(BlockedBy { reason, earliest: Some(server.stable_at) });
     }
     let Some(decided) = decided else {
-        return without_time(Reason::NotWanted { promoter: policy.name().clone() });
+        let held_back = inputs.hand.held_back(&server.id, inputs.now);
+        return without_time(
+            held_back.unwrap_or_else(|| Reason::NotWanted { promoter: policy.name().clone() }),
+        );
     };
     let reason = match (&decided.verdict, &decided.reason) {
         (Verdict::Chosen, _) => Reason::NextRound,

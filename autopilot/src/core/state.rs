@@ -12,8 +12,8 @@ use super::progress::Progress;
 use super::reuse::{self, Spare, Walk, share};
 use super::{flaps, limits, returning, tolerance};
 use crate::model::{
-    Config, CopyOnWrite, KnownServer, Memory, NodeStatus, NodeType, RaftState, ServerMemory, ServerState,
-    ServerStats, Severity, State, server_order,
+    BlockedBy, Config, CopyOnWrite, KnownServer, Memory, NodeStatus, NodeType, RaftState, Reason,
+    ServerMemory, ServerState, ServerStats, Severity, State, server_order,
 };
 use crate::promoter::Description;
 
@@ -58,10 +58,31 @@ pub(super) fn state(
         ..State::default()
     };
     summarise(&mut state);
-    state.stable_size = limits::stable_size(inputs, &state);
+    let observed = limits::stable_size(inputs, &state);
+    state.stable_size = inputs.memory.stable_size;
+    let eligible = mark_blocked(inputs, &mut state, policy);
     returning::trust(inputs, config, policy, &mut state);
     describe(inputs, &mut state, policy, &mut said);
+    let wanted = state.details.get(State::VOTERS_WANTED).and_then(|text| text.parse::<usize>().ok());
+    let possible = eligible.max(observed.unwrap_or_default());
+    state.stable_size = wanted.map(|wanted| wanted.min(possible)).or(observed);
     (state, remembered)
+}
+
+/// Shows the promoter which servers `may_vote` or an order rules out, so that a policy wrapped in another one
+/// can choose among the rest. Returns how many servers may vote.
+fn mark_blocked(inputs: &Inputs, state: &mut State, policy: &mut Policy<'_>) -> usize {
+    let mut eligible = 0;
+    for server in state.servers.values_mut() {
+        let reason = if policy.may_vote(server) {
+            eligible += 1;
+            inputs.hand.held_back(&server.id, inputs.now)
+        } else {
+            Some(Reason::NeverVotes { promoter: policy.name().clone(), node_type: server.node_type.clone() })
+        };
+        server.blocked_by = reason.map(|reason| BlockedBy { reason, earliest: None });
+    }
+    eligible
 }
 
 /// What the members are judged by. They are looked up in the order of their ids.
@@ -149,7 +170,13 @@ fn describe(inputs: &Inputs, state: &mut State, policy: &mut Policy<'_>, said: &
     for (server, said) in state.servers.values_mut().zip(said) {
         (server.node_type, server.details) = (take(&mut said.node_type), take(&mut said.details));
     }
-    state.details = policy.state_details(state);
+    let min_quorum = inputs.config.as_ref().map(|config| config.min_quorum).filter(|min| *min > 0);
+    state.details.extend(min_quorum.map(|min| (State::MIN_QUORUM.to_owned(), min.to_string())));
+    let mut details = policy.state_details(state);
+    if details.contains_key(State::VOTERS_WANTED) {
+        details.append(&mut state.details);
+    }
+    state.details = details;
     let (standbys, by_domain) = tolerance::judge(inputs, state, policy);
     state.domain_tolerance = by_domain;
     state.optimistic_failure_tolerance = policy.optimistic_failure_tolerance(state).unwrap_or_else(|| {

@@ -62,6 +62,13 @@ pub struct State {
 }
 
 impl State {
+    /// The key in [`State::details`] with which a promoter sets [`State::stable_size`], for example while an
+    /// upgrade adds voters temporarily. `Promoter::state_details` sees the size of the previous round.
+    pub const VOTERS_WANTED: &str = "voters-wanted";
+    /// The key in [`State::details`] under which such a promoter finds a nonzero `Config::min_quorum`, so that
+    /// the status it derives from a state agrees with its decisions.
+    pub const MIN_QUORUM: &str = "min-quorum";
+
     /// Whether nothing is known, because autopilot does not run or has not seen the cluster yet.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -136,7 +143,8 @@ pub struct ServerState {
     /// How often it turned unhealthy lately, in thousandths, older times counting less.
     #[serde(default)]
     pub flaps: u32,
-    /// Why it does not vote yet; `None` for a voter.
+    /// Why it does not vote yet; `None` for a voter. During a round the promoter sees only whether `may_vote`
+    /// or an order rules the server out, and sees that for voters too.
     pub blocked_by: Option<BlockedBy>,
     /// What the promoter adds about it.
     #[serde(default)]
