@@ -32,6 +32,8 @@ pub(crate) enum Generation {
 pub(crate) struct Candidate<'a> {
     pub(crate) server: &'a ServerState,
     pub(crate) generation: Generation,
+    /// Whether it is a non-voter of a version that has already been replaced.
+    pub(crate) retired: bool,
     /// Its domain on each level, by number.
     pub(crate) domains: Vec<usize>,
 }
@@ -41,10 +43,22 @@ pub(crate) struct Candidate<'a> {
 pub(crate) enum Size {
     /// Everybody who can.
     All,
-    /// As many as do, at least three. One of an even number may be there in the place of a failed one.
+    /// As many as do, odd and at least three. One of an even number may be there in the place of a failed one.
     Same,
     /// This odd number.
     Odd(usize),
+}
+
+impl Candidate<'_> {
+    pub(crate) fn is_new(&self) -> bool {
+        self.generation == Generation::New
+    }
+
+    /// Among equally well placed servers a vacancy goes to the version in service, then to the new one, and
+    /// last to a retired one.
+    fn reluctance(&self) -> (bool, bool) {
+        (self.retired, self.is_new() && !self.server.is_voter())
+    }
 }
 
 /// Everybody who could vote.
@@ -57,6 +71,8 @@ pub(crate) struct Field<'a> {
     pub(crate) failed: Vec<Candidate<'a>>,
     pub(crate) rules: Vec<Rule>,
     pub(crate) size: Size,
+    /// Whether more servers vote than the cluster's stable size.
+    pub(crate) surplus: bool,
 }
 
 /// How few voters the number of servers or zones asks for at least.
@@ -86,11 +102,12 @@ impl<'a> Field<'a> {
         let replaced = usize::from(!self.failed.is_empty() && voters.is_multiple_of(2));
         let wished = match self.size {
             Size::All => return all,
-            Size::Same => voters.saturating_sub(replaced).max(VOTERS_MIN),
+            Size::Same => voters.saturating_sub(replaced).max(VOTERS_MIN) | 1,
             Size::Odd(wished) => wished,
         };
         let seats = wished.min(all);
-        if seats < wished && seats.is_multiple_of(2) && seats > voters { seats - 1 } else { seats }
+        let needless = seats > voters || (seats > 0 && replaced > 0 && self.surplus);
+        if seats < wished && seats.is_multiple_of(2) && needless { seats - 1 } else { seats }
     }
 
     /// Who of these takes the seats, as places in `fit`, in its order.
@@ -165,7 +182,8 @@ impl Seating<'_, '_> {
         let free = pool.iter().copied().filter(|at| !self.taken.contains(at));
         free.min_by(|a, b| {
             let crowd = || self.crowd(*a).cmp(self.crowd(*b));
-            self.price(*a).cmp(self.price(*b)).then_with(crowd)
+            let version = || self.field.fit[*a].reluctance().cmp(&self.field.fit[*b].reluctance());
+            self.price(*a).cmp(self.price(*b)).then_with(version).then_with(crowd)
         })
     }
 

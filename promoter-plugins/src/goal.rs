@@ -1,5 +1,6 @@
 //! Who should vote in the end.
 
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use autopilot::{ServerId, ServerState};
@@ -8,12 +9,12 @@ use crate::choice::{Candidate, Field, Generation, Numbers, Rule, Size, VOTERS_MI
 use crate::migration::{Migration, migrate};
 use crate::standbys::Standbys;
 use crate::upgrade::{UpgradeMode, Versions};
-use crate::view::View;
+use crate::view::{View, is_barred};
 use crate::zones::tag;
 use crate::{Policies, ReadReplicas};
 
 /// How many voters are spread where no number is wished: two may fail, and more would slow every write.
-const SPREAD_VOTERS: usize = 5;
+pub(crate) const SPREAD_VOTERS: usize = 5;
 
 /// Who should vote in the end.
 #[derive(Debug)]
@@ -31,10 +32,11 @@ pub(crate) struct Goal<'a> {
 
 impl<'a> Goal<'a> {
     pub(crate) fn new(policies: &'a Policies, view: &View<'a>, versions: Option<&Versions<'a>>) -> Self {
+        let versions =
+            versions.filter(|versions| versions.upgrade.mode == UpgradeMode::BlueGreen && versions.differ());
         let field = field(policies, view, versions);
-        let migrated = versions
-            .filter(|versions| versions.upgrade.mode == UpgradeMode::BlueGreen && versions.differ())
-            .and_then(|versions| Some(migrate(policies, versions.upgrade, versions.target()?, &field, view)));
+        let migrated =
+            versions.and_then(|versions| Some(migrate(policies, versions, versions.target()?, &field, view)));
         let (chosen, seats, migration) = match migrated {
             Some((chosen, seats, migration)) => (chosen, seats, Some(migration)),
             None => {
@@ -59,8 +61,13 @@ impl<'a> Goal<'a> {
     }
 }
 
-/// Whether a policy keeps this server from ever voting.
+/// Whether these policies, or a promoter that wraps them, keep this server from ever voting.
 pub(crate) fn never_votes(policies: &Policies, server: &ServerState) -> bool {
+    is_barred(server) || is_replica(policies, server)
+}
+
+/// Whether the server is a read replica, and that policy is on.
+pub(crate) fn is_replica(policies: &Policies, server: &ServerState) -> bool {
     policies.read_replicas && ReadReplicas::is_read_replica(server)
 }
 
@@ -81,9 +88,14 @@ fn field<'a>(policies: &'a Policies, view: &View<'a>, versions: Option<&Versions
     let mut rules: Vec<Rule> = zone.iter().map(|_| Rule::Even).collect();
     rules.extend(levels.iter().map(|_| Rule::NoMajority));
 
-    let mut field = Field { fit: Vec::new(), failed: Vec::new(), rules, size };
+    let surplus = view.state.stable_size.is_some_and(|size| view.state.voters.len() > size);
+    let mut field = Field { fit: Vec::new(), failed: Vec::new(), rules, size, surplus };
+    let serving = versions.and_then(|versions| in_service(view, versions));
+    // A repair does not wait for a standby in doubt while another one is ready.
+    let urgent = view.state.healthy_voters_count() < view.state.voters.len()
+        && servers.iter().any(|s| !s.is_voter() && s.health.doubts.is_empty() && fitness(view, s).is_some());
     let mut numbers = Numbers::default();
-    let mut candidate = |server| {
+    let mut candidate = |server: &'a ServerState| {
         let mut domains: Vec<usize> = zone.iter().map(|key| numbers.of(None, 0, tag(server, key))).collect();
         let mut around = None;
         for (level, key) in levels.iter().enumerate() {
@@ -91,11 +103,16 @@ fn field<'a>(policies: &'a Policies, view: &View<'a>, versions: Option<&Versions
             domains.extend(around);
         }
         let generation = versions.map_or(Generation::Old, |versions| versions.generation(server));
-        Candidate { server, generation, domains }
+        let replaced = |versions: &Versions<'_>| {
+            serving.and_then(|serving| versions.compare(server, serving)) != Some(Ordering::Equal)
+        };
+        let retired = !server.is_voter() && generation != Generation::New && versions.is_some_and(replaced);
+        Candidate { server, generation, retired, domains }
     };
     let mut standbys = Standbys::default();
     for server in servers {
         match fitness(view, server) {
+            Some(_) if !server.is_voter() && urgent && !server.health.doubts.is_empty() => {}
             Some(_) if !server.is_voter() => {
                 let places = levels.iter().rev().chain(&zone).map(|key| tag(server, key));
                 standbys.add(server, places.chain(versions.map(|versions| Some(versions.text(server)))));
@@ -115,6 +132,13 @@ fn field<'a>(policies: &'a Policies, view: &View<'a>, versions: Option<&Versions
     field
 }
 
+/// A voter of the version that an upgrade starts from: the highest one that votes, apart from the target.
+fn in_service<'a>(view: &View<'a>, versions: &Versions<'_>) -> Option<&'a ServerState> {
+    let voters = view.state.voters.iter().rev().filter_map(|id| view.state.server(id));
+    let old = voters.filter(|voter| versions.generation(voter) == Generation::Old);
+    old.max_by(|a, b| versions.compare(a, b).unwrap_or(Ordering::Equal))
+}
+
 /// How many domains there are. A server without one is a domain of its own.
 fn domains(servers: &[&ServerState], key: &str) -> usize {
     let (mut named, mut alone) = (BTreeSet::new(), 0);
@@ -129,15 +153,13 @@ fn domains(servers: &[&ServerState], key: &str) -> usize {
 
 /// Whether the server can vote, or still has a vote although it cannot; `None` if it has none to lose.
 fn fitness(view: &View<'_>, server: &ServerState) -> Option<bool> {
-    let id = &server.id;
-    if view.is_drained(id) {
+    if view.is_drained(server) {
         return None;
     }
     if server.is_voter() {
-        return Some(server.health.healthy || server.is_leader() || view.is_maintained(id));
+        return Some(server.health.healthy || server.is_leader() || view.is_maintained(server));
     }
-    // One in doubt is waited for: either it turns out healthy in a moment, or not.
-    (server.is_promotable(view.now) && !view.is_held_back(id)).then_some(true)
+    (server.is_promotable(view.now) && !view.is_held_back(server)).then_some(true)
 }
 
 fn size(policies: &Policies, view: &View<'_>, zones: impl FnOnce() -> usize, spreads: bool) -> Size {

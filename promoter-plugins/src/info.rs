@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 use autopilot::State;
 
 use crate::Policies;
+use crate::canary::{Canary, halted};
 use crate::choice::Generation;
 use crate::goal::{Goal, never_votes};
 use crate::rolling::{Turn, turn};
 use crate::upgrade::{UpgradeInfo, UpgradeMode, UpgradeStatus, VersionServers, Versions};
+use crate::view::View;
 
 impl Policies {
     /// How far the upgrade is, and what it waits for; `None` without the policy.
@@ -19,7 +21,7 @@ impl Policies {
     }
 }
 
-fn info(policies: &Policies, state: &State, versions: &Versions<'_>) -> UpgradeInfo {
+pub(crate) fn info(policies: &Policies, state: &State, versions: &Versions<'_>) -> UpgradeInfo {
     let (mut target, mut other) = (VersionServers::default(), VersionServers::default());
     for server in state.servers.values() {
         let side = match versions.generation(server) {
@@ -35,12 +37,24 @@ fn info(policies: &Policies, state: &State, versions: &Versions<'_>) -> UpgradeI
     }
     let target_version = versions.target().map(str::to_owned);
     let status = UpgradeStatus::Idle;
-    let mut info = UpgradeInfo { status, target_version, target, other, needs: None, next: None };
+    let mut info = UpgradeInfo {
+        status,
+        target_version,
+        target,
+        other,
+        needs: None,
+        next: None,
+        failed_canary: None,
+        voters_wanted: None,
+    };
     match versions.upgrade.mode {
         UpgradeMode::Disabled => info.status = UpgradeStatus::Disabled,
         _ if !versions.differ() => {}
         UpgradeMode::Rolling => rolling(policies, state, versions, &mut info),
         UpgradeMode::BlueGreen => blue_green(policies, state, versions, &mut info),
+    }
+    if let Some(version) = versions.halted_and_gone().filter(|_| info.other.voters.is_empty()) {
+        (info.status, info.needs) = (UpgradeStatus::Halted, Some(halted(version)));
     }
     info
 }
@@ -65,12 +79,15 @@ fn blue_green(policies: &Policies, state: &State, versions: &Versions<'_>, info:
     let promoting = goal.chosen().any(|candidate| !candidate.server.is_voter());
     let leads = |id| state.leader.as_ref() == Some(id);
     let (status, needs) = match &migration.ready {
+        Err(needs) if matches!(migration.canary, Canary::Failed(_)) => {
+            (UpgradeStatus::Halted, Some(needs.clone()))
+        }
         Err(needs) if other.voters.is_empty() => (UpgradeStatus::AwaitNewServers, Some(needs.clone())),
-        Err(needs) => (UpgradeStatus::AwaitNewVoters, Some(needs.clone())),
+        Err(needs) => (UpgradeStatus::AwaitNewVoters, Some(with_orders(needs, state, target))),
         Ok(()) if promoting => (UpgradeStatus::Promoting, None),
         Ok(()) if !other.voters.iter().all(leads) => (UpgradeStatus::Demoting, None),
         Ok(()) if !other.voters.is_empty() => (UpgradeStatus::LeaderTransfer, None),
-        Ok(()) if target.replace(other) => (
+        Ok(()) if versions.upgrade.named().is_some() || target.replace(other) => (
             UpgradeStatus::AwaitServerRemoval,
             Some(String::from("servers of other versions can be removed")),
         ),
@@ -80,25 +97,39 @@ fn blue_green(policies: &Policies, state: &State, versions: &Versions<'_>, info:
         }
     };
     (info.status, info.needs) = (status, needs);
+    info.voters_wanted = Some(migration.size);
+    if let Canary::Failed(Some(canary)) = migration.canary {
+        info.failed_canary = Some(canary.id.clone());
+    }
+}
+
+/// Adds the servers of the target version that an order keeps from voting.
+fn with_orders(needs: &str, state: &State, target: &VersionServers) -> String {
+    let waiting = target.nonvoters.iter().filter_map(|id| state.server(id));
+    let held: Vec<&str> =
+        waiting.filter(|it| View::from(state).is_held_back(it)).map(|it| it.id.as_str()).collect();
+    match held.is_empty() {
+        true => needs.to_owned(),
+        false => format!("{needs}; a drain, cordon or other order keeps {} from voting", held.join(", ")),
+    }
 }
 
 /// The same for people, given the versions.
 pub(crate) fn details(
-    policies: &Policies,
-    state: &State,
     versions: Option<&Versions<'_>>,
+    info: Option<&UpgradeInfo>,
 ) -> BTreeMap<String, String> {
     let mut details = BTreeMap::new();
     let Some(versions) = versions else { return details };
-    // Mostly there is one version, and nothing else to be found out.
-    let idle = versions.upgrade.mode != UpgradeMode::Disabled && !versions.differ();
-    let info = if idle { None } else { Some(info(policies, state, versions)) };
-    let status = info.as_ref().map_or(UpgradeStatus::Idle, |info| info.status);
+    let status = info.map_or(UpgradeStatus::Idle, |info| info.status);
     details.insert(String::from("upgrade.status"), status.to_string());
     if let Some(version) = versions.target() {
         details.insert(String::from("upgrade.target-version"), version.to_owned());
     }
-    if let Some(needs) = info.and_then(|info| info.needs) {
+    if let Some(voters) = info.and_then(|info| info.voters_wanted) {
+        details.insert(State::VOTERS_WANTED.to_owned(), voters.to_string());
+    }
+    if let Some(needs) = info.and_then(|info| info.needs.clone()) {
         details.insert(String::from("upgrade.needs"), needs);
     }
     details

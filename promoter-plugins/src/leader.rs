@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use autopilot::{ServerId, ServerState};
+use serde::{Deserialize, Serialize};
 
 use crate::zones::tag;
 
 /// Where leadership should be, and where not. It moves only between healthy voters, when nothing else is to
 /// be done, and not before the leader has led for [`LeaderPreference::settle`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct LeaderPreference {
     /// Who leads rather than others.
@@ -16,6 +18,7 @@ pub struct LeaderPreference {
     /// Who leads only if nobody else can. A server that is in both lists is in neither.
     pub avoided: Vec<Place>,
     /// How long a leader leads at least: ten minutes are at most six moves an hour.
+    #[serde(with = "crate::duration_text")]
     pub settle: Duration,
 }
 
@@ -26,7 +29,8 @@ impl Default for LeaderPreference {
 }
 
 /// One server, or all that share a property.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum Place {
     /// The server with this id, or with this name.

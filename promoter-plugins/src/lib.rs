@@ -32,12 +32,15 @@ mod upgrade;
 mod warnings;
 mod zones;
 
+mod canary;
 mod choice;
+mod duration_text;
 mod goal;
 mod info;
 mod migration;
 mod promoter;
 mod rolling;
+mod size;
 mod standbys;
 mod version;
 mod view;

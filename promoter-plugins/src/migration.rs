@@ -1,13 +1,16 @@
 //! Blue/green upgrades: servers of the new version take over from the old ones, all together.
 //!
 //! They do so once they could carry as many votes as the old ones, in as many zones and other domains. Until
-//! then no healthy voter loses its vote, and a newcomer gets one only where no old server can take it.
+//! then the cluster keeps its number of voters: any eligible server fills a vacancy, whatever its version.
 
 use std::collections::BTreeMap;
 
-use crate::choice::{Candidate, Field, Generation, VOTERS_MIN};
+use crate::Policies;
+use crate::canary::Canary;
+use crate::choice::{Candidate, Field, Generation, Size};
+use crate::size::voters_wanted;
+use crate::upgrade::Versions;
 use crate::view::View;
-use crate::{Policies, Upgrade};
 
 /// Whether and how a blue/green upgrade goes on.
 #[derive(Debug)]
@@ -16,81 +19,74 @@ pub(crate) struct Migration<'a> {
     pub(crate) to: &'a str,
     /// Whether the new servers take over, or what they wait for.
     pub(crate) ready: Result<(), String>,
-}
-
-fn is_new(candidate: &Candidate<'_>) -> bool {
-    candidate.generation == Generation::New
+    pub(crate) canary: Canary<'a>,
+    /// The number of voters to remember for the next round.
+    pub(crate) size: usize,
 }
 
 /// Who should vote, as places among the fit; how many should; and why.
 pub(crate) fn migrate<'a>(
     policies: &Policies,
-    upgrade: &Upgrade,
+    versions: &Versions<'_>,
     to: &'a str,
     field: &Field<'a>,
     view: &View<'a>,
 ) -> (Vec<usize>, usize, Migration<'a>) {
-    let old_seats = field.seats(|candidate| !is_new(candidate));
-    let predecessors = field.choose(old_seats, |candidate| !is_new(candidate));
-    // Two new voters are no replacement: beside old ones they would be the remains of three.
-    let replaced = old_seats.max(field.voters().filter(|voter| is_new(voter)).count());
-    let needed = field.seats(|_| true).min(if replaced > 1 { replaced.max(VOTERS_MIN) } else { 1 });
-    let successors = field.choose(needed, is_new);
-    let ready = match obstacle(upgrade, field, view).or_else(|| in_place(to, field)) {
+    let is_rollback = field.voters().any(|voter| versions.is_above_target(voter.server));
+    let size = voters_wanted(field, view, is_rollback);
+    let most = match field.size {
+        Size::Same => field.fit.len() + field.failed.len(),
+        Size::All | Size::Odd(_) => field.seats(|_| true),
+    };
+    let needed = size.max(view.min_quorum).min(most);
+    let predecessors = field.choose(needed, |candidate| !candidate.is_new());
+    let successors = field.choose(needed, Candidate::is_new);
+    let canary = Canary::new(versions, field, view, is_rollback);
+    let ready = match canary.obstacle(versions, to).or_else(|| unknown_version(field)) {
         Some(obstacle) => Err(obstacle),
         None => enough(policies, to, field, needed, [&predecessors, &successors]),
     };
-    if ready.is_ok() {
-        let seats = successors.len();
-        return (successors, seats, Migration { to, ready });
-    }
-    let (chosen, seats) = meanwhile(upgrade, field, old_seats);
-    (chosen, seats, Migration { to, ready })
+    let (chosen, seats) = match ready {
+        Ok(()) => (successors, needed),
+        Err(_) => meanwhile(field, canary, needed, most),
+    };
+    (chosen, seats, Migration { to, ready, canary, size })
 }
 
-/// Who votes as long as the new servers do not take over.
-fn meanwhile(upgrade: &Upgrade, field: &Field<'_>, old_seats: usize) -> (Vec<usize>, usize) {
-    let (voters, new) = (field.voters().count(), field.voters().filter(|voter| is_new(voter)).count());
-    // Under way already: nobody goes back. Only of an even number a failed one may go, as that costs nothing.
-    let needless = usize::from(!field.failed.is_empty() && voters.is_multiple_of(2));
-    let mut seats = if new > 0 { old_seats.max(voters - needless) } else { old_seats };
-    let settled = |candidate: &Candidate<'_>| !is_new(candidate) || candidate.server.is_voter();
-    let mut chosen = field.choose(seats, settled);
-    if chosen.len() < seats {
-        chosen = field.choose(seats, |_| true);
+/// Who votes as long as the new servers do not take over, and how many.
+fn meanwhile(field: &Field<'_>, canary: Canary<'_>, needed: usize, most: usize) -> (Vec<usize>, usize) {
+    let voters = field.fit.iter().filter(|candidate| candidate.server.is_voter());
+    let (voters, new) = (voters.clone().count(), voters.filter(|voter| voter.is_new()).count());
+    if !matches!(canary, Canary::Off) && new <= 1 {
+        let halted = matches!(canary, Canary::Failed(_));
+        let mut chosen = field.choose(needed, |it| !it.is_new() && (halted || new == 0 || !it.retired));
+        if chosen.len() == needed {
+            if !halted && !matches!(canary, Canary::Suspect(_)) {
+                chosen.extend(field.fit.iter().position(Candidate::is_new));
+            }
+            let seats = chosen.len();
+            return (chosen, seats);
+        }
     }
-    let canary = field.fit.iter().position(is_new).filter(|_| upgrade.canary.is_some());
-    if let Some(canary) = canary.filter(|canary| !chosen.contains(canary)) {
-        chosen.push(canary);
-        seats += 1;
+    // An interrupted takeover keeps the votes that it gave. A single surplus vote comes from a move between zones.
+    let interrupted = new > 0 && (field.rules.is_empty() || voters > needed + 1);
+    let seats = if interrupted { needed.max(voters) } else { needed };
+    if matches!(canary, Canary::Off | Canary::Passed) {
+        // One more voter than an even number tolerates one more failure.
+        let odd = (needed | 1).min(most).min(field.fit.len());
+        let seats = seats.max(odd);
+        return (field.choose(seats, |_| true), seats);
     }
-    (chosen, seats)
+    // An untried version fills only the vacancies that no other can.
+    let seats = if new > 1 { seats.max(voters) } else { seats };
+    let chosen = field.choose(seats, |candidate| !candidate.is_new() || candidate.server.is_voter());
+    let is_short = chosen.len() < seats && chosen.len() == voters;
+    (if is_short { field.choose(seats, |_| true) } else { chosen }, seats)
 }
 
-/// What stands in the way, however many new servers there are.
-fn obstacle(upgrade: &Upgrade, field: &Field<'_>, view: &View<'_>) -> Option<String> {
-    if let Some(unknown) = field.voters().find(|candidate| candidate.generation == Generation::Unknown) {
-        return Some(format!("the version of {} must be known", unknown.server.id));
-    }
-    let soak = upgrade.canary?;
-    let mut canaries = field.fit.iter().filter(|candidate| is_new(candidate) && candidate.server.is_voter());
-    let healthy_for = |canary: &Candidate<'_>| view.now.since(canary.server.health.stable_since);
-    if canaries.clone().any(|canary| healthy_for(canary) >= soak) {
-        return None;
-    }
-    Some(match canaries.next() {
-        Some(canary) => format!("{} must be healthy for {soak:?} first", canary.server.id),
-        None => String::from("a first server of the new version must vote"),
-    })
-}
-
-/// Whether servers seem to restart on the new version in place: all vote, no more than should, and there is
-/// not one new server for each old one. Then those who have restarted are no replacement for the others.
-fn in_place(to: &str, field: &Field<'_>) -> Option<String> {
-    let (voters, new) = (field.voters().count(), field.voters().filter(|voter| is_new(voter)).count());
-    let all_vote = field.fit.iter().all(|candidate| candidate.server.is_voter());
-    let restarted = all_vote && new > 0 && voters <= field.seats(|_| true) && new * 2 != voters;
-    restarted.then(|| format!("the other voters must restart on {to}, too, or leave"))
+fn unknown_version(field: &Field<'_>) -> Option<String> {
+    let unknown = field.voters().find(|candidate| candidate.generation == Generation::Unknown)?;
+    Some(format!("the version of {} must be known", unknown.server.id))
 }
 
 /// Whether the successors are as many as needed and as well spread as the predecessors, or what is missing.

@@ -1,5 +1,7 @@
 //! Several policies as one, as plain data.
 
+use serde::{Deserialize, Serialize};
+
 use crate::{LeaderPreference, ReadReplicas, Upgrade, Zones};
 
 /// Which policies are in force. It is a promoter itself; without any policy it is
@@ -15,7 +17,8 @@ use crate::{LeaderPreference, ReadReplicas, Upgrade, Zones};
 /// policies.read_replicas = true;
 /// policies.target = Some(5);
 /// ```
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Policies {
     /// Whether servers that declare themselves [read replicas](ReadReplicas) never vote.
@@ -35,7 +38,8 @@ pub struct Policies {
 
 /// Keeps the votes in so many failure domains that the loss of one leaves a quorum, where that is possible,
 /// and moves no more of them than it takes. Without a [target](Policies::target) or zones, five servers vote.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Spread {
     /// The metadata that names the domains of a server, the largest first, such as region, zone, rack and

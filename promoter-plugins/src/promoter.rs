@@ -7,7 +7,7 @@ use autopilot::{
     ServerState, State,
 };
 
-use crate::goal::never_votes;
+use crate::goal::{is_replica, never_votes};
 use crate::votes::Votes;
 use crate::warnings::Survey;
 use crate::zones::{self, Count, ZoneState, tag};
@@ -17,7 +17,7 @@ impl Policies {
     /// The zones with their servers, voters and tolerance; empty without zones.
     #[must_use]
     pub fn zones(&self, state: &State) -> BTreeMap<String, ZoneState> {
-        let servers = state.servers.values().filter(|server| self.may_vote(server));
+        let servers = state.servers.values().filter(|server| !never_votes(self, server));
         self.zones.as_ref().map_or_else(BTreeMap::new, |by| zones::states(by, servers))
     }
 }
@@ -32,20 +32,28 @@ impl Promoter for Policies {
     }
 
     fn may_vote(&self, server: &ServerState) -> bool {
-        !never_votes(self, server)
+        !is_replica(self, server)
     }
 
     fn node_type(&self, server: &ServerState, state: &State) -> NodeType {
         description(self, server, state).node_type
     }
 
-    /// Keeps one server of a zone that is down, so that the zone counts until it is back.
+    /// Keeps one server of a zone that is down, so that the zone counts until it is back, and a failed
+    /// canary, so that the upgrade stays halted.
     fn keep_failed(&self, input: &PromoterInput<'_>, dead: &DeadServers) -> BTreeMap<ServerId, String> {
         let mut keep = BTreeMap::new();
+        if !dead.is_empty()
+            && self.upgrade.as_ref().is_some_and(|upgrade| upgrade.canary.is_some())
+            && let Some(canary) = self.upgrade(input.state).and_then(|info| info.failed_canary)
+            && dead.values().any(|ids| ids.contains(&canary))
+        {
+            keep.insert(canary, String::from("upgrade: it is the failed canary that halts the upgrade"));
+        }
         let Some(zones) = self.zones.as_ref().filter(|_| self.target.is_none()) else { return keep };
         let failed = |id: &ServerId| {
             let server = input.state.server(id)?;
-            (server.node_status == NodeStatus::Failed && self.may_vote(server)).then_some(server)
+            (server.node_status == NodeStatus::Failed && !never_votes(self, server)).then_some(server)
         };
         let voters_first = [DeadClass::FailedVoter, DeadClass::FailedNonvoter];
         let candidates = voters_first.iter().filter_map(|class| dead.get(class)).flatten().filter_map(failed);
@@ -56,7 +64,7 @@ impl Promoter for Policies {
         let all_dead: BTreeSet<&ServerId> = dead.values().flatten().collect();
         let mut alive: BTreeSet<&str> = BTreeSet::new();
         for server in input.state.servers.values() {
-            if !all_dead.contains(&server.id) && self.may_vote(server) {
+            if !all_dead.contains(&server.id) && !never_votes(self, server) {
                 alive.extend(zones.zone(server));
             }
         }
@@ -86,7 +94,7 @@ impl Promoter for Policies {
 
     fn state_details(&self, state: &State) -> BTreeMap<String, String> {
         let survey = Survey::new(self, state);
-        let mut details = info::details(self, state, survey.versions.as_ref());
+        let mut details = info::details(survey.versions.as_ref(), survey.upgrade.as_ref());
         for warning in warnings::all(self, state, &survey) {
             details.insert(format!("warning.{}", warning.code), warning.text);
         }
@@ -96,6 +104,11 @@ impl Promoter for Policies {
             details.insert(format!("zone.{zone}"), text);
         }
         details
+    }
+
+    /// The policies as JSON, which deserializes to the same `Policies`.
+    fn settings(&self) -> Option<String> {
+        serde_json::to_string(self).ok()
     }
 }
 

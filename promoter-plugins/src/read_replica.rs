@@ -117,6 +117,10 @@ impl<P: Promoter> Promoter for ReadReplicas<P> {
     fn state_details(&self, state: &State) -> BTreeMap<String, String> {
         self.inner.state_details(state)
     }
+
+    fn settings(&self) -> Option<String> {
+        self.inner.settings()
+    }
 }
 
 fn is_read_replica(server: &ServerState) -> bool {

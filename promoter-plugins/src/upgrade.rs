@@ -6,6 +6,7 @@ use std::fmt;
 use std::time::Duration;
 
 use autopilot::{ServerId, ServerState, State};
+use serde::{Deserialize, Serialize};
 
 use crate::choice::Generation;
 use crate::version::Version;
@@ -13,7 +14,8 @@ use crate::zones::tag;
 
 /// Moves votes and leadership to the servers of the highest version, or watches while the same servers
 /// restart on it. A server whose version is unknown never loses its vote for that.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Upgrade {
     /// How the new version comes.
@@ -22,13 +24,23 @@ pub struct Upgrade {
     pub tag: Option<String>,
     /// For how long the first server of the new version must have been healthy before others follow. It votes
     /// in that time, beside the old ones. Only for [`UpgradeMode::BlueGreen`].
+    #[serde(with = "crate::duration_text::optional")]
     pub canary: Option<Duration>,
     /// How many more voters must be able to fail while one restarts. Only for [`UpgradeMode::Rolling`].
     pub tolerance: usize,
+    /// The version to move to instead of the highest one: a lower version for a rollback, or one without an
+    /// order, such as an image id. A rollback to a lower version needs no canary.
+    pub target_version: Option<String>,
+    /// A version whose canary failed. Its servers vote only to fill a vacancy that no other server can fill.
+    ///
+    /// A promoter has no storage, so by itself it halts only while the failed canary is an unhealthy member. Set
+    /// this when [`UpgradeInfo::failed_canary`] appears to make the halt permanent, and clear it to resume.
+    pub halted_version: Option<String>,
 }
 
 /// How a new version comes into the cluster.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum UpgradeMode {
     /// New servers join beside the old ones. Once they are as many and as well spread, they take over, and
@@ -61,6 +73,8 @@ pub enum UpgradeStatus {
     AwaitNewServers,
     /// Servers of other versions can be removed.
     AwaitServerRemoval,
+    /// The canary failed, and the new version does not take over.
+    Halted,
 }
 
 impl UpgradeStatus {
@@ -76,6 +90,7 @@ impl UpgradeStatus {
             Self::LeaderTransfer => "leader-transfer",
             Self::AwaitNewServers => "await-new-servers",
             Self::AwaitServerRemoval => "await-server-removal",
+            Self::Halted => "halted",
         }
     }
 }
@@ -92,7 +107,7 @@ impl fmt::Display for UpgradeStatus {
 pub struct UpgradeInfo {
     /// Where it stands.
     pub status: UpgradeStatus,
-    /// The highest version, if any is known.
+    /// The configured target version, or else the highest known one.
     pub target_version: Option<String>,
     /// The servers of that version.
     pub target: VersionServers,
@@ -102,6 +117,10 @@ pub struct UpgradeInfo {
     pub needs: Option<String>,
     /// Which server may restart on the new version now. Only for [`UpgradeMode::Rolling`].
     pub next: Option<ServerId>,
+    /// The canary whose failure halts the upgrade, until [`Upgrade::halted_version`] records it.
+    pub failed_canary: Option<ServerId>,
+    /// How many voters a blue/green upgrade keeps.
+    pub(crate) voters_wanted: Option<usize>,
 }
 
 /// Servers by what they do.
@@ -130,7 +149,9 @@ impl VersionServers {
 pub(crate) struct Versions<'a> {
     pub(crate) upgrade: &'a Upgrade,
     by_text: BTreeMap<&'a str, Option<Version>>,
-    highest: Option<Version>,
+    /// The version to move to, as text and parsed.
+    target: Option<&'a str>,
+    parsed: Option<Version>,
 }
 
 impl Upgrade {
@@ -142,10 +163,9 @@ impl Upgrade {
         }
     }
 
-    /// Which of the two runs the higher version, if both tell one.
-    pub(crate) fn compare(&self, a: &ServerState, b: &ServerState) -> Option<Ordering> {
-        let (a, b) = (self.text(a), self.text(b));
-        if a == b { Some(Ordering::Equal) } else { Some(Version::parse(a)?.cmp(&Version::parse(b)?)) }
+    /// The configured target version, unless it is blank.
+    pub(crate) fn named(&self) -> Option<&str> {
+        self.target_version.as_deref().map(str::trim).filter(|text| !text.is_empty())
     }
 
     pub(crate) fn versions<'a>(&'a self, state: &'a State) -> Versions<'a> {
@@ -154,29 +174,81 @@ impl Upgrade {
             let text = self.text(server);
             by_text.entry(text).or_insert_with(|| Version::parse(text));
         }
-        let highest = by_text.values().flatten().max().cloned();
-        Versions { upgrade: self, by_text, highest }
+        let prefixes = || by_text.values().flatten().map(|version| &version.prefix);
+        if prefixes().min() != prefixes().max() {
+            for version in by_text.values_mut() {
+                version.take_if(|version| !version.prefix.is_empty());
+            }
+        }
+        let ordered = by_text.iter().rev().filter(|(_, version)| version.is_some());
+        let highest = ordered.max_by_key(|(_, version)| *version).map(|(text, _)| *text);
+        let target = self.named().or(highest);
+        Versions { upgrade: self, by_text, target, parsed: target.and_then(Version::parse) }
     }
 }
 
 impl<'a> Versions<'a> {
-    /// The highest version, as servers write it.
-    pub(crate) fn target(&self) -> Option<&'a str> {
-        let highest = self.highest.as_ref()?;
-        self.by_text.iter().find(|(_, version)| version.as_ref() == Some(highest)).map(|(text, _)| *text)
+    /// The version to move to.
+    pub(crate) const fn target(&self) -> Option<&'a str> {
+        self.target
     }
 
-    /// Whether one version is higher than another.
+    /// Whether a server runs a known version other than the target.
     pub(crate) fn differ(&self) -> bool {
-        self.by_text.values().flatten().any(|version| Some(version) != self.highest.as_ref())
+        self.any(Generation::Old)
+    }
+
+    pub(crate) fn any(&self, generation: Generation) -> bool {
+        self.by_text.keys().any(|text| self.classify(text) == generation)
     }
 
     pub(crate) fn generation(&self, server: &ServerState) -> Generation {
-        match self.by_text.get(self.upgrade.text(server)) {
-            Some(Some(version)) if Some(version) == self.highest.as_ref() => Generation::New,
-            Some(Some(_)) => Generation::Old,
-            _ => Generation::Unknown,
+        self.classify(self.text(server))
+    }
+
+    fn classify(&self, text: &str) -> Generation {
+        if self.target == Some(text) {
+            return Generation::New;
         }
+        let (version, named) = (self.version(text), self.upgrade.named());
+        // A target that names a build or a commit means exactly that one.
+        let exact = named.is_some_and(|named| named.contains('+') || named.contains("-g"));
+        match version {
+            Some(_) if !exact && version == self.parsed.as_ref() => Generation::New,
+            None if named.is_none() || text.is_empty() => Generation::Unknown,
+            _ => Generation::Old,
+        }
+    }
+
+    fn version(&self, text: &str) -> Option<&Version> {
+        self.by_text.get(text)?.as_ref()
+    }
+
+    /// Whether the server runs a higher version than the target.
+    pub(crate) fn is_above_target(&self, server: &ServerState) -> bool {
+        self.parsed.is_some() && self.version(self.text(server)) > self.parsed.as_ref()
+    }
+
+    /// Compares the versions of two servers, if they have an order.
+    pub(crate) fn compare(&self, a: &ServerState, b: &ServerState) -> Option<Ordering> {
+        let (a, b) = (self.text(a), self.text(b));
+        if a == b { Some(Ordering::Equal) } else { Some(self.version(a)?.cmp(self.version(b)?)) }
+    }
+
+    /// Whether the upgrade to the target is recorded as halted.
+    pub(crate) fn is_halted(&self) -> bool {
+        self.upgrade.halted_version.as_deref().is_some_and(|halted| {
+            self.target == Some(halted) || (self.parsed.is_some() && Version::parse(halted) == self.parsed)
+        })
+    }
+
+    /// The halted version, if all its servers are gone and no other target has superseded it.
+    pub(crate) fn halted_and_gone(&self) -> Option<&'a str> {
+        let applies = self.upgrade.mode == UpgradeMode::BlueGreen && self.upgrade.named().is_none();
+        self.upgrade
+            .halted_version
+            .as_deref()
+            .filter(|halted| applies && Version::parse(halted) > self.parsed)
     }
 
     /// Texts that are no versions.

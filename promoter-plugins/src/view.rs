@@ -1,13 +1,13 @@
 //! What a policy looks at: the inputs of a round, or a state alone.
 
-use autopilot::{Hand, PromoterInput, ServerId, State, Time};
+use autopilot::{Hand, PromoterInput, Reason, ServerState, State, Time};
 
 /// What is looked at.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct View<'a> {
     pub(crate) state: &'a State,
     pub(crate) now: Time,
-    /// What was ordered. Unknown where only the state is given: then it is taken for nothing.
+    /// What was ordered. Where only the state is given, the servers' `blocked_by` stands in.
     hand: Option<&'a Hand>,
     pub(crate) min_quorum: usize,
 }
@@ -21,24 +21,57 @@ impl<'a> From<&PromoterInput<'a>> for View<'a> {
 
 impl<'a> From<&'a State> for View<'a> {
     fn from(state: &'a State) -> Self {
-        Self { state, now: state.at, hand: None, min_quorum: 0 }
+        let min_quorum = state.details.get(State::MIN_QUORUM).and_then(|text| text.parse().ok());
+        Self { state, now: state.at, hand: None, min_quorum: min_quorum.unwrap_or_default() }
     }
 }
 
 impl View<'_> {
-    /// Whether it gets neither a vote nor leadership, whatever is wished.
-    pub(crate) fn is_held_back(&self, id: &ServerId) -> bool {
-        self.hand.is_some_and(|hand| hand.holds_back(id, self.now))
+    /// Whether these are the inputs of a round, and not a state alone.
+    pub(crate) const fn is_round(&self) -> bool {
+        self.hand.is_some()
+    }
+
+    /// Whether an order keeps it from getting a vote or leadership.
+    pub(crate) fn is_held_back(&self, server: &ServerState) -> bool {
+        match self.hand {
+            Some(hand) => hand.holds_back(&server.id, self.now),
+            None => matches!(
+                blocked_by(server),
+                Some(
+                    Reason::Drained { .. }
+                        | Reason::Cordoned { .. }
+                        | Reason::Maintenance { .. }
+                        | Reason::Leaving { .. }
+                )
+            ),
+        }
     }
 
     /// Whether autopilot takes its vote without being asked here.
-    pub(crate) fn is_drained(&self, id: &ServerId) -> bool {
-        self.hand.is_some_and(|hand| hand.drained.contains_key(id))
+    pub(crate) fn is_drained(&self, server: &ServerState) -> bool {
+        match self.hand {
+            Some(hand) => hand.drained.contains_key(&server.id),
+            None => matches!(blocked_by(server), Some(Reason::Drained { .. })),
+        }
     }
 
-    /// Whether people work on it, so that it keeps its vote.
-    pub(crate) fn is_maintained(&self, id: &ServerId) -> bool {
-        let windows = self.hand.into_iter().flat_map(|hand| hand.windows.iter());
-        windows.into_iter().any(|window| window.is_open(self.now) && window.server.as_ref() == Some(id))
+    /// Whether it is under maintenance, and so keeps its vote.
+    pub(crate) fn is_maintained(&self, server: &ServerState) -> bool {
+        let Some(hand) = self.hand else {
+            return matches!(blocked_by(server), Some(Reason::Maintenance { .. }));
+        };
+        hand.windows
+            .iter()
+            .any(|window| window.is_open(self.now) && window.server.as_ref() == Some(&server.id))
     }
+}
+
+/// Whether `may_vote` of the outermost promoter rules the server out.
+pub(crate) fn is_barred(server: &ServerState) -> bool {
+    matches!(blocked_by(server), Some(Reason::NeverVotes { .. }))
+}
+
+fn blocked_by(server: &ServerState) -> Option<&Reason> {
+    server.blocked_by.as_ref().map(|blocked| &blocked.reason)
 }

@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 
 use autopilot::{Description, NodeType, ServerId, ServerState, State};
 
-use crate::goal::never_votes;
+use crate::choice::Generation;
+use crate::goal::is_replica;
+use crate::upgrade::Versions;
+use crate::view::is_barred;
 use crate::{Policies, UpgradeMode};
 
 /// Who votes. What is told of the others rests on that, so the voters are looked at once and not for each.
@@ -17,6 +20,8 @@ pub(crate) struct Votes<'a> {
     zones: BTreeMap<&'a str, (&'a ServerId, String)>,
     /// What is told of everybody else where enough servers vote.
     enough: Option<String>,
+    /// The versions, during a blue/green upgrade.
+    versions: Option<Versions<'a>>,
 }
 
 impl<'a> Votes<'a> {
@@ -32,13 +37,15 @@ impl<'a> Votes<'a> {
         let votes = state.voters.len();
         let enough = policies.target.filter(|target| votes >= *target);
         let enough = enough.map(|_| format!("target: {votes} servers vote, which is enough"));
-        Self { policies, first: voters().next(), zones, enough }
+        let upgrade = policies.upgrade.as_ref().filter(|upgrade| upgrade.mode == UpgradeMode::BlueGreen);
+        let versions = upgrade.map(|upgrade| upgrade.versions(state)).filter(Versions::differ);
+        Self { policies, first: voters().next(), zones, enough, versions }
     }
 
     /// Writes what is to be told of the server over what was told before, which is mostly the same.
     pub(crate) fn describe(&self, server: &ServerState, said: &mut Description) {
         let zone = self.policies.zones.as_ref().and_then(|zones| zones.zone(server));
-        let never = never_votes(self.policies, server);
+        let never = is_replica(self.policies, server);
         said.node_type = if never { NodeType::READ_REPLICA } else { self.node_type(server, zone) };
         let no_vote = match never {
             true => Some("read-replicas: it is declared a read replica"),
@@ -64,14 +71,22 @@ impl<'a> Votes<'a> {
 
     /// Which policy keeps a server that may vote without one, and why.
     fn no_vote(&self, server: &ServerState, zone: Option<&str>) -> Option<&str> {
-        if server.is_voter() {
+        if server.is_voter() || is_barred(server) {
             return None;
         }
-        let upgrade = self.policies.upgrade.as_ref().filter(|upgrade| upgrade.mode == UpgradeMode::BlueGreen);
-        match upgrade.and_then(|upgrade| upgrade.compare(server, self.first?)) {
-            Some(Ordering::Greater) => return Some("upgrade: its version has not taken over yet"),
-            Some(Ordering::Less) => return Some("upgrade: a newer version has taken over"),
-            Some(Ordering::Equal) | None => {}
+        if let (Some(versions), Some(first)) = (&self.versions, self.first) {
+            match (versions.generation(server), versions.generation(first)) {
+                (Generation::New, Generation::Old) => {
+                    return Some("upgrade: its version has not taken over yet");
+                }
+                (Generation::Old, _) if versions.compare(server, first).is_some_and(Ordering::is_lt) => {
+                    return Some("upgrade: a newer version has taken over");
+                }
+                (Generation::Old, Generation::New) => {
+                    return Some("upgrade: it does not run the target version");
+                }
+                _ => {}
+            }
         }
         let stands_by = zone.and_then(|zone| self.zones.get(zone)).map(|(_, text)| text);
         stands_by.or(self.enough.as_ref()).map(String::as_str)

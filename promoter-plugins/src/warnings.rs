@@ -1,14 +1,20 @@
 //! Settings that make no sense for this cluster. None of them changes a member; a person should know.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use autopilot::{ServerState, State};
 
-use crate::goal::never_votes;
+use crate::choice::{Generation, VOTERS_MIN};
+use crate::goal::{SPREAD_VOTERS, is_replica, never_votes};
+use crate::info::info;
 use crate::leader::Place;
+use crate::size::odd_at_most;
 use crate::upgrade::Versions;
+use crate::view::View;
 use crate::zones::{self, Count, tag};
-use crate::{LeaderPreference, Policies, Upgrade, UpgradeMode, Zones};
+use crate::{
+    LeaderPreference, Policies, ReadReplicas, Upgrade, UpgradeInfo, UpgradeMode, UpgradeStatus, Zones,
+};
 
 /// Something that a person should look at.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,6 +28,8 @@ pub struct Warning {
 
 /// How many servers a warning names.
 const NAMED_MAX: usize = 5;
+/// No warning recommends more voters than this.
+const VOTERS_USEFUL_MAX: usize = 7;
 
 impl Policies {
     /// What makes no sense in these settings for this cluster, or is better known.
@@ -38,6 +46,8 @@ pub(crate) struct Survey<'a> {
     servers: Vec<&'a ServerState>,
     pub(crate) zones: BTreeMap<&'a str, Count>,
     pub(crate) versions: Option<Versions<'a>>,
+    /// `None` while the upgrade is idle.
+    pub(crate) upgrade: Option<UpgradeInfo>,
 }
 
 impl<'a> Survey<'a> {
@@ -46,12 +56,16 @@ impl<'a> Survey<'a> {
             state.servers.values().filter(|server| !never_votes(policies, server)).collect();
         let zones = policies.zones.as_ref().map(|by| zones::counts(by, &servers)).unwrap_or_default();
         let versions = policies.upgrade.as_ref().map(|upgrade| upgrade.versions(state));
-        Self { servers, zones, versions }
+        let active = |it: &&Versions<'_>| {
+            it.upgrade.mode == UpgradeMode::Disabled || it.differ() || it.halted_and_gone().is_some()
+        };
+        let upgrade = versions.as_ref().filter(active).map(|versions| info(policies, state, versions));
+        Self { servers, zones, versions, upgrade }
     }
 }
 
 pub(crate) fn all(policies: &Policies, state: &State, survey: &Survey<'_>) -> Vec<Warning> {
-    let mut warnings = Warnings { survey, found: Vec::new() };
+    let mut warnings = Warnings { state, survey, found: Vec::new() };
     if survey.servers.is_empty() && !state.is_empty() {
         warnings.add("no-voters", "every server is a read replica, so the voters stay".to_owned());
     }
@@ -65,15 +79,20 @@ pub(crate) fn all(policies: &Policies, state: &State, survey: &Survey<'_>) -> Ve
     }
     policies.upgrade.iter().for_each(|upgrade| warnings.upgrade(upgrade));
     policies.leader.iter().for_each(|leader| warnings.leader(leader));
+    policies.leader.iter().for_each(|leader| warnings.leader_ignored(leader));
+    warnings.similar_names(policies);
+    warnings.replicas(policies);
+    warnings.tolerance(policies);
     warnings.found
 }
 
 struct Warnings<'a> {
+    state: &'a State,
     survey: &'a Survey<'a>,
     found: Vec<Warning>,
 }
 
-impl Warnings<'_> {
+impl<'a> Warnings<'a> {
     fn add(&mut self, code: &'static str, text: String) {
         self.found.push(Warning { code, text });
     }
@@ -135,14 +154,26 @@ impl Warnings<'_> {
     fn upgrade(&mut self, upgrade: &Upgrade) {
         let versions = self.survey.versions.as_ref().filter(|_| upgrade.mode != UpgradeMode::Disabled);
         let Some(versions) = versions else { return };
+        let halted = self.survey.upgrade.as_ref().filter(|info| info.status == UpgradeStatus::Halted);
+        if let Some(needs) = halted.and_then(|info| info.needs.clone()) {
+            self.add("upgrade-halted", needs);
+        }
         if let Some(key) = upgrade.tag.as_ref().filter(|key| !self.carried(key)) {
             self.add("version-unknown", format!("no server has the metadata {key}, so no version is known"));
             return;
         }
         let nonsense = versions.nonsense();
-        if !nonsense.is_empty() {
+        if let Some(target) = upgrade.named() {
+            self.target_version(versions, target);
+        } else if !nonsense.is_empty() {
             let some: Vec<&str> = nonsense.into_iter().take(NAMED_MAX).collect();
-            self.add("version-invalid", format!("{} is no version such as 1.4.0", some.join(", ")));
+            self.add(
+                "version-invalid",
+                format!(
+                    "{} is no version such as 1.4.0, so it has no order; set the target version to upgrade",
+                    some.join(", ")
+                ),
+            );
         }
         let mut silent = Vec::new();
         if versions.some_say_nothing() {
@@ -152,6 +183,126 @@ impl Warnings<'_> {
         if !silent.is_empty() {
             self.add("version-missing", format!("{} without a version", named(&silent)));
         }
+    }
+
+    fn target_version(&mut self, versions: &Versions<'_>, target: &str) {
+        let higher = self.eligible(|server| versions.is_above_target(server));
+        if !versions.any(Generation::New) {
+            let text = format!(
+                "no server runs the target version {target}; start some, or change the target version"
+            );
+            self.add("version-target-unknown", text);
+        } else if !higher.is_empty() {
+            let text = format!("{} newer than the target version {target}", named(&higher));
+            self.add("version-pinned", format!("{text}; clear the target version to upgrade"));
+        }
+    }
+
+    fn eligible(&self, holds: impl Fn(&ServerState) -> bool) -> Vec<&'a ServerState> {
+        self.survey.servers.iter().copied().filter(|server| holds(server)).collect()
+    }
+
+    /// Names of zones or other domains that differ only in case or punctuation.
+    fn similar_names(&mut self, policies: &Policies) {
+        let names = |key: &String| self.survey.servers.iter().filter_map(|server| tag(server, key)).collect();
+        let levels = policies.spread.iter().flat_map(|spread| &spread.levels).map(names);
+        let zones = self.survey.zones.keys().copied().collect();
+        if let Some([a, b]) = std::iter::once(zones).chain(levels).find_map(similar) {
+            let text = format!(
+                "{a} and {b} count as two failure domains; if they are one, spell it the same on all servers"
+            );
+            self.add("zone-similar", text);
+        }
+    }
+
+    fn replicas(&mut self, policies: &Policies) {
+        let ignored =
+            self.eligible(|server| !policies.read_replicas && ReadReplicas::is_read_replica(server));
+        if !ignored.is_empty() {
+            let text = format!("{} declared a read replica but may vote", named(&ignored));
+            self.add("read-replica-ignored", format!("{text}; turn on the read replica policy"));
+        }
+    }
+
+    /// Names the policy that keeps the failure tolerance below what the healthy servers could give.
+    fn tolerance(&mut self, policies: &Policies) {
+        let (state, voters) = (self.state, self.state.voters.len());
+        let ready = |server: &&ServerState| {
+            server.is_healthy_voter()
+                || (server.is_stable(state.at) && !View::from(state).is_held_back(server))
+        };
+        let eligible = self.survey.servers.iter().copied().filter(ready).take(VOTERS_USEFUL_MAX).count();
+        let mut possible = odd_at_most(eligible);
+        let cause = if possible > voters {
+            self.limit(policies, possible)
+        } else if voters < VOTERS_MIN {
+            let replicas = state.servers.values().filter(ready).filter(|server| is_replica(policies, server));
+            possible = odd_at_most((eligible + replicas.count()).min(VOTERS_MIN));
+            (possible > voters).then(|| String::from("read replicas never vote; add ordinary servers"))
+        } else {
+            None
+        };
+        if let Some(cause) = cause {
+            let (now, best) = (state.failure_tolerance, possible / 2);
+            let text = format!(
+                "the failure tolerance is {now} and could be {best} with {possible} voters, but {cause}"
+            );
+            self.add("policy-limits-tolerance", text);
+        }
+    }
+
+    /// Why no more servers will vote, and the remedy.
+    fn limit(&self, policies: &Policies, possible: usize) -> Option<String> {
+        let voters = self.state.voters.len();
+        let zoned: usize = self.survey.zones.values().map(|count| count.servers).sum();
+        let zones = self.survey.zones.len() + self.survey.servers.len() - zoned;
+        let spreads = policies.spread.iter().flat_map(|spread| &spread.levels).any(|key| self.carried(key));
+        let (limit, cause) = match (policies.target, &policies.zones) {
+            (Some(target), _) => (target, "the voter target allows no more"),
+            (None, Some(_)) if zoned > 0 => (zones.max(VOTERS_MIN), "one server per zone votes"),
+            (None, None) if spreads => (SPREAD_VOTERS, "spread uses five voters"),
+            _ if policies.is_sized() => (VOTERS_MIN, "no server names its failure domain"),
+            _ => (usize::MAX, ""),
+        };
+        if voters >= (limit | 1) {
+            return Some(format!("{cause}; set the voter target to {possible} for more"));
+        }
+        let info =
+            self.survey.upgrade.as_ref().filter(|info| info.voters_wanted.is_some_and(|it| voters >= it))?;
+        let needs = info.needs.as_ref()?;
+        Some(format!("the number of voters is fixed until all servers run one version (upgrade: {needs})"))
+    }
+
+    /// Explains why a server leads although the preference ranks another one higher.
+    fn leader_ignored(&mut self, preference: &LeaderPreference) {
+        let state = self.state;
+        let Some(leader) = state.leader.as_ref().and_then(|id| state.server(id)) else { return };
+        let rank = preference.rank(leader);
+        let better = self.eligible(|server| rank > 0 && preference.rank(server) < rank);
+        if better.is_empty() {
+            return;
+        }
+        let upgrades = self.survey.upgrade.as_ref().is_some_and(|it| it.status != UpgradeStatus::Disabled);
+        let why = if !better.iter().any(|server| server.is_voter()) {
+            String::from(
+                "only voters lead, and the preference moves no vote; drain a voter or prefer another server",
+            )
+        } else if !better.iter().any(|server| server.is_healthy_voter()) {
+            String::from("no preferred voter is healthy")
+        } else if state.at.since(state.first_state_at) < preference.settle {
+            format!(
+                "leadership moves only after the settle time of {}",
+                humantime::format_duration(preference.settle)
+            )
+        } else if upgrades {
+            String::from("the upgrade decides who leads until all servers run one version")
+        } else {
+            String::from("the transfer is pending; check for a pause or a cordon")
+        };
+        self.add(
+            "leader-ignored",
+            format!("{} leads although {} preferred: {why}", leader.id, named(&better)),
+        );
     }
 
     fn leader(&mut self, leader: &LeaderPreference) {
@@ -166,6 +317,19 @@ impl Warnings<'_> {
             self.add("leader-unknown", format!("no server that may vote is {place}"));
         }
     }
+}
+
+/// Two of the names that differ only in case or punctuation.
+fn similar(names: BTreeSet<&str>) -> Option<[&str; 2]> {
+    let mut seen = BTreeMap::new();
+    names.into_iter().find_map(|name| {
+        let plain: String =
+            name.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect();
+        // Racks 1-11 and 11-1 are different.
+        let numbers: Vec<&str> =
+            name.split(|c: char| !c.is_ascii_digit()).filter(|it| !it.is_empty()).collect();
+        seen.insert((plain, numbers), name).map(|other| [other, name])
+    })
 }
 
 /// `n1 is`, `n1, n2 are`, `n1, n2, n3, n4, n5 and 3 others are`.

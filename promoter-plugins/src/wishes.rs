@@ -5,7 +5,7 @@ use std::time::Duration;
 use autopilot::{Changes, PromoterInput, ServerState, server_order};
 
 use crate::choice::{Candidate, Generation, Size};
-use crate::goal::{Goal, never_votes};
+use crate::goal::{Goal, is_replica, never_votes};
 use crate::rolling::{Turn, turn};
 use crate::view::View;
 use crate::{LeaderPreference, Policies};
@@ -27,8 +27,8 @@ pub(crate) fn changes(policies: &Policies, input: &PromoterInput<'_>) -> Changes
     }
     let settled = changes.promotions.is_empty();
     // Where no number is wished, a failed voter still shows how many there should be until another one votes.
-    let replaceable = matches!(goal.field.size, Size::Odd(_));
-    let ordered = |voter: &ServerState| view.is_drained(&voter.id) || view.is_maintained(&voter.id);
+    let replaceable = matches!(goal.field.size, Size::Odd(_)) || goal.migration.is_some();
+    let ordered = |voter: &ServerState| view.is_drained(voter) || view.is_maintained(voter);
     let voters = input.state.voters.iter().rev().filter_map(|id| input.state.server(id));
     let needless = voters.filter(|voter| !voter.is_leader() && !goal.votes(&voter.id) && !ordered(voter));
     let (healthy, failed): (Vec<_>, Vec<_>) = needless.partition(|voter| voter.health.healthy);
@@ -51,19 +51,19 @@ pub(crate) fn changes(policies: &Policies, input: &PromoterInput<'_>) -> Changes
 fn lead(changes: &mut Changes, reasons: &Reasons<'_>, turn: Option<&Turn>) {
     let Reasons { policies, view, goal } = reasons;
     let Some(leader) = view.state.leader.as_ref().and_then(|id| view.state.server(id)) else { return };
-    if view.is_drained(&leader.id) {
+    if view.is_drained(leader) {
         return;
     }
     let none = LeaderPreference::default();
     let preference = policies.leader.as_ref().unwrap_or(&none);
     let fit = |server: &&ServerState| {
-        server.is_undoubted_voter() && !server.is_leader() && !view.is_held_back(&server.id)
+        server.is_undoubted_voter() && !server.is_leader() && !view.is_held_back(server)
     };
     let rank = |server: &ServerState| preference.rank(server);
     // Back on an older version it would return as soon as the upgrade goes on, and so in turns for ever.
     let is_new = |candidate: &&Candidate<'_>| candidate.generation == Generation::New;
     let upgraded =
-        goal.migration.is_some() && goal.field.voters().filter(is_new).any(|new| new.server.id == leader.id);
+        goal.migration.is_some() && goal.chosen().filter(is_new).any(|new| new.server.id == leader.id);
     let successors = goal.chosen().filter(|candidate| !upgraded || is_new(candidate));
     let successors = successors.map(|candidate| candidate.server).filter(fit);
     let best = successors.min_by(|a, b| rank(a).cmp(&rank(b)).then_with(|| server_order(a, b)));
@@ -126,7 +126,7 @@ impl Reasons<'_> {
         {
             return match migration.ready {
                 Ok(()) => format!("upgrade: servers of {} take over", migration.to),
-                Err(_) => format!("upgrade: it votes for the others of {} while they wait", migration.to),
+                Err(_) => format!("upgrade: it fills a vacancy or is the canary of {}", migration.to),
             };
         }
         let votes = |zone: &str| {
@@ -141,8 +141,11 @@ impl Reasons<'_> {
     }
 
     fn demotion(&self, server: &ServerState) -> String {
-        if never_votes(self.policies, server) {
+        if is_replica(self.policies, server) {
             return String::from("read-replicas: it is declared a read replica");
+        }
+        if never_votes(self.policies, server) {
+            return String::from("the promoter does not allow it to vote");
         }
         let migration = self.goal.migration.as_ref().filter(|migration| migration.ready.is_ok());
         if let Some(migration) = migration {

@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 
 use autopilot::{ServerId, ServerState};
+use serde::{Deserialize, Serialize};
 
 /// One voter in each zone; the others of the zone stand by for it. While a zone is down, another zone votes
 /// twice.
 ///
 /// The number of voters is that of the zones, odd and at least three: an even number gets one voter more. A
 /// [target size](crate::Policies::target) takes its place. A server without a zone is a zone of its own.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Zones {
     /// The metadata that names the zone of a server.

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use autopilot::testing::Situation;
 use autopilot::{
-    Action, Instruction, NodeStatus, NodeType, Promoter, Round, ServerId, Spare, StablePromoter, Verdict,
+    Action, Changes, Instruction, NodeStatus, NodeType, Promoter, PromoterInput, Round, ServerId,
+    ServerState, Spare, StablePromoter, Verdict,
 };
 use promoter_plugins::{
     LeaderPreference, Place, Policies, ReadReplicas, Upgrade, UpgradeMode, UpgradeStatus, Zones,
@@ -36,9 +37,8 @@ fn without_a_policy_it_is_the_default_promoter() {
     for situation in [six(), six().failed("n3"), six().failed("n5")] {
         let wanted = situation.ask(&StablePromoter, |input| StablePromoter.changes(input));
         let same = situation.ask(&Policies::default(), |input| Policies::default().changes(input));
-        let ids = |changes: &autopilot::Changes| {
-            changes.promotions.iter().map(|wish| wish.server.clone()).collect::<Vec<_>>()
-        };
+        let ids =
+            |changes: &Changes| changes.promotions.iter().map(|wish| wish.server.clone()).collect::<Vec<_>>();
         assert_eq!((ids(&wanted), wanted.demotions), (ids(&same), same.demotions));
     }
 }
@@ -118,13 +118,13 @@ fn a_leader_that_only_the_application_misses_stays() {
 }
 
 #[test]
-fn a_standby_in_doubt_is_waited_for() {
+fn a_repair_does_not_wait_for_a_standby_in_doubt() {
     let doubtful = six().failed("n3").with(|inputs| {
         inputs.capabilities.atomic = true;
         inputs.view.stats.get_mut(&ServerId::from("n6")).unwrap().last_contact = Some(Duration::from_secs(1));
     });
     let wanted = doubtful.ask(&zones(), |input| zones().changes(input));
-    assert_eq!(wanted.promotions[0].server, "n6".into(), "and no other zone votes twice for a moment");
+    assert_eq!(wanted.promotions[0].server, "n4".into());
 }
 
 #[test]
@@ -234,4 +234,89 @@ fn a_place_may_be_a_server_by_its_id_or_name() {
         state.servers.values().filter(|server| place.holds(server)).count()
     };
     assert_eq!(["n1", "alpha", "beta"].map(held), [1, 1, 0]);
+}
+
+/// Adds an eligibility rule to the policies.
+struct NoSpot(Policies);
+
+impl Promoter for NoSpot {
+    fn name(&self) -> &str {
+        "no-spot"
+    }
+
+    fn changes(&self, input: &PromoterInput<'_>) -> Changes {
+        self.0.changes(input)
+    }
+
+    fn may_vote(&self, server: &ServerState) -> bool {
+        !server.meta.contains_key("spot")
+    }
+}
+
+#[test]
+fn the_eligibility_rule_of_a_wrapper_is_respected() {
+    let next = |situation: Situation| {
+        let round = situation.with(|inputs| inputs.capabilities.atomic = true).round(&NoSpot(zones()));
+        round.plan.step.unwrap().step.id().to_string()
+    };
+    let seven = six().nonvoter("n7").meta("n7", "zone", "c").meta("n6", "spot", "yes");
+    assert_eq!(next(seven.clone().failed("n3")), "n7");
+    assert_eq!(next(seven.meta("n3", "spot", "yes")), "n7", "an ineligible voter is replaced");
+}
+
+#[test]
+fn settings_deserialize_to_the_same_policies() {
+    let text = r#"{"zones": {}, "target": 5, "spread": {"levels": ["rack"]},
+        "upgrade": {"mode": "blue-green", "canary": "1h"},
+        "leader": {"preferred": [{"server": "n1"}], "settle": "90s"}}"#;
+    let policies: Policies = serde_json::from_str(text).unwrap();
+    assert_eq!(policies.upgrade.as_ref().unwrap().canary, Some(Duration::from_secs(3_600)));
+    assert_eq!(serde_json::from_str::<Policies>(&policies.settings().unwrap()).unwrap(), policies);
+    for wrong in [r#"{"targt": 3}"#, r#"{"upgrade": {"canary": "5M"}}"#] {
+        assert!(serde_json::from_str::<Policies>(wrong).is_err(), "{wrong}");
+    }
+}
+
+#[test]
+fn drained_servers_are_not_reported_as_being_promoted() {
+    let mut upgrade = Upgrade::default();
+    upgrade.tag = Some("ver".into());
+    let policies = Policies::from(upgrade);
+    let old = ["n1", "n2", "n3"].iter().fold(six(), |six, id| six.meta(id, "ver", "1"));
+    let state =
+        ["n4", "n5", "n6"].iter().fold(old, |six, id| six.meta(id, "ver", "2").drained(id)).state(&policies);
+    assert_eq!(state.details["upgrade.status"], "await-new-voters");
+    assert!(policies.upgrade(&state).unwrap().needs.unwrap().contains("keeps n4, n5, n6 from voting"));
+}
+
+#[test]
+fn surprising_settings_are_reported() {
+    let mut leader = LeaderPreference::default();
+    leader.preferred = vec![Place::Server("n4".into())];
+    let mut led = zones();
+    led.leader = Some(leader);
+    for (policies, situation, code, text) in [
+        (zones(), six().meta("n4", "zone", "A"), "zone-similar", "A and a"),
+        (zones(), six().meta("n4", "zone", "eu-1").meta("n5", "zone", "eu_1"), "zone-similar", "eu_1"),
+        (zones(), six().meta("n4", "read_replica", "true"), "read-replica-ignored", "n4 is"),
+        (zones(), six(), "policy-limits-tolerance", "set the voter target to 5"),
+        (led, six(), "leader-ignored", "only voters lead"),
+    ] {
+        let warnings = policies.warnings(&situation.state(&policies));
+        assert!(warnings.iter().any(|it| it.code == code && it.text.contains(text)), "{warnings:?}");
+    }
+    assert_eq!(zones().warnings(&six().failed("n5").failed("n6").state(&zones())), []);
+}
+
+#[test]
+fn a_takeover_waits_for_min_quorum_new_servers_and_says_so() {
+    let policies = Policies::from(Upgrade::default());
+    let situation = six().config(|config| config.min_quorum = 4).with(|inputs| {
+        for (id, server) in &mut inputs.known.servers {
+            server.version = if id.as_str() < "n4" { "1.3.0" } else { "1.4.0" }.into();
+        }
+    });
+    let state = situation.state(&policies);
+    assert_eq!(state.details["upgrade.needs"], "1 more healthy server of 1.4.0");
+    assert_eq!(policies.upgrade(&state).unwrap().status, UpgradeStatus::AwaitNewVoters);
 }

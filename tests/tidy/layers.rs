@@ -77,7 +77,11 @@ const LAYERS: &[Layer] = &[
         crates: &["raft_types", "async_trait", "thiserror", "serde"],
         modules: &["model", "promoter", "error", "ports", "config"],
     },
-    Layer { path: "promoter-plugins/src", crates: &["autopilot"], modules: &["*"] },
+    Layer {
+        path: "promoter-plugins/src",
+        crates: &["autopilot", "humantime", "serde", "serde_json"],
+        modules: &["*"],
+    },
     Layer {
         path: "tests/sim",
         crates: &["raft", "autopilot", "promoter_plugins", "bytes", "rand", "serde", "simulation", "toml"],

@@ -4,7 +4,8 @@
 //! `standby`). Then servers fail, return (also with another version), join and leave. `round` is one look of
 //! autopilot, two seconds after the last one, and `wait 1` puts off the next one by a second. `step` waits for
 //! the next change of members or leader, and `settle` for five minutes, after which nothing may change any
-//! more. `votes`, `leads`, `upgrade` and `says` tell what must hold then.
+//! more. `votes`, `leads`, `upgrade` and `says` tell what must hold then. `target-version` and
+//! `halted-version` set or clear those settings.
 
 use std::fs;
 use std::path::Path;
@@ -30,6 +31,15 @@ impl World {
             "votes" => assert_eq!(self.voters(), words, "{place}: {:#?}", self.said),
             "leads" => assert_eq!(self.view.id.as_str(), rest, "{place}: {:#?}", self.said),
             "upgrade" => assert_eq!(self.status.as_deref(), Some(rest), "{place}: {:#?}", self.said),
+            "target-version" | "halted-version" => {
+                let upgrade = self.policies.upgrade.as_mut().expect("an upgrade policy");
+                let setting = if first == "target-version" {
+                    &mut upgrade.target_version
+                } else {
+                    &mut upgrade.halted_version
+                };
+                *setting = words.first().map(ToString::to_string);
+            }
             "says" => {
                 assert!(self.said.iter().any(|said| said.contains(rest)), "{place}: only {:#?}", self.said);
             }

@@ -1,0 +1,97 @@
+//! The canary of a blue/green upgrade: the first server of the new version, which votes on trial.
+
+use autopilot::{HealthReason, NodeStatus, ServerState};
+
+use crate::choice::{Field, Generation};
+use crate::upgrade::Versions;
+use crate::view::{View, is_barred};
+
+/// The state of the trial.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Canary<'a> {
+    /// No trial is needed.
+    Off,
+    /// No server of the new version votes yet.
+    Awaited,
+    /// It votes, and has not been healthy for long enough.
+    OnTrial(&'a ServerState),
+    /// It is unhealthy without evidence of a failure, as just after an election.
+    Suspect(&'a ServerState),
+    /// It failed. `None` once the settings record that.
+    Failed(Option<&'a ServerState>),
+    Passed,
+}
+
+impl<'a> Canary<'a> {
+    pub(crate) fn new(
+        versions: &Versions<'_>,
+        field: &Field<'a>,
+        view: &View<'a>,
+        is_rollback: bool,
+    ) -> Self {
+        let (new, old): (Vec<_>, Vec<_>) = field.voters().partition(|voter| voter.is_new());
+        if old.is_empty() {
+            return Self::Off;
+        }
+        if versions.is_halted() {
+            return Self::Failed(None);
+        }
+        let Some(soak) = versions.upgrade.canary.filter(|_| !is_rollback) else { return Self::Off };
+        let voters = || new.iter().map(|voter| voter.server);
+        if voters().any(|voter| voter.health.is_stable(soak, view.now)) {
+            return Self::Passed;
+        }
+        let healthy = voters().find(|voter| voter.health.healthy);
+        // The new version holds the majority already. Only the clock restarted, with a new leader.
+        if let Some(canary) = healthy.filter(|_| new.len() > old.len()) {
+            return Self::OnTrial(canary);
+        }
+        // A failed canary loses its vote at once, so non-voters count while no healthy canary votes.
+        let mut unhealthy = view.state.servers.values().filter(|server| {
+            let counts = server.is_voter() || (healthy.is_none() && !is_barred(server));
+            !server.health.healthy && counts && versions.generation(server) == Generation::New
+        });
+        if let Some(failed) = unhealthy.clone().find(|server| has_failed(server, view)) {
+            return Self::Failed(Some(failed));
+        }
+        healthy.map(Self::OnTrial).or_else(|| unhealthy.next().map(Self::Suspect)).unwrap_or(Self::Awaited)
+    }
+
+    /// What the takeover waits for, if it waits for the canary.
+    pub(crate) fn obstacle(self, versions: &Versions<'_>, to: &str) -> Option<String> {
+        let soak = versions.upgrade.canary.unwrap_or_default();
+        match self {
+            Self::Off | Self::Passed => None,
+            Self::Awaited => Some(String::from("a first server of the new version must vote")),
+            Self::OnTrial(canary) | Self::Suspect(canary) => {
+                Some(format!("{} must be healthy for {soak:?} first", canary.id))
+            }
+            Self::Failed(None) => Some(halted(to)),
+            Self::Failed(Some(canary)) => Some(format!(
+                "the upgrade to {to} is halted because its canary {} failed; repair or remove that server, or roll back",
+                canary.id
+            )),
+        }
+    }
+}
+
+/// The cause and the remedy of a recorded halt.
+pub(crate) fn halted(version: &str) -> String {
+    format!(
+        "the upgrade to {version} is halted because its canary failed; deploy a fixed version, roll back, or resume the upgrade"
+    )
+}
+
+/// Whether there is evidence that this unhealthy server failed, and was not stopped on purpose.
+fn has_failed(server: &ServerState, view: &View<'_>) -> bool {
+    let recovers = matches!(server.health.reasons[..], [HealthReason::RecentMisses { .. }]);
+    let lasting = view.now.since(server.health.stable_since) > view.state.server_stabilization_time;
+    match server.node_status {
+        _ if view.is_held_back(server) => false,
+        NodeStatus::Failed => true,
+        NodeStatus::Left => !server.known,
+        NodeStatus::Unknown => false,
+        NodeStatus::Alive if recovers || server.joining_for(view.now).is_some() => false,
+        NodeStatus::Alive => lasting || (!server.is_voter() && server.flaps > 0),
+    }
+}

@@ -1,0 +1,61 @@
+//! How many servers should vote during a blue/green upgrade.
+//!
+//! The members do not show that. Three old and two new voters may be a cluster of three halfway through a
+//! takeover, or a cluster of five whose servers are replaced one by one. So the policy has autopilot carry the
+//! number from round to round and from leader to leader, through [`State::VOTERS_WANTED`].
+
+use autopilot::State;
+
+use crate::choice::{Candidate, Field, Size, VOTERS_MIN};
+use crate::view::View;
+
+/// The number of voters to keep, not counting a canary or the surplus of a takeover.
+pub(crate) fn voters_wanted(field: &Field<'_>, view: &View<'_>, is_rollback: bool) -> usize {
+    let voters = field.voters().count();
+    let new_voters = field.voters().filter(|voter| voter.is_new()).count();
+    let old_voters = voters - new_voters;
+    let fit = |among: fn(&Candidate<'_>) -> bool| field.fit.iter().filter(|it| among(it)).count();
+    let (new, old) = (fit(|it| it.is_new()), fit(|it| !it.is_new() && !it.retired));
+    let old_standbys = fit(|it| !it.is_new() && !it.retired && !it.server.is_voter());
+    let all_old = old_voters + old_standbys;
+
+    let mut size = remembered(view).unwrap_or(match old_standbys {
+        0 if new < all_old || new == new_voters => odd_at_most(voters).max(old_voters),
+        _ => old_voters.max(new_voters),
+    });
+    // Two whole sets that both voted, because the policy or the versions were not known in time.
+    let doubled = size.is_multiple_of(2) && new_voters >= VOTERS_MIN && new_voters == all_old;
+    if doubled {
+        size = size.min(new_voters);
+    }
+    let sized = matches!(field.size, Size::Odd(_));
+    if !is_rollback && field.size != Size::Same && (sized || new_voters == 0) {
+        size = size.max(odd_at_most(old));
+    }
+    if old_voters == 0 {
+        size = size.max(odd_at_most(if sized { new } else { new.min(VOTERS_MIN).max(voters) }));
+    }
+    // In a cluster whose servers leave before their replacements start, an even size is one short.
+    let one_short =
+        old_voters > 0 && all_old < size && old_standbys == 0 && voters == size && new + old > size;
+    if size == 2 || one_short {
+        size |= 1;
+    }
+    match field.size {
+        Size::Odd(wished) => size.min(wished.max(odd_at_most(voters))),
+        Size::All | Size::Same => size,
+    }
+    .max(1)
+}
+
+/// The number from the previous round. A wrapper that drops the state details has none: there the stable size
+/// grows with every promotion.
+fn remembered(view: &View<'_>) -> Option<usize> {
+    let carried = !view.is_round() || view.state.details.contains_key(State::VOTERS_WANTED);
+    view.state.stable_size.filter(|_| carried)
+}
+
+/// The largest odd number up to `count`, and at least one.
+pub(crate) const fn odd_at_most(count: usize) -> usize {
+    count.saturating_sub(1) | 1
+}
