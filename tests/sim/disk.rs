@@ -129,6 +129,8 @@ pub struct Disk {
     pub busy_until: Time,
     /// Writes take this many times as long until then.
     pub slow_until: Time,
+    /// Added to the time of every write.
+    pub sync_delay: std::time::Duration,
     /// The device has failed and completes nothing any more.
     pub failed: bool,
     /// The real stores; without them this model is the disk.

@@ -6,7 +6,7 @@
 //! [`check`] are judged over all servers at once, including what would survive a crash at that moment.
 //!
 //! Read in this order: [`options`], [`world`], [`server`], [`clock`], [`network`], [`disk`], [`nemesis`], [`workload`],
-//! [`register`], [`pilot`], [`check`], [`linearizable`], [`spec`], [`mutant`], [`defects`],
+//! [`register`], [`pilot`], [`routines`], [`check`], [`linearizable`], [`spec`], [`mutant`], [`defects`],
 //! [`plant`], [`swarm`], [`shrink`], [`coverage`], [`catalogue`].
 //!
 //! **Not here.** Threads, sockets and files: the tests in `tests/live` use real ones.
@@ -27,6 +27,7 @@ pub mod pilot;
 pub mod plant;
 pub mod random;
 pub mod register;
+pub mod routines;
 pub mod server;
 pub mod shrink;
 pub mod spec;

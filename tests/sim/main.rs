@@ -18,8 +18,8 @@ use simulation::switch::PLANTED;
 use simulation::world::Report;
 
 const USAGE: &str = "usage:
-  sim swarm [--seeds N] [--start S] [--events E] [--threads T] [--model | --autopilot | --policies]   run N seeds
-  sim replay --seed S [--events E] [--mutant NAME] [--model | --autopilot | --policies] [--quiet]   run one seed and print every event
+  sim swarm [--seeds N] [--start S] [--events E] [--threads T] [--only CHECKER] [--model | --autopilot | --policies | --routines]   run N seeds
+  sim replay --seed S [--events E] [--mutant NAME] [--model | --autopilot | --policies | --routines] [--quiet]   run one seed and print every event
              [--stop E] [--without PARTS] [--skip FAULTS] [--shrink]
   sim mutants [--seeds N] [--start S] [--events E] [--table] [--only CHECKER] [--autopilot]   plant each known defect and look for it
   sim planted CARGO-ARGUMENTS   run cargo on a copy of the repository whose cores have the planted defects
@@ -36,7 +36,8 @@ explore --without: switch a rule off: own-term-commit, own-term-before-change, j
   one-server-at-a-time, newer-log-wins
 --model: a model of the disks instead of the real stores on simulated disks (faster)
 --autopilot: autopilot flies, machines come and go for good (with the model of the disks)
---policies: the same with ready-made policies under every seed";
+--policies: the same with ready-made policies under every seed
+--routines: operator routines and single faults under the default limits, judged by ground truth";
 
 /// Events before the faults stop, unless asked otherwise.
 const EVENTS: u64 = 6000;
@@ -52,6 +53,8 @@ enum Kind {
     Autopilot,
     /// The same with ready-made policies.
     Policies,
+    /// Operator routines under the default limits.
+    Routines,
 }
 
 impl Kind {
@@ -69,6 +72,7 @@ impl Kind {
         match self {
             Self::Autopilot => Options::flown(seed, events),
             Self::Policies => Options::governed(seed, events),
+            Self::Routines => Options::operated(seed),
             _ => Options { files: self == Self::Files, ..Options::from_seed(seed, events) },
         }
     }
@@ -79,6 +83,7 @@ impl Kind {
             Self::Model => " --model",
             Self::Autopilot => " --autopilot",
             Self::Policies => " --policies",
+            Self::Routines => " --routines",
         }
     }
 }
@@ -96,9 +101,17 @@ impl Arguments {
         Some(self.0.get(at + 1).map_or("", String::as_str))
     }
 
+    fn only(&self) -> Option<&'static str> {
+        self.text("--only").map(|name| &*name.to_owned().leak())
+    }
+
     fn kind(&self) -> Kind {
-        let kinds =
-            [("--policies", Kind::Policies), ("--autopilot", Kind::Autopilot), ("--model", Kind::Model)];
+        let kinds = [
+            ("--routines", Kind::Routines),
+            ("--policies", Kind::Policies),
+            ("--autopilot", Kind::Autopilot),
+            ("--model", Kind::Model),
+        ];
         kinds.iter().find(|(name, _)| self.text(name).is_some()).map_or(Kind::Files, |(_, kind)| *kind)
     }
 
@@ -141,9 +154,11 @@ fn run_swarm(arguments: &Arguments) -> Result<bool, String> {
         "--start",
         "--events",
         "--threads",
+        "--only",
         "--model",
         "--autopilot",
         "--policies",
+        "--routines",
     ])?;
     let seeds = arguments.number("--seeds", 200)?;
     let start = arguments.number("--start", 0)?;
@@ -155,7 +170,8 @@ fn run_swarm(arguments: &Arguments) -> Result<bool, String> {
     let terminal = std::io::stderr().is_terminal();
     let threads = usize::try_from(threads).unwrap_or(1);
     let kind = arguments.kind();
-    let shape = |seed| kind.options(seed, events);
+    let only = arguments.only();
+    let shape = |seed| Options { only, ..kind.options(seed, events) };
     let totals = swarm_of(start..start.saturating_add(seeds), threads, shape, |report| {
         if let Some(failure) = &report.failure {
             println!(
@@ -167,7 +183,7 @@ fn run_swarm(arguments: &Arguments) -> Result<bool, String> {
             eprint!("\rseed {} ", report.seed);
         }
     });
-    for report in totals.failed.iter().take(SHRUNK) {
+    for report in totals.failed.iter().take(SHRUNK).filter(|_| kind != Kind::Routines) {
         if let Some(small) = shrink(&kind.options(report.seed, events)) {
             print_smaller(&small, None, kind);
         }
@@ -231,6 +247,7 @@ fn replay(arguments: &Arguments) -> Result<bool, String> {
         "--model",
         "--autopilot",
         "--policies",
+        "--routines",
         "--quiet",
         "--stop",
         "--without",
@@ -252,6 +269,9 @@ fn replay(arguments: &Arguments) -> Result<bool, String> {
     let kind = arguments.kind();
     let less = Less::from_arguments(arguments.text("--without"), arguments.text("--skip"))?;
     if arguments.text("--shrink").is_some() {
+        if kind == Kind::Routines {
+            return Err("--shrink does not work with --routines".to_owned());
+        }
         quiet_panics();
         let found = shrink(&Options { mutant, ..kind.options(seed, events) });
         match &found {
@@ -290,7 +310,7 @@ fn mutants(arguments: &Arguments) -> Result<bool, String> {
         return again_where_planted("mutants", arguments);
     }
     let table = arguments.text("--table").is_some();
-    let only = arguments.text("--only").map(|name| &*name.to_owned().leak());
+    let only = arguments.only();
     let seeds = arguments.number("--seeds", 1000)?;
     let start = arguments.number("--start", 0)?;
     let events = arguments.number("--events", EVENTS)?;

@@ -16,6 +16,8 @@ pub struct Network {
     pub lasting: BTreeSet<(usize, usize)>,
     /// Ordered pairs (from, to) between which everything takes exactly this long.
     pub slow: BTreeMap<(usize, usize), Duration>,
+    /// A server that receives no requests, but does receive responses to its own.
+    pub undialable: Option<usize>,
     /// Lost messages in a thousand.
     pub loss: u32,
     duplicates: u32,
@@ -32,6 +34,7 @@ impl Network {
             cuts: BTreeSet::new(),
             lasting: BTreeSet::new(),
             slow: BTreeMap::new(),
+            undialable: None,
             loss: options.loss,
             duplicates: options.duplicates,
             late: options.late,
@@ -66,6 +69,7 @@ impl Network {
     pub fn heal(&mut self) {
         self.cuts.clear();
         self.slow.clear();
+        self.undialable = None;
         self.loss = 0;
         self.duplicates = 0;
         self.late = 0;

@@ -70,6 +70,8 @@ pub struct Options {
     pub older: bool,
     /// How autopilot is set up, where it flies.
     pub autopilot: Option<Flight>,
+    /// For how long an operator runs [routines](crate::routines), in place of random faults.
+    pub routines: Option<Duration>,
     /// Faults that do not happen, by their number; where there is a list, each fault draws its own numbers.
     pub skip: Option<std::collections::BTreeSet<u64>>,
     /// The only checker whose findings count; all of them when `None`.
@@ -154,6 +156,7 @@ impl Options {
             cluster: 0,
             older: false,
             autopilot: None,
+            routines: None,
             skip: None,
             only: None,
             mutant: None,
@@ -212,6 +215,28 @@ impl Options {
             flight.policy = Policy::ReadyMade(Arc::new(ReadyMade::from_seed(seed)));
         }
         options.with_standbys()
+    }
+
+    /// Operator routines under the default limits and intervals: for ten minutes, and in one seed of 32 for two hours.
+    #[must_use]
+    pub fn operated(seed: u64) -> Self {
+        let r = &mut stream(seed, "operated");
+        let flight = Flight::with_defaults(seed);
+        // At least three servers may vote.
+        let spares = r.random_range(usize::from(flight.policy.is_replica(1))..=3);
+        let ms = Duration::from_millis;
+        Self {
+            seed,
+            config: raft::Config { trailing_logs: 50, ..raft::Config::default() },
+            delay: (Duration::from_micros(100), between(r, ms(1), ms(10))),
+            disk: (Duration::from_micros(100), between(r, ms(1), ms(8))),
+            request_timeout: ms(2000),
+            snapshot_every: 100,
+            files: false,
+            autopilot: Some(flight),
+            routines: Some(Duration::from_secs(if seed.is_multiple_of(32) { 7200 } else { 600 })),
+            ..Self::calm(3, spares)
+        }
     }
 
     /// Policies that choose need somebody to choose from. An upgrade doubles them all.
@@ -274,6 +299,7 @@ impl Options {
             cluster: 0,
             older: false,
             autopilot: None,
+            routines: None,
             skip: None,
             only: std::env::var_os("SILENT").map(|_| "nothing"),
             mutant,

@@ -89,6 +89,33 @@ impl Flight {
         }
     }
 
+    /// The library's default limits and intervals, with a policy that the seed chooses.
+    #[must_use]
+    pub fn with_defaults(seed: u64) -> Self {
+        let r = &mut stream(seed, "defaults");
+        let mut chosen = ReadyMade::from_seed(seed);
+        // A single voter survives no failure.
+        chosen.policies.target = chosen.policies.target.map(|target| target.max(3));
+        let seconds = Duration::from_secs;
+        Self {
+            config: Config::default(),
+            update: seconds(2),
+            reconcile: seconds(10),
+            query: Duration::from_millis(10),
+            change: seconds(5),
+            gossip: seconds(1),
+            suspicion: between(r, seconds(2), seconds(5)),
+            policy: match r.random_range(0..10) {
+                0 => Policy::Stable,
+                1 => Policy::ReadReplicas,
+                _ => Policy::ReadyMade(Arc::new(chosen)),
+            },
+            ledgers: !chance(r, 200),
+            ledger_every: seconds(r.random_range(0..=30)),
+            ..Self::calm()
+        }
+    }
+
     /// How long one change may have to wait, whatever is configured.
     #[must_use]
     pub fn patience(&self) -> Duration {
@@ -315,6 +342,8 @@ pub struct Fleet {
     pub kept_out: BTreeSet<usize>,
     /// The software that servers run, as far as every application can tell.
     pub versions: BTreeMap<usize, u32>,
+    /// The slots of servers that replace others, see [`Fleet::slot`].
+    pub slots: BTreeMap<usize, usize>,
     /// The newest version there is.
     pub newest: u32,
     /// Servers that start on it the next time.
@@ -352,6 +381,7 @@ impl Fleet {
             gone: BTreeSet::new(),
             kept_out: BTreeSet::new(),
             versions: BTreeMap::new(),
+            slots: BTreeMap::new(),
             newest: 1,
             updating: BTreeSet::new(),
             releases: stream(seed, "releases"),
@@ -364,6 +394,12 @@ impl Fleet {
             freeze_next: None,
             next_pilot: 0,
         }
+    }
+
+    /// The number that determines a server's zone and role: its own, or that of the server it replaces.
+    #[must_use]
+    pub fn slot(&self, node: usize) -> usize {
+        self.slots.get(&node).copied().unwrap_or(node)
     }
 
     /// Ends everything that is wrong with applications, engines and people.

@@ -14,7 +14,10 @@ use crate::world::{Failure, Report, World};
 #[must_use]
 pub fn run(options: Options) -> Report {
     let seed = options.seed;
-    let attempt = catch_unwind(AssertUnwindSafe(|| World::new(options).run()));
+    let attempt = catch_unwind(AssertUnwindSafe(|| match options.routines {
+        Some(length) => crate::routines::run(World::new(options), length),
+        None => World::new(options).run(),
+    }));
     attempt.unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
@@ -135,9 +138,16 @@ pub fn hunt_by(
 ) -> Option<(u64, Failure)> {
     seeds.into_iter().find_map(|seed| {
         let options = Options { mutant: Some(mutant), only, ..Options::for_mutant(mutant, seed, events) };
-        let failure = run(options).failure;
-        failure.filter(|failure| only.is_none_or(|only| only == failure.check)).map(|failure| (seed, failure))
+        caused_by_defect(options).map(|failure| (seed, failure))
     })
+}
+
+/// The failure of a run with a planted defect, provided that the same run passes without the defect.
+#[must_use]
+pub fn caused_by_defect(options: Options) -> Option<Failure> {
+    let failure = run(options.clone()).failure?;
+    let counts = options.only.is_none_or(|only| only == failure.check);
+    (counts && run(Options { mutant: None, only: None, ..options }).failure.is_none()).then_some(failure)
 }
 
 /// [`hunt_by`] for many defects, on this many threads; answers in the order of the defects.

@@ -2,6 +2,7 @@
 //! is put back into the queue.
 
 mod aftermath;
+mod departures;
 mod directed;
 mod ending;
 mod event;
@@ -252,7 +253,7 @@ impl World {
         self.report()
     }
 
-    fn report(&mut self) -> Report {
+    pub(crate) fn report(&mut self) -> Report {
         use crate::check::clients::Fate;
         let clients = &self.checks.clients;
         for (name, count) in [

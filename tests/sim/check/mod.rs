@@ -34,6 +34,7 @@ pub mod stability;
 pub mod stalled;
 pub mod state_machine_safety;
 pub mod transfer;
+pub mod truth;
 
 use raft::core::{Effect, Event, RaftCore, Write};
 use raft::{LogIndex, Time};

@@ -1,5 +1,6 @@
 //! The policies that the simulator flies with.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use autopilot::{Changes, KnownServer, Promoter, PromoterInput, ServerState, StablePromoter};
@@ -47,6 +48,18 @@ impl Policy {
             Self::ReadyMade(chosen) => chosen.describe(node, server),
             Self::Stable | Self::ReadReplicas | Self::Wilful => {}
         }
+    }
+
+    /// How many voters it wants when servers run in these slots; `None` for all of them.
+    #[must_use]
+    pub fn voters(&self, slots: impl Iterator<Item = usize>) -> Option<usize> {
+        let Some(chosen) = self.ready_made() else {
+            return (*self == Self::Wilful).then_some(Wilful::VOTERS);
+        };
+        let zones: BTreeSet<usize> = slots.map(|slot| slot % chosen.zones).collect();
+        let zoned = chosen.policies.zones.as_ref().map(|_| zones.len().max(3));
+        let spread = chosen.policies.spread.as_ref().map(|_| 5);
+        chosen.policies.target.or(zoned).or(spread).map(|voters| voters | 1)
     }
 
     /// Whether it may want a healthy server without a vote that is no read replica.

@@ -1,6 +1,7 @@
 //! The end of a run: the faults stop, and the cluster must settle.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use raft::Time;
 use rand::RngExt;
@@ -149,7 +150,7 @@ impl World {
     }
 
     /// A follower that restarts while nobody asks for anything learns what is committed (R15).
-    fn settle_after_an_idle_restart(&mut self, limit: std::time::Duration) {
+    fn settle_after_an_idle_restart(&mut self, limit: Duration) {
         let leader = liveness::ready_leader(&self.servers);
         let follower = (0..self.servers.len())
             .find(|node| Some(*node) != leader && !self.servers[*node].lost && !self.broken.contains(node));
@@ -188,7 +189,11 @@ impl World {
     }
 
     pub(super) fn longest(&mut self, what: &'static str, began: Time) {
-        let took = u64::try_from(self.now.since(began).as_millis()).unwrap_or(u64::MAX);
+        self.record_max(what, self.now.since(began));
+    }
+
+    pub(crate) fn record_max(&mut self, what: &'static str, time: Duration) {
+        let took = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let known = self.coverage.entry(what).or_default();
         *known = took.max(*known);
     }

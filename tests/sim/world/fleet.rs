@@ -138,7 +138,7 @@ impl World {
             if let Some(version) = self.fleet.versions.get(&about) {
                 known.version = format!("1.{version}.0").into();
             }
-            flight.policy.describe(about, &mut known);
+            flight.policy.describe(self.fleet.slot(about), &mut known);
             Some(known)
         });
         Ok(known.collect())

@@ -105,7 +105,7 @@ impl World {
     }
 
     /// The leader that would take a request now: its task waits for its next look.
-    fn listener(&self) -> Option<usize> {
+    pub(super) fn listener(&self) -> Option<usize> {
         let leader = liveness::ready_leader(&self.servers)?;
         let pilot = self.pilot(leader).filter(|p| p.stage == Stage::Idle && p.looks > 0)?;
         let listens = self.servers[leader].paused_until <= self.now && pilot.took_over;
@@ -303,7 +303,9 @@ impl World {
         self.note_promise(leader, Promised::Released(server), (Duration::ZERO, Hand::LEAVING));
         self.keep_ledger(leader);
         self.cover("people: told that a server may stop");
-        self.stop_as_told(node, &released);
+        if self.options.routines.is_none() {
+            self.stop_as_told(node, &released);
+        }
         Some(true)
     }
 

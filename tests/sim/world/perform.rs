@@ -64,7 +64,7 @@ impl World {
         server.unfinished.push_back((through, server.clock.local(now)));
         // Writes are done in order, as in any log; those that wait behind one another share a sync. `report_durable` says in which
         // order the core hears of them.
-        let done = server.disk.busy_until.max(now + takes);
+        let done = server.disk.busy_until.max(now + takes + server.disk.sync_delay);
         server.disk.busy_until = done;
         self.schedule_at(done, Event::DiskDone { node, epoch, through, told: true });
     }
@@ -130,6 +130,9 @@ impl World {
         self.schedule(timeout, Event::GiveUp { node, epoch, sequence });
         if matches!(request, Request::InstallSnapshot { .. }) && snapshot.is_none() {
             self.cover("snapshots gone before they were sent");
+            return;
+        }
+        if self.network.undialable == Some(target) {
             return;
         }
         if let Some(filter) = &mut self.filter

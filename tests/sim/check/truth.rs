@@ -1,0 +1,59 @@
+//! Availability, judged by what the simulator knows about disks, links and processes, not by what autopilot observes.
+//!
+//! The time bounds assume the default configuration and intervals, and an application that detects a dead server in 5 s.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use raft::{Configuration, ServerId, Time};
+
+use super::Verdict;
+
+/// The longest time without a committed write after a single failure: five of the longest election timeouts.
+pub const ELECTION: Duration = Duration::from_secs(4);
+/// The time in which autopilot must notice a failure while clients write.
+pub const DETECTION: Duration = Duration::from_secs(10);
+/// The time in which a cluster must regain its best failure tolerance. Failures are at least this far apart.
+pub const RECOVERY: Duration = Duration::from_secs(60);
+
+/// How many more voters can fail; `None` if the working voters are not a quorum.
+#[must_use]
+pub fn tolerance(configuration: &Configuration, working: &BTreeSet<ServerId>) -> Option<usize> {
+    let margins = configuration.electorates().map(|set| {
+        let voters = || set.iter().filter(|server| server.suffrage == raft::Suffrage::Voter);
+        voters().filter(|voter| working.contains(&voter.id)).count().checked_sub(voters().count() / 2 + 1)
+    });
+    margins.min().flatten()
+}
+
+/// Measures how long an unwanted condition has held without interruption.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Streak(Option<Time>);
+
+impl Streak {
+    /// Records whether the condition holds now, and returns for how long it has.
+    pub fn record(&mut self, now: Time, holds: bool) -> Duration {
+        self.0 = holds.then(|| self.0.unwrap_or(now));
+        self.0.map_or(Duration::ZERO, |since| now.since(since))
+    }
+}
+
+/// Writes stop for at most an election. A leader that fails but keeps sending heartbeats has to be detected first.
+///
+/// # Errors
+/// The outage is longer.
+pub fn writes_continue(outage: Duration, needs_detection: bool) -> Verdict {
+    let bound = if needs_detection { DETECTION + ELECTION } else { ELECTION };
+    if outage > bound { Err(format!("no write has committed for {outage:?}")) } else { Ok(()) }
+}
+
+/// The reported tolerance exceeds the true one for at most [`DETECTION`].
+///
+/// # Errors
+/// It has been too high for longer.
+pub fn report_is_true(overstated: Duration, reported: usize, actual: usize) -> Verdict {
+    if overstated > DETECTION {
+        return Err(format!("tolerance {reported} is reported, but it has been {actual} for {overstated:?}"));
+    }
+    Ok(())
+}

@@ -1,0 +1,102 @@
+//! An operator who runs a cluster for up to hours, with autopilot's default limits and intervals.
+//!
+//! Unlike the [nemesis](crate::nemesis), the operator causes one failure at a time, so the cluster has to stay available
+//! throughout. `observer` lets time pass and checks the [ground truth](crate::check::truth), `procedures` replaces and
+//! upgrades servers, and `faults` breaks disks and links.
+
+mod faults;
+mod observer;
+mod procedures;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use raft::Time;
+use rand::RngExt;
+
+use crate::check::truth::RECOVERY;
+use crate::random::{Random, chance, stream};
+use crate::world::{Report, World};
+
+/// The least time between two disruptions of one server. A server that fails more often is flapping and gets no vote.
+const REST: Duration = Duration::from_secs(300);
+
+struct Operator {
+    world: World,
+    random: Random,
+    observer: observer::Observer,
+    /// The server whose disk or link is broken now.
+    fault: Option<(usize, faults::Fault)>,
+    /// When the last fault or restart of each server ended.
+    disrupted: BTreeMap<usize, Time>,
+    /// The version of new servers.
+    version: u32,
+}
+
+/// Starts one routine after another until `length` has passed, and finishes the last one.
+#[must_use]
+pub fn run(mut world: World, length: Duration) -> Report {
+    // The specification keeps every entry and has room for few servers.
+    world.specification.stop();
+    world.fleet.versions = (0..world.servers.len()).map(|node| (node, 1)).collect();
+    let mut operator = Operator {
+        random: stream(world.options.seed, "routines"),
+        world,
+        observer: observer::Observer::default(),
+        fault: None,
+        disrupted: BTreeMap::new(),
+        version: 1,
+    };
+    operator.wait(RECOVERY);
+    operator.recover();
+    while operator.world.now < Time::ZERO + length && operator.world.failure.is_none() {
+        operator.next_routine();
+    }
+    operator.world.report()
+}
+
+impl Operator {
+    fn next_routine(&mut self) {
+        let (name, routine): (_, fn(&mut Self)) = match self.random.random_range(0..20) {
+            0..=1 => ("routines: instance refreshes", Self::refresh),
+            2..=3 => ("routines: spot reclaims", Self::reclaim),
+            4 => ("routines: upgrades one by one", Self::upgrade),
+            5 => ("routines: blue-green upgrades", Self::blue_green),
+            6 => ("routines: rollbacks", Self::roll_back),
+            7..=8 => ("routines: resizes", Self::resize),
+            9..=10 => ("routines: faults of a joining server", Self::break_newcomer),
+            _ => ("routines: faults of a member", Self::break_member),
+        };
+        self.note(name);
+        let idle = chance(&mut self.random, 300);
+        if idle {
+            self.note("routines: idle periods");
+        }
+        self.set_writing(!idle);
+        routine(self);
+        self.set_writing(true);
+        self.remove_terminated();
+    }
+
+    fn note(&mut self, what: &'static str) {
+        self.world.trace(|| what.to_owned());
+        self.world.cover(what);
+    }
+
+    /// The servers that have not been terminated, oldest first.
+    fn machines(&self) -> Vec<usize> {
+        (0..self.world.servers.len()).filter(|node| !self.world.fleet.gone.contains(node)).collect()
+    }
+
+    /// Those of them that the policy allows to vote.
+    fn eligible(&self) -> Vec<usize> {
+        let flight = self.world.options.autopilot.as_ref();
+        let replica = |node: usize| flight.is_some_and(|f| f.policy.is_replica(self.world.fleet.slot(node)));
+        self.machines().into_iter().filter(|node| !replica(*node)).collect()
+    }
+
+    /// How long the operator has to leave this server alone.
+    fn rest_left(&self, node: usize) -> Duration {
+        self.disrupted.get(&node).map_or(Duration::ZERO, |at| (*at + REST).since(self.world.now))
+    }
+}

@@ -1,0 +1,104 @@
+//! Faults that leave the process running, and an operator who wants to restart another server meanwhile.
+
+use std::time::Duration;
+
+use rand::seq::IndexedRandom;
+
+use super::Operator;
+use crate::check::liveness::ready_leader;
+use crate::check::truth::DETECTION;
+use crate::random::{between, chance};
+
+/// How long a slow disk takes for a sync.
+const SLOW_SYNC: Duration = Duration::from_millis(1500);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fault {
+    /// No write completes.
+    HungDisk,
+    /// Every write takes [`SLOW_SYNC`].
+    SlowDisk,
+    /// No packet reaches the server.
+    InboundCut,
+    /// No packet leaves the server.
+    OutboundCut,
+    /// The server accepts no connections. Those that it opens work in both directions.
+    Undialable,
+}
+
+const FAULTS: [(Fault, &str); 6] = [
+    (Fault::HungDisk, "routines: hung disks"),
+    (Fault::HungDisk, "routines: hung disks"),
+    (Fault::SlowDisk, "routines: slow disks"),
+    (Fault::InboundCut, "routines: one-way cuts"),
+    (Fault::OutboundCut, "routines: one-way cuts"),
+    (Fault::Undialable, "routines: servers that accept no connections"),
+];
+
+impl Operator {
+    pub(super) fn break_member(&mut self) {
+        let leader = ready_leader(&self.world.servers).filter(|node| self.rest_left(*node).is_zero());
+        if let Some(node) = leader.filter(|_| chance(&mut self.random, 300)).or_else(|| self.pick_rested()) {
+            self.run_fault(node);
+        }
+        self.recover();
+    }
+
+    /// A new server breaks during its stabilization time. Once it works again, it replaces the oldest server.
+    pub(super) fn break_newcomer(&mut self) {
+        let old = self.machines()[0];
+        let new = self.launch(self.world.fleet.slot(old));
+        let delay = between(&mut self.random, Duration::from_secs(2), Duration::from_secs(20));
+        self.wait(delay);
+        self.run_fault(new);
+        self.recover();
+        self.decommission(old);
+        self.recover();
+    }
+
+    /// A random server that works and has not been disrupted recently.
+    fn pick_rested(&mut self) -> Option<usize> {
+        let mut nodes = self.machines();
+        nodes.retain(|node| self.rest_left(*node).is_zero() && self.fault.is_none_or(|(n, _)| n != *node));
+        nodes.choose(&mut self.random).copied()
+    }
+
+    fn run_fault(&mut self, node: usize) {
+        let Some(&(fault, name)) = FAULTS.choose(&mut self.random) else { return };
+        let lasts = between(&mut self.random, Duration::from_secs(30), Duration::from_secs(90));
+        let ends = self.world.now + lasts;
+        self.note(name);
+        self.inject(node, fault, lasts);
+        // A leader that accepts no connections still commits, so no probe reveals it.
+        let earliest = if fault == Fault::Undialable { DETECTION } else { Duration::ZERO };
+        let latest = if chance(&mut self.random, 400) { earliest } else { DETECTION * 2 };
+        let delay = between(&mut self.random, earliest, latest);
+        self.wait(delay);
+        if let Some(other) = self.pick_rested().filter(|_| chance(&mut self.random, 700))
+            && self.ask_safe_to_stop(other)
+        {
+            self.restart_approved(other);
+        }
+        self.wait(ends.since(self.world.now));
+        self.world.trace(|| format!("routines: s{node} works again"));
+        self.world.network.heal();
+        self.world.servers[node].disk.sync_delay = Duration::ZERO;
+        // The operator readmits the server if autopilot has removed it.
+        self.world.fleet.people.wanted_back.insert(node);
+        self.disrupted.insert(node, self.world.now);
+        self.fault = None;
+    }
+
+    fn inject(&mut self, node: usize, fault: Fault, lasts: Duration) {
+        self.world.trace(|| format!("routines: {fault:?} on s{node} for {lasts:?}"));
+        self.fault = Some((node, fault));
+        let others = self.machines().into_iter().filter(|other| *other != node);
+        match fault {
+            Fault::HungDisk => self.world.stall(node, lasts),
+            Fault::SlowDisk => self.world.servers[node].disk.sync_delay = SLOW_SYNC,
+            Fault::InboundCut => self.world.network.cuts.extend(others.map(|other| (other, node))),
+            Fault::OutboundCut => self.world.network.cuts.extend(others.map(|other| (node, other))),
+            Fault::Undialable => self.world.network.undialable = Some(node),
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! Lets time pass, writes as a client, and checks the ground truth.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use raft::{ServerId, Time};
+
+use super::Operator;
+use super::faults::Fault;
+use crate::check::liveness::ready_leader;
+use crate::check::truth::{self, DETECTION, ELECTION, RECOVERY, Streak};
+
+/// How often the client writes and the invariants are checked.
+const TICK: Duration = Duration::from_millis(500);
+
+#[derive(Default)]
+pub(super) struct Observer {
+    writing: bool,
+    /// The writes sent since the last acknowledgement.
+    pending: Vec<u64>,
+    acknowledged: u64,
+    outage: Streak,
+    overstated: Streak,
+    /// Until when an outage may be due to a broken leader that keeps sending heartbeats.
+    detecting_until: Time,
+}
+
+impl Operator {
+    pub(super) fn set_writing(&mut self, writing: bool) {
+        if self.observer.writing != writing {
+            self.observer = Observer { writing, ..Observer::default() };
+        }
+    }
+
+    pub(super) fn wait(&mut self, time: Duration) {
+        self.wait_until(time, |_| false);
+    }
+
+    /// Tries `done` once per tick. Returns false if the time runs out or an invariant breaks.
+    pub(super) fn wait_until(&mut self, limit: Duration, mut done: impl FnMut(&mut Self) -> bool) -> bool {
+        let deadline = self.world.now + limit;
+        while self.world.failure.is_none() && self.world.now < deadline {
+            if done(self) {
+                return true;
+            }
+            if self.observer.writing {
+                self.write();
+                self.check_report();
+            } else {
+                self.world.run_until(TICK, |_| false);
+            }
+        }
+        false
+    }
+
+    /// Sends a write through a follower, waits for a tick, and checks the length of the outage.
+    fn write(&mut self) {
+        self.observer.outage.record(self.world.now, true);
+        if let Some(leader) = ready_leader(&self.world.servers) {
+            if matches!(self.fault, Some((node, Fault::HungDisk | Fault::Undialable)) if node == leader) {
+                self.observer.detecting_until = self.world.now + ELECTION;
+            }
+            if self.world.network.undialable != Some(leader) {
+                self.observer.pending.push(self.world.propose(leader));
+            }
+        }
+        self.world.run_until(TICK, |_| false);
+        let committed = self.observer.pending.iter().any(|value| self.world.acknowledged(*value));
+        if committed {
+            self.observer.pending.clear();
+            self.observer.acknowledged += 1;
+        }
+        let outage = self.observer.outage.record(self.world.now, !committed);
+        let detecting = self.world.now <= self.observer.detecting_until;
+        let name = match detecting {
+            true => "routines: ms without writes under a broken leader, at most",
+            false => "routines: ms without writes, at most",
+        };
+        self.world.record_max(name, outage);
+        self.check("truth_writes", truth::writes_continue(outage, detecting));
+    }
+
+    fn check_report(&mut self) {
+        let pilot = ready_leader(&self.world.servers).and_then(|leader| self.world.pilot(leader));
+        let Some(reported) = pilot.map(|pilot| pilot.state.failure_tolerance) else { return };
+        let actual = self.tolerance().unwrap_or(0);
+        let overstated = self.observer.overstated.record(self.world.now, reported > actual);
+        self.world.record_max("routines: ms of overstated tolerance, at most", overstated);
+        self.check("truth_tolerance", truth::report_is_true(overstated, reported, actual));
+    }
+
+    /// The true failure tolerance; `None` without a leader or a working quorum.
+    fn tolerance(&self) -> Option<usize> {
+        let broken = self.fault.filter(|(_, fault)| *fault != Fault::SlowDisk).map(|(node, _)| node);
+        let servers = self.world.servers.iter().enumerate();
+        let working = servers.filter(|(node, server)| server.is_up() && Some(*node) != broken);
+        let working: BTreeSet<ServerId> = working.map(|(_, server)| server.id().clone()).collect();
+        truth::tolerance(self.world.core(ready_leader(&self.world.servers)?).configuration(), &working)
+    }
+
+    /// Stops a server for which safe-to-stop said yes, and checks that the cluster still commits.
+    pub(super) fn stop_approved(&mut self, node: usize) {
+        self.note("routines: servers stopped after a yes");
+        self.world.crash(node);
+        let writing = self.observer.writing;
+        self.observer =
+            Observer { writing: true, overstated: self.observer.overstated, ..Observer::default() };
+        if !self.wait_until(ELECTION, |operator| operator.observer.acknowledged > 0) {
+            self.check("truth_safe_to_stop", Err(format!("s{node} was safe to stop, but no write commits")));
+        }
+        self.set_writing(writing);
+    }
+
+    /// The best tolerance that the policy allows with the running servers.
+    fn best_tolerance(&self) -> usize {
+        let eligible = self.eligible();
+        let slots = eligible.iter().map(|node| self.world.fleet.slot(*node));
+        let wanted = self.world.options.autopilot.as_ref().and_then(|flight| flight.policy.voters(slots));
+        wanted.unwrap_or(usize::MAX).min(eligible.len()).saturating_sub(1) / 2
+    }
+
+    /// A terminated voter that the floor keeps, because there is no standby to replace it.
+    fn kept_by_floor(&self) -> Option<usize> {
+        let mut dead = self.world.fleet.gone.iter().copied().filter(|node| self.world.votes(*node));
+        let no_standby = self.eligible().iter().all(|node| self.world.votes(*node));
+        dead.next().filter(|_| no_standby && dead.next().is_none())
+    }
+
+    /// Waits for the recovery time, and checks that the cluster has its best tolerance by then.
+    pub(super) fn recover(&mut self) {
+        let (began, best) = (self.world.now, self.best_tolerance());
+        let recovered = |this: &mut Self| this.tolerance() >= Some(best) || this.kept_by_floor().is_some();
+        self.wait_until(RECOVERY, recovered);
+        let took = self.world.now.since(began);
+        self.world.record_max("routines: ms until the best tolerance, at most", took);
+        self.wait(RECOVERY.saturating_sub(took));
+        // The policy may be transferring leadership just now.
+        self.wait_until(ELECTION, |this| ready_leader(&this.world.servers).is_some());
+        if !recovered(self) {
+            let actual = self.tolerance();
+            self.check("truth_recovery", Err(format!("tolerance is {actual:?}, but {best} is possible")));
+        }
+    }
+
+    /// Removes a terminated voter that only an operator may remove.
+    pub(super) fn remove_terminated(&mut self) {
+        if let Some(node) = self.kept_by_floor() {
+            self.note("routines: dead voters removed by the operator");
+            self.wait_until(DETECTION, |this| this.world.request_leave(node));
+            self.recover();
+        }
+    }
+
+    /// Records a verdict. A failure also lists the voters and autopilot's last decisions.
+    pub(super) fn check(&mut self, name: &'static str, verdict: crate::check::Verdict) {
+        let Err(sentence) = verdict else { return };
+        let pilot = ready_leader(&self.world.servers).and_then(|leader| self.world.pilot(leader));
+        let seen = pilot.map_or_else(String::new, |pilot| {
+            let decisions: Vec<String> = pilot.plan.decisions.iter().map(ToString::to_string).collect();
+            format!(", leader {:?}, voters {:?}, {decisions:?}", pilot.state.leader, pilot.state.voters)
+        });
+        let (machines, fault) = (self.machines(), self.fault);
+        self.world.judge(name, Err(format!("{sentence}: machines {machines:?}, fault {fault:?}{seen}")));
+    }
+}

@@ -1,0 +1,157 @@
+//! Planned work: replacing, upgrading, adding and removing servers.
+
+use std::time::Duration;
+
+use rand::RngExt;
+use rand::seq::IndexedRandom;
+
+use super::Operator;
+use crate::check::truth::RECOVERY;
+use crate::random::{between, chance};
+
+/// The time in which a new server becomes a spare: it joins, stabilizes, and the next reconcile sees it.
+const WARM_UP: Duration = Duration::from_secs(30);
+
+impl Operator {
+    /// Replaces every server, the oldest first. The old server is terminated without notice once the new one runs.
+    pub(super) fn refresh(&mut self) {
+        for old in self.machines() {
+            self.launch(self.world.fleet.slot(old));
+            self.wait(WARM_UP);
+            self.terminate(old);
+            self.recover();
+        }
+    }
+
+    /// Terminates a few voters without notice, one at a time. Each replacement starts afterwards.
+    pub(super) fn reclaim(&mut self) {
+        for _ in 0..self.random.random_range(1..=6) {
+            let mut voters = self.machines();
+            voters.retain(|node| self.world.votes(*node));
+            let Some(&lost) = voters.choose(&mut self.random) else { return };
+            self.terminate(lost);
+            let delay = between(&mut self.random, Duration::ZERO, WARM_UP);
+            self.wait(delay);
+            self.launch(self.world.fleet.slot(lost));
+            self.recover();
+        }
+    }
+
+    pub(super) fn upgrade(&mut self) {
+        self.version += 1;
+        let in_place = chance(&mut self.random, 500);
+        self.deploy(&self.machines(), in_place);
+    }
+
+    /// Upgrades some or all of the servers, then returns them to the previous version.
+    pub(super) fn roll_back(&mut self) {
+        let machines = self.machines();
+        let count = self.random.random_range(1..=machines.len());
+        let in_place = chance(&mut self.random, 500);
+        self.version += 1;
+        let upgraded = self.deploy(&machines[..count], in_place);
+        self.version -= 1;
+        self.deploy(&upgraded, in_place);
+    }
+
+    /// Starts a full set of new servers, then lets the old ones leave.
+    pub(super) fn blue_green(&mut self) {
+        self.version += 1;
+        let old = self.machines();
+        for node in &old {
+            self.launch(self.world.fleet.slot(*node));
+        }
+        self.wait(RECOVERY * 2);
+        for node in old {
+            self.decommission(node);
+            self.wait(WARM_UP / 3);
+        }
+        self.recover();
+    }
+
+    /// Scales in to three eligible servers or, from there, out by two servers.
+    pub(super) fn resize(&mut self) {
+        if self.eligible().len() <= 3 {
+            for _ in 0..2 {
+                let taken: Vec<usize> = self.machines().iter().map(|n| self.world.fleet.slot(*n)).collect();
+                self.launch((0..taken.len()).find(|slot| !taken.contains(slot)).unwrap_or(taken.len()));
+            }
+            return self.recover();
+        }
+        self.note("routines: scale-ins");
+        for _ in 3..self.eligible().len() {
+            let Some(&node) = self.eligible().choose(&mut self.random) else { return };
+            self.decommission(node);
+            self.recover();
+        }
+    }
+
+    /// Moves these servers to the current version one by one. Returns the servers that run it.
+    fn deploy(&mut self, nodes: &[usize], in_place: bool) -> Vec<usize> {
+        let mut deployed = Vec::new();
+        for &node in nodes {
+            if in_place {
+                self.restart(node);
+                deployed.push(node);
+            } else {
+                deployed.push(self.launch(self.world.fleet.slot(node)));
+                self.wait(WARM_UP);
+                self.decommission(node);
+            }
+            self.recover();
+        }
+        deployed
+    }
+
+    /// Restarts a server of a calm cluster on the current version, as soon as that is safe.
+    fn restart(&mut self, node: usize) {
+        self.wait(self.rest_left(node));
+        let approved = self.wait_until(RECOVERY, |this| {
+            if this.world.leads(node) {
+                this.world.transfer(node, None);
+            }
+            this.ask_safe_to_stop(node)
+        });
+        if approved {
+            self.restart_approved(node);
+        } else {
+            self.check("truth_recovery", Err(format!("s{node} never becomes safe to stop")));
+        }
+    }
+
+    pub(super) fn restart_approved(&mut self, node: usize) {
+        self.stop_approved(node);
+        let downtime = between(&mut self.random, Duration::from_secs(1), Duration::from_secs(20));
+        self.wait(downtime);
+        self.world.fleet.versions.insert(node, self.version);
+        self.world.start(node);
+        self.disrupted.insert(node, self.world.now);
+    }
+
+    pub(super) fn ask_safe_to_stop(&mut self, node: usize) -> bool {
+        self.world.wants_to_stop(node) == Some(true)
+    }
+
+    /// Starts a server on the current version, with the zone and role of this slot.
+    pub(super) fn launch(&mut self, slot: usize) -> usize {
+        let node = self.world.servers.len();
+        self.world.trace(|| format!("routines: s{node} starts in slot {slot} on version {}", self.version));
+        self.world.fleet.slots.insert(node, slot);
+        self.world.fleet.versions.insert(node, self.version);
+        self.world.spawn()
+    }
+
+    /// Lets a server leave, then terminates it.
+    pub(super) fn decommission(&mut self, node: usize) {
+        self.world.fleet.kept_out.insert(node);
+        if !self.wait_until(RECOVERY, |this| this.world.request_leave(node)) {
+            self.check("truth_recovery", Err(format!("s{node} is never allowed to leave")));
+        }
+        self.terminate(node);
+    }
+
+    fn terminate(&mut self, node: usize) {
+        self.world.fleet.people.wanted_back.remove(&node);
+        self.world.retire(node);
+    }
+}
