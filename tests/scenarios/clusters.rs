@@ -101,6 +101,31 @@ fn m16_two_servers_that_get_each_others_addresses_stay_in_their_clusters() {
     part(world);
 }
 
+#[test]
+fn m16_a_founder_that_restarts_before_it_learns_of_a_commit_stays_in_its_cluster() {
+    let other = Options { seed: 2, ..Options::calm(3, 0) };
+    let mut world = World::new(Options { neighbour: Some(Box::new(other)), ..Options::calm(3, 0) });
+    // Server 2 neither leads nor learns a commit index.
+    world.filter = Some(Box::new(|from, to, request| {
+        from != 2
+            && !(to == 2 && matches!(request, Request::Append { commit, .. } if *commit > LogIndex::ZERO))
+    }));
+    world.in_the_other(|other| {
+        other.filter = Some(Box::new(|from, _, _| from != 2));
+        in_newer_terms(other, 4);
+        other.filter = None;
+    });
+    world.wait("it stores the first leader's entry", |w| w.servers[2].disk.log.last().index > LogIndex(1));
+    let before = (id(&world, 2), world.core(2).term());
+    world.swap_addresses(2);
+    assert_eq!(world.core(2).commit_index(), LogIndex::ZERO);
+    world.run_for(seconds(3));
+    assert_eq!((id(&world, 2), world.core(2).term()), before);
+    world.swap_addresses(2);
+    world.filter = None;
+    part(world);
+}
+
 /// Somebody tells the others where a server is now.
 fn tell_address(world: &mut World, leader: usize, node: usize) {
     let peer = world.servers[node].peer.clone();

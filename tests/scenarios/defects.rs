@@ -103,6 +103,10 @@ pub(crate) const FOUND: &[(&str, &[&str])] = &[
     ),
     ("clusters::m16_a_cluster_with_two_disks_of_another_one_goes_on_with_its_own", &["epoch-ignored"]),
     (
+        "clusters::m16_a_founder_that_restarts_before_it_learns_of_a_commit_stays_in_its_cluster",
+        &["founder-trusts-any-address"],
+    ),
+    (
         "clusters::m16_a_joiner_reads_how_the_cluster_had_no_id_from_a_leader_that_came_later",
         &["given-id-unheard"],
     ),

@@ -21,6 +21,7 @@ use rand::RngExt;
 use super::RaftCore;
 use super::entries::Kept;
 use super::incarnation::FOUNDING;
+use super::io::Peer;
 use super::message::{EntryKind, Features, Regard};
 use super::role::RoleState;
 
@@ -55,6 +56,23 @@ impl RaftCore {
         let joins = self.configurations.never_had(&self.me.id);
         let unnamed = own.epoch() == 0 && theirs.is_given();
         (member && (founding || unlearned)) || (unnamed && (member || joins))
+    }
+
+    /// Like [`RaftCore::hears`], but also checks the sender's address where its id is not enough.
+    ///
+    /// A founder that has entries from a leader may not know that they are committed, for example after a
+    /// restart. Another cluster may use the same server ids, so such a founder accepts a different cluster id
+    /// only from a member at its configured address.
+    #[must_use]
+    pub fn hears_peer(&self, from: &Peer, regard: Option<Regard>) -> bool {
+        let at_risk = self.commit == LogIndex::ZERO
+            && self.log.last() > FOUNDING
+            && self.cluster().is_some_and(ClusterId::is_founded);
+        if at_risk && self.configuration().server(&from.id).is_some_and(|known| known.address != from.address)
+        {
+            return self.listens_to(regard);
+        }
+        self.hears(&from.id, regard)
     }
 
     /// Takes the id of a leader where this server got its state from one that keeps none. Nobody else does:

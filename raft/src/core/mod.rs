@@ -291,7 +291,7 @@ impl RaftCore {
     }
 
     fn on_request(&mut self, from: Peer, request: Request, reply: ReplyToken, regard: Option<Regard>) {
-        if request.term().is_some_and(|term| self.is_out_of_reach(term)) || !self.hears(&from.id, regard) {
+        if request.term().is_some_and(|term| self.is_out_of_reach(term)) || !self.hears_peer(&from, regard) {
             self.out.push(Effect::Ignore { reply });
             return;
         }

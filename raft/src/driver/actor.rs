@@ -368,7 +368,7 @@ impl Actor {
         regard: Option<Regard>,
         responder: Responder,
     ) {
-        if !self.core.hears(&from.id, regard) {
+        if !self.core.hears_peer(&from, regard) {
             return self.refuse_stranger(from, regard, responder);
         }
         if let Request::Vote { term, .. } | Request::PreVote { term, .. } = &request {

@@ -175,7 +175,7 @@ impl Actor {
         let known = meta.last.index <= self.core.commit_index() && !back;
         // The core can tell without the state, and nothing is stored that might pass for the newest snapshot
         // later.
-        let heard = self.core.hears(&from.id, *regard);
+        let heard = self.core.hears_peer(from, *regard);
         if stale || known || !heard || !self.is_leaders(from, request) {
             let Arriving { from, request, regard, responder, .. } = arriving;
             self.on_request(from, request, regard, responder);

@@ -222,7 +222,7 @@ impl World {
                 if core.configuration().is_empty() || self.servers[node].disk.failed {
                     return;
                 }
-                let heard = core.hears(&from.id, Some(regard));
+                let heard = core.hears_peer(&from, Some(regard));
                 self.cover("clusters: requests of a stranger");
                 let stored = snapshot.as_ref().map(|snapshot| snapshot.meta.last).filter(|_| heard);
                 if let Some(snapshot) = snapshot.filter(|_| heard)
