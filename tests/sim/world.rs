@@ -432,6 +432,11 @@ impl World {
         if !self.is_current(node, epoch) {
             return;
         }
+        // A superseded wake-up would schedule another one, and over hours they would fill the queue. Short runs keep them:
+        // their length, and with it what each seed does, is counted in events.
+        if self.options.routines.is_some() && self.servers[node].wake.is_none_or(|at| at > self.now) {
+            return;
+        }
         self.servers[node].wake = None;
         let local = self.servers[node].clock.local(self.now);
         let due = self.servers[node].core.as_ref().is_some_and(|core| core.next_wake() <= local);
