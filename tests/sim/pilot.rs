@@ -12,9 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use autopilot::core::Run;
+use autopilot::core::{Probe, Run};
 use autopilot::{
-    Action, ChangePolicy, ClusterView, Config, Hand, HealthPolicy, KnownServer, NodeStatus, Plan,
+    Action, ChangePolicy, ClusterView, Config, Hand, HealthPolicy, Inputs, KnownServer, NodeStatus, Plan,
     PlannedStep, RemovalPolicy, ServerId, State, Step,
 };
 use raft::Time;
@@ -232,6 +232,8 @@ pub enum Stage {
     Asking,
     /// The application, to take the new state, before the step is performed.
     Telling,
+    /// A probe that a step or an answer depends on.
+    Probing,
     /// The outcome of a change.
     Changing {
         /// The request.
@@ -239,6 +241,30 @@ pub enum Stage {
         /// Its step; `None` for a server that the application adds.
         step: Option<Step>,
     },
+}
+
+/// Why a probe runs.
+#[derive(Debug)]
+pub enum Purpose {
+    /// To detect a hung disk in an idle cluster.
+    Periodic,
+    /// To confirm this step.
+    Step(Box<PlannedStep>),
+    /// To confirm that this server is safe to stop, as the round with these inputs found.
+    Stop(ServerId, Box<Inputs>),
+}
+
+/// A probe in flight.
+#[derive(Debug)]
+pub struct Probing {
+    /// What it has observed.
+    pub probe: Probe,
+    /// Why it runs.
+    pub purpose: Purpose,
+    /// The pause after the next poll.
+    pub pause: Duration,
+    /// How long it waits at most.
+    pub timeout: Duration,
 }
 
 /// A run of autopilot on one server.
@@ -256,6 +282,8 @@ pub struct Pilot {
     pub plan: Plan,
     /// What it waits for.
     pub stage: Stage,
+    /// The probe in flight.
+    pub probing: Option<Probing>,
     /// How many looks were published.
     pub looks: u64,
     /// Until when the first look waits for answers, by its server's clock.
@@ -452,6 +480,15 @@ pub enum Flying {
         /// The step.
         planned: Box<PlannedStep>,
     },
+    /// A probe polls the engine.
+    Poll {
+        /// On which server.
+        node: usize,
+        /// Of which run.
+        pilot: u64,
+        /// Identifies the probe.
+        began: Time,
+    },
     /// A change takes too long.
     Deadline {
         /// On which server.
@@ -524,6 +561,7 @@ impl Flying {
             Self::Supervise { node, .. }
             | Self::Look { node, .. }
             | Self::Decide { node, .. }
+            | Self::Poll { node, .. }
             | Self::Act { node, .. }
             | Self::Deadline { node, .. }
             | Self::Keep { node, .. }

@@ -14,6 +14,7 @@ mod neighbour;
 mod operator;
 mod orders;
 mod perform;
+mod probing;
 mod report;
 mod restores;
 mod upgrades;

@@ -7,7 +7,9 @@ use std::sync::LazyLock;
 use simulation::coverage::regions::AUTOPILOT;
 use simulation::mutant::Mutant;
 use simulation::options::Options;
-use simulation::swarm::{Totals, hunt, hunt_by, is_thorough, run, some_of, swarm, swarm_of};
+use simulation::swarm::{
+    Totals, caused_by_defect, hunt, hunt_by, is_thorough, run, some_of, swarm, swarm_of,
+};
 
 const EVENTS: u64 = 2500;
 
@@ -138,6 +140,16 @@ fn planted_defects_are_found() {
         let found = hunt(mutant, 0..40, 4000);
         assert!(found.is_some(), "{} is not found in 40 seeds", mutant.name());
     }
+}
+
+#[test]
+fn a_seed_that_fails_anyway_finds_no_defect() {
+    // No election succeeds when every message takes longer than its timeout.
+    let delay = std::time::Duration::from_secs(60);
+    let mutant = Some(Mutant::AckForged);
+    let broken = Options { events: 100, delay: (delay, delay), mutant, ..Options::calm(3, 0) };
+    assert!(run(broken.clone()).failure.is_some());
+    assert_eq!(caused_by_defect(broken), None);
 }
 
 /// Each of these breaks a rule of another kind; all other checkers are off.

@@ -116,6 +116,10 @@ pub struct People {
     pub wanted_back: BTreeSet<usize>,
     /// Orders that wait for a leader that is not busy.
     pub waiting: Vec<Instruction>,
+    /// The latest answer of safe-to-stop.
+    pub stop_answer: Option<bool>,
+    /// The incarnation that the leader knew when it first found each server safe to stop.
+    pub released_in: BTreeMap<ServerId, Option<u64>>,
 }
 
 impl People {
@@ -129,6 +133,8 @@ impl People {
             promises: Vec::new(),
             wanted_back: BTreeSet::new(),
             waiting: Vec::new(),
+            stop_answer: None,
+            released_in: BTreeMap::new(),
         }
     }
 

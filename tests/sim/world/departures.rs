@@ -1,4 +1,4 @@
-//! A request to leave, handled as `Autopilot::leave` handles it.
+//! A request to leave, handled as `Autopilot::leave` handles it. Servers only leave calm clusters, so there is no probe.
 
 use autopilot::core::{Leave, leave};
 use autopilot::{Actor, Hand, Inputs, Performed, Reason};
@@ -46,7 +46,8 @@ impl World {
             index: None,
             incarnation: inputs.known.servers.get(&id).and_then(|known| known.incarnation),
         };
-        pilot.run.memory.removed(&id, inputs.view.configuration.is_voter(&id), &how);
+        pilot.run.reconcile_soon(inputs.now);
+        pilot.run.removed(&id, inputs.view.configuration.is_voter(&id), &how);
         pilot.keep_due = true;
     }
 }

@@ -276,10 +276,11 @@ impl World {
     /// end for good, for the sake of runs that can be judged in the end.
     pub(super) fn is_quiet(&self) -> bool {
         let changing = self.workload.pending().values().any(|(_, asked)| *asked == Asked::Change);
-        let acting = self.fleet.pilots.iter().any(|(node, pilot)| {
-            pilot.epoch == self.servers[*node].epoch
-                && matches!(pilot.stage, Stage::Telling | Stage::Changing { .. } | Stage::Asking)
-        });
+        let acting = self
+            .fleet
+            .pilots
+            .iter()
+            .any(|(node, pilot)| pilot.epoch == self.servers[*node].epoch && pilot.stage != Stage::Idle);
         let Some(leader) = liveness::ready_leader(&self.servers) else { return false };
         let Some(core) = &self.servers[leader].core else { return false };
         let heard = |node: usize| {

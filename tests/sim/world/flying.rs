@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use autopilot::core::{AddPlan, Gathered, Mode, Run, everybody_answered, expected, plan_add};
+use autopilot::core::{AddPlan, Gathered, Mode, Probe, Run, everybody_answered, expected, plan_add};
 use autopilot::{
-    Actor, Capabilities, ClusterError, ClusterView, Hand, Inputs, Performed, Plan, PlannedStep, Round,
-    ServerId, ServerStats, State, Step, Verdict as Decided,
+    Actor, Capabilities, ClusterError, ClusterView, Hand, Inputs, Performed, Plan, PlannedStep, Reason,
+    Round, ServerId, ServerStats, State, Step, Verdict as Decided,
 };
 use raft::core::{Outcome, RaftCore, Refusal, RequestId, Role};
 use raft::{ConfigurationChange, LogIndex, Time};
@@ -17,13 +17,15 @@ use crate::check::autopilot::accepted::Engine;
 use crate::check::autopilot::policies::Seen;
 use crate::check::autopilot::{Watch, decision, limits};
 use crate::mutant::Mutant;
-use crate::pilot::{Flying, Pilot, Questions, Stage};
+use crate::pilot::{Flying, Pilot, Purpose, Questions, Stage};
 use crate::random::{between, chance, fold_number};
 use crate::workload::Asked;
 
 /// How long a first look waits for the voters' first answers, and how often it looks for them, as the driver does.
 const FIRST_CONTACT_WAIT: Duration = Duration::from_millis(400);
 const FIRST_CONTACT_PAUSE: Duration = Duration::from_millis(20);
+/// By how much an update is postponed while a request is being answered.
+const BUSY_PAUSE: Duration = Duration::from_millis(20);
 /// What the engine can do: everything.
 const CAPABILITIES: Capabilities =
     Capabilities { nonvoters: true, demotion: true, transfer: true, compare_and_set: true, atomic: true };
@@ -38,6 +40,7 @@ impl World {
             Flying::Decide { node, pilot, asked } => self.decide(node, pilot, *asked),
             Flying::Act { node, pilot, planned } => self.act(node, pilot, &planned),
             Flying::Deadline { node, pilot, request } => self.change_takes_too_long(node, pilot, request),
+            Flying::Poll { node, pilot, began } => self.poll_probe(node, pilot, began),
             Flying::Gossip { node, epoch } => self.exchange_gossip(node, epoch),
             Flying::Fleet => self.disturb_fleet(),
             Flying::Down { node, lasts } => self.go_down(node, lasts),
@@ -71,7 +74,7 @@ impl World {
         self.fleet.pilots.get(&node).filter(current)
     }
 
-    fn has_pilot(&self, node: usize, number: u64) -> bool {
+    pub(super) fn has_pilot(&self, node: usize, number: u64) -> bool {
         let server = &self.servers[node];
         let same = |pilot: &Pilot| pilot.number == number && pilot.epoch == server.epoch;
         server.is_up() && self.fleet.pilots.get(&node).is_some_and(same)
@@ -120,6 +123,7 @@ impl World {
             state: State::default(),
             plan: Plan::default(),
             stage: Stage::Idle,
+            probing: None,
             looks: 0,
             first_deadline: local + FIRST_CONTACT_WAIT.min(flight.update / 2),
             look_began: self.now,
@@ -142,14 +146,14 @@ impl World {
     }
 
     /// What the engine of this server shows, as the adapter for `raft::Raft` shows it.
-    fn view(&self, node: usize) -> Option<ClusterView> {
+    pub(super) fn view(&self, node: usize) -> Option<ClusterView> {
         let server = &self.servers[node];
         let core = server.core.as_ref().filter(|core| !core.storage_failed())?;
         let local = server.clock.local(self.now);
         let own = ServerStats {
             last_contact: Some(Duration::ZERO),
             last_term: core.last().term,
-            last_index: core.last().index,
+            last_index: core.durable_index(),
         };
         let is_leader = core.role() == Role::Leader;
         let others = core.configuration().everyone().filter_map(|member| {
@@ -195,8 +199,12 @@ impl World {
         let known = self.known_servers(node);
         let now = self.now;
         let Some(pilot) = self.fleet.pilots.get_mut(&node) else { return };
+        if pilot.stage == Stage::Probing {
+            return self.fly_after(BUSY_PAUSE, Flying::Look { node, pilot: number, refresh });
+        }
         // A refresh after a step does not move the times of the looks.
         if !refresh {
+            Mutant::within(self.options.mutant, || pilot.run.check_leader(&pilot.state));
             pilot.look_began = now;
         }
         let mode = if refresh { Mode::Watch } else { pilot.run.mode(local) };
@@ -247,15 +255,20 @@ impl World {
         (pilot.state, pilot.plan) = (round.state.clone(), round.plan.clone());
         self.settle_ledgers();
         self.judge_round(node, &inputs, &round);
+        self.end_holds(node);
         self.failure.is_none().then_some((inputs, round))
     }
 
     /// A look that somebody's question takes, between those that are due.
     pub(super) fn glance(&mut self, node: usize) -> Option<(Inputs, Round)> {
+        self.round_now(node, Mode::Watch)
+    }
+
+    pub(super) fn round_now(&mut self, node: usize, mode: Mode) -> Option<(Inputs, Round)> {
         let at = self.servers[node].clock.local(self.now);
         let view = self.view(node)?;
         let (config, known) = (self.given_config(node), self.known_servers(node));
-        self.round(node, Questions { at, mode: Mode::Watch, view, config, known })
+        self.round(node, Questions { at, mode, view, config, known })
     }
 
     fn decide(&mut self, node: usize, number: u64, asked: Questions) {
@@ -265,7 +278,10 @@ impl World {
         let Some(flight) = self.options.autopilot.clone() else { return };
         let Some((_, round)) = self.round(node, asked) else { return };
         self.hash = fold_number(self.hash, round.state.failure_tolerance as u64);
-        let Some(planned) = round.plan.step else { return self.admit(node, number) };
+        let Some(planned) = round.plan.step else {
+            self.begin_periodic_probe(node);
+            return self.admit(node, number);
+        };
         self.trace(|| format!("{} decides: {}: {}", self.servers[node].id(), planned.step, planned.reason));
         let Some(pilot) = self.fleet.pilots.get_mut(&node) else { return };
         pilot.stage = Stage::Telling;
@@ -325,20 +341,31 @@ impl World {
         }
     }
 
-    /// Performs a step that was decided, if it is not too late.
+    /// Probes for a step that was decided, if it is not too late.
     fn act(&mut self, node: usize, number: u64, planned: &PlannedStep) {
         if !self.has_pilot(node, number) {
             return;
         }
-        let Some(flight) = self.options.autopilot.clone() else { return };
         let mutant = self.options.mutant;
         let local = self.servers[node].clock.local(self.now);
         let Some(pilot) = self.fleet.pilots.get(&node) else { return };
-        let plan = pilot.plan.clone();
-        let outdated = Mutant::within(mutant, || pilot.run.is_outdated(&plan, local));
+        let outdated = Mutant::within(mutant, || pilot.run.is_outdated(&pilot.plan, local));
         if outdated {
             self.cover("autopilot: decisions that were too old");
             return self.idle(node, number);
+        }
+        let required = Mutant::within(mutant, || Probe::is_required(&planned.step));
+        if !(required && self.begin_probe(node, Purpose::Step(Box::new(planned.clone())))) {
+            self.perform_step(node, number, planned);
+        }
+    }
+
+    pub(super) fn perform_step(&mut self, node: usize, number: u64, planned: &PlannedStep) {
+        let Some(flight) = self.options.autopilot.clone() else { return };
+        let (local, mutant) = (self.servers[node].clock.local(self.now), self.options.mutant);
+        let Some(plan) = self.fleet.pilots.get(&node).map(|pilot| pilot.plan.clone()) else { return };
+        if matches!(planned.reason, Reason::LeaderUnhealthy { .. }) {
+            self.keep_ledger(node);
         }
         let decided_on = plan.configuration_index;
         let expected = Mutant::within(mutant, || expected(decided_on, CAPABILITIES));
@@ -493,7 +520,7 @@ impl World {
     }
 
     /// Waits for the time of the next look.
-    fn idle(&mut self, node: usize, number: u64) {
+    pub(super) fn idle(&mut self, node: usize, number: u64) {
         let Some(flight) = self.options.autopilot.clone() else { return };
         let now = self.now;
         let Some(pilot) = self.fleet.pilots.get_mut(&node) else { return };

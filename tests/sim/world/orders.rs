@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use autopilot::core::Probe;
 use autopilot::{
     Actor, Config, Hand, Inputs, Instruction, Ledger, NodeStatus, ServerId, Step, Takeover, Witnesses,
     safe_to_stop,
@@ -13,11 +14,11 @@ use raft::Time;
 use rand::RngExt;
 
 use super::World;
-use crate::check::autopilot::orders;
+use crate::check::autopilot::{decision, orders};
 use crate::check::liveness;
 use crate::mutant::Mutant;
 use crate::pilot::people::{Kept, Lie, Promise, Promised, SKEW, Word};
-use crate::pilot::{Flying, Stage};
+use crate::pilot::{Flying, Purpose, Stage};
 use crate::random::{between, chance};
 
 /// How long people wait before they try a leader again that was busy, or was none.
@@ -56,7 +57,7 @@ impl World {
             68..=73 => self.order(Instruction::Schedule { server: about, starts_in, lasts, why }),
             74..=75 => self.order(Instruction::Unschedule { server: about }),
             76..=89 => {
-                self.wants_to_stop(node);
+                self.ask_to_stop(node);
             }
             90..=94 => {
                 self.fleet.people.wanted_back.insert(node);
@@ -274,39 +275,94 @@ impl World {
         self.cover(what);
     }
 
-    /// A person, or whoever runs the machines, asks whether this server may be stopped, and perhaps stops it. Tells what was
-    /// answered; `None` if nobody was there to answer.
+    /// Asks whether this server is safe to stop, and waits for the answer; `None` if no leader answers.
     pub fn wants_to_stop(&mut self, node: usize) -> Option<bool> {
+        self.fleet.people.stop_answer = None;
+        let leader = self.ask_to_stop(node)?;
+        self.run_until(STALE, |world| world.pilot(leader).is_none_or(|pilot| pilot.stage != Stage::Probing));
+        self.fleet.people.stop_answer
+    }
+
+    /// Asks without waiting. Returns the leader that took the request.
+    fn ask_to_stop(&mut self, node: usize) -> Option<usize> {
         let leader = self.listener()?;
-        let mutant = self.options.mutant;
+        let (inputs, round) = self.glance(leader)?;
+        let (server, hand) = (self.servers[node].id().clone(), &self.fleet.pilots.get(&leader)?.hand);
+        let answer =
+            Mutant::within(self.options.mutant, || safe_to_stop(&round.state, hand, &server, inputs.now));
+        let configuration = &inputs.view.configuration;
+        let needs_probe = answer.safe && (configuration.is_voter(&server) || configuration.is_joint());
+        if !(needs_probe && self.begin_probe(leader, Purpose::Stop(server.clone(), Box::new(inputs.clone()))))
+        {
+            self.answer_stop(leader, &server, &inputs, None);
+        }
+        Some(leader)
+    }
+
+    /// Ends the holds that the library considers over, and checks that those servers have restarted.
+    pub(super) fn end_holds(&mut self, leader: usize) {
+        let Some(pilot) = self.fleet.pilots.get_mut(&leader) else { return };
+        let ended =
+            Mutant::within(self.options.mutant, || pilot.run.end_holds(&mut pilot.hand, &pilot.state));
+        if !ended.is_empty() {
+            pilot.run.reconcile_soon(pilot.state.at);
+        }
+        for id in ended {
+            let incarnation =
+                self.servers.iter().find(|server| *server.id() == id).map(|server| server.epoch);
+            let restarted = incarnation > self.fleet.people.released_in.get(&id).copied().flatten();
+            if !(restarted && self.fleet.pilots[&leader].watch.observed.is_healthy(&id)) {
+                self.judge(
+                    "a_safe_to_stop",
+                    Err(format!("the hold of {id} ends before it is back and healthy")),
+                );
+            }
+            self.fleet.people.lift(|what| *what == Promised::Released(id.clone()));
+            self.cover("autopilot: holds ended by a restart");
+        }
+    }
+
+    /// Answers safe-to-stop from the round with these inputs. After a yes, the caller may stop the server.
+    pub(super) fn answer_stop(
+        &mut self,
+        leader: usize,
+        server: &ServerId,
+        inputs: &Inputs,
+        probe: Option<&Probe>,
+    ) {
+        let Some(node) = self.servers.iter().position(|it| it.id() == server) else { return };
         let local = self.servers[leader].clock.local(self.now);
-        let (inputs, _) = self.glance(leader)?;
-        let server = self.servers[node].id().clone();
         let released = self.released(leader, local);
-        let pilot = self.fleet.pilots.get_mut(&leader)?;
+        let Some(pilot) = self.fleet.pilots.get_mut(&leader) else { return };
         pilot.hand.expire(local);
-        let answer = Mutant::within(mutant, || safe_to_stop(&pilot.state, &pilot.hand, &server, local));
+        let answer = Mutant::within(self.options.mutant, || match probe {
+            Some(probe) => probe.safe_to_stop(&pilot.state, &pilot.hand, server, local),
+            None => safe_to_stop(&pilot.state, &pilot.hand, server, local),
+        });
+        self.fleet.people.stop_answer = Some(answer.safe);
         let reasons: Vec<&str> = answer.reasons.iter().map(autopilot::Reason::code).collect();
         let said = format!("answers whether {server} may stop: {reasons:?}");
         if !answer.safe {
             self.trace(|| format!("{} {said}", self.servers[leader].id()));
             self.cover("people: told not to stop a server");
-            return Some(false);
+            return;
         }
         if pilot.hand.leaving.len() < Hand::ORDERS_MAX {
             pilot.hand.leaving.insert(server.clone(), local + Hand::LEAVING);
         }
-        let drained = pilot.hand.drained.contains_key(&server);
-        let found = orders::may_stop(&pilot.watch.observed, &inputs, &server, &released, drained);
+        let drained = pilot.hand.drained.contains_key(server);
+        let found = orders::may_stop(&pilot.watch.observed, inputs, server, &released, drained);
         self.judge("a_safe_to_stop", found);
         self.trace(|| format!("{} {said}", self.servers[leader].id()));
-        self.note_promise(leader, Promised::Released(server), (Duration::ZERO, Hand::LEAVING));
+        let incarnation = inputs.known.servers.get(server).and_then(|known| known.incarnation);
+        self.fleet.people.released_in.entry(server.clone()).or_insert(incarnation);
+        self.end_holds(leader);
+        self.note_promise(leader, Promised::Released(server.clone()), (Duration::ZERO, Hand::LEAVING));
         self.keep_ledger(leader);
         self.cover("people: told that a server may stop");
         if self.options.routines.is_none() {
             self.stop_as_told(node, &released);
         }
-        Some(true)
     }
 
     fn released(&self, leader: usize, local: Time) -> BTreeSet<ServerId> {
@@ -357,7 +413,8 @@ impl World {
         core.is_some_and(|core| core.configuration().is_voter(id))
     }
 
-    /// What other servers say about those that this leader's application does not call alive.
+    /// What other servers say about those that this leader's application does not call alive, and about a leader that
+    /// they cannot connect to.
     pub(super) fn hear_witnesses(&mut self, node: usize, config: &Config) -> BTreeMap<ServerId, Witnesses> {
         let mut words: BTreeMap<ServerId, Vec<Word>> = BTreeMap::new();
         let known = self.known_servers(node).unwrap_or_default();
@@ -371,7 +428,12 @@ impl World {
             let dead = words.iter().filter(|word| word.dead).count();
             Witnesses { dead, alive: words.len() - dead }
         };
-        let counted = words.iter().map(|(id, words)| (id.clone(), count(words))).collect();
+        let mut counted: BTreeMap<_, _> =
+            words.iter().map(|(id, words)| (id.clone(), count(words))).collect();
+        if self.network.undialable == Some(node) {
+            let dead = self.servers.iter().filter(|server| server.is_up()).count() - 1;
+            counted.insert(self.servers[node].id().clone(), Witnesses { dead, alive: 0 });
+        }
         if let Some(pilot) = self.fleet.pilots.get_mut(&node) {
             pilot.watch.words = words;
         }
@@ -404,7 +466,9 @@ impl World {
     pub(super) fn judge_promises(&mut self, node: usize, inputs: &Inputs, step: &Step) {
         let binding = self.binding(node, inputs.now);
         let Some(pilot) = self.fleet.pilots.get(&node) else { return };
-        if let Err((check, sentence)) = orders::decided(&binding, &pilot.watch.observed, inputs, step) {
+        let repair = decision::is_repair(&pilot.state, step);
+        if let Err((check, sentence)) = orders::decided(&binding, &pilot.watch.observed, inputs, step, repair)
+        {
             self.judge(check, Err(format!("{}: {sentence}", self.servers[node].id())));
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use autopilot::core::{Mode, Proposal};
 use autopilot::{
     Actor, Config, Configuration, Inputs, NodeStatus, PlannedStep, Promoter, Reason, Round, Server, ServerId,
-    Step, Suffrage,
+    State, Step, Suffrage,
 };
 use raft::Time;
 
@@ -41,7 +41,7 @@ pub fn decided(watch: &mut Watch, inputs: &Inputs, round: &Round) -> Found {
     named("a3_grace", case.grace())?;
     named("a6_tolerance", case.keeps_tolerance())?;
     named("a12_contact", case.contact())?;
-    named("a13_cool_down", case.cool_down())?;
+    named("a13_cool_down", case.cool_down(&round.state))?;
     named("a14_unknown", case.unknown())?;
     named("a9_forward", case.forward())?;
     named("a11_budget", case.budget())?;
@@ -58,6 +58,21 @@ pub fn changed(watch: &mut Watch, step: &Step, configuration: &Configuration) {
         }
         Step::Promote { .. } | Step::Swap { .. } => watch.pass = Pass::default(),
         _ => {}
+    }
+}
+
+/// Whether the step replaces an unhealthy or lost voter, drops one that is already replaced, or replaces an unhealthy leader.
+#[must_use]
+pub fn is_repair(state: &State, step: &Step) -> bool {
+    let healthy = |id: &&ServerId| state.server(id).is_some_and(|server| server.health.healthy);
+    let unhealthy: Vec<&ServerId> = state.voters.iter().filter(|id| !healthy(id)).collect();
+    let voters = state.voters.len();
+    let size = state.stable_size.unwrap_or(voters.saturating_sub(1) | 1);
+    match step {
+        Step::Promote { .. } => !unhealthy.is_empty() || voters < size,
+        Step::Swap { out, .. } => unhealthy.contains(&out),
+        Step::Demote { id } | Step::Remove { id, .. } => unhealthy.contains(&id) && voters > size,
+        Step::Transfer { .. } => state.leader.as_ref().is_some_and(|id| unhealthy.contains(&id)),
     }
 }
 
@@ -153,7 +168,7 @@ impl Case<'_> {
             || match self.step() {
                 Step::Remove { .. } | Step::Swap { class: Some(_), .. } => healthy,
                 Step::Demote { .. } => !by_policy || !votes,
-                Step::Transfer { .. } => !healthy || !votes || !by_policy,
+                Step::Transfer { .. } => !healthy || !votes || !(by_policy || self.evacuates()),
                 _ => false,
             };
         if wrong {
@@ -161,6 +176,14 @@ impl Case<'_> {
         } else {
             Ok(())
         }
+    }
+
+    /// Whether the leader gives up leadership as unhealthy, and its disk is in fact behind or followers cannot reach it.
+    fn evacuates(&self) -> bool {
+        let view = &self.inputs.view;
+        let behind = view.stats.get(&view.id).is_some_and(|own| own.last_index < view.last.index);
+        let unreachable = self.inputs.witnesses.get(&view.id).is_some_and(|count| count.dead > count.alive);
+        matches!(self.planned.reason, Reason::LeaderUnhealthy { .. }) && (behind || unreachable)
     }
 
     /// Whether it is back after autopilot took it out, and more may fail once it votes, with others like it.
@@ -254,8 +277,11 @@ impl Case<'_> {
         Err(format!("{}, though the leader hears a quorum since {since:?} only", self.step()))
     }
 
-    /// A13: the step that failed last waits.
-    fn cool_down(&self) -> Result<(), String> {
+    /// A13: the step that failed last waits, unless it is a repair while a voter is unhealthy.
+    fn cool_down(&self, state: &State) -> Result<(), String> {
+        if is_repair(state, self.step()) && state.healthy_voters_count() < state.voters.len() {
+            return Ok(());
+        }
         let failed = self.watch.failed.as_ref();
         match failed.filter(|(step, until)| step == self.step() && *until > self.inputs.now) {
             Some((step, until)) => Err(format!("{step} again at {}, not at {until}", self.inputs.now)),

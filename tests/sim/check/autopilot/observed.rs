@@ -57,6 +57,11 @@ impl Observed {
         self.quorum_since = quorum.then(|| self.quorum_since.unwrap_or(inputs.now));
     }
 
+    /// Records time that the run spent waiting for its own probe, which is not a gap between rounds.
+    pub fn was_busy(&mut self, busy: std::time::Duration) {
+        self.looked_at = self.looked_at.map(|at| at + busy);
+    }
+
     /// Takes these members for healthy from now on, by the word of an earlier leader, until a look shows something else.
     pub fn expect<'a>(&mut self, healthy: impl Iterator<Item = &'a ServerId>, now: Time) {
         let seen = Member {

@@ -18,11 +18,17 @@ pub fn has_history(kept: &Kept, inputs: &Inputs, age: Duration) -> bool {
     young && kept.term < inputs.term && kept.configuration <= inputs.view.configuration_index
 }
 
-/// Judges a step by the promises that bind the run, and by what it was shown.
+/// Judges a step by the promises that bind the run, and by what it was shown. Orders bind a repair, limits do not.
 ///
 /// # Errors
 /// The first that is broken.
-pub fn decided(binding: &[Promise], observed: &Observed, inputs: &Inputs, step: &Step) -> Found {
+pub fn decided(
+    binding: &[Promise],
+    observed: &Observed,
+    inputs: &Inputs,
+    step: &Step,
+    repair: bool,
+) -> Found {
     for promise in binding {
         if breaks(&promise.what, inputs, step) {
             let given = promise.given.0;
@@ -31,6 +37,9 @@ pub fn decided(binding: &[Promise], observed: &Observed, inputs: &Inputs, step: 
     }
     if let Some(left) = misses_released(binding, observed, inputs, step) {
         return Err(("a_safe_to_stop", format!("{step} leaves {left}, once those have stopped who may")));
+    }
+    if repair {
+        return Ok(());
     }
     let default = Config::default();
     let config = inputs.config.as_ref().unwrap_or(&default);
