@@ -10,6 +10,7 @@ mod hand;
 mod histories;
 mod policy;
 mod raft;
+mod raft_faults;
 mod reference;
 mod removal;
 mod returning;

@@ -18,7 +18,7 @@ use raft::{Raft, SnapshotWriter, StateMachine, WeakRaft};
 use tokio::time::{sleep, timeout};
 
 /// Keeps nothing: only membership matters here.
-struct Nothing;
+pub(crate) struct Nothing;
 
 impl StateMachine for Nothing {
     fn apply(&mut self, commands: &[raft::core::Entry]) -> Vec<Bytes> {

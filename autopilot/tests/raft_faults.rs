@@ -1,0 +1,106 @@
+//! Our Raft under the conformance suite for faults, in memory and with time paused.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use autopilot::testing::{FaultScenario, FaultyCluster, TestCluster, fault_conformance};
+use autopilot::{Cluster, Configuration, Server, ServerAddress, ServerId};
+use raft::storage::{MemoryLog, MemorySnapshots};
+use raft::transport::MemoryNetwork;
+use raft::{Executor, Operation, Raft};
+
+use crate::raft::Nothing;
+
+struct Node {
+    raft: Arc<Raft>,
+    log: MemoryLog,
+    hung: Arc<AtomicBool>,
+}
+
+struct Servers {
+    network: MemoryNetwork,
+    running: BTreeMap<ServerId, Node>,
+}
+
+impl Servers {
+    async fn start(&mut self, id: &ServerId, log: MemoryLog) {
+        let hung = Arc::new(AtomicBool::new(false));
+        let hangs = Arc::clone(&hung);
+        let executor = Executor::tasks(move |operation| match operation {
+            Operation::Write if hangs.load(Ordering::Relaxed) => Duration::MAX,
+            _ => Duration::from_millis(1),
+        });
+        let builder = Raft::builder(id.clone(), Nothing)
+            .executor(executor)
+            .log_store(log.clone())
+            .snapshots(MemorySnapshots::default())
+            .transport(self.network.transport(format!("{id}:1")));
+        self.running.insert(id.clone(), Node { raft: Arc::new(builder.start().await.unwrap()), log, hung });
+    }
+}
+
+#[async_trait]
+impl TestCluster for Servers {
+    fn adapters(&self) -> Vec<Arc<dyn Cluster>> {
+        self.running.values().map(|node| Arc::clone(&node.raft) as _).collect()
+    }
+
+    fn newcomer(&self) -> (ServerId, ServerAddress) {
+        ("n4".into(), "n4:1".into())
+    }
+
+    async fn start_newcomer(&mut self) {
+        self.start(&"n4".into(), MemoryLog::new()).await;
+    }
+
+    async fn kill(&mut self, server: &Server) {
+        self.running.remove(&server.id).unwrap().raft.shutdown().await;
+    }
+}
+
+#[async_trait]
+impl FaultyCluster for Servers {
+    async fn write(&self, server: &Server) -> bool {
+        self.running[&server.id].raft.propose("write").await.is_ok()
+    }
+
+    async fn voters(&self, server: &Server) -> Option<BTreeSet<ServerAddress>> {
+        let members = self.running[&server.id].raft.metrics().borrow().configuration.clone();
+        (!members.is_joint()).then(|| members.voters().map(|voter| voter.address.clone()).collect())
+    }
+
+    async fn hang_disk(&mut self, server: &Server) {
+        self.running[&server.id].hung.store(true, Ordering::Relaxed);
+    }
+
+    async fn cut_off(&mut self, server: &Server) {
+        self.network.isolate(server.address.clone());
+    }
+
+    async fn reconnect(&mut self) {
+        self.network.heal();
+    }
+
+    async fn restart(&mut self, server: &Server) {
+        let log = self.running[&server.id].log.copy();
+        self.kill(server).await;
+        self.start(&server.id, log).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn our_raft_passes_the_suite_for_faults() {
+    for scenario in FaultScenario::ALL {
+        println!("{scenario:?}");
+        let mut servers = Servers { network: MemoryNetwork::new(), running: BTreeMap::new() };
+        let voters = ["n1", "n2", "n3"].map(|id| Server::voter(id, format!("{id}:1")));
+        for voter in &voters {
+            servers.start(&voter.id, MemoryLog::new()).await;
+        }
+        servers.running[&voters[0].id].raft.bootstrap(Configuration::new(voters.to_vec())).await.unwrap();
+        fault_conformance(&mut servers, *scenario).await;
+    }
+}
