@@ -2,23 +2,28 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use autopilot::{
     Capabilities, Cluster, ClusterError, ClusterView, Configuration, ConfigurationChange, ConfigurationError,
-    EntryId, Leadership, LeadershipSource, LogIndex, Server, ServerAddress, ServerId, ServerStats,
+    EntryId, Finding, Leadership, LeadershipSource, LogIndex, Server, ServerAddress, ServerId, ServerStats,
 };
 use parking_lot::Mutex;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::engine::{Change, Engine, Seen, unknown};
 use crate::progress::Progress;
+use crate::watchdog::{self, Watchdog};
 
 /// How often the metrics are looked at while something is waited for. They change with every write.
 const PAUSE: Duration = Duration::from_millis(20);
 /// How long the metrics may take to show what was asked for.
 const SHOW_LIMIT: Duration = Duration::from_secs(4);
+/// How long a no-op on 0.9 waits for a write of the application, which proves as much and disturbs nothing.
+const WRITE_WAIT: Duration = Duration::from_millis(200);
+/// A member that needs a snapshot counts as receiving it if it has responded within this time.
+const INSTALLING_CONTACT: Duration = Duration::from_secs(3);
 
 type ToAddress<Id, Node> = Box<dyn Fn(&Id, &Node) -> ServerAddress + Send + Sync>;
 type ToNode<Id, Node> = Box<dyn Fn(&ServerId, &ServerAddress) -> Option<(Id, Node)> + Send + Sync>;
@@ -29,7 +34,13 @@ pub struct OpenRaftCluster<R: Engine> {
     raft: R,
     address: ToAddress<R::Id, R::Node>,
     node: Option<ToNode<R::Id, R::Node>>,
+    noop: Option<Box<dyn Fn() -> R::Request + Send + Sync>>,
     progress: Mutex<Progress>,
+    watchdog: Mutex<Watchdog>,
+    /// The current members, and the index at which they were first seen.
+    members: Mutex<Option<(Configuration, LogIndex)>>,
+    /// Held while a membership entry is written: openraft accepts one at a time.
+    changing: tokio::sync::Mutex<()>,
     /// The index of the configuration that the caller has seen last.
     shown: Mutex<Option<LogIndex>>,
 }
@@ -44,7 +55,17 @@ impl<R: Engine> OpenRaftCluster<R> {
     /// The program adds learners as before, with `add_learner`. The id of each server stands for its address.
     pub fn new(raft: R) -> Self {
         let address = Box::new(|id: &R::Id, _: &R::Node| id.to_string().into());
-        Self { raft, address, node: None, progress: Mutex::default(), shown: Mutex::default() }
+        Self {
+            raft,
+            address,
+            node: None,
+            noop: None,
+            progress: Mutex::default(),
+            watchdog: Mutex::default(),
+            members: Mutex::default(),
+            changing: tokio::sync::Mutex::default(),
+            shown: Mutex::default(),
+        }
     }
 
     /// Lets autopilot show addresses and add servers: `address` tells the address of a node, and `node` makes
@@ -58,7 +79,17 @@ impl<R: Engine> OpenRaftCluster<R> {
         Self { address: Box::new(address), node: Some(Box::new(node)), ..self }
     }
 
-    /// For [`supervise`](autopilot::supervise()). It ends when the server is shut down.
+    /// Sets the request that autopilot writes to test the members. The state machine must ignore it.
+    ///
+    /// Recommended on 0.9, which cannot append a blank entry. Without it, the adapter repeats the membership
+    /// entry. That restarts snapshot transfers, and until it commits, the program's own `add_learner` fails
+    /// with `InProgress`.
+    #[must_use]
+    pub fn with_noop(self, request: impl Fn() -> R::Request + Send + Sync + 'static) -> Self {
+        Self { noop: Some(Box::new(request)), ..self }
+    }
+
+    /// For [`supervise`](autopilot::supervise()). It ends when the server shuts down or its core crashes.
     pub fn leadership(&self) -> impl LeadershipSource + use<R> {
         Following { raft: self.raft.clone(), told: None }
     }
@@ -72,6 +103,50 @@ impl<R: Engine> OpenRaftCluster<R> {
         let servers = seen.nodes.iter().map(|it| server(it, new.is_some_and(|new| new.contains(it.0))));
         let outgoing = seen.nodes.iter().filter(|it| old.is_some_and(|old| old.contains(it.0)));
         Configuration::joint(servers.collect(), outgoing.map(|it| server(it, true)).collect())
+    }
+
+    fn noop_repeats_membership(&self) -> bool {
+        !R::BLANK_ENTRIES && self.noop.is_none()
+    }
+
+    /// The index of the configuration, ignoring no-ops that repeat it: those must not invalidate a plan.
+    fn configuration_index(&self, configuration: &Configuration, latest: LogIndex) -> LogIndex {
+        if !self.noop_repeats_membership() {
+            return latest;
+        }
+        match &mut *self.members.lock() {
+            Some((members, index)) if members == configuration && *index <= latest => *index,
+            members => members.insert((configuration.clone(), latest)).1,
+        }
+    }
+
+    /// Like [`Self::leading`], but first waits for an uncommitted no-op that repeats the membership.
+    async fn leading_after_noop(&self) -> Result<Seen<R::Id, R::Node>, ClusterError> {
+        let seen = self.leading()?;
+        let latest = seen.configuration.index;
+        if self.configuration_index(&self.configuration(&seen), latest) < latest {
+            self.shows(|seen| seen.applied.index >= latest).await;
+        }
+        self.leading()
+    }
+
+    /// The built-in no-op of 0.9. Any entry after `last` serves as well.
+    async fn repeat_membership(&self, last: LogIndex) -> Result<(), ClusterError> {
+        let busy = self.leading()?.configuration.index < last;
+        if busy && timeout(WRITE_WAIT, self.shows(|seen| seen.last > last)).await == Ok(true) {
+            return Ok(());
+        }
+        let _changing = self.changing.lock().await;
+        let seen = self.leading_after_noop().await?;
+        // Between the two steps of a change, this entry would make the second step fail.
+        if seen.is_joint() || !seen.configuration_applied() {
+            return Err(ClusterError::ChangeInProgress { index: seen.configuration.index });
+        }
+        self.raft.commit_noop(None).await
+    }
+
+    fn is_stuck(&self, seen: &Seen<R::Id, R::Node>) -> bool {
+        self.watchdog.lock().is_stuck(&self.raft, seen)
     }
 
     fn leading(&self) -> Result<Seen<R::Id, R::Node>, ClusterError> {
@@ -124,6 +199,10 @@ impl<R: Engine> OpenRaftCluster<R> {
         let index = tokio::spawn(async move { raft.change(change, on).await }).await.map_err(unknown)??;
         *self.shown.lock() = Some(index);
         self.shows(|seen| seen.applied.index >= index).await;
+        // Pins the index before a no-op repeats the new configuration.
+        if let Ok(seen) = self.raft.seen() {
+            self.configuration_index(&self.configuration(&seen), seen.configuration.index);
+        }
         Ok(index)
     }
 
@@ -150,10 +229,14 @@ impl<R: Engine> Cluster for OpenRaftCluster<R> {
 
     async fn view(&self) -> Result<ClusterView, ClusterError> {
         let seen = self.raft.seen()?;
-        *self.shown.lock() = Some(seen.configuration.index);
+        let configuration = self.configuration(&seen);
+        let index = self.configuration_index(&configuration, seen.configuration.index);
+        *self.shown.lock() = Some(index);
+        let contact = |id: &R::Id| seen.contacts.as_ref()?.get(id).copied();
+        let responds = |id: &&R::Id| contact(id).is_some_and(|contact| contact < INSTALLING_CONTACT);
         let stats = |id: &R::Id| {
             let matched = seen.matched.get(id).copied().unwrap_or_default();
-            let last_contact = seen.contacts.as_ref().and_then(|contacts| contacts.get(id).copied());
+            let last_contact = if *id == seen.id { Some(Duration::ZERO) } else { contact(id) };
             (server_id(id), ServerStats { last_contact, last_term: matched.term, last_index: matched.index })
         };
         let mut view = ClusterView {
@@ -162,29 +245,75 @@ impl<R: Engine> Cluster for OpenRaftCluster<R> {
             leader: seen.leader.as_ref().map(server_id),
             is_leader: seen.leads,
             ready: seen.leads && seen.applied.term == seen.term,
-            configuration: self.configuration(&seen),
-            configuration_index: seen.configuration.index,
-            configuration_committed: seen.applied.index >= seen.configuration.index,
+            configuration,
+            configuration_index: index,
+            configuration_committed: seen.applied.index >= index,
             last: EntryId { term: if seen.leads { seen.term } else { seen.applied.term }, index: seen.last },
             stats: seen.nodes.keys().filter(|id| seen.leads && **id != seen.id).map(stats).collect(),
-            installing: BTreeSet::new(),
+            installing: seen.needing_snapshot().filter(responds).map(server_id).collect(),
         };
         if seen.contacts.is_none() {
             self.progress.lock().measure(&mut view, Instant::now());
+            // Inferred contacts mean nothing while the log cannot grow.
+            if self.is_stuck(&seen) {
+                view.stats.clear();
+            }
         }
+        view.stats.extend(seen.leads.then(|| stats(&seen.id)));
         Ok(view)
     }
 
-    /// Also finishes a change that an earlier leader has left joint. openraft does not, and until then
-    /// autopilot would take no step.
+    /// Also finishes a change that an earlier leader has left joint.
     async fn caught_up(&self) -> Result<(), ClusterError> {
         self.raft.linearizable_read().await?;
         let seen = self.leading()?;
-        if seen.voters.len() > 1 && seen.configuration.term != seen.term {
-            let finish = Change::Votes { gain: BTreeSet::new(), lose: BTreeSet::new(), retain: true };
-            self.perform(finish, seen.configuration.index).await?;
+        if seen.is_joint() && seen.configuration.term != seen.term {
+            self.finish_joint_change().await?;
         }
         Ok(())
+    }
+
+    async fn write_noop(&self) -> Result<(), ClusterError> {
+        let last = self.leading()?.last;
+        if self.noop_repeats_membership() {
+            return self.repeat_membership(last).await;
+        }
+        self.raft.commit_noop(self.noop.as_ref().map(|request| request())).await
+    }
+
+    /// On 0.9, every membership entry restarts all snapshot transfers.
+    fn noop_is_disruptive(&self) -> bool {
+        self.noop_repeats_membership()
+            && self.raft.seen().is_ok_and(|seen| seen.needing_snapshot().next().is_some())
+    }
+
+    async fn alarms(&self) -> Result<Vec<Finding>, ClusterError> {
+        let seen = self.raft.seen()?;
+        if !self.is_stuck(&seen) {
+            return Ok(Vec::new());
+        }
+        let text = format!(
+            "leader {} has not completed a quorum read or applied an entry for over {:?}; check its network, its \
+             storage and the other voters",
+            seen.id,
+            watchdog::LIMIT
+        );
+        Ok(vec![Finding::new("leader-unconfirmed", text).about(server_id(&seen.id))])
+    }
+
+    /// Voters that are only in the old half stay as learners: the log does not say whether they were to be
+    /// removed.
+    async fn finish_joint_change(&self) -> Result<(), ClusterError> {
+        let _changing = self.changing.lock().await;
+        let seen = self.leading()?;
+        if !seen.is_joint() {
+            return Ok(());
+        }
+        if !seen.configuration_applied() {
+            return Err(ClusterError::ChangeInProgress { index: seen.configuration.index });
+        }
+        let finish = Change::Votes { gain: BTreeSet::new(), lose: BTreeSet::new(), retain: true };
+        self.perform(finish, seen.configuration.index).await.map(drop)
     }
 
     async fn add_nonvoter(
@@ -222,17 +351,19 @@ impl<R: Engine> Cluster for OpenRaftCluster<R> {
         changes: Vec<ConfigurationChange>,
         expected: Option<LogIndex>,
     ) -> Result<LogIndex, ClusterError> {
-        let seen = self.leading()?;
-        let (before, index) = (self.configuration(&seen), seen.configuration.index);
         // Autopilot names no configuration to an engine that cannot compare. It has decided on its last view.
         let shown = self.shown.lock().filter(|_| !R::capabilities().compare_and_set);
+        let _changing = self.changing.lock().await;
+        let seen = self.leading_after_noop().await?;
+        let before = self.configuration(&seen);
+        let index = self.configuration_index(&before, seen.configuration.index);
         if expected.or(shown).is_some_and(|expected| expected != index) {
             return Err(ClusterError::ConfigurationMoved { index });
         }
         if seen.applied.term != seen.term {
             return Err(ClusterError::NotReady);
         }
-        if before.is_joint() || seen.applied.index < index {
+        if before.is_joint() || !seen.configuration_applied() {
             return Err(ClusterError::ChangeInProgress { index });
         }
         match before.apply_all(&changes)?.settled() {

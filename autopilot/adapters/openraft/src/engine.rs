@@ -14,13 +14,20 @@ use autopilot::{Capabilities, ClusterError, EntryId, LogIndex, Term};
 pub trait Engine: Clone + Send + Sync + 'static {
     type Id: Clone + Ord + Display + Send + Sync + 'static;
     type Node: Send + Sync + 'static;
+    type Request: Send + 'static;
+
+    /// Whether a blank entry can be appended. If not, the built-in no-op repeats the membership entry.
+    const BLANK_ENTRIES: bool;
 
     fn capabilities() -> Capabilities;
 
-    /// Fails once the server has stopped.
+    /// Fails once the server has stopped or its core has panicked.
     fn seen(&self) -> Result<Seen<Self::Id, Self::Node>, ClusterError>;
 
     async fn linearizable_read(&self) -> Result<(), ClusterError>;
+
+    /// Commits the application's no-op, or the built-in one.
+    async fn commit_noop(&self, request: Option<Self::Request>) -> Result<(), ClusterError>;
 
     /// Returns once the uniform configuration is committed.
     async fn change(
@@ -40,15 +47,33 @@ pub struct Seen<Id, Node> {
     pub leader: Option<Id>,
     pub leads: bool,
     pub last: LogIndex,
+    /// The last entry that was deleted after a snapshot.
+    pub purged: Option<LogIndex>,
     pub applied: EntryId,
     pub configuration: EntryId,
     /// Two sets while the configuration is joint, the new one last.
     pub voters: Vec<BTreeSet<Id>>,
     pub nodes: BTreeMap<Id, Node>,
-    /// Of those who have answered this leader.
+    /// The last durable entry of the leader and of each member that has responded to it.
     pub matched: BTreeMap<Id, EntryId>,
     /// How long ago each answered, where openraft tells.
     pub contacts: Option<BTreeMap<Id, Duration>>,
+}
+
+impl<Id: Ord, Node> Seen<Id, Node> {
+    /// The members that the log alone cannot bring up to date, as far as the leader knows. They may be down.
+    pub(crate) fn needing_snapshot(&self) -> impl Iterator<Item = &Id> {
+        let behind = |id: &&Id| self.matched.get(id).map(|entry| entry.index) < self.purged;
+        self.nodes.keys().filter(|id| self.leads && **id != self.id).filter(behind)
+    }
+
+    pub(crate) fn is_joint(&self) -> bool {
+        self.voters.len() > 1
+    }
+
+    pub(crate) fn configuration_applied(&self) -> bool {
+        self.applied.index >= self.configuration.index
+    }
 }
 
 #[derive(Debug)]
@@ -62,6 +87,11 @@ pub enum Change<Id, Node> {
         lose: BTreeSet<Id>,
         retain: bool,
     },
+}
+
+/// A core that panics closes the metrics channel and leaves the last metrics in it.
+pub(crate) fn crashed() -> ClusterError {
+    unavailable("the openraft core has crashed")
 }
 
 pub(crate) fn unavailable(error: impl Display) -> ClusterError {

@@ -14,5 +14,6 @@ mod progress;
 mod v0_10;
 #[cfg(feature = "v0-9")]
 mod v0_9;
+mod watchdog;
 
 pub use cluster::OpenRaftCluster;

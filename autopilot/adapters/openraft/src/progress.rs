@@ -1,11 +1,12 @@
-//! Contacts where openraft tells of none: a server is in contact while it takes the entries that there are.
+//! Infers the last contact on openraft 0.9, which reports none: a server is in contact while it keeps up with
+//! the log. In an idle cluster, autopilot's no-ops test that.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
 
 use autopilot::{ClusterView, LogIndex, ServerId, Term};
+use tokio::time::Instant;
 
-/// What the look before has shown.
+/// The previous observation.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
     term: Term,

@@ -1,5 +1,8 @@
 //! openraft 0.10.
 
+use std::pin::pin;
+use std::task::{Context, Poll, Waker};
+
 use async_trait::async_trait;
 use autopilot::{Capabilities, ClusterError, EntryId, LogIndex, Term};
 use openraft10::async_runtime::WatchReceiver;
@@ -8,20 +11,29 @@ use openraft10::type_config::alias::LogIdOf;
 use openraft10::vote::{RaftLeaderId, RaftTerm, RaftVote};
 use openraft10::{ChangeMembers, Instant, Precondition, Raft, RaftTypeConfig, ReadPolicy};
 
-use crate::engine::{Change, Engine, Seen, unavailable, unknown};
+use crate::engine::{Change, Engine, Seen, crashed, unavailable, unknown};
 
 #[async_trait]
 impl<C: RaftTypeConfig, M: RaftStateMachine<C>> Engine for Raft<C, M> {
     type Id = C::NodeId;
     type Node = C::Node;
+    type Request = C::D;
+
+    const BLANK_ENTRIES: bool = true;
 
     fn capabilities() -> Capabilities {
         Capabilities { atomic: true, ..Capabilities::default() }
     }
 
     fn seen(&self) -> Result<Seen<Self::Id, Self::Node>, ClusterError> {
-        let metrics = self.metrics().borrow_watched().clone();
+        // Read before the metrics, so that it is never ahead of the log that they show.
+        let flushed = self.watch_log_progress().get().and_then(|point| point.last_log_id);
+        let mut channel = self.metrics();
+        let metrics = channel.borrow_and_update().clone();
         metrics.running_state.map_err(unavailable)?;
+        if let Poll::Ready(Err(_)) = pin!(channel.changed()).poll(&mut Context::from_waker(Waker::noop())) {
+            return Err(crashed());
+        }
         let term =
             metrics.current_term.as_u64().ok_or_else(|| unavailable("its term is no 64-bit number"))?;
         // The leader in the id of an entry is of the user's type: it can be compared, and has no term to ask for.
@@ -30,11 +42,14 @@ impl<C: RaftTypeConfig, M: RaftStateMachine<C>> Engine for Raft<C, M> {
             EntryId::new(if *id.committed_leader_id() == leader { term } else { 0 }, id.index())
         };
         let stored = metrics.membership_config;
-        let matched = metrics.replication.into_iter().flatten();
+        // A restarted leader has no replication progress for itself until it writes.
+        let matched =
+            [(metrics.id.clone(), flushed)].into_iter().chain(metrics.replication.into_iter().flatten());
         let contacts = metrics.heartbeat.into_iter().flatten();
         Ok(Seen {
             term: Term(term),
             last: LogIndex(metrics.last_log_index.unwrap_or_default()),
+            purged: metrics.purged.as_ref().map(|id| LogIndex(id.index())),
             applied: metrics.last_applied.as_ref().map(entry).unwrap_or_default(),
             configuration: stored.log_id().as_ref().map(entry).unwrap_or_default(),
             voters: stored.get_joint_config().clone(),
@@ -49,6 +64,14 @@ impl<C: RaftTypeConfig, M: RaftStateMachine<C>> Engine for Raft<C, M> {
 
     async fn linearizable_read(&self) -> Result<(), ClusterError> {
         self.ensure_linearizable(ReadPolicy::ReadIndex).await.map(drop).map_err(unavailable)
+    }
+
+    async fn commit_noop(&self, request: Option<C::D>) -> Result<(), ClusterError> {
+        let written = match request {
+            Some(request) => self.client_write(request).await,
+            None => self.write_blank().await,
+        };
+        written.map(drop).map_err(unknown)
     }
 
     async fn change(

@@ -5,20 +5,28 @@ use autopilot::{Capabilities, ClusterError, EntryId, LogIndex, Term};
 use openraft09::impls::OneshotResponder;
 use openraft09::{ChangeMembers, LogId, Raft, RaftTypeConfig};
 
-use crate::engine::{Change, Engine, Seen, unavailable, unknown};
+use crate::engine::{Change, Engine, Seen, crashed, unavailable, unknown};
 
 #[async_trait]
 impl<C: RaftTypeConfig<Responder = OneshotResponder<C>>> Engine for Raft<C> {
     type Id = C::NodeId;
     type Node = C::Node;
+    type Request = C::D;
+
+    const BLANK_ENTRIES: bool = false;
 
     fn capabilities() -> Capabilities {
         Capabilities { transfer: false, compare_and_set: false, ..Capabilities::default() }
     }
 
     fn seen(&self) -> Result<Seen<Self::Id, Self::Node>, ClusterError> {
-        let metrics = self.metrics().borrow().clone();
+        let channel = self.metrics();
+        let closed = channel.has_changed().is_err();
+        let metrics = channel.borrow().clone();
         metrics.running_state.map_err(unavailable)?;
+        if closed {
+            return Err(crashed());
+        }
         let entry = |id: &LogId<C::NodeId>| EntryId::new(id.leader_id.term, id.index);
         let (members, matched) = (metrics.membership_config, metrics.replication.into_iter().flatten());
         Ok(Seen {
@@ -27,6 +35,7 @@ impl<C: RaftTypeConfig<Responder = OneshotResponder<C>>> Engine for Raft<C> {
             leader: metrics.current_leader,
             leads: metrics.state.is_leader(),
             last: LogIndex(metrics.last_log_index.unwrap_or_default()),
+            purged: metrics.purged.map(|id| LogIndex(id.index)),
             applied: metrics.last_applied.as_ref().map(entry).unwrap_or_default(),
             configuration: members.log_id().as_ref().map(entry).unwrap_or_default(),
             voters: members.membership().get_joint_config().clone(),
@@ -38,6 +47,15 @@ impl<C: RaftTypeConfig<Responder = OneshotResponder<C>>> Engine for Raft<C> {
 
     async fn linearizable_read(&self) -> Result<(), ClusterError> {
         self.ensure_linearizable().await.map(drop).map_err(unavailable)
+    }
+
+    async fn commit_noop(&self, request: Option<C::D>) -> Result<(), ClusterError> {
+        let written = match request {
+            Some(request) => self.client_write(request).await,
+            // The core applies this to the members that it has then, so it cannot undo a concurrent change.
+            None => self.change_membership(ChangeMembers::AddNodes([].into()), true).await,
+        };
+        written.map(drop).map_err(unknown)
     }
 
     async fn change(

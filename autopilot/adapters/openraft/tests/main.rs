@@ -1,7 +1,9 @@
 //! The adapter on real servers of both versions, whose stores and network are in memory.
+#![allow(clippy::disallowed_methods, reason = "tests start tasks")]
 
-#[path = "../examples/heal/network.rs"]
-mod network;
+mod broken;
+mod faults;
+mod links;
 mod v0_10;
 mod v0_9;
 

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use autopilot::testing::{FakeApplication, TestCluster, cluster_conformance};
-use autopilot::{Autopilot, Cluster, ClusterError, NodeStatus, Server, ServerAddress, ServerId, supervise};
+use autopilot::testing::{FakeApplication, FaultyCluster, TestCluster, cluster_conformance, runtime_clock};
+use autopilot::{
+    Autopilot, Cluster, ClusterError, NodeStatus, Server, ServerAddress, ServerId, Supervisor, supervise,
+};
 use autopilot_openraft::OpenRaftCluster;
 use memstore09::{ClientRequest, IntoMemClientRequest, MemStore, TypeConfig as Types};
 use openraft09::error::{Infallible, InstallSnapshotError, RPCError, RaftError, Unreachable};
@@ -16,41 +18,52 @@ use openraft09::storage::Adaptor;
 use openraft09::{Config, Raft, raft as rpc};
 use parking_lot::Mutex;
 
+use crate::broken::Broken;
+use crate::faults::{Version, server, start_healthy};
+use crate::links::{Links, SNAPSHOT_TRANSFER, node};
 use crate::until;
 
 type Answer<T, E = Infallible> = Result<T, RPCError<u64, (), RaftError<u64, E>>>;
+type Store = Adaptor<Types, Arc<MemStore>>;
 type Running = (Raft<Types>, Arc<dyn Cluster>);
 
 /// The servers, and the network between them.
 #[derive(Clone, Default)]
-struct Servers {
+pub(crate) struct Servers {
     running: Arc<Mutex<BTreeMap<u64, Running>>>,
+    stores: Arc<Mutex<BTreeMap<u64, Store>>>,
+    pub(crate) broken: bool,
+    links: Links,
+    from: u64,
     /// To whom this clone speaks: the first leader, unless it is a client.
     to: u64,
 }
 
 impl Servers {
-    /// Server 0 leads them for good.
-    async fn of_three() -> Self {
-        let servers = Self::default();
-        tokio::join!(servers.start(0), servers.start(1), servers.start(2));
-        servers.peer().unwrap().initialize(BTreeSet::from([0, 1, 2])).await.unwrap();
-        until(&*servers.adapters()[0], |_| true).await;
-        servers
-    }
-
     async fn start(&self, id: u64) {
-        let config = Arc::new(Config { enable_elect: id == 0, ..Config::default() });
-        let (log, machine) = Adaptor::new(MemStore::new_async().await);
-        let raft = Raft::new(id, config, self.clone(), log, machine).await.unwrap();
+        let config = Config {
+            election_timeout_min: 3000,
+            election_timeout_max: 4000,
+            install_snapshot_timeout: 60_000,
+            ..Config::default()
+        };
+        let empty = Adaptor::new(MemStore::new_async().await).0;
+        let store = self.stores.lock().entry(id).or_insert(empty).clone();
+        let network = Self { from: id, ..self.clone() };
+        let raft = Raft::new(id, Arc::new(config), network, store.clone(), store).await.unwrap();
         let adapter = OpenRaftCluster::new(raft.clone())
             .with_nodes(|id, ()| id.to_string().into(), |id, _| Some((id.as_str().parse().ok()?, ())));
         self.running.lock().insert(id, (raft, Arc::new(adapter)));
     }
 
+    fn raft(&self, id: u64) -> Raft<Types> {
+        self.running.lock()[&id].0.clone()
+    }
+
     fn peer(&self) -> Result<Raft<Types>, Unreachable> {
         let raft = self.running.lock().get(&self.to).map(|(raft, _)| raft.clone());
-        raft.ok_or_else(|| Unreachable::new(&io::Error::other("it does not run")))
+        raft.filter(|_| self.links.connects(self.from, self.to))
+            .ok_or_else(|| Unreachable::new(&io::Error::other("no route")))
     }
 }
 
@@ -80,6 +93,7 @@ impl RaftNetwork<Types> for Servers {
         ask: rpc::InstallSnapshotRequest<Types>,
         _: RPCOption,
     ) -> Answer<rpc::InstallSnapshotResponse<u64>, InstallSnapshotError> {
+        tokio::time::sleep(SNAPSHOT_TRANSFER).await;
         Ok(self.peer()?.install_snapshot(ask).await.map_err(|error| Unreachable::new(&error))?)
     }
 }
@@ -87,7 +101,12 @@ impl RaftNetwork<Types> for Servers {
 #[async_trait]
 impl TestCluster for Servers {
     fn adapters(&self) -> Vec<Arc<dyn Cluster>> {
-        self.running.lock().values().map(|(_, adapter)| Arc::clone(adapter)).collect()
+        self.running
+            .lock()
+            .values()
+            .map(|(_, adapter)| Arc::clone(adapter))
+            .map(|it| if self.broken { Broken::wrap(it) } else { it })
+            .collect()
     }
 
     fn newcomer(&self) -> (ServerId, ServerAddress) {
@@ -106,12 +125,83 @@ impl TestCluster for Servers {
     }
 }
 
-#[tokio::test]
+#[async_trait]
+impl FaultyCluster for Servers {
+    async fn write(&self, server: &Server) -> bool {
+        self.raft(node(server)).client_write(ClientRequest::make_request("test", 1)).await.is_ok()
+    }
+
+    async fn voters(&self, server: &Server) -> Option<BTreeSet<ServerAddress>> {
+        let members = self.raft(node(server)).metrics().borrow().membership_config.clone();
+        let [voters] = &members.membership().get_joint_config()[..] else { return None };
+        Some(voters.iter().map(|id| id.to_string().into()).collect())
+    }
+
+    async fn hang_disk(&mut self, server: &Server) {
+        let store = self.stores.lock()[&node(server)].clone();
+        let (locked, is_locked) = tokio::sync::oneshot::channel();
+        tokio::spawn(async move {
+            let _guard = store.storage().await;
+            locked.send(()).unwrap();
+            std::future::pending::<()>().await;
+        });
+        is_locked.await.unwrap();
+    }
+
+    async fn cut_off(&mut self, server: &Server) {
+        self.links.cut_off(node(server));
+    }
+
+    async fn reconnect(&mut self) {
+        self.links.reconnect();
+    }
+
+    async fn restart(&mut self, server: &Server) {
+        self.raft(node(server)).shutdown().await.unwrap();
+        self.start(node(server)).await;
+    }
+}
+
+impl Version for Servers {
+    async fn of_three() -> Self {
+        let servers = Self::default();
+        for id in 0..3 {
+            servers.start(id).await;
+        }
+        servers.raft(0).initialize(BTreeSet::from([0, 1, 2])).await.unwrap();
+        until(&*servers.adapters()[0], |_| true).await;
+        servers
+    }
+
+    fn supervise(&self, application: FakeApplication) -> Supervisor {
+        let cluster = OpenRaftCluster::new(self.raft(0));
+        supervise(cluster.leadership(), Autopilot::builder(cluster, application).clock(runtime_clock()))
+    }
+
+    fn disable_elections(&self, id: u64) {
+        self.raft(id).runtime_config().elect(false);
+    }
+
+    async fn crash(&self) {
+        self.raft(0).with_raft_state::<_, ()>(|_| panic!("injected crash")).await.unwrap_err();
+    }
+
+    async fn purge_log(&self) {
+        let raft = self.raft(0);
+        raft.trigger().snapshot().await.unwrap();
+        let metrics =
+            raft.wait(Some(SNAPSHOT_TRANSFER)).metrics(|it| it.snapshot.is_some(), "snapshot").await.unwrap();
+        raft.trigger().purge_log(metrics.snapshot.unwrap().index).await.unwrap();
+        raft.wait(Some(SNAPSHOT_TRANSFER)).metrics(|it| it.purged.is_some(), "purge").await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn it_passes_the_suite_for_engines() {
     cluster_conformance(&mut Servers::of_three().await).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_change_is_refused_when_the_program_has_changed_the_members_since_the_view() {
     let servers = Servers::of_three().await;
     let raft = servers.peer().unwrap();
@@ -121,7 +211,7 @@ async fn a_change_is_refused_when_the_program_has_changed_the_members_since_the_
     assert!(matches!(outcome, Err(ClusterError::ConfigurationMoved { .. })), "{outcome:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn autopilot_replaces_a_dead_voter_and_ends_with_its_server() {
     let mut servers = Servers::of_three().await;
     let (raft, moment) = (servers.peer().unwrap(), Duration::from_millis(300));
@@ -131,7 +221,10 @@ async fn autopilot_replaces_a_dead_voter_and_ends_with_its_server() {
     application.set_config(Some(config));
     let cluster = OpenRaftCluster::new(raft.clone());
     let (leadership, builder) = (cluster.leadership(), Autopilot::builder(cluster, application.clone()));
-    let supervisor = supervise(leadership, builder.update_interval(moment).reconcile_interval(moment));
+    let supervisor = supervise(
+        leadership,
+        builder.clock(runtime_clock()).update_interval(moment).reconcile_interval(moment),
+    );
 
     servers.kill(&Server::voter("1", "1")).await;
     application.status("1", NodeStatus::Failed);
@@ -143,4 +236,27 @@ async fn autopilot_replaces_a_dead_voter_and_ends_with_its_server() {
     raft.shutdown().await.unwrap();
     let mut runs = supervisor.changes();
     assert!(tokio::time::timeout(Duration::from_secs(60), runs.wait_for(|_| false)).await.is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_membership_is_not_repeated_when_the_application_writes_or_has_a_noop() {
+    let servers = Servers::of_three().await;
+    let (raft, adapter, leader) = (servers.raft(0), &servers.adapters()[0], server("0"));
+    let before = raft.metrics().borrow().clone();
+    assert_eq!(tokio::join!(adapter.write_noop(), servers.write(&leader)), (Ok(()), true));
+    let own = OpenRaftCluster::new(raft.clone()).with_noop(|| ClientRequest::make_request("noop", 1));
+    own.write_noop().await.unwrap();
+    until(&own, |view| view.last.index.0 == before.last_log_index.unwrap() + 2).await;
+    assert_eq!(raft.metrics().borrow().membership_config, before.membership_config);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_cluster_without_heartbeats_raises_no_alarm() {
+    let servers = Servers::of_three().await;
+    servers.raft(0).runtime_config().heartbeat(false);
+    (0..3).for_each(|id| servers.disable_elections(id));
+    let autopilot = start_healthy(&servers).await.current().unwrap();
+    autopilot.disable_reconciliation();
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    assert!(autopilot.state().healthy, "{:?}", autopilot.findings());
 }

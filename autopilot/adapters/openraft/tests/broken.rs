@@ -1,0 +1,79 @@
+//! The conformance suite for faults rejects an adapter that supplies no evidence.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use autopilot::testing::{FaultScenario, fault_conformance};
+use autopilot::{Capabilities, Cluster, ClusterError, ClusterView, LogIndex, ServerAddress, ServerId};
+use parking_lot::Mutex;
+
+use crate::faults::Version;
+use crate::v0_9::Servers;
+
+type Changed = Result<LogIndex, ClusterError>;
+
+/// Has no no-op and no alarms, finishes no joint change, and repeats its last view when measurements are missing.
+pub(crate) struct Broken(Arc<dyn Cluster>, Mutex<Option<ClusterView>>);
+
+impl Broken {
+    pub(crate) fn wrap(adapter: Arc<dyn Cluster>) -> Arc<dyn Cluster> {
+        Arc::new(Self(adapter, Mutex::default()))
+    }
+}
+
+#[async_trait]
+impl Cluster for Broken {
+    fn capabilities(&self) -> Capabilities {
+        self.0.capabilities()
+    }
+
+    async fn view(&self) -> Result<ClusterView, ClusterError> {
+        let view = self.0.view().await?;
+        let mut last = self.1.lock();
+        Ok(if view.stats.len() == 1 { last.get_or_insert(view) } else { last.insert(view) }.clone())
+    }
+
+    async fn add_nonvoter(&self, id: ServerId, address: ServerAddress, on: Option<LogIndex>) -> Changed {
+        self.0.add_nonvoter(id, address, on).await
+    }
+
+    async fn add_voter(&self, id: ServerId, address: ServerAddress, on: Option<LogIndex>) -> Changed {
+        self.0.add_voter(id, address, on).await
+    }
+
+    async fn demote_voter(&self, id: ServerId, on: Option<LogIndex>) -> Changed {
+        self.0.demote_voter(id, on).await
+    }
+
+    async fn remove_server(&self, id: ServerId, on: Option<LogIndex>) -> Changed {
+        self.0.remove_server(id, on).await
+    }
+
+    async fn transfer_leadership(&self, to: ServerId) -> Result<(), ClusterError> {
+        self.0.transfer_leadership(to).await
+    }
+}
+
+#[test]
+fn every_scenario_rejects_a_broken_adapter() {
+    for (scenario, rule) in [
+        (FaultScenario::HungNonvoter, "must not be promoted"),
+        (FaultScenario::CutOffNonvoter, "must not be promoted"),
+        (FaultScenario::HungFollower, "a stop that autopilot approved"),
+        (FaultScenario::CutOffFollower, "a stop that autopilot approved"),
+        (FaultScenario::HungLeader, "a new leader reports"),
+        (FaultScenario::CutOffLeader, "no autopilot reports a healthy cluster"),
+        (FaultScenario::RestartWithinChange, "the voters are"),
+    ] {
+        let panic = std::panic::catch_unwind(|| run(scenario)).expect_err(rule);
+        let message = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
+        assert!(message.unwrap().contains(rule), "{scenario:?}: {message:?}");
+    }
+}
+
+#[tokio::main(flavor = "current_thread", start_paused = true)]
+async fn run(scenario: FaultScenario) {
+    let mut servers = Servers::of_three().await;
+    servers.broken = true;
+    fault_conformance(&mut servers, scenario).await;
+}

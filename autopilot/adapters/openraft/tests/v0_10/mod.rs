@@ -1,0 +1,195 @@
+//! openraft 0.10.
+
+mod network;
+mod store;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use autopilot::testing::{FakeApplication, FaultyCluster, TestCluster, cluster_conformance, runtime_clock};
+use autopilot::{
+    Autopilot, Cluster, ConfigurationChange, Server, ServerAddress, ServerId, Supervisor, supervise,
+};
+use autopilot_openraft::OpenRaftCluster;
+use memstore10::{ClientRequest, IntoMemClientRequest};
+use openraft10::async_runtime::WatchReceiver;
+use openraft10::{Config, EntryPayload, Membership};
+
+use self::network::{Network, Raft};
+use self::store::Store;
+use crate::faults::{Version, add_learner, server};
+use crate::links::{SNAPSHOT_TRANSFER, node};
+use crate::until;
+
+#[derive(Default)]
+pub(crate) struct Servers {
+    stores: BTreeMap<u64, Store>,
+    network: Network,
+    running: BTreeMap<u64, (Raft, Arc<dyn Cluster>)>,
+}
+
+impl Servers {
+    fn raft(&self, id: u64) -> Raft {
+        self.running[&id].0.clone()
+    }
+
+    async fn start(&mut self, id: u64) {
+        let config = Config {
+            heartbeat_interval: 100,
+            election_timeout_min: 3000,
+            election_timeout_max: 4000,
+            ..Config::default()
+        };
+        let store = self.stores.entry(id).or_default();
+        let machine = Arc::clone(&store.machine);
+        let raft =
+            Raft::new(id, Arc::new(config), self.network.of(id), store.clone(), machine).await.unwrap();
+        self.network.servers.lock().insert(id, raft.clone());
+        let adapter = OpenRaftCluster::new(raft.clone())
+            .with_nodes(|id, ()| format!("at {id}").into(), |id, _| Some((id.as_str().parse().ok()?, ())));
+        self.running.insert(id, (raft, Arc::new(adapter)));
+    }
+}
+
+#[async_trait]
+impl TestCluster for Servers {
+    fn adapters(&self) -> Vec<Arc<dyn Cluster>> {
+        self.running.values().map(|(_, adapter)| Arc::clone(adapter)).collect()
+    }
+
+    fn newcomer(&self) -> (ServerId, ServerAddress) {
+        ("3".into(), "at 3".into())
+    }
+
+    async fn start_newcomer(&mut self) {
+        self.start(3).await;
+    }
+
+    async fn kill(&mut self, server: &Server) {
+        let (raft, adapter) = self.running.remove(&server.id.as_str().parse().unwrap()).unwrap();
+        raft.shutdown().await.unwrap();
+        assert!(adapter.view().await.is_err());
+    }
+}
+
+#[async_trait]
+impl FaultyCluster for Servers {
+    async fn write(&self, server: &Server) -> bool {
+        self.raft(node(server)).client_write(ClientRequest::make_request("test", 1)).await.is_ok()
+    }
+
+    async fn voters(&self, server: &Server) -> Option<BTreeSet<ServerAddress>> {
+        let members = self.raft(node(server)).metrics().borrow_watched().membership_config.clone();
+        let [voters] = &members.membership().get_joint_config()[..] else { return None };
+        Some(voters.iter().map(|id| format!("at {id}").into()).collect())
+    }
+
+    async fn hang_disk(&mut self, server: &Server) {
+        self.stores[&node(server)].hang();
+    }
+
+    async fn cut_off(&mut self, server: &Server) {
+        self.network.links.cut_off(node(server));
+    }
+
+    async fn reconnect(&mut self) {
+        self.network.links.reconnect();
+    }
+
+    async fn restart(&mut self, server: &Server) {
+        self.raft(node(server)).shutdown().await.unwrap();
+        self.start(node(server)).await;
+    }
+}
+
+impl Version for Servers {
+    async fn of_three() -> Self {
+        let mut servers = Self::default();
+        for id in 0..3 {
+            servers.start(id).await;
+        }
+        servers.raft(0).initialize(BTreeSet::from([0, 1, 2])).await.unwrap();
+        until(&*servers.adapters()[0], |_| true).await;
+        servers
+    }
+
+    fn supervise(&self, application: FakeApplication) -> Supervisor {
+        let cluster = OpenRaftCluster::new(self.raft(0));
+        supervise(cluster.leadership(), Autopilot::builder(cluster, application).clock(runtime_clock()))
+    }
+
+    fn disable_elections(&self, id: u64) {
+        self.raft(id).runtime_config().elect(false);
+    }
+
+    async fn crash(&self) {
+        self.raft(0).with_raft_state::<_, ()>(|_| panic!("injected crash")).await.unwrap_err();
+    }
+
+    async fn purge_log(&self) {
+        let raft = self.raft(0);
+        raft.trigger().snapshot().await.unwrap();
+        let metrics =
+            raft.wait(Some(SNAPSHOT_TRANSFER)).metrics(|it| it.snapshot.is_some(), "snapshot").await.unwrap();
+        raft.trigger().purge_log(metrics.snapshot.unwrap().index).await.unwrap();
+        raft.wait(Some(SNAPSHOT_TRANSFER)).metrics(|it| it.purged.is_some(), "purge").await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn it_passes_the_suite_for_engines() {
+    cluster_conformance(&mut Servers::of_three().await).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_voter_is_replaced_in_one_step_and_other_learners_stay() {
+    let mut servers = Servers::of_three().await;
+    servers.start(3).await;
+    let adapter = &servers.running[&0].1;
+    for id in ["3", "4"] {
+        adapter.add_nonvoter(id.into(), format!("at {id}").into(), None).await.unwrap();
+    }
+    for (id, address) in [("five", "at 5"), ("05", "at 5"), ("4", "elsewhere")] {
+        assert!(!adapter.add_nonvoter(id.into(), address.into(), None).await.unwrap_err().may_have_changed());
+    }
+    assert!(!adapter.remove_server("0".into(), None).await.unwrap_err().may_have_changed(), "it leads");
+    let promote = ConfigurationChange::AddVoter { id: "3".into(), address: "at 3".into() };
+    adapter
+        .change_members(vec![promote, ConfigurationChange::RemoveServer { id: "1".into() }], None)
+        .await
+        .unwrap();
+    adapter.remove_server("4".into(), None).await.unwrap();
+    let voters = ["0", "2", "3"].map(|id| Server::voter(id, format!("at {id}")));
+    assert_eq!(adapter.view().await.unwrap().configuration.servers(), voters);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_next_leader_finishes_a_change_that_was_left_joint() {
+    let servers = Servers::of_three().await;
+    let ((raft, first), (_, next)) = (&servers.running[&0], &servers.running[&1]);
+    let joint = Membership::new_with_defaults(vec![[0, 1, 2].into(), [0, 1].into()], []);
+    raft.append_membership(joint, EntryPayload::Blank, []).await.unwrap();
+    first.caught_up().await.unwrap();
+    first.transfer_leadership("1".into()).await.unwrap();
+    until(&**next, |view| view.configuration.is_joint()).await;
+    next.caught_up().await.unwrap();
+    let after = next.view().await.unwrap().configuration;
+    assert_eq!((after.is_joint(), after.voters_count(), after.servers().len()), (false, 2, 3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_member_that_responds_counts_as_installing_a_snapshot() {
+    let mut servers = Servers::of_three().await;
+    servers.purge_log().await;
+    servers.hang_disk(&server("1")).await;
+    add_learner(&mut servers).await;
+    let adapter = &servers.adapters()[0];
+    adapter.add_nonvoter("4".into(), "at 4".into(), None).await.unwrap();
+    tokio::time::sleep(SNAPSHOT_TRANSFER / 2).await;
+    let view = adapter.view().await.unwrap();
+    assert_eq!(view.installing, ["3".into()].into());
+    let silence = view.stats[&"1".into()].last_contact.unwrap();
+    assert!(silence > SNAPSHOT_TRANSFER / 4, "a member whose disk hangs does not respond");
+    until(&**adapter, |view| view.installing.is_empty()).await;
+}
