@@ -1,16 +1,27 @@
 //! Certificates, users, and endpoints that are not what they should be.
 
+use std::net::TcpListener;
 use std::process::Command;
 
+use base64::prelude::*;
 use live_tests::agent::{binary, run};
+use live_tests::wait;
 use serde_json::json;
 
-use super::members::{Etcd, url};
-use super::watcher::{Watcher, once};
+use super::members::{Etcd, commits, url};
+use super::watcher::{Watcher, command, once};
+
+fn enable_users(etcd: &Etcd) {
+    etcd.insist(0, "auth/user/add", &json!({ "name": "root", "password": "se:cret" }));
+    etcd.insist(0, "auth/role/add", &json!({ "name": "root" }));
+    etcd.insist(0, "auth/user/grant", &json!({ "user": "root", "role": "root" }));
+    etcd.insist(0, "auth/enable", &json!({}));
+}
 
 #[test]
+#[ignore = "slow: runs etcd"]
 fn a_member_that_asks_for_a_certificate_is_watched_with_one() {
-    let Some(mut etcd) = Etcd::new() else { return };
+    let mut etcd = Etcd::new();
     for folder in [".", "other"] {
         let made = ["tls", "init", "n0=127.0.0.1", "--client", "me", "--dir", folder];
         assert!(run(Command::new(binary()).current_dir(etcd.folder.path()).args(made)).status.success());
@@ -29,16 +40,21 @@ fn a_member_that_asks_for_a_certificate_is_watched_with_one() {
 }
 
 #[test]
+#[ignore = "slow: runs etcd"]
 fn with_users_a_watcher_logs_in_and_again_when_its_token_is_gone() {
-    let Some(mut etcd) = Etcd::of_three() else { return };
+    let mut etcd = Etcd::of_three();
     etcd.join();
-    etcd.insist(0, "auth/user/add", &json!({ "name": "root", "password": "se:cret" }));
-    etcd.insist(0, "auth/role/add", &json!({ "name": "root" }));
-    etcd.insist(0, "auth/user/grant", &json!({ "user": "root", "role": "root" }));
-    etcd.insist(0, "auth/enable", &json!({}));
+    enable_users(&etcd);
     once(&etcd, "", 1, "give a user with the role root");
     once(&etcd, "--user root:wrong", 1, "cannot log in as root");
     once(&etcd, "--user root:se:cret", 0, "would promote n3");
+    // A learner refuses logins.
+    let flags = format!(
+        "--once --user root:se:cret --endpoints {},{}",
+        etcd.members[3].client, etcd.members[0].client
+    );
+    let output = String::from_utf8(run(&mut command(&etcd, &flags)).stdout).unwrap();
+    assert!(output.contains("learner") && !output.contains("cannot log in"), "{output}");
     std::fs::write(etcd.folder.path().join("password"), "se:cret\r\n").unwrap();
     let mut watcher = Watcher::start(&etcd, "--act --user root --password-file password");
     watcher.says("n3 promoted");
@@ -49,9 +65,10 @@ fn with_users_a_watcher_logs_in_and_again_when_its_token_is_gone() {
 }
 
 #[test]
+#[ignore = "slow: runs etcd"]
 fn another_cluster_is_never_taken_for_the_watched_one() {
-    let Some(mut etcd) = Etcd::new().map(|etcd| etcd.found(1)) else { return };
-    let mut other = Etcd::new().unwrap().found(1);
+    let mut etcd = Etcd::new().found(1);
+    let mut other = Etcd::new().found(1);
     once(
         &etcd,
         &format!("--endpoints {},{}", etcd.members[0].client, other.members[0].client),
@@ -65,6 +82,67 @@ fn another_cluster_is_never_taken_for_the_watched_one() {
     other.kill(0);
     other.members[0].client.clone_from(&etcd.members[0].client);
     other.start(0, 1, "new");
-    watcher.says("another cluster answers there");
+    watcher.says("another cluster answers there (restart the watcher");
     assert_eq!(other.status(0)["header"]["revision"], "1");
+}
+
+#[test]
+#[ignore = "slow: runs etcd"]
+fn a_watcher_logs_in_again_when_the_log_is_shorter_after_a_restore() {
+    let mut etcd = Etcd::new().found(1);
+    (0..100).for_each(|_| wait("a write", || commits(&etcd.members[0].client)));
+    enable_users(&etcd);
+    let mut watcher = Watcher::start(&etcd, "--user root:se:cret");
+    watcher.says("etcd: healthy");
+    etcd.kill(0);
+    watcher.says("unreachable:");
+    watcher.process.signal("-STOP");
+    // Like a restore, this keeps the ids and users and starts a new log.
+    etcd.members[0].flags.push("--data-dir=restored".to_owned());
+    let etcd = etcd.found(1);
+    enable_users(&etcd);
+    watcher.process.signal("-CONT");
+    watcher.says("etcd: healthy");
+}
+
+/// What `--once` prints for an endpoint that reads each request and closes the connection.
+fn error_with(configure: impl FnOnce(&mut Command) -> &mut Command) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = listener.local_addr().unwrap().to_string();
+    std::thread::spawn(move || listener.incoming().flatten().for_each(|it| drop(it.peek(&mut [0]))));
+    let mut command = Command::new(binary());
+    let output =
+        run(configure(command.env_clear().args(["watch", "etcd", "--once", "--endpoints", &endpoint])));
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    String::from_utf8(output.stderr).unwrap()
+}
+
+#[test]
+fn a_port_without_http_is_explained() {
+    let error = error_with(|command| command);
+    assert!(error.contains("--listen-client-http-urls"), "{error}");
+}
+
+#[test]
+fn empty_variables_count_as_unset() {
+    for name in ["USER", "PASSWORD", "CACERT", "CERT", "KEY"] {
+        let error = error_with(|command| command.env(format!("ETCDCTL_{name}"), ""));
+        assert!(error.contains("cannot be reached"), "{name}: {error}");
+    }
+}
+
+#[test]
+fn a_version_1_certificate_is_named_as_the_problem() {
+    let folder = tempfile::tempdir().unwrap();
+    let key = rcgen::KeyPair::generate().unwrap();
+    let mut der = rcgen::CertificateParams::default().self_signed(&key).unwrap().der().to_vec();
+    let version = der.windows(5).position(|field| field == [0xa0, 3, 2, 1, 2]).unwrap();
+    der[version + 4] = 0;
+    let pem =
+        format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", BASE64_STANDARD.encode(der));
+    std::fs::write(folder.path().join("old.pem"), pem).unwrap();
+    std::fs::write(folder.path().join("key.pem"), key.serialize_pem()).unwrap();
+    let flags = ["--cacert=old.pem", "--cert=old.pem", "--key=key.pem"];
+    let error = error_with(|command| command.current_dir(folder.path()).args(flags));
+    assert!(error.contains("old.pem: only X.509 version 3"), "{error}");
 }

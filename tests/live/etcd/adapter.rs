@@ -1,11 +1,8 @@
 //! The library, as a program of one's own uses it.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
-use autopilot::testing::{TestCluster, cluster_conformance};
-use autopilot::{Cluster, ClusterError, EventKind, Server, ServerAddress, ServerId};
+use autopilot::{Cluster, ClusterError, EventKind};
 use autopilot_etcd::{Duty, EtcdCluster, Options, Settings, Watcher};
 use base64::prelude::*;
 use live_tests::wait;
@@ -14,43 +11,16 @@ use tokio::runtime::Runtime;
 
 use super::members::Etcd;
 
-fn adapter(etcd: &Etcd) -> EtcdCluster {
+pub(super) fn adapter(etcd: &Etcd) -> EtcdCluster {
     let mut options = Options::new([&etcd.members[0].client]);
     options.timeout = Duration::from_secs(1);
     EtcdCluster::new(options).unwrap()
 }
 
-struct Suite(Arc<dyn Cluster>, Etcd);
-
-#[async_trait]
-impl TestCluster for Suite {
-    fn adapters(&self) -> Vec<Arc<dyn Cluster>> {
-        vec![Arc::clone(&self.0)]
-    }
-
-    fn newcomer(&self) -> (ServerId, ServerAddress) {
-        ("n3".into(), self.1.members[3].peer.as_str().into())
-    }
-
-    async fn start_newcomer(&mut self) {
-        self.1.wait_for("n0 n1 n2 (n3)");
-        self.1.start(3, 4, "existing");
-    }
-
-    async fn kill(&mut self, server: &Server) {
-        self.1.kill(self.1.members.iter().position(|member| member.peer == server.address.as_str()).unwrap());
-    }
-}
-
 #[test]
-fn etcd_passes_the_suite_for_engines() {
-    let Some(etcd) = Etcd::of_three() else { return };
-    Runtime::new().unwrap().block_on(cluster_conformance(&mut Suite(Arc::new(adapter(&etcd)), etcd)));
-}
-
-#[test]
+#[ignore = "slow: runs etcd"]
 fn a_change_is_refused_when_somebody_else_has_changed_the_members() {
-    let Some(etcd) = Etcd::of_three() else { return };
+    let etcd = Etcd::of_three();
     let (runtime, adapter) = (Runtime::new().unwrap(), adapter(&etcd));
     let view = wait("a view", || runtime.block_on(adapter.view()).map_err(|error| error.to_string()));
     etcd.add();
@@ -61,8 +31,9 @@ fn a_change_is_refused_when_somebody_else_has_changed_the_members() {
 }
 
 #[test]
+#[ignore = "slow: runs etcd"]
 fn a_watcher_that_has_lost_the_lock_unawares_changes_nothing() {
-    let Some(mut etcd) = Etcd::of_three() else { return };
+    let mut etcd = Etcd::of_three();
     etcd.add();
     let mut settings = Settings::default();
     settings.act_as = Some("this test".to_owned());

@@ -1,6 +1,5 @@
 //! Processes of etcd on loopback: the program that `ETCD` names, or the one on the path.
 
-use std::io::Write;
 use std::process::{Child, Command, Stdio};
 
 use live_tests::agent::free_port;
@@ -31,6 +30,8 @@ pub(super) struct Member {
     pub(super) peer: String,
     /// These come last, so they win.
     pub(super) flags: Vec<String>,
+    /// Hangs the disk until it is dropped, which must happen before the process can be reaped.
+    pub(super) tracer: Option<Process>,
     pub(super) process: Option<Process>,
 }
 
@@ -48,41 +49,33 @@ pub(super) fn url() -> String {
     format!("http://127.0.0.1:{}", free_port())
 }
 
-/// Why the tests cannot be run, if so.
-fn obstacle() -> Option<&'static str> {
-    if !live_tests::full() {
-        return Some("it is slow; set FULL=1");
-    }
-    let Ok(said) = program().arg("--version").output() else {
-        return Some("there is no etcd (Debian: etcd-server)");
-    };
-    let refused = regex::Regex::new(r"etcd Version: 3\.([0-3]\.|5\.1?\d\s|6\.[0-3]\s)").unwrap();
-    refused
-        .is_match(&String::from_utf8_lossy(&said.stdout))
-        .then_some("this etcd must not promote; name another in ETCD")
+/// Sends one write to a client URL.
+pub(super) fn commits(client: &str) -> Result<(), String> {
+    request("POST", &format!("{client}/v3/kv/put"), br#"{"key":"YQ=="}"#)?.ok().map(drop)
 }
 
 impl Etcd {
-    /// Nothing runs yet. `None` where the test is skipped.
-    pub(super) fn new() -> Option<Self> {
-        if let Some(why) = obstacle() {
-            // Past the harness, which hides what a passing test prints.
-            let test = std::thread::current().name().unwrap_or_default().to_owned();
-            std::io::stderr().write_all(format!("SKIPPED {test}: {why}\n").as_bytes()).unwrap();
-            return None;
-        }
+    /// Nothing runs yet.
+    pub(super) fn new() -> Self {
+        let version = program().arg("--version").output().expect("etcd is installed (Debian: etcd-server)");
+        let refused = regex::Regex::new(r"etcd Version: 3\.([0-3]\.|5\.1?\d\s|6\.[0-3]\s)").unwrap();
+        assert!(
+            !refused.is_match(&String::from_utf8_lossy(&version.stdout)),
+            "autopilot promotes no learner on this etcd; name another in ETCD"
+        );
         let member = |number| Member {
             name: format!("n{number}"),
             client: url(),
             peer: url(),
             flags: Vec::new(),
+            tracer: None,
             process: None,
         };
-        Some(Self { members: (0..4).map(member).collect(), folder: tempfile::tempdir().unwrap() })
+        Self { members: (0..4).map(member).collect(), folder: tempfile::tempdir().unwrap() }
     }
 
-    pub(super) fn of_three() -> Option<Self> {
-        Some(Self::new()?.found(3))
+    pub(super) fn of_three() -> Self {
+        Self::new().found(3)
     }
 
     /// Starts a cluster of the first members.
@@ -95,7 +88,7 @@ impl Etcd {
     pub(super) fn start(&mut self, member: usize, count: usize, state: &str) {
         let all: Vec<String> =
             self.members[..count].iter().map(|it| format!("{}={}", it.name, it.peer)).collect();
-        let Member { name, client, peer, flags, process } = &mut self.members[member];
+        let Member { name, client, peer, flags, process, .. } = &mut self.members[member];
         let mut command = program();
         command.current_dir(self.folder.path()).args(["--name", name, "--bcrypt-cost", "4", "--pre-vote"]);
         command.args(["--listen-client-urls", client, "--advertise-client-urls", client]);
@@ -105,10 +98,26 @@ impl Etcd {
     }
 
     pub(super) fn kill(&mut self, member: usize) {
+        self.members[member].tracer = None;
         self.members[member].process = None;
     }
 
-    fn call(&self, member: usize, path: &str, body: &Value) -> Result<Value, String> {
+    /// Blocks every sync of the member.
+    pub(super) fn hang_disk(&mut self, member: usize) {
+        let Member { name, tracer, process, .. } = &mut self.members[member];
+        let log = self.folder.path().join(format!("{name}.strace"));
+        let mut strace = Command::new("strace");
+        strace.args(["-f", "-p", &process.as_ref().unwrap().0.id().to_string()]);
+        strace.args(["-e", "trace=fsync,fdatasync", "-e", "inject=fsync,fdatasync:delay_enter=600s"]);
+        strace.stderr(std::fs::File::create(&log).unwrap());
+        *tracer = Some(Process(strace.spawn().expect("strace is installed")));
+        wait("strace to attach", || {
+            let output = std::fs::read_to_string(&log).unwrap();
+            if output.contains("attached") { Ok(()) } else { Err(output) }
+        });
+    }
+
+    pub(super) fn call(&self, member: usize, path: &str, body: &Value) -> Result<Value, String> {
         let url = format!("{}/v3/{path}", self.members[member].client);
         serde_json::from_str(&request("POST", &url, body.to_string().as_bytes())?.ok()?)
             .map_err(|it| it.to_string())

@@ -2,7 +2,10 @@
 
 mod access;
 mod adapter;
+mod conformance;
+mod health;
 mod members;
+mod proxy;
 mod watcher;
 
 use base64::prelude::*;
@@ -12,8 +15,9 @@ use serde_json::{Value, json};
 use watcher::{Watcher, once};
 
 #[test]
+#[ignore = "slow: runs etcd"]
 fn a_learner_is_promoted_with_act_and_without_it_nothing_is_written() {
-    let Some(mut etcd) = Etcd::of_three() else { return };
+    let mut etcd = Etcd::of_three();
     let state: Value = serde_json::from_str(&once(&etcd, "--format json", 0, "Healthy")).unwrap();
     assert_eq!((&state["FailureTolerance"], &state["Duty"]["Code"]), (&json!(1), &json!("watching")));
     let mut watching = Watcher::start(&etcd, "--format json");
@@ -38,7 +42,7 @@ fn a_learner_is_promoted_with_act_and_without_it_nothing_is_written() {
     {
         assert!(figures.contains(figure), "{figure}: {figures}");
     }
-    live_tests::wait("an idle watcher writes nothing", || {
+    live_tests::wait("an idle watcher creates no revision", || {
         let before = etcd.status(0)["header"]["revision"].clone();
         watching.goes_on();
         (etcd.status(0)["header"]["revision"] == before).then_some(()).ok_or_else(String::new)
@@ -46,8 +50,9 @@ fn a_learner_is_promoted_with_act_and_without_it_nothing_is_written() {
 }
 
 #[test]
+#[ignore = "slow: runs etcd"]
 fn leadership_is_handed_on_and_a_standby_replaces_the_leader_when_it_dies() {
-    let Some(mut etcd) = Etcd::of_three() else { return };
+    let mut etcd = Etcd::of_three();
     etcd.join();
     let heir = usize::from(etcd.leads(0));
     let mut watcher =
@@ -62,8 +67,9 @@ fn leadership_is_handed_on_and_a_standby_replaces_the_leader_when_it_dies() {
 }
 
 #[test]
+#[ignore = "slow: runs etcd"]
 fn a_voter_that_hangs_stays_unless_the_cluster_may_shrink() {
-    let Some(etcd) = Etcd::of_three() else { return };
+    let etcd = Etcd::of_three();
     let mut watcher = Watcher::start(&etcd, "--act --dead-after 1s --format json");
     watcher.says("acting");
     etcd.members[2].process.as_ref().unwrap().signal("-STOP");
@@ -78,8 +84,9 @@ fn a_voter_that_hangs_stays_unless_the_cluster_may_shrink() {
 }
 
 #[test]
+#[ignore = "slow: runs etcd"]
 fn without_a_quorum_nothing_is_done_and_it_says_so() {
-    let Some(mut etcd) = Etcd::of_three() else { return };
+    let mut etcd = Etcd::of_three();
     let mut watcher = Watcher::start(&etcd, "--act --dead-after 5s --autopilot-min-quorum 1 --format json");
     watcher.says("acting");
     (1..3).for_each(|member| etcd.kill(member));
@@ -96,8 +103,9 @@ fn without_a_quorum_nothing_is_done_and_it_says_so() {
 }
 
 #[test]
+#[ignore = "slow: runs etcd"]
 fn a_learner_that_never_starts_is_removed_and_a_voter_that_only_the_leader_hears_is_not() {
-    let Some(mut etcd) = Etcd::new() else { return };
+    let mut etcd = Etcd::new();
     etcd.members[2].flags = vec![format!("--advertise-client-urls={}", url())];
     // So that it never leads.
     etcd.members[2]
@@ -114,8 +122,9 @@ fn a_learner_that_never_starts_is_removed_and_a_voter_that_only_the_leader_hears
 }
 
 #[test]
+#[ignore = "slow: runs etcd"]
 fn of_two_watchers_one_acts_and_a_paused_one_wakes_up_without_harm() {
-    let Some(mut etcd) = Etcd::of_three() else { return };
+    let mut etcd = Etcd::of_three();
     let mut first = Watcher::start(&etcd, "--act --format json");
     first.says("acting");
     // This one keeps a learner that the first one would promote.

@@ -9,7 +9,7 @@ use tempfile::NamedTempFile;
 use super::members::{Etcd, Process};
 
 /// In the folder of this etcd, and with no variable that could name another.
-fn command(etcd: &Etcd, flags: &str) -> Command {
+pub(super) fn command(etcd: &Etcd, flags: &str) -> Command {
     let mut command = Command::new(binary());
     command.env_clear().env("ETCDCTL_ENDPOINTS", &etcd.members[0].client).current_dir(etcd.folder.path());
     command.args(["watch", "etcd"]).args(flags.split_whitespace());

@@ -2,16 +2,18 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use autopilot::{
-    Capabilities, Clock, Cluster, ClusterError, ClusterView, KnownServer, LogIndex, ServerAddress, ServerId,
+    Capabilities, Clock, Cluster, ClusterError, ClusterView, Finding, KnownServer, LogIndex, ServerAddress,
+    ServerId,
 };
 use parking_lot::Mutex;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::error::{CallError, OptionsError};
-use crate::gateway::WRITE_LIMIT;
+use crate::gateway::{Gateway, WRITE_LIMIT};
 use crate::guard::{self, Change};
 use crate::lock::Lock;
 use crate::options::Options;
@@ -19,6 +21,9 @@ use crate::survey::{Survey, Surveyor};
 
 /// Holds the change that a watcher asked for last.
 const INTENT: &str = "/autopilot/intent";
+/// How long a probe waits for its first entry to reach the members, and how often it checks.
+const MARKER_WAIT: Duration = Duration::from_millis(250);
+const MARKER_POLL: Duration = Duration::from_millis(25);
 
 /// An etcd cluster as its leader sees it, whichever member that is.
 ///
@@ -102,6 +107,15 @@ impl EtcdCluster {
     }
 }
 
+/// Listing the alarms goes through etcd's log, creates no revision, and works when the quota is exhausted.
+async fn append_entry(leader: &Gateway) -> Result<(), ClusterError> {
+    leader
+        .write::<Value>("maintenance/alarm", json!({ "action": "GET" }))
+        .await
+        .map(drop)
+        .map_err(CallError::unavailable)
+}
+
 #[async_trait]
 impl Cluster for EtcdCluster {
     fn capabilities(&self) -> Capabilities {
@@ -112,6 +126,27 @@ impl Cluster for EtcdCluster {
         let survey = self.survey().await?;
         *self.shown.lock() = Some(survey.index);
         Ok(survey.view())
+    }
+
+    async fn alarms(&self) -> Result<Vec<Finding>, ClusterError> {
+        Ok(self.survey().await?.alarms())
+    }
+
+    /// Appends two entries, because a member reports an entry before it has synced it.
+    async fn write_noop(&self) -> Result<(), ClusterError> {
+        let before = self.survey().await?;
+        let (leader, committed) = (before.leader()?, before.source.raft_index);
+        self.surveyor.lock().await.begin_probe(committed);
+        append_entry(leader).await?;
+        // The second entry proves a sync only if it reaches the member in a later batch.
+        let in_transit = |survey: Arc<Survey>| {
+            survey.members.iter().any(|member| member.follows && member.status.raft_index == committed)
+        };
+        let deadline = Instant::now() + MARKER_WAIT;
+        while self.fresh_survey().await.is_ok_and(in_transit) && Instant::now() < deadline {
+            tokio::time::sleep(MARKER_POLL).await;
+        }
+        append_entry(leader).await
     }
 
     async fn add_nonvoter(

@@ -38,6 +38,15 @@ pub(crate) enum CallError {
     /// It may have been carried out.
     #[error("{0}")]
     Unanswered(String),
+    /// The connection closed without an HTTP/1 response, as on a gRPC-only port. It may have been carried out.
+    #[error("{0}")]
+    NotHttp(String),
+    /// No response arrived in time. It may have been carried out.
+    #[error("no answer in time")]
+    Timeout,
+    /// The member needs a token and did not issue one. The request was not carried out.
+    #[error("{0}")]
+    Login(String),
     /// Only the text tells whether it was carried out: etcd has one code for refusals and for lost answers.
     #[error("{0}{hint}", hint = hint(.0))]
     Etcd(String),
@@ -80,6 +89,18 @@ impl CallError {
         LOGIN.iter().any(|words| self.says(words))
     }
 
+    /// Why a status request failed.
+    pub(crate) fn of_status(&self, url: &str) -> String {
+        match self {
+            Self::NotHttp(why) => {
+                format!(
+                    "{url}: {why}; if etcd runs with --listen-client-http-urls, give that URL of every member"
+                )
+            }
+            _ => format!("{url}: {self}"),
+        }
+    }
+
     /// For a request that changes no members.
     pub(crate) fn unavailable(self) -> ClusterError {
         ClusterError::Unavailable { reason: self.to_string() }
@@ -88,7 +109,7 @@ impl CallError {
     /// For a change. After whatever is not known to be a refusal, it may have been made.
     pub(crate) fn of_change(self) -> ClusterError {
         let reason = self.to_string();
-        if matches!(self, Self::Unsent(_)) {
+        if matches!(self, Self::Unsent(_) | Self::Login(_)) {
             ClusterError::Unavailable { reason }
         } else if self.says("etcdserver: not leader") {
             ClusterError::NotLeader { leader: None }
@@ -113,6 +134,8 @@ mod tests {
             (etcd("not leader"), false),
             (etcd("invalid auth token"), false),
             (CallError::Unsent("connection refused".to_owned()), false),
+            (CallError::Login("no leader".to_owned()), false),
+            (CallError::Timeout, true),
             (etcd("no leader"), true),
             (etcd("request timed out, possibly due to previous leader failure"), true),
             (etcd("words of a later version"), true),

@@ -1,6 +1,7 @@
 //! Requests to one member. None is balanced or redirected, so it is known who answers. None is repeated,
 //! except after etcd has refused it for want of a token.
 
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +17,8 @@ use crate::wire::{KeyValue, Range, base64};
 
 /// How long a request may take that goes through etcd's log.
 pub(crate) const WRITE_LIMIT: Duration = Duration::from_secs(3);
+/// After this many timeouts in a row, a member counts as hung for that kind of request.
+const TIMEOUTS_HUNG: u32 = 3;
 
 /// What the clients of all members share.
 pub(crate) struct Access {
@@ -29,6 +32,10 @@ impl Access {
     pub(crate) fn new(options: Options) -> Result<Arc<Self>, OptionsError> {
         Ok(Arc::new(Self { tls: options.tls()?, options, token: Mutex::default() }))
     }
+
+    pub(crate) fn token(&self) -> Option<String> {
+        self.token.lock().clone()
+    }
 }
 
 /// The client of one URL. Clones share their connections.
@@ -37,22 +44,32 @@ pub(crate) struct Gateway {
     pub(crate) url: String,
     agent: ureq::Agent,
     access: Arc<Access>,
+    /// Consecutive timeouts, by path.
+    timeouts: Arc<Mutex<BTreeMap<&'static str, u32>>>,
 }
 
 impl Gateway {
     pub(crate) fn new(url: String, access: &Arc<Access>) -> Self {
         let config = ureq::Agent::config_builder().http_status_as_error(false).max_redirects(0).proxy(None);
         let agent = config.tls_config(access.tls.clone()).build().into();
-        Self { url, agent, access: Arc::clone(access) }
+        Self { url, agent, access: Arc::clone(access), timeouts: Arc::default() }
     }
 
-    /// A question.
+    /// A read-only request. A hung member is awaited only briefly, or it would make the others look slow in a probe.
+    /// The request continues in the background, and a response restores the full timeout.
     pub(crate) async fn ask<T: DeserializeOwned>(
         &self,
         path: &'static str,
         body: Value,
     ) -> Result<T, CallError> {
-        self.call(path, body, self.access.options.timeout).await
+        let limit = self.access.options.timeout;
+        let call = self.call(path, body, limit);
+        let hung = self.timeouts.lock().get(path).is_some_and(|count| *count >= TIMEOUTS_HUNG);
+        if hung {
+            tokio::time::timeout(limit / 8, call).await.unwrap_or(Err(CallError::Timeout))
+        } else {
+            call.await
+        }
     }
 
     /// A request that changes something. It goes on when the future is dropped.
@@ -69,15 +86,23 @@ impl Gateway {
         Ok(self.ask::<Range>("kv/range", json!({ "key": base64(key) })).await?.kvs.pop())
     }
 
-    /// Its figures for Prometheus; empty where it does not show them.
+    /// The member's Prometheus metrics.
     pub(crate) async fn metrics(&self) -> Result<String, CallError> {
         let request = self.agent.get(format!("{}/metrics", self.url));
         let request = request.config().timeout_global(Some(self.access.options.timeout)).build();
         blocking(move || match request.call()? {
             mut answer if answer.status().is_success() => Ok(answer.body_mut().read_to_string()?),
-            _ => Ok(String::new()),
+            answer => Err(CallError::Etcd(answer.status().to_string())),
         })
         .await
+    }
+
+    /// Logs in again in the background. The old token stays if that fails, since a login needs a quorum.
+    pub(crate) fn renew_token(&self) {
+        if let Some((name, password)) = self.access.options.user.clone() {
+            let this = self.clone();
+            tokio::task::spawn_blocking(move || this.log_in(&name, &password));
+        }
     }
 
     async fn call<T: DeserializeOwned>(
@@ -88,8 +113,14 @@ impl Gateway {
     ) -> Result<T, CallError> {
         let this = self.clone();
         let answer = blocking(move || {
-            let token = this.access.token.lock().clone();
-            match (this.post(path, &body, token.as_deref(), limit), &this.access.options.user) {
+            let token = this.access.token();
+            let response = this.post(path, &body, token.as_deref(), limit);
+            if matches!(response, Err(CallError::Timeout)) {
+                *this.timeouts.lock().entry(path).or_default() += 1;
+            } else {
+                this.timeouts.lock().remove(path);
+            }
+            match (response, &this.access.options.user) {
                 (Err(error), Some((name, password))) if error.wants_login() => {
                     this.access.token.lock().take_if(|kept| Some(&*kept) == token.as_ref());
                     this.post(path, &body, Some(&this.log_in(name, password)?), limit)
@@ -104,8 +135,7 @@ impl Gateway {
     fn log_in(&self, name: &str, password: &str) -> Result<String, CallError> {
         let answer =
             self.post("auth/authenticate", &json!({ "name": name, "password": password }), None, WRITE_LIMIT);
-        let answer =
-            answer.map_err(|error| CallError::Unsent(format!("cannot log in as {name}: {error}")))?;
+        let answer = answer.map_err(|error| CallError::Login(format!("cannot log in as {name}: {error}")))?;
         let token = answer["token"].as_str().unwrap_or_default().to_owned();
         *self.access.token.lock() = Some(token.clone());
         Ok(token)
@@ -151,8 +181,17 @@ impl From<ureq::Error> for CallError {
             ureq::Error::Io(error) if error.kind() == ErrorKind::ConnectionRefused => {
                 Self::Unsent("nothing listens there".to_owned())
             }
+            ureq::Error::Io(error)
+                if matches!(
+                    error.kind(),
+                    ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe
+                ) =>
+            {
+                Self::NotHttp(error.to_string())
+            }
+            ureq::Error::Protocol(error) => Self::NotHttp(error.to_string()),
             ureq::Error::Io(error) => Self::Unanswered(error.to_string()),
-            ureq::Error::Timeout(_) => Self::Unanswered("no answer in time".to_owned()),
+            ureq::Error::Timeout(_) => Self::Timeout,
             error => Self::Unanswered(error.to_string()),
         }
     }

@@ -19,6 +19,7 @@ mod cluster;
 mod guard;
 mod lock;
 
+mod advice;
 mod application;
 mod policy;
 mod watcher;

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio_rustls::rustls::Error as TlsError;
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 use tokio_rustls::rustls::sign::CertifiedKey;
@@ -12,6 +13,10 @@ use ureq::http::Uri;
 use ureq::tls::{Certificate, ClientCert, PemItem, PrivateKey, RootCerts, TlsConfig, parse_pem};
 
 use crate::error::OptionsError;
+
+/// Before OpenSSL 3.2, `openssl x509 -req` issues version 1 unless there is an extension. rustls rejects that.
+const OLD_CERTIFICATE: &str = "only X.509 version 3 certificates are supported; issue it again with an extension: \
+                               `openssl x509 -req -extfile <(echo extendedKeyUsage=clientAuth) ...`";
 
 /// Where etcd is, and how to get in. Begin with [`Options::new`].
 #[derive(Clone)]
@@ -115,8 +120,20 @@ fn identity(certificate: &Path, key: &Path) -> Result<ClientCert, OptionsError> 
         PrivateKey::from_pem(&read(key)?).map_err(|_| unusable(key, &"it holds no private key in PEM"))?;
     // The client would notice only with its first request.
     let der = PrivateKeyDer::try_from(secret.der().to_vec()).map_err(|error| unusable(key, &error))?;
-    CertifiedKey::from_der(vec![chain[0].der().to_vec().into()], der, &ring::default_provider())
-        .map_err(|error| unusable(key, &format!("it does not go with {}: {error}", certificate.display())))?;
+    CertifiedKey::from_der(vec![chain[0].der().to_vec().into()], der, &ring::default_provider()).map_err(
+        |error| match error {
+            TlsError::InconsistentKeys(_) => {
+                unusable(key, &format!("it does not go with {}: {error}", certificate.display()))
+            }
+            TlsError::InvalidCertificate(why) if format!("{why:?}").contains("UnsupportedCertVersion") => {
+                unusable(certificate, &OLD_CERTIFICATE)
+            }
+            TlsError::InvalidCertificate(why) => {
+                unusable(certificate, &format!("invalid certificate: {why}"))
+            }
+            _ => unusable(key, &error),
+        },
+    )?;
     Ok(ClientCert::new_with_certs(&chain, secret))
 }
 

@@ -21,7 +21,7 @@ pub(crate) fn forbids_promotion(version: &str) -> Option<String> {
     let why = match parse(version)? {
         (..=2, ..) | (3, ..=3, _) => "has no learners; upgrade to 3.4 or later",
         (3, 5, 1..20) => {
-            "does not store a promotion in full, so an upgrade to 3.6 would fail; upgrade to 3.5.24 or later"
+            "does not store a promotion in full, so an upgrade to 3.6 would fail; upgrade to 3.5.26 or later"
         }
         (3, 6, ..4) => "may fail to start after a promotion; upgrade to 3.6.4 or later",
         _ => return None,
@@ -35,8 +35,8 @@ pub(crate) fn notes(version: &str, learners: bool) -> Vec<Note> {
     let warnings = [
         (!matches!(parsed, Some((3, 4..=6, _))), "is not known here; autopilot is made for 3.4 to 3.6"),
         (
-            matches!(parsed, Some((3, 5, 20..24))),
-            "may carry over a promotion that an earlier version did not store; go to 3.5.24 or later before 3.6",
+            matches!(parsed, Some((3, 5, 20..26))),
+            "may carry over stale members, so that removed ones return in 3.6; go to 3.5.26 or later first",
         ),
         (
             learners && matches!(parsed, Some((3, 4, ..24) | (3, 5, ..7))),
@@ -70,7 +70,8 @@ mod tests {
             ("3.5.1", true, 2),
             ("3.5.19", true, 1),
             ("3.5.20", false, 2),
-            ("3.5.24", false, 1),
+            ("3.5.25", false, 2),
+            ("3.5.26", false, 1),
             ("3.5.31", false, 0),
             ("3.6.0-rc.1", true, 1),
             ("3.6.4", false, 1),
@@ -80,6 +81,9 @@ mod tests {
         ] {
             assert_eq!(forbids_promotion(version).is_some(), refused, "{version}");
             assert_eq!(notes(version, true).len(), warnings + usize::from(refused), "{version}");
+        }
+        for version in ["3.5.16", "3.5.21", "3.5.25"] {
+            assert!(notes(version, false)[0].text.contains("3.5.26 or later"), "{version}");
         }
         assert_eq!(notes("3.4.23", false), []);
     }

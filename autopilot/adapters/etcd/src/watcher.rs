@@ -3,9 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use autopilot::{Autopilot, ClusterError, Config, Event, Intervals, Plan, Proposal, Reason, State, Term};
+use autopilot::{
+    Action, Autopilot, ClusterError, Config, Event, Finding, Intervals, Plan, Proposal, Reason, State, Term,
+};
 use tokio::sync::mpsc;
 
+use crate::advice;
 use crate::application::Application;
 use crate::cluster::EtcdCluster;
 use crate::lock::{Holder, Lock};
@@ -64,6 +67,8 @@ pub struct Report {
     pub proposal: Option<Proposal>,
     /// What else there is to know.
     pub notes: Vec<Note>,
+    /// [`Autopilot::findings`], without those that a note with the same code covers.
+    pub findings: Vec<Finding>,
 }
 
 /// Autopilot beside an etcd cluster. Call [`Watcher::look`] in a loop, and [`Watcher::stop`] at the end.
@@ -111,7 +116,10 @@ impl Watcher {
             notes.push(Note { code: "no-plan", text: format!("nothing is planned: {error}") });
             None
         });
-        Ok(Report { duty, state, plan, proposal, notes })
+        let mut findings: Vec<_> =
+            autopilot.findings().iter().filter_map(|finding| advice::adapt(finding, &state)).collect();
+        findings.retain(|finding| notes.iter().all(|note| note.code != finding.code));
+        Ok(Report { duty, state, plan, proposal, notes, findings })
     }
 
     /// What happened since the last call, oldest first; at most [`Autopilot::EVENTS_MAX`] events.
@@ -186,6 +194,12 @@ impl Watcher {
                         run `etcdctl member remove` first";
             notes.push(Note { code: "no-standby", text: text.to_owned() });
         }
+        let kept = plan.decisions.iter().filter(|decision| {
+            decision.action == Action::Remove
+                && matches!(decision.reason, Reason::Floor { .. } | Reason::MinQuorum { .. })
+        });
+        let advice = advice::shrink(state.voters.len(), state.healthy_voters_count(), kept.count());
+        notes.extend(advice.map(|text| Note { code: advice::LOW_TOLERANCE, text }));
         notes
     }
 }

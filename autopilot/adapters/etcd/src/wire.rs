@@ -43,6 +43,7 @@ pub(crate) struct Status {
     pub(crate) leader: Number,
     /// The commit index: etcd does not tell where a log ends.
     pub(crate) raft_index: Number,
+    pub(crate) raft_applied_index: Number,
     pub(crate) raft_term: Number,
     pub(crate) is_learner: bool,
     pub(crate) errors: Vec<String>,

@@ -1,14 +1,17 @@
 //! What all members said at about one moment, and what that is in autopilot's words.
 
+mod metrics;
+mod progress;
+mod silence;
+mod split;
 mod surveyor;
-mod traffic;
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use autopilot::{
-    ClusterError, ClusterView, Configuration, EntryId, KnownServer, LogIndex, NodeStatus, Server, ServerId,
-    ServerStats, Term,
+    ClusterError, ClusterView, Configuration, EntryId, Finding, KnownServer, LogIndex, NodeStatus, Server,
+    ServerId, ServerStats, Term,
 };
 
 use crate::gateway::Gateway;
@@ -23,13 +26,16 @@ pub(crate) struct Member {
     /// Its newest answer, which may be of an earlier survey.
     pub(crate) status: Status,
     pub(crate) answered_at: Option<Instant>,
-    /// When it last said that it follows the leader, or the leader was seen to hear it.
+    /// When it last said that it follows the leader.
     pub(crate) followed_at: Option<Instant>,
     /// Whether it said so in this survey.
     pub(crate) follows: bool,
     /// Why it has not answered in this survey.
-    pub(crate) silence: Option<String>,
-    pub(crate) traffic: traffic::Traffic,
+    pub(crate) error: Option<String>,
+    pub(crate) silence: silence::Silence,
+    pub(crate) progress: progress::Progress,
+    /// Whether the leader is sending it a snapshot.
+    pub(crate) installing: bool,
     pub(crate) liveness: NodeStatus,
 }
 
@@ -40,6 +46,21 @@ impl Member {
 
     pub(crate) fn name(&self) -> String {
         if self.listed.name.is_empty() { self.id().to_string() } else { self.listed.name.clone() }
+    }
+
+    /// `None` while there is no evidence either way.
+    fn stats(&self, now: Instant) -> Option<ServerStats> {
+        let contact = match self.liveness {
+            NodeStatus::Unknown => return None,
+            // "Dead for" counts from the last sign of life, even if the member was cut off from the leader then.
+            NodeStatus::Failed => self.answered_at.max(self.silence.unknown_at),
+            _ => self.followed_at,
+        };
+        Some(ServerStats {
+            last_contact: contact.map(|at| if self.follows { Duration::ZERO } else { now - at }),
+            last_term: Term(self.status.raft_term.0),
+            last_index: self.progress.durable,
+        })
     }
 
     fn server(&self) -> Server {
@@ -55,6 +76,10 @@ pub(crate) struct Survey {
     pub(crate) source: Status,
     /// The leader that a quorum has confirmed, or why there is none.
     pub(crate) leader: Result<Gateway, String>,
+    /// Describes the two leaders, if there are two. `leader` is then an error.
+    split: Option<String>,
+    /// Why the leader's metrics were needed and unavailable.
+    metrics_error: Option<String>,
     /// By id.
     pub(crate) members: Vec<Member>,
     /// The commit index at which these members were first seen. etcd does not tell where they stand in its log.
@@ -73,13 +98,8 @@ impl Survey {
     /// The cluster as its leader sees it.
     pub(crate) fn view(&self) -> ClusterView {
         let (id, led) = (self.source.header.member_id.server(), self.leader.is_ok());
-        let stats = |member: &Member| ServerStats {
-            last_contact: member
-                .followed_at
-                .map(|at| if member.follows { Duration::ZERO } else { self.at - at }),
-            last_term: Term(member.status.raft_term.0),
-            last_index: LogIndex(member.status.raft_index.0),
-        };
+        let source = self.members.iter().find(|member| member.id() == id);
+        let last = source.map_or(self.source.raft_index.0, |member| member.progress.durable.0);
         ClusterView {
             leader: led.then(|| id.clone()),
             id,
@@ -90,9 +110,13 @@ impl Survey {
             configuration_index: self.index,
             // etcd lists a change only once it is applied.
             configuration_committed: true,
-            last: EntryId::new(self.source.raft_term.0, self.source.raft_index.0),
-            stats: self.members.iter().map(|member| (member.id(), stats(member))).collect(),
-            installing: BTreeSet::new(),
+            last: EntryId::new(self.source.raft_term.0, last),
+            stats: self
+                .members
+                .iter()
+                .filter_map(|member| Some((member.id(), member.stats(self.at)?)))
+                .collect(),
+            installing: self.members.iter().filter(|member| member.installing).map(Member::id).collect(),
         }
     }
 
@@ -106,29 +130,74 @@ impl Survey {
         self.members.iter().map(known).collect()
     }
 
+    pub(crate) fn alarms(&self) -> Vec<Finding> {
+        self.alarm_notes().map(|note| Finding::new(note.code, note.text)).collect()
+    }
+
+    /// Alarms are replicated, so one up-to-date member knows them all.
+    fn alarm_notes(&self) -> impl Iterator<Item = Note> {
+        let alarms = self.source.errors.iter().filter(|error| error.contains("alarm")).map(|alarm| {
+            let remedy = if alarm.contains("NOSPACE") {
+                "compact and defragment"
+            } else {
+                "repair or replace that member"
+            };
+            let text = format!(
+                "etcd reports {} and refuses writes; {remedy}, then run `etcdctl alarm disarm`",
+                alarm.trim()
+            );
+            Note { code: "alarm", text }
+        });
+        alarms.chain(self.split.clone().map(|text| Note { code: "two-leaders", text }))
+    }
+
     pub(crate) fn notes(&self) -> Vec<Note> {
         let mut notes = Vec::new();
         if let Err(why) = &self.leader {
             notes.push(Note { code: "no-quorum", text: format!("nothing is changed: {why}") });
         }
         for member in &self.members {
-            let (name, Some(why)) = (member.name(), &member.silence) else { continue };
+            let (name, Some(why)) = (member.name(), &member.error) else { continue };
             notes.push(match member.liveness {
-                NodeStatus::Unknown => Note {
+                NodeStatus::Unknown if self.leader.is_ok() => Note {
                     code: "out-of-reach",
                     text: format!("{name} is left alone, since the leader may hear it: {why}"),
                 },
                 _ => Note { code: "no-answer", text: format!("{name} does not answer: {why}") },
             });
         }
-        let alarms = self.source.errors.iter().filter(|error| error.contains("alarm"));
-        notes.extend(
-            alarms.map(|alarm| Note { code: "alarm", text: format!("etcd reports {}", alarm.trim()) }),
-        );
+        if let Some(why) = &self.metrics_error {
+            let text = format!("no member counts as dead while the leader's /metrics are unavailable: {why}");
+            notes.push(Note { code: "no-metrics", text });
+        }
+        notes.extend(self.alarm_notes());
         let learners = self.members.iter().any(|member| member.listed.is_learner);
         let heard = self.members.iter().filter(|member| member.answered_at.is_some());
         let versions: BTreeSet<&str> = heard.map(|member| member.status.version.as_str()).collect();
         notes.extend(versions.into_iter().flat_map(|version| versions::notes(version, learners)));
         notes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_that_was_cut_off_is_dead_only_since_its_last_sign_of_life() {
+        let start = Instant::now();
+        let at = |second| start + Duration::from_secs(second);
+        for (liveness, unknown_at, silent_for) in [
+            (NodeStatus::Alive, None, Some(100)),
+            (NodeStatus::Failed, None, Some(10)),
+            (NodeStatus::Failed, Some(at(96)), Some(4)),
+            (NodeStatus::Unknown, Some(at(100)), None),
+        ] {
+            let mut member =
+                Member { liveness, followed_at: Some(start), answered_at: Some(at(90)), ..Member::default() };
+            member.silence.unknown_at = unknown_at;
+            let contact = member.stats(at(100)).and_then(|stats| stats.last_contact);
+            assert_eq!(contact, silent_for.map(Duration::from_secs), "{liveness:?}");
+        }
     }
 }

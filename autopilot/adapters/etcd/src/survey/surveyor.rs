@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use autopilot::{ClusterError, LogIndex, NodeStatus};
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use super::{Member, Survey};
+use super::metrics::Metrics;
+use super::silence::Silence;
+use super::{Member, Survey, split};
 use crate::error::{CallError, OptionsError};
 use crate::gateway::{Access, Gateway};
 use crate::options::Options;
@@ -16,14 +18,21 @@ use crate::wire::{Listed, Members, Number, Status};
 
 /// A member is alive until it has been silent for so many timeouts: one late answer is no failure.
 const TIMEOUTS_ALIVE: u32 = 6;
+/// How long after the start of a probe surveys are cached only briefly, so that the cache does not look like a slow disk.
+const PROBE_WINDOW: Duration = Duration::from_secs(4);
+/// The minimum time between two attempts to replace a token that may be stale.
+const LOGIN_INTERVAL: Duration = Duration::from_secs(5);
+const OTHER_CLUSTER: &str =
+    "another cluster answers there (restart the watcher if etcd was restored or rebuilt)";
 
 /// By URL.
-type Answers = BTreeMap<String, Result<Status, String>>;
+type Answers = BTreeMap<String, Result<Status, CallError>>;
 
 /// The members as one of them lists them.
 struct List {
     source: Status,
     leader: Result<Gateway, String>,
+    split: Option<String>,
     members: Vec<Listed>,
 }
 
@@ -35,39 +44,79 @@ pub(crate) struct Surveyor {
     /// The cluster that answered first. Whoever else comes to live at an address is a stranger.
     cluster: Option<Number>,
     last: Option<Arc<Survey>>,
+    /// When the previous survey failed, if it did.
+    failed_at: Option<Instant>,
+    token_renewed_at: Option<Instant>,
+    /// The index of the first entry of the latest probe, and when that probe began.
+    marker: Option<(u64, Instant)>,
 }
 
 impl Surveyor {
     pub(crate) fn new(options: Options) -> Result<Self, OptionsError> {
         let (endpoints, access) = (options.urls()?, Access::new(options)?);
-        let mut surveyor = Self { access, endpoints, gateways: BTreeMap::new(), cluster: None, last: None };
+        let mut surveyor = Self {
+            access,
+            endpoints,
+            gateways: BTreeMap::new(),
+            cluster: None,
+            last: None,
+            failed_at: None,
+            token_renewed_at: None,
+            marker: None,
+        };
         surveyor.learn(&[]);
         Ok(surveyor)
     }
 
     /// One look asks several times, and a member that hangs would delay each of them.
     pub(crate) fn recent(&self) -> Option<Arc<Survey>> {
-        self.last.clone().filter(|last| last.at.elapsed() < self.access.options.timeout)
+        let probing = self.marker.is_some_and(|(_, at)| at.elapsed() < PROBE_WINDOW);
+        let age_max = self.access.options.timeout / if probing { 16 } else { 1 };
+        self.last.clone().filter(|last| last.at.elapsed() < age_max)
+    }
+
+    /// Makes the entry after `committed` the marker of a probe; see [`super::progress`].
+    pub(crate) fn begin_probe(&mut self, committed: Number) {
+        self.marker = Some((committed.0.saturating_add(1), Instant::now()));
     }
 
     pub(crate) async fn survey(&mut self) -> Result<Arc<Survey>, ClusterError> {
-        let mut answers = Answers::new();
-        self.probe(&mut answers).await?;
+        let survey = self.collect().await;
+        self.failed_at = survey.is_err().then(Instant::now);
+        // A token names a log index. After a restore etcd does not reject it, but waits for that index.
+        if !survey.as_ref().is_ok_and(|survey| survey.leader.is_ok())
+            && self.access.token().is_some()
+            && self.token_renewed_at.is_none_or(|at| at.elapsed() >= LOGIN_INTERVAL)
+        {
+            self.token_renewed_at = Some(Instant::now());
+            self.gateways.values().for_each(Gateway::renew_token);
+        }
+        survey
+    }
+
+    async fn collect(&mut self) -> Result<Arc<Survey>, ClusterError> {
+        let (mut answers, token) = (Answers::new(), self.access.token());
+        self.fetch_statuses(&mut answers).await?;
         let mut list = self.list(&answers).await?;
-        self.learn(&list.members);
+        // One side of a split may not list the other, which must stay in view.
+        if list.split.is_none() {
+            self.learn(&list.members);
+        }
+        // A learner issues no token, but accepts the one that a voter has issued in the meantime.
+        if self.access.token() != token {
+            answers.retain(|_, answer| !matches!(answer, Err(CallError::Login(_))));
+        }
         if self.gateways.keys().any(|url| !answers.contains_key(url)) {
-            self.probe(&mut answers).await?;
+            self.fetch_statuses(&mut answers).await?;
             list = self.list(&answers).await?;
         }
         let mut members: Vec<Member> =
             list.members.iter().map(|listed| self.member(listed, &list, &answers)).collect();
         members.sort_by_key(|member| member.listed.id);
-        let List { source, leader, .. } = list;
-        if let Ok(leader) = &leader {
-            ask_about_the_silent(leader, &mut members).await;
-        }
+        let metrics_error = consult_leader(&list, &mut members).await;
+        let List { source, leader, split, .. } = list;
         let index = LogIndex(source.raft_index.0);
-        let mut survey = Survey { at: Instant::now(), source, leader, members, index };
+        let mut survey = Survey { at: Instant::now(), source, leader, split, metrics_error, members, index };
         if let Some(last) = &self.last {
             let same = last.configuration() == survey.configuration();
             survey.index = if same { last.index } else { index.max(last.index.next()) };
@@ -87,7 +136,7 @@ impl Surveyor {
     }
 
     /// Asks at all URLs at once that were not asked yet.
-    async fn probe(&mut self, answers: &mut Answers) -> Result<(), ClusterError> {
+    async fn fetch_statuses(&mut self, answers: &mut Answers) -> Result<(), ClusterError> {
         let unasked = self.gateways.values().filter(|gateway| !answers.contains_key(&gateway.url)).cloned();
         let asking: JoinSet<_> = unasked
             .map(|gateway| async move {
@@ -95,15 +144,14 @@ impl Surveyor {
             })
             .collect();
         for (status, url) in asking.join_all().await {
-            let status =
-                status.map_err(|error| error.to_string()).and_then(|status| match status.header.cluster_id {
-                    Number(0) => Err("the answer is not one of etcd".to_owned()),
-                    id if self.cluster.is_some_and(|own| own != id) => {
-                        Err("another cluster answers there".to_owned())
-                    }
-                    _ => Ok(status),
-                });
-            answers.insert(url.clone(), status.map_err(|why| format!("{url}: {why}")));
+            let status = status.and_then(|status| match status.header.cluster_id {
+                Number(0) => Err(CallError::Unsent("the answer is not one of etcd".to_owned())),
+                id if self.cluster.is_some_and(|own| own != id) => {
+                    Err(CallError::Unsent(OTHER_CLUSTER.to_owned()))
+                }
+                _ => Ok(status),
+            });
+            answers.insert(url, status);
         }
         let mut clusters = answered(answers).map(|(url, status)| (url, status.header.cluster_id));
         let Some((first, cluster)) = clusters.next() else { return Ok(()) };
@@ -118,16 +166,24 @@ impl Surveyor {
 
     async fn list(&self, answers: &Answers) -> Result<List, ClusterError> {
         let known = answered(answers).filter_map(|(url, status)| Some((self.gateways.get(url)?, status)));
-        let best = known.max_by_key(|(_, status)| (status.leads(), !status.is_learner, status.raft_term));
+        let known: Vec<_> = known.collect();
+        let best = known
+            .iter()
+            .copied()
+            .max_by_key(|(_, status)| (status.leads(), !status.is_learner, status.raft_term));
         let Some((gateway, source)) = best else {
-            let whys: Vec<&str> =
-                answers.values().filter_map(|answer| Some(answer.as_ref().err()?.as_str())).collect();
+            let whys: Vec<String> = answers
+                .iter()
+                .filter_map(|(url, answer)| Some(answer.as_ref().err()?.of_status(url)))
+                .collect();
             return Err(ClusterError::Unavailable { reason: whys.join("; ") });
         };
         let failed =
             |error: CallError| ClusterError::Unavailable { reason: format!("{}: {error}", gateway.url) };
+        let split = split::detect((gateway, source), &known).await;
         // A member lists what it believes, also without a quorum. After a linearizable read that is up to date.
         let leader = match source.leads() {
+            _ if split.is_some() => Err("the cluster is split".to_owned()),
             false => Err("no member that answers leads; there is no quorum, or an election".to_owned()),
             true => match gateway.get(crate::lock::KEY).await {
                 Ok(_) => Ok(gateway.clone()),
@@ -143,7 +199,7 @@ impl Surveyor {
             let why = "several members answer there; name a member, not a load balancer";
             return Err(failed(CallError::Unsent(why.to_owned())));
         }
-        Ok(List { source: source.clone(), leader, members })
+        Ok(List { source: source.clone(), leader, split, members })
     }
 
     /// An answer counts for the member that gave it, wherever it was asked.
@@ -151,7 +207,7 @@ impl Surveyor {
         let before =
             self.last.iter().flat_map(|last| &last.members).find(|member| member.listed.id == listed.id);
         let before = before.cloned().unwrap_or_default();
-        let mut member = Member { listed: listed.clone(), follows: false, silence: None, ..before };
+        let mut member = Member { listed: listed.clone(), follows: false, error: None, ..before };
         let now = Instant::now();
         if let Some((_, status)) = answered(answers).find(|(_, status)| status.header.member_id == listed.id)
         {
@@ -159,12 +215,17 @@ impl Surveyor {
                 status.leader == list.source.header.member_id && status.raft_term == list.source.raft_term;
             member.followed_at = member.follows.then_some(now).or(member.followed_at);
             (member.status, member.answered_at) = (status.clone(), Some(now));
+            member.progress.observe(status, self.marker.map(|(index, _)| index));
+            member.silence = Silence::default();
         } else {
-            member.silence = Some(self.why_silent(listed, answers));
+            if let Some(at) = self.failed_at {
+                member.silence.observe(None, at);
+            }
+            member.error = Some(self.why_silent(listed, answers));
         }
         let patience = self.access.options.timeout.saturating_mul(TIMEOUTS_ALIVE);
         let alive = member.answered_at.is_some_and(|at| now - at <= patience);
-        member.liveness = if alive { NodeStatus::Alive } else { NodeStatus::Failed };
+        member.liveness = if alive { NodeStatus::Alive } else { NodeStatus::Unknown };
         member
     }
 
@@ -172,7 +233,7 @@ impl Surveyor {
         let Some(url) = listed.client_urls.first() else { return "it has not started yet".to_owned() };
         match self.access.options.url(url).map(|url| answers.get(&url)) {
             Err(error) => error.to_string(),
-            Ok(Some(Err(why))) => why.clone(),
+            Ok(Some(Err(why))) => why.of_status(url),
             Ok(Some(Ok(_))) => format!("{url}: another member answers there"),
             Ok(None) => format!("{url} was not asked yet"),
         }
@@ -183,21 +244,27 @@ fn answered(answers: &Answers) -> impl Iterator<Item = (&String, &Status)> {
     answers.iter().filter_map(|(url, answer)| Some((url, answer.as_ref().ok()?)))
 }
 
-/// A member that cannot be reached from here may be well.
-async fn ask_about_the_silent(leader: &Gateway, members: &mut [Member]) {
-    let failed = |member: &&mut Member| member.liveness == NodeStatus::Failed;
-    let silent: Vec<&mut Member> = members.iter_mut().filter(failed).collect();
-    if silent.is_empty() {
-        return;
-    }
-    let (figures, now) = (leader.metrics().await, Instant::now());
-    for member in silent {
-        match &figures {
-            Ok(figures) if !member.traffic.flows(figures, &member.id(), now) => continue,
-            // Or its next restart would look like the end of a long silence.
-            Ok(_) => member.followed_at = Some(now),
-            Err(_) => {}
+/// Checks silent and lagging members against the leader's metrics. Returns why those are unavailable, if that
+/// leaves the status of a member unknown.
+async fn consult_leader(list: &List, members: &mut [Member]) -> Option<String> {
+    let unknown = |member: &Member| member.liveness == NodeStatus::Unknown;
+    let lags = |member: &Member| !member.progress.moved && member.status.raft_index < list.source.raft_index;
+    let metrics = match &list.leader {
+        Ok(leader) if members.iter().any(|member| unknown(member) || lags(member)) => {
+            let has_followers = members.iter().any(|member| member.follows && !member.status.leads());
+            let text = leader.metrics().await.map_err(|error| error.to_string());
+            Some(text.and_then(|text| Metrics::parse(text, &list.source.leader.server(), has_followers)))
         }
-        member.liveness = NodeStatus::Unknown;
+        _ => None,
+    };
+    let now = Instant::now();
+    for member in &mut *members {
+        let link = metrics.as_ref().and_then(|metrics| Some(metrics.as_ref().ok()?.link(&member.id())));
+        if unknown(member) {
+            member.liveness = member.silence.observe(link, now);
+        }
+        member.installing =
+            member.liveness != NodeStatus::Failed && link.is_some_and(|link| link.sending_snapshot);
     }
+    metrics?.err().filter(|_| members.iter().any(unknown))
 }

@@ -17,13 +17,18 @@ use crate::typed::plain;
 /// How long a member may take for an answer at most: a look must leave time to keep the lock.
 const TIMEOUT_MAX: Duration = Duration::from_secs(1);
 
+/// Hides an empty environment variable from the parser: etcdctl treats it as unset.
+fn unless_empty(name: &'static str) -> Option<&'static str> {
+    std::env::var_os(name).is_none_or(|value| !value.is_empty()).then_some(name)
+}
+
 #[derive(Debug, Args)]
 pub(crate) struct EtcdArgs {
     /// Client URLs of members, with commas between them; the others are found through them
     #[arg(
         long,
         value_name = "URL",
-        env = "ETCDCTL_ENDPOINTS",
+        env = unless_empty("ETCDCTL_ENDPOINTS"),
         value_delimiter = ',',
         default_value = "127.0.0.1:2379"
     )]
@@ -49,19 +54,19 @@ pub(crate) struct EtcdArgs {
     #[arg(long, value_name = "IP:PORT")]
     pub(super) metrics_addr: Option<SocketAddr>,
     /// Authority that signed the members' certificates, a PEM file; speaks HTTPS
-    #[arg(long, alias = "ca-file", value_name = "FILE", env = "ETCDCTL_CACERT")]
+    #[arg(long, alias = "ca-file", value_name = "FILE", env = unless_empty("ETCDCTL_CACERT"))]
     cacert: Option<PathBuf>,
     /// Own certificate, a PEM file
-    #[arg(long, alias = "client-cert", value_name = "FILE", env = "ETCDCTL_CERT", requires_all = ["key", "cacert"])]
+    #[arg(long, alias = "client-cert", value_name = "FILE", env = unless_empty("ETCDCTL_CERT"), requires_all = ["key", "cacert"])]
     cert: Option<PathBuf>,
     /// Private key of that, a PEM file
-    #[arg(long, alias = "client-key", value_name = "FILE", env = "ETCDCTL_KEY", requires = "cert")]
+    #[arg(long, alias = "client-key", value_name = "FILE", env = unless_empty("ETCDCTL_KEY"), requires = "cert")]
     key: Option<PathBuf>,
     /// User with the role root
-    #[arg(long, value_name = "NAME[:PASSWORD]", env = "ETCDCTL_USER", hide_env_values = true)]
+    #[arg(long, value_name = "NAME[:PASSWORD]", env = unless_empty("ETCDCTL_USER"), hide_env_values = true)]
     user: Option<String>,
     /// Its password; every user of this machine can read it here, and not in a file
-    #[arg(long, env = "ETCDCTL_PASSWORD", hide_env_values = true, requires = "user")]
+    #[arg(long, env = unless_empty("ETCDCTL_PASSWORD"), hide_env_values = true, requires = "user")]
     password: Option<String>,
     /// File that holds its password
     #[arg(long, value_name = "FILE", requires = "user")]

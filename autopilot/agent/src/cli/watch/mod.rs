@@ -10,7 +10,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context;
-use autopilot_etcd::{EtcdCluster, Watcher};
+use autopilot::{ClusterError, ServerState};
+use autopilot_etcd::{EtcdCluster, Report, Watcher};
 use clap::Subcommand;
 use tokio::net::TcpListener;
 
@@ -22,6 +23,8 @@ use screen::Screen;
 
 /// Looks before the start is given up. The first one opens connections and logs in, and may be late.
 const FIRST_LOOKS: usize = 3;
+/// How often `--once` checks whether a lagging member has advanced.
+const PROGRESS_POLL: Duration = Duration::from_millis(250);
 
 /// `watch`.
 #[derive(Debug, Subcommand)]
@@ -41,6 +44,8 @@ pub(crate) fn run(WatchVerb::Etcd(args): &WatchVerb) -> ExitCode {
 fn watch(args: &EtcdArgs) -> anyhow::Result<ExitCode> {
     let settings = args.settings()?;
     let pause = settings.intervals.update.min(Watcher::PAUSE_MAX);
+    // Autopilot needs a few rounds beyond the stall timeout to reach its verdict.
+    let stall_wait = settings.config.stall_timeout().unwrap_or_default() + pause * 4;
     let mut watcher = Watcher::new(EtcdCluster::new(args.options(&settings)?)?, settings);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     if let Some(address) = args.metrics_addr {
@@ -51,6 +56,9 @@ fn watch(args: &EtcdArgs) -> anyhow::Result<ExitCode> {
     let mut look = runtime.block_on(watcher.look());
     for _ in 1..FIRST_LOOKS {
         look = look.or_else(|_| runtime.block_on(watcher.look()));
+    }
+    if args.once {
+        look = look.and_then(|first| runtime.block_on(await_progress(&mut watcher, first, stall_wait)));
     }
     let mut screen = Screen::new(args.format.format, args.once);
     let ended = look.map(|first| {
@@ -73,4 +81,26 @@ fn watch(args: &EtcdArgs) -> anyhow::Result<ExitCode> {
     runtime.block_on(watcher.stop());
     runtime.shutdown_timeout(Duration::ZERO);
     Ok(ended?)
+}
+
+/// One observation cannot distinguish a member that trails by a few entries from one with a hung disk. Polls until
+/// each such member has advanced or the cluster is unhealthy.
+async fn await_progress(
+    watcher: &mut Watcher,
+    mut report: Report,
+    limit: Duration,
+) -> Result<Report, ClusterError> {
+    let (first, deadline) = (report.state.clone(), tokio::time::Instant::now() + limit);
+    let stuck = |server: &ServerState| {
+        let index = server.stats.last_index;
+        index < first.last.index && first.server(&server.id).is_some_and(|was| was.stats.last_index == index)
+    };
+    while report.state.healthy
+        && report.state.servers.values().any(stuck)
+        && tokio::time::Instant::now() < deadline
+    {
+        tokio::time::sleep(PROGRESS_POLL).await;
+        report = watcher.look().await?;
+    }
+    Ok(report)
 }

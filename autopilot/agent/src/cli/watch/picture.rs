@@ -62,6 +62,7 @@ impl Picture {
         };
         let mut state = AutopilotState::new(&report.state, &report.plan, report.state.at);
         state.notes = report.notes.iter().map(|note| Reason::new(note.code, &note.text)).collect();
+        state.notes.extend(report.findings.iter().map(|finding| Reason::new(&finding.code, &finding.text)));
         let duty = match &report.duty {
             Duty::Watching => Reason::new("watching", &"nothing is changed without --act"),
             Duty::Acting => Reason::new("acting", &"this watcher holds the lock"),
@@ -80,7 +81,13 @@ impl Picture {
     pub(super) fn gist(&self) -> Vec<String> {
         let servers = self.state.servers.values().map(|it| format!("{} {} {}", it.id, it.status, it.healthy));
         let steps = self.steps.iter().map(|step| format!("{} {}", step.action, step.server));
-        let notes = self.state.notes.iter().chain([&self.duty]).map(|note| note.text.clone());
+        let notes = self.state.notes.iter().chain([&self.duty]).map(|note| {
+            // The reason in parentheses may hold a countdown.
+            match note.text.split_once('(') {
+                Some((cause, _)) if note.code == "low-tolerance" => cause.to_owned(),
+                _ => note.text.clone(),
+            }
+        });
         servers.chain(steps).chain(notes).collect()
     }
 

@@ -1,0 +1,80 @@
+//! Explains how to regain failure tolerance with what etcd and the watcher offer.
+
+use autopilot::{Finding, NodeStatus, Reason, State};
+
+pub(crate) const LOW_TOLERANCE: &str = "low-tolerance";
+
+/// Replaces remedies that name a drain or cordon, which the watcher does not have.
+pub(crate) fn adapt(finding: &Finding, state: &State) -> Option<Finding> {
+    let mut finding = finding.clone();
+    let server = finding.server.as_ref().and_then(|id| state.server(id));
+    let Some(server) = server.filter(|_| finding.code == LOW_TOLERANCE) else { return Some(finding) };
+    if server.is_voter() && server.node_status == NodeStatus::Alive {
+        finding.text = format!(
+            "voter {} is running but unhealthy, which lowers the failure tolerance; etcd cannot demote it, \
+             so repair it, or kill its process to let it count as dead",
+            server.name
+        );
+    }
+    // The notes `standby` and `version-refused` explain why the promoter leaves a learner waiting.
+    let waits = server.blocked_by.as_ref().is_some_and(|it| matches!(it.reason, Reason::NotWanted { .. }));
+    (!waits).then_some(finding)
+}
+
+/// The advice for a cluster in which a minimum size keeps `dead` of the `voters`; `None` if removing them gains
+/// nothing.
+pub(crate) fn shrink(voters: usize, healthy: usize, dead: usize) -> Option<String> {
+    let tolerance = |voters: usize| healthy.checked_sub(voters / 2 + 1);
+    let left = voters.checked_sub(dead)?;
+    let (now, then) = (tolerance(voters)?, tolerance(left)?);
+    (then > now).then(|| {
+        format!(
+            "{voters} voters with {dead} dead tolerate {}, while {left} voters would tolerate {}; \
+             --autopilot-min-quorum {left} permits the removal once --dead-after has passed",
+            failures(now),
+            failures(then)
+        )
+    })
+}
+
+fn failures(count: usize) -> String {
+    match count {
+        0 => "no failure".to_owned(),
+        1 => "one failure".to_owned(),
+        _ => format!("{count} failures"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use autopilot::testing::Situation;
+    use autopilot::{Round, StablePromoter};
+
+    use super::*;
+
+    #[test]
+    fn a_running_voter_gets_a_remedy_that_etcd_has() {
+        let state = Round::run(&Situation::new("a").voter("b").inputs, &StablePromoter).state;
+        let text = |code| {
+            adapt(&Finding::new(code, "drain it").about(autopilot::ServerId::from("b")), &state)
+                .expect(code)
+                .text
+        };
+        assert!(text(LOW_TOLERANCE).contains("kill its process"));
+        assert_eq!(text("slow-disk"), "drain it");
+    }
+
+    #[test]
+    fn a_removal_is_advised_only_if_it_raises_the_tolerance() {
+        for (voters, healthy, dead, words) in [
+            (4, 3, 1, "no failure, while 3 voters would tolerate one failure; --autopilot-min-quorum 3"),
+            (5, 3, 2, "--autopilot-min-quorum 3"),
+            (6, 5, 1, "one failure, while 5 voters would tolerate 2 failures"),
+        ] {
+            assert!(shrink(voters, healthy, dead).expect(words).contains(words), "{words}");
+        }
+        for (voters, healthy, dead) in [(3, 2, 1), (5, 4, 1), (4, 3, 0), (6, 3, 3)] {
+            assert_eq!(shrink(voters, healthy, dead), None);
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! Decides whether a member that does not respond to the watcher is dead. That takes evidence from the leader.
+
+use std::time::{Duration, Instant};
+
+use autopilot::NodeStatus;
+
+use super::metrics::Link;
+
+/// A member responds to each heartbeat, and etcd allows no longer heartbeat interval.
+const HEARTBEAT_MAX: Duration = Duration::from_secs(10);
+/// How long evidence of death stays valid, so that one late response of the leader does not reset "dead for".
+const EVIDENCE_TTL: Duration = Duration::from_secs(5);
+
+/// What is known about a member since its last response.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Silence {
+    /// The leader's count of bytes from the member, and when it last changed.
+    received: Option<(String, Instant)>,
+    /// When the leader last confirmed that it does not hear the member.
+    dead_at: Option<Instant>,
+    /// When the member was last not known to be dead.
+    pub(super) unknown_at: Option<Instant>,
+}
+
+impl Silence {
+    /// `link` is `None` when the leader's metrics are unavailable.
+    pub(super) fn observe(&mut self, link: Option<Link<'_>>, now: Instant) -> NodeStatus {
+        if let Some(link) = link {
+            self.received.take_if(|(before, _)| before != link.received);
+            let (_, since) = self.received.get_or_insert_with(|| (link.received.to_owned(), now));
+            // etcd 3.5 and 3.6 keep reporting a hung member as connected.
+            let heard = link.connected && now - *since <= HEARTBEAT_MAX;
+            self.dead_at = (!heard).then_some(now);
+        }
+        if self.dead_at.is_some_and(|at| now - at <= EVIDENCE_TTL) {
+            return NodeStatus::Failed;
+        }
+        self.unknown_at = Some(now);
+        NodeStatus::Unknown
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_is_dead_only_on_recent_evidence_from_the_leader() {
+        let (mut silence, start) = (Silence::default(), Instant::now());
+        let at = |second| start + Duration::from_secs(second);
+        for (second, link, status, dead_since) in [
+            (0, None, NodeStatus::Unknown, 0),
+            (1, Some((true, "5")), NodeStatus::Unknown, 1),
+            (10, Some((true, "5")), NodeStatus::Unknown, 10),
+            (12, Some((true, "5")), NodeStatus::Failed, 10),
+            (13, Some((true, "6")), NodeStatus::Unknown, 13),
+            (14, Some((false, "6")), NodeStatus::Failed, 13),
+            (16, None, NodeStatus::Failed, 13),
+            (20, None, NodeStatus::Unknown, 20),
+        ] {
+            let link =
+                link.map(|(connected, received)| Link { connected, received, sending_snapshot: false });
+            assert_eq!(silence.observe(link, at(second)), status, "{second}");
+            assert_eq!(silence.unknown_at, Some(at(dead_since)), "{second}");
+        }
+    }
+}

@@ -1,0 +1,35 @@
+//! Detects two working clusters with one cluster id, as `--force-new-cluster` or a partial restore leaves them.
+
+use serde_json::json;
+
+use crate::gateway::Gateway;
+use crate::wire::{Number, Status};
+
+/// Describes the split, if one of `others` works under another leader than `source`.
+///
+/// A deposed leader that is cut off or hung still claims to lead, so both sides must prove a quorum. `source` goes
+/// last, which rules out an election between the two proofs.
+pub(super) async fn detect(source: (&Gateway, &Status), others: &[(&Gateway, &Status)]) -> Option<String> {
+    for &other in others {
+        let leaders = [source.1.leader, other.1.leader];
+        let differ = leaders[0] != leaders[1] && !leaders.contains(&Number(0));
+        if differ && has_quorum(other).await && has_quorum(source).await {
+            return Some(format!(
+                "there are two leaders that commit different writes, {} at {} and {} at {}; \
+                 stop the members of one side",
+                leaders[0].server(),
+                source.0.url,
+                leaders[1].server(),
+                other.0.url
+            ));
+        }
+    }
+    None
+}
+
+/// Whether the member serves a linearizable read under the leader that `before` names.
+async fn has_quorum((gateway, before): (&Gateway, &Status)) -> bool {
+    let unchanged = |after: Status| (after.leader, after.raft_term) == (before.leader, before.raft_term);
+    gateway.get(crate::lock::KEY).await.is_ok()
+        && gateway.ask("maintenance/status", json!({})).await.is_ok_and(unchanged)
+}
