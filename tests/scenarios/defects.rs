@@ -375,6 +375,15 @@ pub(crate) const FOUND: &[(&str, &[&str])] = &[
     ("votes::e11_e12_a_voter_that_nobody_else_knows_can_be_elected", &["only-known-voters-granted"]),
     ("votes::e16_a_server_that_is_no_voter_never_campaigns", &["nonvoter-campaigns"]),
     ("votes::e17_a_cluster_of_one_elects_itself_and_commits_what_it_has_synced", &["remembers-too-much"]),
+    (
+        "durability::a_server_whose_disk_hangs_just_before_its_promotion_gets_no_vote",
+        &["probe-always-confirms"],
+    ),
+    (
+        "durability::a_voter_with_a_hung_disk_does_not_count_although_it_is_one_entry_behind",
+        &["stall-ignored"],
+    ),
+    ("durability::safe_to_stop_notices_a_hung_disk_in_an_idle_cluster", &["probe-always-confirms"]),
 ];
 
 /// Defects that the stories of the policies themselves find, in `promoter-plugins/tests/play`.
@@ -393,7 +402,7 @@ const PLAYED: [&str; 11] = [
 ];
 
 /// Where stories begin with autopilot.
-const FLOWN: [&str; 4] = ["autopilot::", "orders::", "policies::", "readiness::"];
+const FLOWN: [&str; 5] = ["autopilot::", "durability::", "orders::", "policies::", "readiness::"];
 
 /// Whether a story fails when it is told with a defect, in a process of its own. With the checkers `silent` it must fail by its
 /// own words: after its set-up, and before the cluster is to settle.

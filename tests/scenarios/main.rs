@@ -7,6 +7,7 @@ mod catalogue;
 mod clusters;
 mod completions;
 mod defects;
+mod durability;
 mod elections;
 mod follower_reads;
 mod identity;

@@ -1,5 +1,6 @@
 //! Planned work: replacing, upgrading, adding and removing servers.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use rand::RngExt;
@@ -7,6 +8,7 @@ use rand::seq::IndexedRandom;
 
 use super::Operator;
 use crate::check::truth::RECOVERY;
+use crate::pilot::{Flight, Policy};
 use crate::random::{between, chance};
 
 /// The time in which a new server becomes a spare: it joins, stabilizes, and the next reconcile sees it.
@@ -51,7 +53,19 @@ impl Operator {
         self.version += 1;
         let upgraded = self.deploy(&machines[..count], in_place);
         self.version -= 1;
+        // The cluster has to stay available even if the operator forgets to name the version.
+        let target = chance(&mut self.random, 700).then(|| format!("1.{}.0", self.version));
+        self.set_target_version(target);
         self.deploy(&upgraded, in_place);
+        self.set_target_version(None);
+    }
+
+    fn set_target_version(&mut self, version: Option<String>) {
+        if let Some(Flight { policy: Policy::ReadyMade(chosen), .. }) = &mut self.world.options.autopilot
+            && let Some(upgrade) = &mut Arc::make_mut(chosen).policies.upgrade
+        {
+            upgrade.target_version = version;
+        }
     }
 
     /// Starts a full set of new servers, then lets the old ones leave.

@@ -318,7 +318,10 @@ impl World {
             found = found
                 .and_then(|()| Mutant::within(mutant, || decision::comes_to_rest(inputs, &*promoter, each)));
         }
-        if let (Some(planned), Some(chosen)) = (&round.plan.step, flight.policy.ready_made()) {
+        // The checker of the policies takes the highest version for the target, which does not hold in a rollback.
+        let chosen = flight.policy.ready_made();
+        let chosen = chosen.filter(|it| it.upgrades().is_none_or(|upgrade| upgrade.target_version.is_none()));
+        if let (Some(planned), Some(chosen)) = (&round.plan.step, chosen) {
             let (state, hand, min_quorum) = (&round.state, &inputs.hand, flight.config.min_quorum);
             let seen = Seen { policies: &chosen.policies, state, hand, min_quorum };
             found = found.and_then(|()| seen.judge(planned).map_err(|sentence| ("policies", sentence)));

@@ -67,7 +67,7 @@ pub fn is_repair(state: &State, step: &Step) -> bool {
     let healthy = |id: &&ServerId| state.server(id).is_some_and(|server| server.health.healthy);
     let unhealthy: Vec<&ServerId> = state.voters.iter().filter(|id| !healthy(id)).collect();
     let voters = state.voters.len();
-    let size = state.stable_size.unwrap_or(voters.saturating_sub(1) | 1);
+    let size = state.stable_size.unwrap_or(voters);
     match step {
         Step::Promote { .. } => !unhealthy.is_empty() || voters < size,
         Step::Swap { out, .. } => unhealthy.contains(&out),

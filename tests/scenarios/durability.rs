@@ -1,0 +1,52 @@
+//! Hung disks under autopilot's default limits and intervals.
+
+use simulation::check::truth::{DETECTION, RECOVERY};
+use simulation::pilot::{Flight, Policy};
+use simulation::world::World;
+
+use crate::{commit, eventful, other_than, seconds};
+
+/// Three healthy voters without clients, and the leader.
+fn idle_cluster() -> (World, usize) {
+    let mut world = World::flown(3, 0, |flight| {
+        *flight =
+            Flight { policy: Policy::Stable, ledgers: false, query: seconds(0), ..Flight::with_defaults(0) };
+    });
+    world.run_for(seconds(13));
+    let leader = world.leader();
+    assert_eq!(tolerance(&world, leader), Some(1));
+    eventful();
+    (world, leader)
+}
+
+fn tolerance(world: &World, leader: usize) -> Option<usize> {
+    world.pilot(leader).map(|pilot| pilot.state.failure_tolerance)
+}
+
+#[test]
+fn a_voter_with_a_hung_disk_does_not_count_although_it_is_one_entry_behind() {
+    let (mut world, leader) = idle_cluster();
+    world.stall(other_than(&world, &[leader]), RECOVERY);
+    commit(&mut world, leader, 1);
+    world.run_for(DETECTION);
+    assert_eq!(tolerance(&world, leader), Some(0));
+}
+
+#[test]
+fn safe_to_stop_notices_a_hung_disk_in_an_idle_cluster() {
+    let (mut world, leader) = idle_cluster();
+    let hung = other_than(&world, &[leader]);
+    world.stall(hung, RECOVERY);
+    assert_eq!(world.wants_to_stop(other_than(&world, &[leader, hung])), Some(false));
+}
+
+#[test]
+fn a_server_whose_disk_hangs_just_before_its_promotion_gets_no_vote() {
+    let (mut world, leader) = idle_cluster();
+    let new = world.spawn();
+    world
+        .wait("its promotion is decided", |world| world.pilot(leader).is_some_and(|p| p.plan.step.is_some()));
+    world.stall(new, RECOVERY);
+    world.run_for(DETECTION);
+    assert!(world.leads(leader) && !world.votes(new));
+}
