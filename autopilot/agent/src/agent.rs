@@ -431,6 +431,7 @@ fn start_autopilot(
         peers: peers.clone(),
         // The answers are wanted within `query`.
         witness_within: query * 3 / 4,
+        reachability: Default::default(),
     };
     let intervals = Intervals {
         update: config.update_interval,

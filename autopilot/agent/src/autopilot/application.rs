@@ -19,6 +19,7 @@ use thiserror::Error;
 
 use crate::app::{META_ZONE, replicate};
 use crate::autopilot::policy::Rules;
+use crate::autopilot::reachability::Reachability;
 use crate::clock::unix_ms;
 use crate::config::PromoterKind;
 use crate::gossip::{Liveness, MemberView, Members};
@@ -50,6 +51,7 @@ pub(crate) struct Application {
     pub(crate) peers: Peers,
     /// How long other servers may take to say whether they hear from a silent one.
     pub(crate) witness_within: Duration,
+    pub(crate) reachability: Reachability,
 }
 
 /// With so many voters a dead one stays until another votes in its place. Of two, neither may fail: no more than of three of
@@ -152,6 +154,10 @@ impl ApplicationIntegration for Application {
 
     async fn witnesses(&self, silent: &[ServerId]) -> BTreeMap<ServerId, Witnesses> {
         witnesses(&self.peers, &self.members, silent, self.witness_within).await
+    }
+
+    async fn leader_reachability(&self) -> Option<Witnesses> {
+        self.reachability.failure(&self.raft, &self.peers, &self.members)
     }
 
     async fn load_ledger(&self) -> Result<Option<StoredLedger>, ApplicationError> {

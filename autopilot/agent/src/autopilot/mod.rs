@@ -5,4 +5,6 @@ pub(crate) mod decisions;
 pub(crate) mod events;
 pub(crate) mod leadership;
 pub(crate) mod policy;
+pub(crate) mod reachability;
+pub(crate) mod reported;
 pub(crate) mod rounds;

@@ -7,6 +7,7 @@ use tokio::time::MissedTickBehavior;
 
 use super::{INTERVAL, Sample};
 use crate::app::App;
+use crate::autopilot::reported;
 use crate::clock::unix_ms;
 
 /// Takes samples for as long as this server runs.
@@ -20,7 +21,11 @@ pub(crate) async fn run(app: Arc<App>) {
 
 fn sample(app: &App) -> Sample {
     let raft = app.raft.metrics().borrow().clone();
-    let state = app.supervisor.current().map(|autopilot| autopilot.state()).filter(|state| !state.is_empty());
+    let state = app
+        .supervisor
+        .current()
+        .map(|autopilot| reported::state(app, &autopilot))
+        .filter(|state| !state.is_empty());
     let contact = match &state {
         Some(state) if raft.role == Role::Leader => {
             let voters = state.voters.iter().filter_map(|id| state.server(id)?.stats.last_contact);

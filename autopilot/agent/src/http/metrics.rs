@@ -8,6 +8,7 @@ use raft::core::Role;
 use super::call::{Call, Reply};
 use super::error::ApiError;
 use crate::app::App;
+use crate::autopilot::reported;
 use crate::telemetry::{self, Figures};
 
 /// All figures, as JSON, or as text for Prometheus.
@@ -48,7 +49,11 @@ fn report(app: &App) {
     metrics::gauge!("consul_raft_applied_index").set(raft.applied_index.0 as f64);
     metrics::gauge!("consul_raft_last_index").set(raft.last.index.0 as f64);
     // Only the leader knows. The others say so as Consul's do: it is no number.
-    let state = app.supervisor.current().map(|autopilot| autopilot.state()).filter(|state| !state.is_empty());
+    let state = app
+        .supervisor
+        .current()
+        .map(|autopilot| reported::state(app, &autopilot))
+        .filter(|state| !state.is_empty());
     telemetry::health(state.as_deref());
 }
 

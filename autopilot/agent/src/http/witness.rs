@@ -43,12 +43,21 @@ pub(crate) async fn witnesses(
     silent: &[ServerId],
     within: Duration,
 ) -> BTreeMap<ServerId, Witnesses> {
+    poll(peers, members, |member| member.liveness == Liveness::Alive, silent, within).await
+}
+
+/// Asks the selected members whether they can connect to each of these servers.
+pub(crate) async fn poll(
+    peers: &Peers,
+    members: &Members,
+    selected: impl Fn(&MemberView) -> bool,
+    silent: &[ServerId],
+    within: Duration,
+) -> BTreeMap<ServerId, Witnesses> {
     let list = members.list();
     let others = list.iter().filter(|member| {
         let id = &member.profile.id;
-        member.liveness == Liveness::Alive
-            && id != members.own_id()
-            && silent.iter().all(|s| s.as_str() != id)
+        selected(member) && id != members.own_id() && silent.iter().all(|s| s.as_str() != id)
     });
     let peer =
         |member: &MemberView| Some(Peer { id: Some(member.profile.id.clone()), http: member.profile.http? });

@@ -11,6 +11,7 @@ use crate::api::autopilot::{AutopilotState, Health, ServerHealth, Upgrade};
 use crate::api::configuration::AutopilotConfiguration;
 use crate::app::{App, replicate};
 use crate::autopilot::policy::Rules;
+use crate::autopilot::reported;
 use crate::clock::date;
 use crate::duration::GoDuration;
 use crate::http::call::{Call, Reply};
@@ -66,7 +67,7 @@ pub(crate) async fn configure(app: Arc<App>, call: Arc<Call>) -> Result<Reply, A
 /// The newest state of the autopilot that runs here.
 fn current(app: &App) -> Result<(Autopilot, Arc<State>), ApiError> {
     let autopilot = app.supervisor.current().ok_or(ApiError::NoLeader)?;
-    let state = autopilot.state();
+    let state = reported::state(app, &autopilot);
     if state.is_empty() {
         return Err(ApiError::NotNow("autopilot has no state yet; retry in a moment".to_owned()));
     }
@@ -149,12 +150,13 @@ fn zone_of(policies: &Policies, state: &State, id: &ServerId) -> Option<String> 
     policies.zones.as_ref()?.zone(state.server(id)?).map(str::to_owned)
 }
 
-/// What people should know beside the figures. Nothing of it makes a cluster unhealthy.
+/// Returns what needs an operator's attention, most urgent first.
 fn notes(app: &App, state: &State) -> Vec<Reason> {
     let many = many_voters::note(state.voters.len()).map(|text| Reason::new("many-voters", &text));
     let fewer = app.shrunk.lock().clone().map(|text| Reason::new("fewer-voters", &text));
     let warnings = rules(app).policies().warnings(state);
     let warnings = warnings.iter().map(|warning| Reason::new(warning.code, &warning.text));
     let ends = watch::notes(app).into_iter().map(|text| Reason::new("certificate-ends", &text));
-    many.into_iter().chain(fewer).chain(warnings).chain(ends).collect()
+    let findings = reported::findings(app).into_iter().map(|it| Reason::new(&it.code, &it.text));
+    findings.chain(many).chain(fewer).chain(warnings).chain(ends).collect()
 }
