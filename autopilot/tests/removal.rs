@@ -444,7 +444,7 @@ fn an_unhealthy_voter_loses_its_vote_by_the_promoter_within_the_limits_on_remova
     assert_eq!(refused.reason.code(), "not-corroborated");
     let atomic = |situation: Situation| situation.nonvoter("n8").with(|i| i.capabilities.atomic = true);
     assert!(matches!(atomic(asked).round(&promoter).plan.step.unwrap().step, Step::Promote { .. }));
-    assert!(matches!(atomic(spent).round(&promoter).plan.step.unwrap().step, Step::Promote { .. }));
+    assert!(matches!(atomic(spent).round(&promoter).plan.step.unwrap().step, Step::Swap { .. }));
     // Nobody can say of one that is merely behind that it is dead.
     let behind = five().config(|config| config.health.witnesses = 2).with(|inputs| {
         edit_stats(&mut inputs.view, "n5", |stats| stats.last_index = autopilot::LogIndex(1));

@@ -97,7 +97,8 @@ fn every_health_rule_has_its_code() {
     for (code, edit) in cases {
         assert_eq!(health_code(&three().with(edit), "n2"), Some(code));
     }
-    let covered: Vec<_> = cases.iter().map(|(code, _)| *code).chain(["recent-misses"]).collect();
+    let covered: Vec<_> =
+        cases.iter().map(|(code, _)| *code).chain(["recent-misses", "stalled", "unreachable"]).collect();
     assert_eq!(covered, HealthReason::CODES);
 }
 

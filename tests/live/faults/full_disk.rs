@@ -85,6 +85,11 @@ fn a_full_disk_takes_no_more_data_and_everything_else_goes_on() {
 
     // Something else takes the rest, and a server is started again.
     disks.fill();
+    wait("health to report the refusal of writes", || {
+        let health = get(&url(&cluster, "/v1/operator/autopilot/health"))?;
+        let reported = health.status == 429 && health.json()["Notes"][0]["Code"] == "out-of-space";
+        if reported { Ok(()) } else { Err(health.body) }
+    });
     let key = url(&cluster, "/v1/kv/data/0?raw");
     assert_eq!(wait("a read", || get(&key)?.ok()).len(), 128 << 10);
     let follower = cluster.follower();

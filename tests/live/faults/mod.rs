@@ -9,6 +9,7 @@ mod leaving;
 mod lifecycle;
 mod long_reads;
 mod lost_disks;
+mod quorum;
 mod returns;
 mod stories;
 mod tls;

@@ -7,7 +7,7 @@
 mod clients;
 mod cuts;
 mod leases;
-mod namespaces;
+pub(crate) mod namespaces;
 mod nemesis;
 
 use std::sync::Mutex;

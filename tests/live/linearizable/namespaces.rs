@@ -1,6 +1,7 @@
 //! Network namespaces: one for each server, joined by a bridge that the test sits at too.
 
 use std::process::Command;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use live_tests::Agent;
 
@@ -14,6 +15,8 @@ pub(crate) struct Namespaces {
     bridge: String,
     /// The first three numbers of all addresses.
     network: String,
+    /// Names and addresses derive from the process id, so tests take turns.
+    _turn: MutexGuard<'static, ()>,
 }
 
 fn ip(arguments: &[&str]) -> Result<String, String> {
@@ -31,10 +34,12 @@ impl Namespaces {
     /// # Errors
     /// Why this machine does not let it; nothing is left then.
     pub(crate) fn create(count: usize) -> Result<Self, String> {
+        static TURN: Mutex<()> = Mutex::new(());
+        let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
         remove_leftovers()?;
         let process = std::process::id();
         let network = format!("10.{}.{}", 64 + process / 250 % 128, 1 + process % 250);
-        let mut made = Self { names: Vec::new(), bridge: format!("{PREFIX}{process}"), network };
+        let mut made = Self { names: Vec::new(), bridge: format!("{PREFIX}{process}"), network, _turn: turn };
         made.make(count)?;
         Ok(made)
     }
@@ -78,6 +83,13 @@ impl Namespaces {
         let address = self.address(to + 1);
         ip(&["-n", &self.names[from], "route", "replace", "blackhole", &address])
             .expect("a route can be set");
+    }
+
+    /// Drops all traffic to the ports of a server. Connections that it opens itself keep working.
+    pub(crate) fn block_inbound(&self, server: usize) {
+        let rules = "add table inet wall; add chain inet wall input { type filter hook input priority 0; }; \
+                     add rule inet wall input tcp dport 8300-8500 drop; add rule inet wall input udp dport 8301 drop";
+        ip(&["netns", "exec", &self.names[server], "nft", rules]).expect("nftables accepts the rules");
     }
 
     /// Ends all cuts.

@@ -75,6 +75,8 @@ pub struct Agent {
     pub hurries: bool,
     /// Flags beyond those that every server gets.
     pub flags: Vec<String>,
+    /// Environment variables that name files.
+    pub env: Vec<(&'static str, PathBuf)>,
     /// How the test gets in.
     pub access: Access,
     log: PathBuf,
@@ -95,6 +97,7 @@ impl Agent {
             namespace: None,
             hurries: true,
             flags: Vec::new(),
+            env: Vec::new(),
             access: Access::default(),
             log: folder.join(format!("{name}.log")),
             child: None,
@@ -126,7 +129,7 @@ impl Agent {
             ]);
             command.args(["--autopilot-reconcile-interval", "500ms"]);
         }
-        command.args(&self.flags).stdin(Stdio::null());
+        command.args(&self.flags).envs(self.env.clone()).stdin(Stdio::null());
         command
     }
 

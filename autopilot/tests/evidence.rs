@@ -1,0 +1,267 @@
+//! The running autopilot on an engine whose disks can hang or be slow, in paused time.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use autopilot::testing::{FakeApplication, FakeCluster, runtime_clock};
+use autopilot::{
+    Autopilot, Cluster, ClusterError, ClusterView, Config, Configuration, Finding, HealthReason, KnownServer,
+    LeaveAnswer, LogIndex, NodeStatus, Reason, Server, ServerAddress, ServerId, Severity, StablePromoter,
+    Term,
+};
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+
+const HUNG: Duration = Duration::from_secs(1_000_000);
+const SLOW: Duration = Duration::from_millis(1_500);
+
+/// An idle engine in which each server persists an entry after its own latency.
+struct Engine {
+    inner: FakeCluster,
+    latency: Mutex<BTreeMap<ServerId, Duration>>,
+    appended: Mutex<Vec<(LogIndex, Instant)>>,
+    alarms: Mutex<Vec<Finding>>,
+}
+
+impl Engine {
+    fn disk(&self, id: &str, latency: Duration) {
+        self.latency.lock().insert(id.into(), latency);
+    }
+}
+
+type Changed = Result<LogIndex, ClusterError>;
+
+#[async_trait]
+impl Cluster for Engine {
+    async fn view(&self) -> Result<ClusterView, ClusterError> {
+        self.inner.edit(|view| {
+            for (id, stats) in &mut view.stats {
+                let latency = self.latency.lock().get(id).copied().unwrap_or_default();
+                let pending = self
+                    .appended
+                    .lock()
+                    .iter()
+                    .copied()
+                    .find(|(index, at)| *index > stats.last_index && at.elapsed() < latency);
+                stats.last_index = pending.map_or(view.last.index, |(index, _)| index.previous());
+            }
+        });
+        self.inner.view().await
+    }
+
+    async fn write_noop(&self) -> Result<(), ClusterError> {
+        self.inner.edit(|view| {
+            view.last.index = view.last.index.next();
+            self.appended.lock().push((view.last.index, Instant::now()));
+        });
+        Ok(())
+    }
+
+    async fn alarms(&self) -> Result<Vec<Finding>, ClusterError> {
+        Ok(self.alarms.lock().clone())
+    }
+
+    async fn finish_joint_change(&self) -> Result<(), ClusterError> {
+        self.inner.edit(|view| view.configuration = view.configuration.settled());
+        Ok(())
+    }
+
+    async fn add_nonvoter(&self, id: ServerId, at: ServerAddress, on: Option<LogIndex>) -> Changed {
+        self.inner.add_nonvoter(id, at, on).await
+    }
+
+    async fn add_voter(&self, id: ServerId, at: ServerAddress, on: Option<LogIndex>) -> Changed {
+        self.inner.add_voter(id, at, on).await
+    }
+
+    async fn demote_voter(&self, id: ServerId, on: Option<LogIndex>) -> Changed {
+        self.inner.demote_voter(id, on).await
+    }
+
+    async fn remove_server(&self, id: ServerId, on: Option<LogIndex>) -> Changed {
+        self.inner.remove_server(id, on).await
+    }
+
+    async fn transfer_leadership(&self, to: ServerId) -> Result<(), ClusterError> {
+        self.inner.transfer_leadership(to).await
+    }
+}
+
+/// Starts autopilot with default settings on the voters n1 (the leader), n2 and n3, and these non-voters.
+async fn start(nonvoters: &[&str]) -> (Arc<Engine>, FakeApplication, Autopilot) {
+    let voters = ["n1", "n2", "n3"];
+    let servers = voters.iter().map(|id| Server::voter(*id, *id));
+    let inner =
+        FakeCluster::new(servers.chain(nonvoters.iter().map(|id| Server::nonvoter(*id, *id))).collect());
+    let (latency, appended, alarms) = Default::default();
+    let engine = Arc::new(Engine { inner, latency, appended, alarms });
+    let application = FakeApplication::knowing(&[&voters, nonvoters].concat());
+    let builder = Autopilot::builder(engine.clone(), application.clone()).clock(runtime_clock());
+    (engine, application, builder.start(Term(1)).await)
+}
+
+async fn seconds(seconds: u64) {
+    sleep(Duration::from_secs(seconds)).await;
+}
+
+fn problems(autopilot: &Autopilot, id: &str) -> Vec<&'static str> {
+    autopilot.server_health(&id.into()).unwrap().reasons.iter().map(HealthReason::code).collect()
+}
+
+fn findings(autopilot: &Autopilot) -> Vec<String> {
+    autopilot.findings().iter().map(|finding| finding.code.clone()).collect()
+}
+
+async fn objections(autopilot: &Autopilot, id: &str) -> Vec<&'static str> {
+    let answer = autopilot.safe_to_stop(id).await.unwrap();
+    assert_eq!(answer.safe, answer.reasons.is_empty());
+    answer.reasons.iter().map(Reason::code).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_cluster_detects_a_hung_disk_and_its_recovery() {
+    let (engine, _, autopilot) = start(&[]).await;
+    engine.disk("n3", HUNG);
+    seconds(17).await;
+    assert_eq!(problems(&autopilot, "n3"), ["stalled"]);
+    assert_eq!(autopilot.state().failure_tolerance, 0);
+    engine.disk("n3", Duration::ZERO);
+    seconds(4).await;
+    assert!(autopilot.state().healthy);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_that_installs_a_snapshot_is_not_stalled() {
+    let (engine, _, autopilot) = start(&[]).await;
+    engine.disk("n3", HUNG);
+    engine.inner.edit(|view| view.installing = ["n3".into()].into());
+    seconds(60).await;
+    assert!(problems(&autopilot, "n3").is_empty());
+    assert_eq!(objections(&autopilot, "n2").await, ["unproven"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_request_relies_on_a_disk_that_hung_a_moment_ago() {
+    let hung = || async {
+        let (engine, _, autopilot) = start(&[]).await;
+        engine.disk("n2", HUNG);
+        autopilot
+    };
+    assert_eq!(objections(&hung().await, "n3").await, ["quorum-after"]);
+    assert!(objections(&hung().await, "n2").await.is_empty());
+    let left = hung().await.leave("n3").await.unwrap();
+    assert!(matches!(left, LeaveAnswer::Needed { reason: Reason::Unproven { .. }, .. }), "{left:?}");
+    let refusal = hung().await.transfer_leadership(Some("n2".into())).await.unwrap_err();
+    assert!(refusal.to_string().contains("n2 did not persist"), "{refusal}");
+    assert_eq!(hung().await.transfer_leadership(None).await, Ok("n3".into()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_standby_whose_disk_hangs_just_before_its_promotion_is_passed_over() {
+    let (engine, _, autopilot) = start(&["n4", "n5"]).await;
+    seconds(9).await;
+    engine.disk("n4", HUNG);
+    seconds(30).await;
+    assert_eq!(engine.inner.voters(), ["n1", "n2", "n3", "n5"].map(ServerId::from));
+    let replayed = autopilot::replay(autopilot.records().await.unwrap(), Config::clone, &StablePromoter);
+    assert!(replayed.iter().all(|round| !round.differs()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_standby_is_promoted_although_its_proof_takes_longer_than_an_update_interval() {
+    let (engine, _, _autopilot) = start(&["n4"]).await;
+    engine.disk("n4", Duration::from_millis(2_500));
+    seconds(15).await;
+    assert_eq!(engine.inner.voters().len(), 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_disk_is_reported_and_no_stop_makes_commits_wait_for_it() {
+    let (engine, _, autopilot) = start(&[]).await;
+    engine.disk("n3", SLOW);
+    seconds(15).await;
+    assert!(autopilot.state().healthy);
+    assert_eq!(findings(&autopilot), ["slow-disk"]);
+    assert_eq!(objections(&autopilot, "n2").await, ["slow-disk"]);
+    assert!(objections(&autopilot, "n3").await.is_empty());
+    engine.disk("n3", Duration::ZERO);
+    seconds(15).await;
+    assert!(findings(&autopilot).is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_whose_disk_hangs_transfers_leadership() {
+    let (engine, _, _autopilot) = start(&[]).await;
+    engine.disk("n1", HUNG);
+    seconds(19).await;
+    assert_eq!(engine.view().await.unwrap().leader, Some("n2".into()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_alarm_makes_the_cluster_unhealthy_and_blocks_changes_until_it_clears() {
+    let (engine, _, autopilot) = start(&["n4"]).await;
+    engine.alarms.lock().push(Finding::new("no-space", "the quota is exhausted"));
+    seconds(31).await;
+    let state = autopilot.compute_state().await.unwrap();
+    assert_eq!((state.healthy, state.severity, state.failure_tolerance), (false, Severity::QuorumAtRisk, 0));
+    assert_eq!(findings(&autopilot), ["no-space"]);
+    assert_eq!(objections(&autopilot, "n2").await, ["alarm"]);
+    assert_eq!(engine.inner.performed(), []);
+    engine.alarms.lock().clear();
+    seconds(12).await;
+    assert_eq!(engine.inner.voters().len(), 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_abandoned_joint_configuration_is_reported_and_finished_once_autopilot_may_write() {
+    let (engine, _, autopilot) = start(&[]).await;
+    autopilot.disable_reconciliation();
+    engine.inner.edit(|view| {
+        let servers = view.configuration.servers();
+        view.configuration = Configuration::joint(servers.to_vec(), servers[..2].to_vec());
+    });
+    seconds(31).await;
+    assert!(!autopilot.state().healthy);
+    assert_eq!(findings(&autopilot), ["joint-configuration"]);
+    assert!(engine.appended.lock().is_empty(), "a run that only watches writes nothing");
+    autopilot.enable_reconciliation();
+    seconds(4).await;
+    assert!(autopilot.state().healthy);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hold_ends_with_a_restart_and_not_with_a_network_fault() {
+    let (engine, application, autopilot) = start(&[]).await;
+    let boot = |number| {
+        application.know(KnownServer { incarnation: Some(number), ..KnownServer::alive("n2", "n2") })
+    };
+    boot(1);
+    assert!(objections(&autopilot, "n2").await.is_empty());
+    engine.inner.silent("n2", Duration::from_secs(5));
+    seconds(7).await;
+    engine.inner.in_contact("n2");
+    seconds(8).await;
+    assert_eq!(objections(&autopilot, "n3").await, ["quorum-after", "stop-hold"]);
+    boot(2);
+    assert!(objections(&autopilot, "n3").await.is_empty());
+    // The application reports no incarnation for n3, so its silence stands for the restart.
+    engine.inner.silent("n3", Duration::from_secs(5));
+    seconds(7).await;
+    engine.inner.in_contact("n3");
+    seconds(8).await;
+    assert!(autopilot.hand().leaving.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_time_until_removal_counts_from_the_last_sign_of_life() {
+    let (engine, application, _autopilot) = start(&["n4"]).await;
+    engine.inner.silent("n4", Duration::from_secs(600));
+    seconds(119).await;
+    application.status("n4", NodeStatus::Failed);
+    seconds(6).await;
+    assert_eq!(engine.inner.ids().len(), 4, "it was partitioned for long, but died only a moment ago");
+    seconds(20).await;
+    assert_eq!(engine.inner.ids().len(), 3);
+}

@@ -1,0 +1,124 @@
+//! Limits never delay the replacement of a voter, and whatever does is reported.
+
+use std::time::Duration;
+
+use autopilot::core::{Conditions, Run};
+use autopilot::testing::Situation;
+use autopilot::{
+    Actor, Changes, CoolDown, DeadClass, Instruction, NodeStatus, Performed, Promoter, PromoterInput, Reason,
+    StablePromoter, Step, Witnesses,
+};
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// Promotes stable servers and demotes unhealthy voters.
+struct Replacing;
+
+impl Promoter for Replacing {
+    fn name(&self) -> &str {
+        "replacing"
+    }
+
+    fn changes(&self, input: &PromoterInput<'_>) -> Changes {
+        let mut changes = StablePromoter.changes(input);
+        for server in input.state.servers.values().filter(|it| it.is_voter() && !it.health.healthy) {
+            changes.demote(&server.id, "unhealthy");
+        }
+        changes
+    }
+}
+
+fn three() -> Situation {
+    Situation::new("n1").voter("n2").voter("n3").with(|inputs| inputs.memory.stable_size = Some(3))
+}
+
+/// Three voters, with budget and rate exhausted and the removal cool-down running.
+fn exhausted() -> Situation {
+    three().with(|inputs| {
+        (inputs.memory.removals, inputs.memory.changes) = (vec![inputs.now; 5], vec![inputs.now; 30]);
+        inputs.memory.voter_removed_at = Some(inputs.now);
+    })
+}
+
+fn step(situation: &Situation, promoter: &dyn Promoter) -> String {
+    situation.round(promoter).plan.step.map(|planned| planned.step.to_string()).unwrap_or_default()
+}
+
+fn findings(situation: &Situation) -> String {
+    let round = situation.round(&StablePromoter);
+    Conditions::default().findings(&round.state, &round.plan).into_iter().map(|it| it.text + "\n").collect()
+}
+
+#[test]
+fn exhausted_limits_delay_no_step_of_a_replacement() {
+    let broken = exhausted().failed("n3").nonvoter("n4");
+    assert_eq!(step(&broken, &Replacing), "promote server n4 at n4.test:8300");
+    let atomic = broken.with(|inputs| inputs.capabilities.atomic = true);
+    assert_eq!(step(&atomic, &Replacing), "give the vote of server n3 to server n4");
+    assert_eq!(step(&atomic, &StablePromoter), "replace failed voter n3 with server n4");
+    let replaced = exhausted().failed("n3").voter("n4");
+    assert_eq!(step(&replaced, &Replacing), "demote server n3");
+    assert_eq!(step(&replaced, &StablePromoter), "remove failed voter n3");
+}
+
+#[test]
+fn exhausted_limits_still_delay_growth_and_shrinking() {
+    assert_eq!(step(&exhausted().nonvoter("n4"), &Replacing), "");
+    assert_eq!(step(&exhausted().failed("n3"), &Replacing), "");
+}
+
+#[test]
+fn a_failed_repair_is_retried_when_no_other_step_is_due() {
+    let failed = three().failed("n3").nonvoter("n4").with(|inputs| {
+        let step = Step::Promote { id: "n4".into(), address: "n4.test:8300".into() };
+        inputs.cool_downs.push(CoolDown { step, until: inputs.now + MINUTE, error: String::new() });
+    });
+    assert_eq!(step(&failed, &StablePromoter), "promote server n4 at n4.test:8300");
+    assert_eq!(step(&failed.nonvoter("n5"), &StablePromoter), "promote server n5 at n5.test:8300");
+}
+
+#[test]
+fn a_server_counts_once_against_the_budget() {
+    let inputs = three().failed("n3").inputs;
+    let (at, term, by, why) = (inputs.now, inputs.term, &Actor::AUTOPILOT, &Reason::Stale);
+    let how = Performed { at, term, by, why, index: None, incarnation: None };
+    let swap = Step::Swap { id: "n4".into(), address: "n4".into(), out: "n3".into(), class: None };
+    for first in [swap, Step::Demote { id: "n3".into() }] {
+        let mut run = Run::new(term, at, MINUTE, MINUTE);
+        run.memory = inputs.memory.clone();
+        run.performed(&first, &how);
+        run.performed(&Step::Remove { id: "n3".into(), class: DeadClass::FailedNonvoter }, &how);
+        assert_eq!(run.memory.removals.len(), 1, "{first}");
+    }
+}
+
+#[test]
+fn a_low_tolerance_is_reported_with_cause_and_remedy() {
+    let mut paused = three().failed("n3").nonvoter("n4");
+    paused.order(Instruction::Pause { lasts: MINUTE, why: String::new() });
+    let four = three().voter("n4").failed("n4").with(|inputs| inputs.memory.stable_size = Some(4));
+    for (situation, remedy) in [
+        (paused, "resume autopilot"),
+        (three().failed("n3").nonvoter("n4").cordoned("n4"), "uncordon it"),
+        (four.clone().status("n4", NodeStatus::Alive), "repair, drain or stop it"),
+        (four, "set min_quorum"),
+    ] {
+        let text = findings(&situation);
+        assert!(text.starts_with("failure tolerance is 0 and could be 1") && text.contains(remedy), "{text}");
+    }
+    for situation in [three(), three().failed("n3"), three().failed("n3").nonvoter("n4")] {
+        assert_eq!(findings(&situation), "");
+    }
+}
+
+#[test]
+fn a_leader_that_most_followers_cannot_reach_transfers_leadership() {
+    let reached = |dead, alive| {
+        exhausted().with(|inputs| inputs.witnesses = [("n1".into(), Witnesses { dead, alive })].into())
+    };
+    assert_eq!(step(&reached(1, 1), &StablePromoter), "");
+    let deaf = reached(2, 0).status("n2", NodeStatus::Failed).status("n3", NodeStatus::Failed);
+    assert_eq!(deaf.state(&StablePromoter).servers[&"n1".into()].health.reasons[0].code(), "unreachable");
+    assert_eq!(step(&deaf.cordoned("n2"), &StablePromoter), "hand leadership to server n3");
+    assert_eq!(step(&reached(1, 0).failed("n3"), &StablePromoter), "", "n2 alone would be no quorum");
+}
