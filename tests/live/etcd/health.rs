@@ -87,9 +87,10 @@ fn a_silent_member_is_not_dead_while_the_leader_refuses_its_metrics() {
         Watcher::start(&etcd, "--act --dead-after 1s --format json --autopilot-update-interval 1s");
     watcher.says("403 Forbidden");
     watcher.goes_on();
-    assert_eq!(etcd.listed_by(0), "n0 (n1)");
+    let dead = r#""NodeStatus":"failed""#;
+    assert!(!watcher.output().contains(dead));
     faults.lock().forbid_metrics = false;
-    etcd.wait_for("n0");
+    watcher.says(dead);
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -19,6 +19,10 @@ use crate::wire::{KeyValue, Range, base64};
 pub(crate) const WRITE_LIMIT: Duration = Duration::from_secs(3);
 /// After this many timeouts in a row, a member counts as hung for that kind of request.
 const TIMEOUTS_HUNG: u32 = 3;
+/// How long the result of a scrape is reused. Scrapes are expensive, and a probe surveys many times a second.
+const SCRAPE_TTL: Duration = Duration::from_secs(1);
+
+type Scrape = Result<String, CallError>;
 
 /// What the clients of all members share.
 pub(crate) struct Access {
@@ -46,13 +50,14 @@ pub(crate) struct Gateway {
     access: Arc<Access>,
     /// Consecutive timeouts, by path.
     timeouts: Arc<Mutex<BTreeMap<&'static str, u32>>>,
+    scraped: Arc<Mutex<Option<(Instant, Scrape)>>>,
 }
 
 impl Gateway {
     pub(crate) fn new(url: String, access: &Arc<Access>) -> Self {
         let config = ureq::Agent::config_builder().http_status_as_error(false).max_redirects(0).proxy(None);
         let agent = config.tls_config(access.tls.clone()).build().into();
-        Self { url, agent, access: Arc::clone(access), timeouts: Arc::default() }
+        Self { url, agent, access: Arc::clone(access), timeouts: Arc::default(), scraped: Arc::default() }
     }
 
     /// A read-only request. A hung member is awaited only briefly, or it would make the others look slow in a probe.
@@ -87,7 +92,17 @@ impl Gateway {
     }
 
     /// The member's Prometheus metrics.
-    pub(crate) async fn metrics(&self) -> Result<String, CallError> {
+    pub(crate) async fn metrics(&self) -> Scrape {
+        let recent = self.scraped.lock().clone().filter(|(at, _)| at.elapsed() < SCRAPE_TTL);
+        if let Some((_, scrape)) = recent {
+            return scrape;
+        }
+        let scrape = self.scrape().await;
+        *self.scraped.lock() = Some((Instant::now(), scrape.clone()));
+        scrape
+    }
+
+    async fn scrape(&self) -> Scrape {
         let request = self.agent.get(format!("{}/metrics", self.url));
         let request = request.config().timeout_global(Some(self.access.options.timeout)).build();
         blocking(move || match request.call()? {
