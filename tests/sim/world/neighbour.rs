@@ -223,6 +223,10 @@ impl World {
                     return;
                 }
                 let heard = core.hears_peer(&from, Some(regard));
+                // The same holds for a founder that has only the first entry: it follows the first leader with a member's id.
+                if core.commit_index() == LogIndex::ZERO && core.last().index == LogIndex(1) {
+                    return;
+                }
                 self.cover("clusters: requests of a stranger");
                 let stored = snapshot.as_ref().map(|snapshot| snapshot.meta.last).filter(|_| heard);
                 if let Some(snapshot) = snapshot.filter(|_| heard)
