@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use autopilot::{ChangePolicy, HealthPolicy, RemovalPolicy};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use crate::duration::GoDuration;
 use crate::kv::policy::Policy;
@@ -75,14 +75,31 @@ impl AutopilotConfiguration {
     /// Reads a body as Go programs do: capitals in names do not matter, and `null` says nothing about a key. Their client
     /// sends it for every duration that is not set.
     ///
+    /// A group that the body does not name keeps its value from `self`, since Consul's clients do not know the groups.
+    ///
     /// # Errors
     /// Unknown keys and values of another kind, each with its place.
-    pub(crate) fn read(body: &[u8]) -> Result<Self, String> {
-        let given = serde_json::from_slice(body).map_err(|error| error.to_string())?;
+    pub(crate) fn updated(&self, body: &[u8]) -> Result<Self, String> {
+        let given: Map<String, Value> = serde_json::from_slice(body).map_err(|error| error.to_string())?;
+        let [health, removal, changes, policy] = ["Health", "Removal", "Changes", "Policy"]
+            .map(|group| given.keys().any(|name| name.eq_ignore_ascii_case(group)));
         let mut known = serde_json::to_value(Self::default()).expect("its own values are JSON");
         known["Policy"] = serde_json::to_value(Policy::default()).expect("its own values are JSON");
-        serde_path_to_error::deserialize(as_known(Value::Object(given), &known))
-            .map_err(|error| error.to_string())
+        for omitted in ["TargetVersion", "HaltedVersion"] {
+            known["Policy"]["Upgrade"][omitted] = Value::Null;
+        }
+        let new: Self = serde_path_to_error::deserialize(as_known(Value::Object(given), &known))
+            .map_err(|error| error.to_string())?;
+        // In a whole response that is sent back, a missing `Policy` means that none is set.
+        let is_whole = health && removal && changes;
+        let source = |named: bool| if named { &new } else { self };
+        Ok(Self {
+            health: source(health).health.clone(),
+            removal: source(removal).removal.clone(),
+            changes: source(changes).changes.clone(),
+            policy: source(policy || is_whole).policy.clone(),
+            ..new
+        })
     }
 }
 
@@ -273,8 +290,25 @@ mod tests {
     }
 
     #[test]
+    fn a_body_with_only_consul_keys_keeps_the_groups() {
+        let default = AutopilotConfiguration::default();
+        let groups =
+            br#"{"Health":{"Samples":5},"Removal":{"Budget":1},"Changes":{"Max":2},"Policy":{"Target":3}}"#;
+        let set = default.updated(groups).expect("valid");
+        assert_eq!(
+            set.updated(br#"{"MinQuorum":3}"#),
+            Ok(AutopilotConfiguration { min_quorum: 3, ..set.clone() })
+        );
+        let cleared = AutopilotConfiguration { policy: Policy::default(), ..set.clone() };
+        assert_eq!(set.updated(br#"{"policy":null}"#), Ok(cleared));
+        assert_eq!(set.updated(&serde_json::to_vec(&default).expect("JSON")), Ok(default));
+    }
+
+    #[test]
     fn null_is_not_set_and_names_are_read_as_go_reads_them() {
-        let read = |text: &str| AutopilotConfiguration::read(text.as_bytes()).map(AutopilotSettings::from);
+        let read = |text: &str| {
+            AutopilotConfiguration::default().updated(text.as_bytes()).map(AutopilotSettings::from)
+        };
         let expected = AutopilotSettings {
             cleanup_dead_servers: false,
             min_quorum: 3,

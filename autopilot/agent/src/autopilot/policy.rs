@@ -7,7 +7,7 @@ use autopilot::{
     StablePromoter, State,
 };
 use promoter_plugins::{
-    LeaderPreference, Place, Policies, ReadReplicas, Spread, Upgrade, UpgradeMode, Zones,
+    LeaderPreference, Place, Policies, ReadReplicas, Spread, Upgrade, UpgradeMode, Warning, Zones,
 };
 use serde::{Deserialize, Serialize};
 
@@ -69,14 +69,43 @@ impl Rules {
             Some(Mode::Rolling) => UpgradeMode::Rolling,
             Some(Mode::BlueGreen) => UpgradeMode::BlueGreen,
             // As ever: versions decide nothing unless somebody says so.
-            None => tag.map(|_| UpgradeMode::BlueGreen)?,
+            None => {
+                tag.or(wanted.target_version.as_deref().and_then(given)).map(|_| UpgradeMode::BlueGreen)?
+            }
         };
         let mut upgrade = Upgrade::default();
         upgrade.mode = mode;
         upgrade.tag = tag.map(str::to_owned);
         upgrade.canary = wanted.canary.map(|canary| canary.0);
         upgrade.tolerance = wanted.tolerance;
+        upgrade.target_version.clone_from(&wanted.target_version);
+        upgrade.halted_version.clone_from(&wanted.halted_version);
         Some(upgrade)
+    }
+
+    /// The warnings of the policies as code and text, with the command for the remedy where there is one.
+    pub(crate) fn warnings(&self, state: &State) -> Vec<(&'static str, String)> {
+        let policies = self.policies();
+        let mut warnings = Vec::new();
+        for Warning { code, text, .. } in policies.warnings(state) {
+            let flags = match code {
+                "read-replica-ignored" => r#"--json '{"Policy":{"ReadReplicas":true}}'"#,
+                "policy-limits-tolerance" if text.contains("voter target") => {
+                    r#"--json '{"Policy":{"Target":N}}'"#
+                }
+                "upgrade-halted" => "--upgrade-target-version VERSION, or --resume-upgrade",
+                "version-invalid" | "version-target-unknown" => "--upgrade-target-version VERSION",
+                "version-pinned" => "--upgrade-target-version ''",
+                _ => "",
+            };
+            warnings
+                .push((code, if flags.is_empty() { text } else { format!("{text} (set-config {flags})") }));
+        }
+        if self.policy.upgrade.canary.is_some() && policies.upgrade.is_none() {
+            let text = "Policy.Upgrade.Canary has no effect; set UpgradeVersionTag or Policy.Upgrade.Mode";
+            warnings.push(("canary-ignored", text.to_owned()));
+        }
+        warnings
     }
 
     /// The version by which upgrades go, where there are any.

@@ -364,7 +364,7 @@ impl Reader {
     }
 
     pub(super) fn policy(&mut self) -> Result<Policy, DecodeError> {
-        self.json("policy", POLICY_BYTES_MAX)
+        self.json("policy", POLICY_BYTES_MAX).map(Policy::unpacked)
     }
 
     fn json<T: DeserializeOwned>(&mut self, what: &'static str, max: usize) -> Result<T, DecodeError> {

@@ -1,5 +1,5 @@
-//! The policy that all servers share: who should vote, and who should lead. It has one form in JSON wherever it stands: in the
-//! log, in snapshots, in recorded rounds and over HTTP. In the configuration file its names are written as there.
+//! The policy that all servers share: who should vote, and who should lead. It is JSON in the log, in snapshots, in
+//! recorded rounds and over HTTP. The configuration file uses the same names in snake case.
 
 use std::time::Duration;
 
@@ -9,6 +9,20 @@ use crate::duration::GoDuration;
 
 /// The longest policy, in bytes of its JSON: some hundred names.
 pub(super) const POLICY_BYTES_MAX: usize = 16 * 1024;
+
+/// Starts the entry of `Leader.Avoided` that stores the upgrade keys which earlier versions do not know. They stop at an unknown
+/// key, but keep this entry and match no server with it: a metadata name has no blank.
+const EXTENSION: &str = "upgrade settings=";
+/// The canary time that earlier versions read while [`EXTENSION`] is in use, so that their leaders do not undo a rollback.
+const FOREVER: Duration = Duration::from_secs(100 * 365 * 86_400);
+
+/// The content of the [`EXTENSION`] entry.
+#[derive(Serialize, Deserialize)]
+struct Extension {
+    target: Option<String>,
+    halted: Option<String>,
+    canary: Option<GoDuration>,
+}
 
 /// The group `Policy` of the autopilot configuration. The default is no policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,8 +59,32 @@ impl Policy {
         Ok(())
     }
 
+    /// The stored form, which every version with policies can read.
     pub(super) fn json(&self) -> Vec<u8> {
-        serde_json::to_vec(self).expect("plain numbers and texts are always JSON")
+        let mut stored = self.clone();
+        let (target, halted) = (stored.upgrade.target_version.take(), stored.upgrade.halted_version.take());
+        if target.is_some() || halted.is_some() {
+            let canary = stored.upgrade.canary.replace(GoDuration(FOREVER));
+            let extension = serde_json::json!(Extension { target, halted, canary });
+            stored.leader.avoided.push(format!("{EXTENSION}{extension}"));
+        }
+        serde_json::to_vec(&stored).expect("plain numbers and texts are always JSON")
+    }
+
+    /// Converts the stored form back.
+    pub(crate) fn unpacked(mut self) -> Self {
+        let upgrade = &mut self.upgrade;
+        self.leader.avoided.retain(|place| {
+            let extension = place.strip_prefix(EXTENSION).and_then(|json| serde_json::from_str(json).ok());
+            let Some(Extension { target, halted, canary }) = extension else { return true };
+            (upgrade.target_version, upgrade.halted_version) = (target, halted);
+            // Any other value was set through a leader of an earlier version.
+            if upgrade.canary == Some(GoDuration(FOREVER)) {
+                upgrade.canary = canary;
+            }
+            false
+        });
+        self
     }
 }
 
@@ -82,6 +120,12 @@ pub(crate) struct Upgrade {
     /// How many more voters must be able to fail while one restarts.
     #[serde(alias = "tolerance")]
     pub(crate) tolerance: usize,
+    /// The version to move to instead of the highest one.
+    #[serde(alias = "target_version", skip_serializing_if = "Option::is_none")]
+    pub(crate) target_version: Option<String>,
+    /// The version whose canary failed. The leader sets it, and an operator clears it.
+    #[serde(alias = "halted_version", skip_serializing_if = "Option::is_none")]
+    pub(crate) halted_version: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -91,4 +135,21 @@ pub(crate) enum Mode {
     BlueGreen,
     /// The same servers restart.
     Rolling,
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn the_stored_form_has_only_keys_that_earlier_versions_know() {
+        let upgrade = json!({"Canary": "1h", "TargetVersion": "1.3", "HaltedVersion": "1.4"});
+        let policy = Policy::deserialize(json!({"Upgrade": upgrade, "Leader": {"Avoided": ["n1"]}}))
+            .expect("a policy");
+        let stored: Value = serde_json::from_slice(&policy.json()).expect("JSON");
+        assert_eq!(stored["Upgrade"], json!({"Mode": null, "Canary": "876000h0m0s", "Tolerance": 0}));
+        assert_eq!(Policy::deserialize(stored).expect("a policy").unpacked(), policy);
+    }
 }

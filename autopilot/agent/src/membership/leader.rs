@@ -64,6 +64,7 @@ async fn lead(app: &App, autopilot: &Autopilot) {
         newcomers.look(app, autopilot).await;
         voters.look(app.raft.configuration().configuration.voters_count());
         shrunk.look(app, autopilot).await;
+        crate::autopilot::canary::record_failure(app, autopilot).await;
         let _ = tokio::time::timeout(LOOK_INTERVAL, list.changed()).await;
     }
 }

@@ -161,3 +161,36 @@ async fn a_server_that_cannot_read_a_policy_and_one_that_is_set_keep_each_other_
     old.stop().await;
     agent.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failed_canary_halts_the_upgrade_also_after_its_removal_and_under_the_next_leader() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut agents: Vec<Agent> = Vec::new();
+    for (name, version, expect) in [("a", "1", 3), ("b", "1", 3), ("c", "1", 3), ("d", "2", 0)] {
+        if name == "d" {
+            healthy(&agents[0], 3).await;
+            until(&agents[0], CONFIGURATION, |answer| answer.status == StatusCode::OK).await;
+            let keys = json!({"UpgradeVersionTag": "ver", "Policy": {"Upgrade": {"Canary": "1h"}}});
+            assert_eq!(set(&agents[0], keys).await.text(), "true");
+        }
+        let mut config = config(dir.path(), name, expect, &agents.iter().collect::<Vec<_>>());
+        config.meta.insert("ver".to_owned(), version.to_owned());
+        agents.push(Agent::start(config).await.expect("start"));
+    }
+    until(&agents[0], "/v1/operator/raft/configuration", |answer| voters(answer) == 4).await;
+    agents.remove(3).stop().await;
+    healthy(&agents[0], 3).await;
+
+    let leader = get(&agents[0], STATE).await.json()["Leader"].clone();
+    let at = agents.iter().position(|agent| leader == agent.id().as_str()).expect("a leader");
+    agents.remove(at).stop().await;
+    let state = until(&agents[0], STATE, |answer| {
+        answer.status == StatusCode::OK && answer.json()["Leader"] != leader
+    })
+    .await;
+    assert_eq!(state.json()["Upgrade"]["Status"], "halted");
+    assert!(codes(&state).contains(&"upgrade-halted".to_owned()));
+    for agent in agents {
+        agent.stop().await;
+    }
+}

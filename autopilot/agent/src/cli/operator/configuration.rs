@@ -5,6 +5,7 @@ use std::fmt::Write;
 use clap::Args;
 use serde_json::{Map, Value};
 
+use crate::api::autopilot::AutopilotState;
 use crate::cli::client::{Client, Method, Request};
 use crate::cli::outcome::{Format, Outcome, VerbError};
 use crate::cli::render::{clean, json};
@@ -38,6 +39,12 @@ pub(crate) struct ConfigChanges {
     /// Metadata key that names a server's version: votes move to the highest one; empty for none
     #[arg(long, value_name = "KEY")]
     upgrade_version_tag: Option<String>,
+    /// Version that should vote, for a rollback or for versions without an order; empty for the highest one
+    #[arg(long, value_name = "VERSION")]
+    upgrade_target_version: Option<String>,
+    /// Resume an upgrade that a failed canary halted
+    #[arg(long)]
+    resume_upgrade: bool,
     /// Any keys at once, the groups Health, Removal, Changes and Policy among them, as a JSON object or @FILE:
     /// '{"Removal": {"Budget": 2}}'
     #[arg(long, value_name = "OBJECT", value_parser = json_object)]
@@ -65,6 +72,18 @@ pub(super) fn overlay(config: &mut Map<String, Value>, changes: Map<String, Valu
 }
 
 impl ConfigChanges {
+    /// `--json`, and the flags that stand for keys of a group.
+    fn nested(&self) -> Map<String, Value> {
+        let target = self.upgrade_target_version.as_deref().map(str::trim);
+        let target = target.map(|version| ("TargetVersion", Some(version).filter(|it| !it.is_empty())));
+        let mut nested = self.json.clone().unwrap_or_default();
+        for (key, value) in target.into_iter().chain(self.resume_upgrade.then_some(("HaltedVersion", None))) {
+            let policy = serde_json::json!({"Upgrade": {key: value}});
+            overlay(&mut nested, Map::from_iter([("Policy".to_owned(), policy)]));
+        }
+        nested
+    }
+
     /// The given values under their names in the API.
     pub(super) fn values(&self) -> Vec<(&'static str, Value)> {
         let given = [
@@ -141,14 +160,34 @@ pub(super) fn set_config(
 ) -> Result<Outcome, VerbError> {
     let mut config: Map<String, Value> = client.json(&configuration_request())?;
     let read_at = config.get("ModifyIndex").and_then(Value::as_u64).unwrap_or(0);
-    overlay(&mut config, changes.json.clone().unwrap_or_default());
+    let policy = |config: &Map<String, Value>| {
+        ["RedundancyZoneTag", "UpgradeVersionTag", "Policy"].map(|key| config.get(key).cloned())
+    };
+    let before = policy(&config);
+    overlay(&mut config, changes.nested());
     config.extend(changes.values().into_iter().map(|(name, value)| (name.to_owned(), value)));
+    let policy_changes = policy(&config) != before;
     let request = Request::new(Method::Put, "/operator/autopilot/configuration")
         .parameter("cas", Some(read_at))
         .body(Value::Object(config).to_string());
     let body = client.expect(&request)?;
     match client.read(&request, &body)? {
-        true => Ok(Outcome::answer(format, &body, "Configuration updated!")),
+        true => {
+            if policy_changes {
+                warn_of_unknown_names(client);
+            }
+            Ok(Outcome::answer(format, &body, "Configuration updated!"))
+        }
         false => Err(VerbError::LostRace),
+    }
+}
+
+/// Reports tags, places and versions that no server has, which are usually typing errors.
+fn warn_of_unknown_names(client: &Client) {
+    let state = client.json::<AutopilotState>(&Request::new(Method::Get, "/operator/autopilot/state"));
+    // The update has succeeded, so a failure here is not an error.
+    for note in state.iter().flat_map(|state| &state.notes).filter(|note| note.code.ends_with("-unknown")) {
+        let line = format!("Warning: {}\n", clean(note.sentence()));
+        let _ = std::io::Write::write_all(&mut std::io::stderr(), line.as_bytes());
     }
 }

@@ -23,6 +23,9 @@ use crate::kv::{AutopilotSettings, Outcome};
 use crate::lock::watch;
 use crate::membership::{earlier_version, many_voters};
 
+/// How often an unconditional update is tried when concurrent updates overtake it.
+const CONFIGURE_ATTEMPTS: usize = 16;
+
 /// The configuration that all servers share.
 pub(crate) async fn configuration(app: Arc<App>, call: Arc<Call>) -> Result<Reply, ApiError> {
     if call.params.consistency()? != Consistency::Stale {
@@ -40,12 +43,31 @@ pub(crate) async fn configuration(app: Arc<App>, call: Arc<Call>) -> Result<Repl
     Ok(with_freshness(&app, Reply::json(&call, &body).with_header("x-consul-index", index)))
 }
 
-/// Replaces the configuration. A key left out takes its default.
+/// Replaces the configuration. A missing key takes its default, but a missing group stays as it is.
 pub(crate) async fn configure(app: Arc<App>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let cas = call.params.number("cas")?;
-    let body: AutopilotConfiguration = AutopilotConfiguration::read(&call.body)
-        .map_err(|error| ApiError::Bad(format!("Error parsing autopilot config: {error}")))?;
-    let policy = body.policy.clone();
+    for _ in 0..CONFIGURE_ATTEMPTS {
+        app.raft.linearizable_read().await?;
+        let stored = app.store.autopilot();
+        let index = stored.as_ref().map_or(0, |stored| stored.modify_index);
+        let mut current = stored.map(AutopilotConfiguration::from).unwrap_or_default();
+        current.policy = app.store.policy().map(|policy| (*policy).clone()).unwrap_or_default();
+        let body = current
+            .updated(&call.body)
+            .map_err(|error| ApiError::Bad(format!("Error parsing autopilot config: {error}")))?;
+        let applied = store(&app, body, cas.unwrap_or(index)).await?;
+        if applied || cas.is_some() {
+            return Ok(Reply::json(&call, &applied));
+        }
+    }
+    Err(ApiError::NotNow(
+        "other clients keep changing the configuration; nothing was changed, retry".to_owned(),
+    ))
+}
+
+/// Validates the configuration and stores it if the current one has this index.
+async fn store(app: &App, body: AutopilotConfiguration, index: u64) -> Result<bool, ApiError> {
+    let policy = body.policy.clone().unpacked();
     let settings = AutopilotSettings::from(body);
     let valid = settings.validate().and_then(|()| policy.validate());
     valid.map_err(|error| ApiError::Bad(format!("Error parsing autopilot config: {error}")))?;
@@ -55,13 +77,13 @@ pub(crate) async fn configure(app: Arc<App>, call: Arc<Call>) -> Result<Reply, A
         .map_err(|error| ApiError::Bad(format!("Error parsing autopilot config: {error}")))?;
     if !policy.is_default()
         && app.store.policy().is_none()
-        && let Some(obstacle) = earlier_version::in_the_way(&app)
+        && let Some(obstacle) = earlier_version::in_the_way(app)
     {
         return Err(ApiError::Stale(obstacle));
     }
-    let command = set_autopilot(settings, &policy, cas);
+    let command = set_autopilot(settings, &policy, Some(index));
     let outcome = Outcome::decode(&replicate(&app.raft, command).await?);
-    Ok(Reply::json(&call, &(outcome == Outcome::Applied)))
+    Ok(outcome == Outcome::Applied)
 }
 
 /// The newest state of the autopilot that runs here.
@@ -154,8 +176,8 @@ fn zone_of(policies: &Policies, state: &State, id: &ServerId) -> Option<String> 
 fn notes(app: &App, state: &State) -> Vec<Reason> {
     let many = many_voters::note(state.voters.len()).map(|text| Reason::new("many-voters", &text));
     let fewer = app.shrunk.lock().clone().map(|text| Reason::new("fewer-voters", &text));
-    let warnings = rules(app).policies().warnings(state);
-    let warnings = warnings.iter().map(|warning| Reason::new(warning.code, &warning.text));
+    let warnings = rules(app).warnings(state);
+    let warnings = warnings.iter().map(|(code, text)| Reason::new(code, text));
     let ends = watch::notes(app).into_iter().map(|text| Reason::new("certificate-ends", &text));
     let findings = reported::findings(app).into_iter().map(|it| Reason::new(&it.code, &it.text));
     findings.chain(many).chain(fewer).chain(warnings).chain(ends).collect()
