@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use autopilot::NodeStatus;
 use promoter_plugins::{UpgradeInfo, UpgradeMode, UpgradeStatus};
 
 use super::{Event, World};
@@ -16,6 +17,8 @@ use crate::random::{between, chance};
 const FIRST: u32 = 1;
 /// How long people wait until they look again.
 const AGAIN: Duration = Duration::from_millis(500);
+/// How long gossip shows a server as left after it was forced out.
+const FORCED_OUT: Duration = Duration::from_secs(60);
 /// The most servers that an upgrade begun while things go wrong brings in before they end.
 const SERVERS_MAX: usize = 12;
 
@@ -57,6 +60,18 @@ impl World {
         let Some(leader) = liveness::ready_leader(&self.servers) else { return };
         let Some(pilot) = self.pilot(leader).filter(|pilot| pilot.looks > 0) else { return };
         let Some(info) = self.upgrade_info(pilot) else { return };
+        self.trace(|| {
+            format!("upgrade: {}", self.seen(pilot).map(|seen| seen.summary()).unwrap_or_default())
+        });
+        // The operator forces out a canary that is gone for good, which resumes the upgrade.
+        let lost = self
+            .fleet
+            .gone
+            .iter()
+            .find(|node| info.failed_canary.as_ref() == Some(self.servers[**node].id()));
+        if let Some(lost) = lost.copied() {
+            return self.rumour(None, lost, Some(NodeStatus::Left), FORCED_OUT);
+        }
         match mode {
             UpgradeMode::Rolling => self.restart_next(leader, &info),
             _ if info.status == UpgradeStatus::AwaitServerRemoval => self.take_out_an_old_one(),
@@ -111,10 +126,14 @@ impl World {
         (0..self.servers.len()).filter(|node| !fleet.gone.contains(node) && !fleet.kept_out.contains(node))
     }
 
-    /// Whether no server of an old version is left, or the policies rightly wait, or autopilot takes nobody out.
+    /// Whether no server of an old version is left, or the policies rightly wait. Where autopilot removes no servers, the old
+    /// ones must have lost their votes.
     pub(super) fn is_upgraded(&self, seen: &Seen<'_>) -> bool {
         let cleans = self.options.autopilot.as_ref().is_some_and(|flight| flight.config.cleanup_dead_servers);
-        !cleans || seen.needs_everybody() || !self.living().any(|node| self.is_old(node))
+        let blue_green = self.upgrade_mode() == Some(UpgradeMode::BlueGreen);
+        let remains =
+            |node: usize| cleans || (blue_green && seen.state.voters.contains(self.servers[node].id()));
+        seen.needs_everybody() || !self.living().any(|node| self.is_old(node) && remains(node))
     }
 
     /// Starts another server of the new version while there are fewer than old ones, the dead among the members included, or

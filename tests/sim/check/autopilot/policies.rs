@@ -125,7 +125,30 @@ impl<'a> Seen<'a> {
             Step::Transfer { .. } => self.moves(&planned.reason),
             Step::Demote { .. } | Step::Remove { .. } => Ok(()),
         };
-        verdict.map_err(|why| format!("{}, though {why}: {:?}", planned.step, self.state.voters))
+        verdict.map_err(|why| format!("{}, though {why}: {}", planned.step, self.summary()))
+    }
+
+    /// The members and the policy's status in one line.
+    #[must_use]
+    pub fn summary(&self) -> String {
+        let member = |server: &ServerState| {
+            let health = if server.health.healthy { "" } else { " unhealthy" };
+            let meta: Vec<&str> = server.meta.values().map(String::as_str).collect();
+            format!(
+                "{} {}{health} {} {}",
+                server.id,
+                server.raft_state.as_str(),
+                server.version,
+                meta.join("/")
+            )
+        };
+        let members: Vec<String> = self.state.servers.values().map(member).collect();
+        let details = self
+            .state
+            .details
+            .iter()
+            .filter(|(key, _)| !key.starts_with("warning.") && !key.starts_with("zone."));
+        format!("{}; size {:?}; {:?}", members.join(", "), self.size(), details.collect::<BTreeMap<_, _>>())
     }
 
     fn gains(&self, id: &ServerId, out: Option<&ServerId>) -> Verdict {
@@ -152,7 +175,7 @@ impl<'a> Seen<'a> {
         }
         let voters = self.voters(None).count();
         if self.is_upgraded(UpgradeMode::BlueGreen) && !self.is_new(loser) {
-            self.is_replaced()?;
+            self.is_replaced().or_else(|why| if self.is_surplus(loser) { Ok(()) } else { Err(why) })?;
         } else if self.size().is_none_or(|size| voters <= size) {
             return Err(format!("it is healthy, and {voters} are not too many"));
         }
@@ -161,6 +184,18 @@ impl<'a> Seen<'a> {
             return Err(format!("{after} may fail then, and {before} before"));
         }
         Ok(())
+    }
+
+    /// Whether an old voter goes for another reason than the upgrade: the old voters alone exceed the wanted number, or all
+    /// voters do and this one shares a failure domain with another.
+    fn is_surplus(&self, loser: &ServerState) -> bool {
+        let Some(size) = self.size() else { return false };
+        let voters: Vec<&ServerState> = self.voters(None).collect();
+        let old = voters.iter().filter(|voter| !self.is_new(voter)).count();
+        let (domains, zones) = self.crowds(&voters);
+        let crowded = self.zone(loser).is_some_and(|zone| zones[&zone] > 1)
+            || self.domains(loser).iter().any(|domain| domains[domain] > 1);
+        old > size || (voters.len() == size + 1 && crowded)
     }
 
     /// Whether the voters of the newest version are as many as those of others and lie in as many zones, and one of them has
@@ -228,11 +263,16 @@ impl<'a> Seen<'a> {
         let (new, old): (Vec<_>, Vec<_>) = self.able().partition(|server| self.is_new(server));
         let reach = |servers: &[&ServerState]| {
             let (domains, zones) = self.crowds(servers);
-            (domains.len(), zones.len())
+            let on_level = |level| domains.keys().filter(|path| path.matches('/').count() == level).count();
+            let levels = self.policies.spread.as_ref().map_or(0, |spread| spread.levels.len());
+            (1..=levels).map(on_level).chain([zones.len()]).collect::<Vec<_>>()
         };
-        let ((new_domains, new_zones), (old_domains, old_zones)) = (reach(&new), reach(&old));
-        let needed = if old.len() > 1 { old.len().max(3) } else { 1 };
-        new.len() >= needed && new_domains >= old_domains && new_zones >= old_zones
+        let old_votes = old.iter().any(|server| server.is_voter());
+        let voters = if old_votes { self.voters(None).count() } else { 0 };
+        // A takeover must not lower the number of voters that the cluster had, nor go below the minimum.
+        let had = self.state.stable_size.unwrap_or_default().min(voters);
+        let needed = if old.len() > 1 { old.len().max(3) } else { 1 }.max(had).max(self.min_quorum);
+        new.len() >= needed && reach(&new).into_iter().zip(reach(&old)).all(|(new, old)| new >= old)
     }
 
     /// Whether the votes and the leadership are where the policies want them.
@@ -244,7 +284,7 @@ impl<'a> Seen<'a> {
         if able.is_empty() {
             return Ok(());
         }
-        let told = |sentence: String| Err(format!("{sentence}: {:?} of {able:?}", self.state.voters));
+        let told = |sentence: String| Err(format!("{sentence}: {}", self.summary()));
         let replica = self.state.servers.values().find(|server| server.is_voter() && self.is_replica(server));
         if let Some(replica) = replica.filter(|_| self.state.voters.len() > self.min_quorum.max(2)) {
             return told(format!("{} is a read replica and votes", replica.id));
