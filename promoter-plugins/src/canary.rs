@@ -48,7 +48,8 @@ impl<'a> Canary<'a> {
         }
         // A failed canary loses its vote at once, so non-voters count while no healthy canary votes.
         let mut unhealthy = view.state.servers.values().filter(|server| {
-            let counts = server.is_voter() || (healthy.is_none() && !is_barred(server));
+            let left = server.known && server.node_status == NodeStatus::Left;
+            let counts = server.is_voter() || (healthy.is_none() && !left && !is_barred(server));
             !server.health.healthy && counts && versions.generation(server) == Generation::New
         });
         if let Some(failed) = unhealthy.clone().find(|server| has_failed(server, view)) {

@@ -47,7 +47,12 @@ pub(crate) fn migrate<'a>(
         None => enough(policies, to, field, needed, [&predecessors, &successors]),
     };
     let (chosen, seats) = match ready {
-        Ok(()) => (successors, needed),
+        Ok(()) => {
+            // A new server that votes already keeps its vote.
+            let voting = field.fit.iter().filter(|it| it.is_new() && it.server.is_voter()).count();
+            let seats = needed.max(voting.min(most));
+            (field.choose(seats, Candidate::is_new), seats)
+        }
         Err(_) => meanwhile(field, canary, needed, most),
     };
     (chosen, seats, Migration { to, ready, canary, size })
@@ -57,6 +62,7 @@ pub(crate) fn migrate<'a>(
 fn meanwhile(field: &Field<'_>, canary: Canary<'_>, needed: usize, most: usize) -> (Vec<usize>, usize) {
     let voters = field.fit.iter().filter(|candidate| candidate.server.is_voter());
     let (voters, new) = (voters.clone().count(), voters.filter(|voter| voter.is_new()).count());
+    let needed = needed.max((voters - new).min(most));
     if !matches!(canary, Canary::Off) && new <= 1 {
         let halted = matches!(canary, Canary::Failed(_));
         let mut chosen = field.choose(needed, |it| !it.is_new() && (halted || new == 0 || !it.retired));
@@ -69,8 +75,8 @@ fn meanwhile(field: &Field<'_>, canary: Canary<'_>, needed: usize, most: usize) 
         }
     }
     // An interrupted takeover keeps the votes that it gave. A single surplus vote comes from a move between zones.
-    let interrupted = new > 0 && (field.rules.is_empty() || voters > needed + 1);
-    let seats = if interrupted { needed.max(voters) } else { needed };
+    let interrupted = new > 0 && (field.rules.is_empty() || voters != most + 1);
+    let seats = if interrupted { needed.max(voters) } else { needed.max(voters.min(most)) };
     if matches!(canary, Canary::Off | Canary::Passed) {
         // One more voter than an even number tolerates one more failure.
         let odd = (needed | 1).min(most).min(field.fit.len());

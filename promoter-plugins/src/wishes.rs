@@ -72,7 +72,8 @@ fn lead(changes: &mut Changes, reasons: &Reasons<'_>, turn: Option<&Turn>) {
         changes.transfer_to(&best.id, reasons.demotion(leader));
         return;
     }
-    if !changes.is_empty() {
+    // Demotions come first, unless `min_quorum` forbids them.
+    if !changes.is_empty() && view.state.voters.len() > view.min_quorum {
         return;
     }
     match turn {

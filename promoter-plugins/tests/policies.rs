@@ -320,3 +320,14 @@ fn a_takeover_waits_for_min_quorum_new_servers_and_says_so() {
     assert_eq!(state.details["upgrade.needs"], "1 more healthy server of 1.4.0");
     assert_eq!(policies.upgrade(&state).unwrap().status, UpgradeStatus::AwaitNewVoters);
 }
+
+#[test]
+fn a_demotion_that_min_quorum_forbids_does_not_block_the_leader_preference() {
+    let mut leader = LeaderPreference::default();
+    (leader.preferred, leader.settle) = (vec![Place::Server("n2".into())], Duration::ZERO);
+    let mut policies = Policies::from(leader);
+    policies.read_replicas = true;
+    let three = Situation::new("n1").voter("n2").voter("n3").meta("n3", "read_replica", "true");
+    let planned = three.config(|config| config.min_quorum = 3).round(&policies).plan.step.unwrap();
+    assert_eq!(planned.step.to_string(), "hand leadership to server n2");
+}

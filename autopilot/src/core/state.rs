@@ -64,6 +64,8 @@ pub(super) fn state(
     returning::trust(inputs, config, policy, &mut state);
     describe(inputs, &mut state, policy, &mut said);
     let wanted = state.details.get(State::VOTERS_WANTED).and_then(|text| text.parse::<usize>().ok());
+    // A large cluster keeps an odd size while it is one server short: six would look like two sets of three.
+    let eligible = if eligible > 5 { eligible | 1 } else { eligible };
     let possible = eligible.max(observed.unwrap_or_default());
     state.stable_size = wanted.map(|wanted| wanted.min(possible)).or(observed);
     (state, remembered)
