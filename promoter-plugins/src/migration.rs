@@ -33,7 +33,7 @@ pub(crate) fn migrate<'a>(
     view: &View<'a>,
 ) -> (Vec<usize>, usize, Migration<'a>) {
     let is_rollback = field.voters().any(|voter| versions.is_above_target(voter.server));
-    let size = voters_wanted(field, view, is_rollback);
+    let size = voters_wanted(field, view, is_rollback, versions.upgrade.canary.is_some());
     let most = match field.size {
         Size::Same => field.fit.len() + field.failed.len(),
         Size::All | Size::Odd(_) => field.seats(|_| true),

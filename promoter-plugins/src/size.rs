@@ -10,7 +10,12 @@ use crate::choice::{Candidate, Field, Size, VOTERS_MIN};
 use crate::view::View;
 
 /// The number of voters to keep, not counting a canary or the surplus of a takeover.
-pub(crate) fn voters_wanted(field: &Field<'_>, view: &View<'_>, is_rollback: bool) -> usize {
+pub(crate) fn voters_wanted(
+    field: &Field<'_>,
+    view: &View<'_>,
+    is_rollback: bool,
+    has_canary: bool,
+) -> usize {
     let voters = field.voters().count();
     let new_voters = field.voters().filter(|voter| voter.is_new()).count();
     let old_voters = voters - new_voters;
@@ -20,9 +25,19 @@ pub(crate) fn voters_wanted(field: &Field<'_>, view: &View<'_>, is_rollback: boo
     let all_old = old_voters + old_standbys;
 
     let mut size = remembered(view).unwrap_or(match old_standbys {
-        0 if new < all_old || new == new_voters => odd_at_most(voters).max(old_voters),
+        0 if has_canary && new_voters == 1 && voters.is_multiple_of(2) => old_voters,
+        0 if new < all_old || new == new_voters => voters,
         _ => old_voters.max(new_voters),
     });
+    // An even cluster that is half upgraded looks like the two sets below. An odd size marks it around that point.
+    let all_vote = voters == field.fit.len() + field.failed.len();
+    if all_vote && voters >= 2 * VOTERS_MIN && voters.is_multiple_of(2) && size | 1 == voters | 1 {
+        match new_voters.abs_diff(old_voters) {
+            0 if view.state.stable_size.is_some() => {}
+            0 | 2 => size |= 1,
+            _ => size = voters,
+        }
+    }
     // Two whole sets that both voted, because the policy or the versions were not known in time.
     let doubled = size.is_multiple_of(2) && new_voters >= VOTERS_MIN && new_voters == all_old;
     if doubled {

@@ -107,7 +107,9 @@ fn an_upgrade_that_was_disturbed_ends() {
 fn servers_that_restart_on_a_new_version_keep_their_votes() {
     let all_vote = SERVERS.map(|line| line.replace("standby", "voter"));
     let all_vote: Vec<&str> = all_vote.iter().map(String::as_str).collect();
-    for (seed, (servers, target)) in [(3, None), (5, None), (7, None), (5, Some(5))].into_iter().enumerate() {
+    for (seed, (servers, target)) in
+        [(3, None), (5, None), (7, None), (5, Some(5)), (4, None), (6, None)].into_iter().enumerate()
+    {
         let mut policies = Policies::from(Upgrade::default());
         policies.target = target;
         let mut world = World::new(policies, &all_vote[..servers]);
