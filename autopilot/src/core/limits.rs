@@ -69,9 +69,15 @@ pub(super) fn may_shrink(config: &Config, state: &State) -> Result<(), Reason> {
 }
 
 /// Returns whether the server is an unhealthy voter whose replacement already votes.
+///
+/// A replacement that was promoted before the failure has raised the stable size to an even number. The
+/// remaining voters then tolerate as many failures as all of them did.
 pub(super) fn is_replaced(state: &State, server: &ServerState) -> bool {
-    let voters = state.voters.len();
-    server.is_voter() && !server.health.healthy && state.stable_size.is_some_and(|size| voters > size)
+    let surplus = |size: usize| {
+        let promoted_early = size.is_multiple_of(2) && state.healthy_voters_count() + 1 == size;
+        state.voters.len() > size || promoted_early
+    };
+    server.is_voter() && !server.health.healthy && state.stable_size.is_some_and(surplus)
 }
 
 /// Returns whether the step is part of replacing an unhealthy or lost voter, or an unhealthy leader.

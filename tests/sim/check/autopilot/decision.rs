@@ -71,7 +71,11 @@ pub fn is_repair(state: &State, step: &Step) -> bool {
     match step {
         Step::Promote { .. } => !unhealthy.is_empty() || voters < size,
         Step::Swap { out, .. } => unhealthy.contains(&out),
-        Step::Demote { id } | Step::Remove { id, .. } => unhealthy.contains(&id) && voters > size,
+        Step::Demote { id } | Step::Remove { id, .. } => {
+            let only_one_of_an_even_set =
+                state.stable_size == Some(voters) && voters.is_multiple_of(2) && unhealthy.len() == 1;
+            unhealthy.contains(&id) && (voters > size || only_one_of_an_even_set)
+        }
         Step::Transfer { .. } => state.leader.as_ref().is_some_and(|id| unhealthy.contains(&id)),
     }
 }
