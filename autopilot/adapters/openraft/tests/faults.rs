@@ -1,4 +1,4 @@
-//! Faults on both versions. Apart from the conformance suite, autopilot runs with its defaults.
+//! Faults on both versions. Apart from the conformance suite, autopilot runs at its default intervals.
 
 use std::time::Duration;
 
@@ -52,7 +52,8 @@ pub(crate) fn server(id: &str) -> Server {
 
 pub(crate) async fn start_healthy(servers: &impl Version) -> Supervisor {
     let application = FakeApplication::knowing(&["0", "1", "2", "3"]);
-    application.set_config(Some(Config::default()));
+    application
+        .set_config(Some(Config { last_contact_threshold: Duration::from_secs(2), ..Config::default() }));
     let supervisor = servers.supervise(application);
     sleep(Duration::from_secs(5)).await;
     assert!(supervisor.current().unwrap().state().healthy);

@@ -42,6 +42,7 @@ pub(crate) struct Servers {
 impl Servers {
     async fn start(&self, id: u64) {
         let config = Config {
+            heartbeat_interval: 500,
             election_timeout_min: 3000,
             election_timeout_max: 4000,
             install_snapshot_timeout: 60_000,

@@ -36,7 +36,7 @@ impl Servers {
 
     async fn start(&mut self, id: u64) {
         let config = Config {
-            heartbeat_interval: 100,
+            heartbeat_interval: 500,
             election_timeout_min: 3000,
             election_timeout_max: 4000,
             ..Config::default()
