@@ -235,7 +235,7 @@ async fn an_abandoned_joint_configuration_is_reported_and_finished_once_autopilo
 async fn a_hold_ends_with_a_restart_and_not_with_a_network_fault() {
     let (engine, application, autopilot) = start(&[]).await;
     let boot = |number| {
-        application.know(KnownServer { incarnation: Some(number), ..KnownServer::alive("n2", "n2") })
+        application.know(KnownServer { incarnation: Some(number), ..KnownServer::alive("n2", "n2") });
     };
     boot(1);
     assert!(objections(&autopilot, "n2").await.is_empty());
