@@ -60,7 +60,9 @@ fn exhausted_limits_delay_no_step_of_a_replacement() {
     assert_eq!(step(&replaced, &Replacing), "demote server n3");
     assert_eq!(step(&replaced, &StablePromoter), "remove failed voter n3");
     let promoted_early =
-        replaced.with(|inputs| inputs.memory.stable_size = Some(4)).config(|config| config.min_quorum = 3);
+        three().failed("n3").voter("n4").config(|config| config.min_quorum = 3).with(|inputs| {
+            (inputs.memory.stable_size, inputs.memory.removals) = (Some(4), vec![inputs.now; 5]);
+        });
     assert_eq!(step(&promoted_early, &StablePromoter), "remove failed voter n3");
 }
 

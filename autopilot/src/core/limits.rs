@@ -69,15 +69,17 @@ pub(super) fn may_shrink(config: &Config, state: &State) -> Result<(), Reason> {
 }
 
 /// Returns whether the server is an unhealthy voter whose replacement already votes.
-///
-/// A replacement that was promoted before the failure has raised the stable size to an even number. The
-/// remaining voters then tolerate as many failures as all of them did.
-pub(super) fn is_replaced(state: &State, server: &ServerState) -> bool {
-    let surplus = |size: usize| {
-        let promoted_early = size.is_multiple_of(2) && state.healthy_voters_count() + 1 == size;
-        state.voters.len() > size || promoted_early
-    };
-    server.is_voter() && !server.health.healthy && state.stable_size.is_some_and(surplus)
+fn is_replaced(state: &State, server: &ServerState) -> bool {
+    server.is_voter()
+        && !server.health.healthy
+        && state.stable_size.is_some_and(|size| state.voters.len() > size)
+}
+
+/// Returns whether the server is the only unhealthy one of an even number of stable voters, as when its
+/// replacement was promoted before it stopped. Without it, the others tolerate as many failures as all did.
+fn is_surplus(state: &State, server: &ServerState) -> bool {
+    let size = state.healthy_voters_count() + 1;
+    server.is_voter() && !server.health.healthy && size.is_multiple_of(2) && state.stable_size == Some(size)
 }
 
 /// Returns whether the step is part of replacing an unhealthy or lost voter, or an unhealthy leader.
@@ -114,9 +116,20 @@ pub(super) fn rate(inputs: &Inputs, config: &Config) -> Option<Reason> {
 }
 
 /// Why autopilot may not remove another server, or take its vote for being unhealthy, now.
-pub(super) fn removal_pace(inputs: &Inputs, config: &Config, votes: bool) -> Result<(), Reason> {
+pub(super) fn removal_pace(
+    inputs: &Inputs,
+    config: &Config,
+    state: &State,
+    server: &ServerState,
+) -> Result<(), Reason> {
+    if is_replaced(state, server) {
+        return Ok(());
+    }
+    let votes = server.is_voter();
     let (policy, memory, now) = (&config.removal, &inputs.memory, inputs.now);
-    if let Some(left) = wait(&memory.removals, policy.budget, policy.window, now) {
+    if let Some(left) = wait(&memory.removals, policy.budget, policy.window, now)
+        && !is_surplus(state, server)
+    {
         return Err(Reason::RemovalBudget { left, max: policy.budget, window: policy.window });
     }
     let left = memory.voter_removed_at.map_or(Duration::ZERO, |at| (at + policy.cool_down).since(now));

@@ -101,11 +101,10 @@ fn judge(
             .and_then(|()| corroborated(inputs, input.config, server))
             .and_then(|()| grace(inputs, input, server, policy)),
     };
-    let in_time =
-        surely_dead.clone().and_then(|()| match asked || limits::is_replaced(input.state, server) {
-            true => Ok(()),
-            false => limits::removal_pace(inputs, input.config, server.is_voter()),
-        });
+    let in_time = surely_dead.clone().and_then(|()| match asked {
+        true => Ok(()),
+        false => limits::removal_pace(inputs, input.config, input.state, server),
+    });
     let cause = if server.known { Reason::Failed { status: server.node_status } } else { Reason::Stale };
     let replaceable =
         (server.is_voter() && may_go.is_ok() && surely_dead.is_ok()).then(|| (class, cause.clone()));
@@ -126,10 +125,7 @@ pub(super) fn vote_lost(
         return Ok(());
     }
     witnessed(inputs, input.config, server)?;
-    match limits::is_replaced(input.state, server) {
-        true => Ok(()),
-        false => limits::removal_pace(inputs, input.config, true),
-    }
+    limits::removal_pace(inputs, input.config, input.state, server)
 }
 
 /// Checks that enough witnesses confirm the failure. They are only asked about a server that the application
