@@ -112,6 +112,35 @@ impl<'a> Field<'a> {
 
     /// Who of these takes the seats, as places in `fit`, in its order.
     pub(crate) fn choose(&self, seats: usize, among: impl Fn(&Candidate<'a>) -> bool) -> Vec<usize> {
+        self.choose_from(None, seats, among)
+    }
+
+    /// Chooses among the new servers, in as many domains as the predecessors if it finds such a set.
+    ///
+    /// Where zones and other domains overlap, moving one vote at a time can end in a local optimum. The search then
+    /// restarts from each of the first candidates.
+    pub(crate) fn choose_successors(&self, seats: usize, predecessors: &[usize]) -> Vec<usize> {
+        const RESTARTS_MAX: usize = 16;
+        let first = self.choose(seats, Candidate::is_new);
+        if self.rules.len() < 2 || self.is_as_spread(&first, predecessors) {
+            return first;
+        }
+        let starts = (0..self.fit.len()).filter(|at| self.fit[*at].is_new()).take(RESTARTS_MAX);
+        let mut others = starts.map(|start| self.choose_from(Some(start), seats, Candidate::is_new));
+        others.find(|chosen| self.is_as_spread(chosen, predecessors)).unwrap_or(first)
+    }
+
+    /// Whether `chosen` covers as many domains as `other` on every level.
+    pub(crate) fn is_as_spread(&self, chosen: &[usize], other: &[usize]) -> bool {
+        self.reach(chosen).into_iter().zip(self.reach(other)).all(|(own, other)| own >= other)
+    }
+
+    fn choose_from(
+        &self,
+        start: Option<usize>,
+        seats: usize,
+        among: impl Fn(&Candidate<'a>) -> bool,
+    ) -> Vec<usize> {
         let pool: Vec<usize> = (0..self.fit.len()).filter(|at| among(&self.fit[*at])).collect();
         if pool.len() <= seats {
             return pool;
@@ -119,9 +148,12 @@ impl<'a> Field<'a> {
         let domains = self.fit.iter().flat_map(|candidate| &candidate.domains).max().map_or(0, |max| max + 1);
         let (counts, taken) = (vec![0; domains], BTreeSet::new());
         let mut seating = Seating { field: self, seats, counts, taken };
-        let voters = pool.partition_point(|at| self.fit[*at].server.is_voter());
-        seating.fill(&pool[..voters]);
-        seating.fill(&pool[voters..]);
+        let rest = pool.iter().filter(|at| Some(**at) != start);
+        let (voters, standbys): (Vec<usize>, Vec<usize>) =
+            rest.partition(|at| self.fit[**at].server.is_voter());
+        for group in [start.as_slice(), &voters, &standbys] {
+            seating.fill(group);
+        }
         seating.improve(&pool);
         seating.taken.into_iter().collect()
     }

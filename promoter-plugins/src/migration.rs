@@ -33,14 +33,14 @@ pub(crate) fn migrate<'a>(
     view: &View<'a>,
 ) -> (Vec<usize>, usize, Migration<'a>) {
     let is_rollback = field.voters().any(|voter| versions.is_above_target(voter.server));
-    let size = voters_wanted(field, view, is_rollback, versions.upgrade.canary.is_some());
+    let size = voters_wanted(field, view, versions, is_rollback);
     let most = match field.size {
         Size::Same => field.fit.len() + field.failed.len(),
         Size::All | Size::Odd(_) => field.seats(|_| true),
     };
     let needed = size.max(view.min_quorum).min(most);
     let predecessors = field.choose(needed, |candidate| !candidate.is_new());
-    let successors = field.choose(needed, Candidate::is_new);
+    let successors = field.choose_successors(needed, &predecessors);
     let canary = Canary::new(versions, field, view, is_rollback);
     let ready = match canary.obstacle(versions, to).or_else(|| unknown_version(field)) {
         Some(obstacle) => Err(obstacle),
@@ -51,7 +51,7 @@ pub(crate) fn migrate<'a>(
             // A new server that votes already keeps its vote.
             let voting = field.fit.iter().filter(|it| it.is_new() && it.server.is_voter()).count();
             let seats = needed.max(voting.min(most));
-            (field.choose(seats, Candidate::is_new), seats)
+            (field.choose_successors(seats, &predecessors), seats)
         }
         Err(_) => meanwhile(field, canary, needed, most),
     };
@@ -103,9 +103,8 @@ fn enough(
     needed: usize,
     [predecessors, successors]: [&[usize]; 2],
 ) -> Result<(), String> {
-    let mut reaches = field.reach(successors).into_iter().zip(field.reach(predecessors));
     let missing = needed.saturating_sub(successors.len());
-    if missing == 0 && reaches.all(|(new, old)| new >= old) {
+    if missing == 0 && field.is_as_spread(successors, predecessors) {
         return Ok(());
     }
     let mut by_zone: BTreeMap<&str, (usize, usize)> = BTreeMap::new();

@@ -4,18 +4,22 @@
 //! takeover, or a cluster of five whose servers are replaced one by one. So the policy has autopilot carry the
 //! number from round to round and from leader to leader, through [`State::VOTERS_WANTED`].
 
+use std::collections::BTreeMap;
+
 use autopilot::State;
 
-use crate::choice::{Candidate, Field, Size, VOTERS_MIN};
+use crate::choice::{Candidate, Field, Generation, Size, VOTERS_MIN};
+use crate::upgrade::Versions;
 use crate::view::View;
 
 /// The number of voters to keep, not counting a canary or the surplus of a takeover.
 pub(crate) fn voters_wanted(
     field: &Field<'_>,
     view: &View<'_>,
+    versions: &Versions<'_>,
     is_rollback: bool,
-    has_canary: bool,
 ) -> usize {
+    let has_canary = versions.upgrade.canary.is_some();
     let voters = field.voters().count();
     let new_voters = field.voters().filter(|voter| voter.is_new()).count();
     let old_voters = voters - new_voters;
@@ -47,6 +51,13 @@ pub(crate) fn voters_wanted(
     if !is_rollback && field.size != Size::Same && (sized || new_voters == 0) {
         size = size.max(odd_at_most(old));
     }
+    // A takeover replaces every healthy voter of the version in service, even if their number is even.
+    size = size.max(match field.size {
+        _ if is_rollback => 0,
+        Size::Odd(wished) => largest_old_group(field, versions).min(wished),
+        Size::All => largest_old_group(field, versions),
+        Size::Same => 0,
+    });
     if old_voters == 0 {
         size = size.max(odd_at_most(if sized { new } else { new.min(VOTERS_MIN).max(voters) }));
     }
@@ -61,6 +72,15 @@ pub(crate) fn voters_wanted(
         Size::All | Size::Same => size,
     }
     .max(1)
+}
+
+/// The largest number of healthy voters that run the same old version.
+fn largest_old_group(field: &Field<'_>, versions: &Versions<'_>) -> usize {
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    for voter in field.fit.iter().filter(|it| it.generation == Generation::Old && it.server.is_voter()) {
+        *counts.entry(versions.text(voter.server)).or_default() += 1;
+    }
+    counts.into_values().max().unwrap_or(0)
 }
 
 /// The number from the previous round. A wrapper that drops the state details has none: there the stable size

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use promoter_plugins::{Policies, Upgrade, Zones};
+use simulation::options::Options;
 use simulation::pilot::{Policy, ReadyMade};
+use simulation::swarm::run;
 use simulation::world::World;
 
 use crate::{commit, seconds};
@@ -134,5 +136,15 @@ fn an_upgrade_in_place_costs_nobody_the_vote() {
             assert_eq!(world.count("autopilot: demotions"), 0);
             world.settles();
         }
+    }
+}
+
+/// In the first two runs, an even number of old servers vote when the takeover begins. In the third, zones and regions overlap
+/// so that only one set of new servers covers both.
+#[test]
+fn a_takeover_replaces_every_old_voter_and_finds_the_servers_that_cover_all_domains() {
+    for seed in [2_612_252_484, 2_612_252_533, 2_612_250_787] {
+        let failure = run(Options::governed(seed, 6_000)).failure;
+        assert!(failure.is_none(), "seed {seed}: {failure:?}");
     }
 }
