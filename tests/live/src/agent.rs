@@ -30,6 +30,15 @@ pub fn binary() -> &'static Path {
         // With an example besides, cargo builds it from the very parts that `cargo test --workspace` has built already.
         build.args(["build", "--quiet", "--workspace", "--bin", "autopilot", "--example", "growth"]);
         build.current_dir(env!("CARGO_MANIFEST_DIR")).stdin(Stdio::null());
+        // Cargo sets these for the test. The build script of ring watches them, so they would cause a full rebuild.
+        for (name, _) in std::env::vars_os() {
+            if ["CARGO_PKG_", "CARGO_MANIFEST_"]
+                .iter()
+                .any(|prefix| name.to_string_lossy().starts_with(prefix))
+            {
+                build.env_remove(name);
+            }
+        }
         if folder.ends_with("release") {
             build.arg("--release");
         }
