@@ -65,7 +65,11 @@ fn check(path: &str) -> usize {
     for asked in 0..3 {
         // Long, for leadership to be handed over within it on a busy machine.
         let patient = ["--raft-election-timeout", "2s"];
-        let cluster = Cluster::start_placed(3, |_, agent| agent.flags.extend(patient.map(str::to_owned)));
+        let cluster = Cluster::start_placed(3, |number, agent| {
+            agent.flags.extend(patient.map(str::to_owned));
+            // The runbook for zones assumes that every server has one.
+            agent.flags.extend(path.ends_with("operations.md").then(|| format!("--zone=zone-{number}")));
+        });
         for example in &found {
             cluster.settle();
             let places = Places {
