@@ -32,7 +32,11 @@ pub(crate) fn changes(policies: &Policies, input: &PromoterInput<'_>) -> Changes
     let voters = input.state.voters.iter().rev().filter_map(|id| input.state.server(id));
     let needless = voters.filter(|voter| !voter.is_leader() && !goal.votes(&voter.id) && !ordered(voter));
     let (healthy, failed): (Vec<_>, Vec<_>) = needless.partition(|voter| voter.health.healthy);
+    // An unhealthy leader, or a server in maintenance, keeps its seat. A surplus voter covers for it, where its
+    // demotion would not lower the quorum.
+    let covers = view.state.voters.len() % 2 == 1 && goal.chosen().any(|it| !it.server.health.healthy);
     let losers = match (settled, failed.is_empty()) {
+        (true, true) if covers => Vec::new(),
         (true, true) => healthy,
         (false, _) if !replaceable => Vec::new(),
         _ => failed,

@@ -148,3 +148,9 @@ fn a_takeover_replaces_every_old_voter_and_finds_the_servers_that_cover_all_doma
         assert!(failure.is_none(), "seed {seed}: {failure:?}");
     }
 }
+
+#[test]
+fn an_old_voter_stays_while_the_leader_of_the_new_version_is_unhealthy() {
+    let failure = run(Options::governed(2_612_281_527, 6_000)).failure;
+    assert!(failure.is_none(), "{failure:?}");
+}
