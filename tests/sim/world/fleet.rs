@@ -567,7 +567,8 @@ impl World {
             if last.is_ok()
                 && let Some(seen) = world.seen(pilot)
             {
-                let upgraded = world.is_upgraded(&seen);
+                // The empty state before a new leader's first round would pass every check.
+                let upgraded = !seen.state.is_empty() && world.is_upgraded(&seen);
                 last = if upgraded { seen.at_rest() } else { Err("the upgrade is not over".to_owned()) };
             }
             last.is_ok()
