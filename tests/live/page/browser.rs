@@ -26,13 +26,13 @@ pub(super) struct Browser {
 }
 
 impl Browser {
-    /// Debian's package, if it is installed.
-    pub(super) fn is_there() -> bool {
-        let version = Command::new("chromium").arg("--version").stdout(Stdio::null()).status();
-        version.is_ok_and(|status| status.success())
-    }
-
     pub(super) fn start() -> Self {
+        // Without this check, opening the pipes below would block forever.
+        let version = Command::new("chromium").arg("--version").stdout(Stdio::null()).status();
+        assert!(
+            version.is_ok_and(|status| status.success()),
+            "chromium is missing; install Debian's package"
+        );
         let folder = TempDir::new().expect("a temporary folder");
         let [commands, answers] = ["commands", "answers"].map(|name| folder.path().join(name));
         assert!(Command::new("mkfifo").args([&commands, &answers]).status().expect("mkfifo").success());

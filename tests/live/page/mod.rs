@@ -1,7 +1,7 @@
-//! The page at `/ui/` in a real browser. Without Debian's package `chromium` the test says that it was skipped; with
-//! `LIVE_BROWSER=required` it fails. `LIVE_PICTURES=FOLDER` keeps pictures of the page, to be looked at.
+//! The web UI in a real browser, Debian's package `chromium`. `LIVE_PICTURES=FOLDER` keeps screenshots.
 
 mod browser;
+mod status;
 
 use browser::Browser;
 use live_tests::http::{get, put};
@@ -30,12 +30,8 @@ fn wait_for_text(browser: &mut Browser, texts: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs Chromium"]
 fn the_page_shows_the_cluster_takes_orders_and_runs_nothing_that_users_wrote() {
-    if !Browser::is_there() {
-        let required = std::env::var("LIVE_BROWSER").is_ok_and(|value| value == "required");
-        assert!(!required, "there is no chromium; install Debian's package");
-        return eprintln!("skipped: there is no chromium; install Debian's package to test the page");
-    }
     let cluster = Cluster::start_placed(3, |number, agent| {
         let zone = ["east", "west"][number % 2].to_owned();
         agent.flags = vec!["--zone".to_owned(), zone, "--meta".to_owned(), format!("note={TRAP}")];

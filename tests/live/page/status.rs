@@ -1,0 +1,231 @@
+//! What the web UI reports during outages, without a valid token, and after failed actions.
+
+use std::process::Command;
+
+use live_tests::agent::{binary, run};
+use live_tests::{Agent, Cluster, wait};
+use tempfile::TempDir;
+
+use super::browser::Browser;
+use super::{keep_picture, wait_for_text};
+
+const WELL: &str = "All is well";
+
+fn open(agent: &Agent) -> Browser {
+    let mut browser = Browser::start();
+    browser.resize(1280, 900);
+    browser.visit(&agent.url("/ui/"));
+    browser
+}
+
+/// Waits until both the headline and the tab title contain `text`.
+fn wait_for_headline(browser: &mut Browser, text: &str) {
+    wait(text, || {
+        let shown = browser.run("[document.querySelector('h1')?.innerText, document.title]");
+        let [headline, title] = [0, 1].map(|index| shown[index].as_str().unwrap_or_default());
+        if !headline.contains(text) || !title.contains(text) {
+            return Err(shown.to_string());
+        }
+        assert_eq!(title.contains('✓'), text == WELL, "{title}");
+        Ok(())
+    });
+}
+
+fn assert_stale(browser: &mut Browser) {
+    let marked = "[...document.querySelectorAll('header, main > section')]\
+        .every((part) => /Stale: last updated \\d.* ago/.test(part.innerText))";
+    assert_eq!(browser.run(marked), true, "every section shows the age of its data");
+    assert_eq!(browser.run("document.body.innerText.includes('✓')"), false);
+}
+
+/// Replaces the response to requests whose URL contains `part` with a JavaScript expression, in which `real()` sends the request.
+fn intercept(browser: &mut Browser, part: &str, response: &str) {
+    browser.run(&format!(
+        "window.original ??= fetch; window.fetch = async (url, options) => {{
+            const real = () => original(url, options);
+            return url.includes('{part}') ? {response} : real();
+        }}"
+    ));
+}
+
+fn press(browser: &mut Browser, label: &str) {
+    wait(label, || {
+        let pressed = browser.run(&format!(
+            "[...document.querySelectorAll('button:enabled')].filter((button) => button.innerText === '{label}')
+                .slice(0, 1).map((button) => button.click()).length"
+        ));
+        if pressed == 1 { Ok(()) } else { Err("no such button".to_owned()) }
+    });
+}
+
+#[test]
+#[ignore = "needs Chromium"]
+fn outages_are_headlined_and_old_data_is_marked_stale() {
+    let mut cluster = Cluster::start(3);
+    let mut browser = open(&cluster.agents[0]);
+    wait_for_headline(&mut browser, WELL);
+
+    cluster.agents[1].kill();
+    cluster.agents[2].kill();
+    wait_for_headline(&mut browser, "No leader");
+    assert_stale(&mut browser);
+    keep_picture(&mut browser, "no-leader.png");
+
+    cluster.restart(1);
+    cluster.restart(2);
+    wait_for_headline(&mut browser, WELL);
+
+    cluster.agents[0].signal("STOP");
+    wait_for_headline(&mut browser, "This server is unreachable");
+    assert_stale(&mut browser);
+    cluster.agents[0].signal("CONT");
+    wait_for_headline(&mut browser, WELL);
+
+    cluster.agents[0].kill();
+    wait_for_headline(&mut browser, "This server is unreachable");
+    assert_stale(&mut browser);
+}
+
+#[test]
+#[ignore = "needs Chromium"]
+fn all_is_well_needs_a_current_healthy_state_without_notes() {
+    let cluster = Cluster::start(1);
+    let mut browser = open(&cluster.agents[0]);
+    wait_for_headline(&mut browser, WELL);
+    for (change, headline) in [
+        ("Healthy: false", "The cluster is not healthy"),
+        ("Notes: [{Code: 'nospace', Text: 'an alarm'}]", "One note needs attention"),
+        ("Notes: [{Code: 'out-of-space', Text: 'n1 is full'}]", "Out of disk space"),
+    ] {
+        let response = format!("Response.json({{...await (await real()).json(), {change}}})");
+        intercept(&mut browser, "autopilot/state", &response);
+        wait_for_headline(&mut browser, headline);
+    }
+
+    // One request hangs, and none fails.
+    intercept(
+        &mut browser,
+        "agent/history",
+        "new Promise((resolve) => { window.release = resolve; }).then(real)",
+    );
+    wait_for_headline(&mut browser, "No current data");
+    assert_stale(&mut browser);
+    browser.run("window.fetch = original; window.release?.()");
+    wait_for_headline(&mut browser, WELL);
+
+    // The tab returns after an hour without timers. The headline changes before any response can arrive.
+    let shown = browser.run(
+        "const clock = Date.now; Date.now = () => clock() + 3600000;
+        document.dispatchEvent(new Event('visibilitychange')); document.querySelector('header').innerText",
+    );
+    let shown = shown.as_str().expect("text");
+    assert!(!shown.contains(WELL) && shown.contains("last updated 1h"), "{shown}");
+    wait_for_headline(&mut browser, WELL);
+}
+
+#[test]
+#[ignore = "needs Chromium"]
+fn maintenance_is_shown_as_scheduled_until_it_starts() {
+    let cluster = Cluster::start(3);
+    for window in ["server=n2&in=2h&for=30m", "in=5h&for=1h"] {
+        let path = format!("/v1/operator/autopilot/maintenance?{window}");
+        assert_eq!(cluster.agents[0].ask("PUT", &path, b"").map(|response| response.status), Ok(200));
+    }
+    let mut browser = open(&cluster.agents[0]);
+    wait_for_text(
+        &mut browser,
+        &["lasts 30m)", "Whole cluster: Maintenance scheduled by operator (starts in "],
+    );
+    assert_eq!(
+        browser.run("document.querySelector('#zones').innerText.includes('Maintenance scheduled')"),
+        true
+    );
+    assert_eq!(browser.run("document.body.innerText.includes('In maintenance')"), false);
+
+    let started = cluster.agents[0].ask("PUT", "/v1/operator/autopilot/maintenance?server=n3", b"");
+    assert_eq!(started.map(|response| response.status), Ok(200));
+    wait_for_text(&mut browser, &["In maintenance by"]);
+    keep_picture(&mut browser, "maintenance.png");
+}
+
+#[test]
+#[ignore = "needs Chromium"]
+fn a_failed_action_is_reported_as_not_done_only_if_that_is_known() {
+    let cluster = Cluster::start(1);
+    let mut browser = open(&cluster.agents[0]);
+    wait_for_headline(&mut browser, WELL);
+    browser.run("document.getElementById('hand').open = true");
+    for (response, expected) in [
+        (
+            "new Response('lost', {status: 500, headers: {'X-Autopilot-Outcome': 'unknown'}})",
+            "Outcome unknown",
+        ),
+        ("new Response('busy', {status: 503, headers: {'X-Autopilot-Not-Applied': '1'}})", "Not done: busy"),
+        ("Promise.reject(new TypeError('connection reset'))", "Outcome unknown"),
+        ("new Response('conflict', {status: 409})", "Not done: conflict"),
+        ("new Response('gateway timeout', {status: 504})", "Outcome unknown"),
+    ] {
+        intercept(&mut browser, "autopilot/cordon", response);
+        press(&mut browser, "Cordon");
+        wait_for_text(&mut browser, &[expected]);
+    }
+
+    // Under a sub-path, requests stay below it.
+    browser.run("history.replaceState(null, '', '/prefix/ui/')");
+    intercept(
+        &mut browser,
+        "autopilot/cordon",
+        "new Response(new URL(url, location).pathname, {status: 404})",
+    );
+    press(&mut browser, "Cordon");
+    wait_for_text(&mut browser, &["Not done: /prefix/v1/operator/autopilot/cordon"]);
+}
+
+fn enter_token(browser: &mut Browser, token: &str) {
+    assert_eq!(browser.run("document.getElementById('token').checkVisibility()"), true);
+    browser.run(&format!("document.getElementById('token').value = '{token}'"));
+    press(browser, "Use token");
+}
+
+#[test]
+#[ignore = "needs Chromium"]
+fn a_token_is_requested_when_it_is_missing_insufficient_or_revoked() {
+    let folder = TempDir::new().expect("a temporary folder");
+    let create = |arguments: &[&str]| {
+        let output =
+            run(Command::new(binary()).current_dir(folder.path()).args(["token", "new"]).args(arguments));
+        let token = std::fs::read_to_string(folder.path().join(format!("{}.token", arguments[0])));
+        (String::from_utf8(output.stdout).expect("text"), token.expect("a token").trim().to_owned())
+    };
+    let (servers_entry, _) = create(&["servers", "--servers"]);
+    let (viewer_entry, viewer) = create(&["viewer"]);
+    let (ops_entry, ops) = create(&["ops", "--write", "", "--operate"]);
+    let config = folder.path().join("agent.toml");
+    std::fs::write(&config, format!("{servers_entry}\n{viewer_entry}\n{ops_entry}")).expect("written");
+    let cluster = Cluster::start_placed(1, |_, agent| {
+        agent.flags = vec!["--config".to_owned(), config.display().to_string()];
+        agent.access.token = Some(ops.clone());
+    });
+
+    let mut browser = open(&cluster.agents[0]);
+    wait_for_headline(&mut browser, "A token is required");
+    keep_picture(&mut browser, "token.png");
+    enter_token(&mut browser, "not a token…");
+    wait_for_headline(&mut browser, "The token was rejected");
+    enter_token(&mut browser, &viewer);
+    wait_for_headline(&mut browser, WELL);
+
+    browser.run("document.getElementById('hand').open = true");
+    press(&mut browser, "Cordon");
+    wait_for_text(&mut browser, &["Not done: Permission denied"]);
+    enter_token(&mut browser, &ops);
+    press(&mut browser, "Cordon");
+    wait_for_text(&mut browser, &["Cordoned by"]);
+
+    std::fs::write(&config, format!("{servers_entry}\n{viewer_entry}")).expect("written");
+    cluster.agents[0].signal("HUP");
+    wait_for_headline(&mut browser, "The token was rejected");
+    assert_stale(&mut browser);
+    enter_token(&mut browser, &viewer);
+    wait_for_headline(&mut browser, WELL);
+}
