@@ -1,7 +1,19 @@
-# Alerting rules for Prometheus. Each job is taken for one cluster. docs/operations.md says how to fetch the figures.
+# Alerting rules for Prometheus. Each job is one cluster. docs/operations.md has the scrape configuration.
 groups:
   - name: autopilot
     rules:
+      # The jobs that are clusters, by name or by their metrics. A job is remembered for a day after its targets disappear.
+      - record: job:autopilot:known
+        expr: |
+          group by (job) (last_over_time(up{job=~"autopilot.*"}[1d]))
+          or group by (job) (last_over_time(autopilot_short_of_room[1d]))
+      - alert: AllServersDown
+        expr: (job:autopilot:known unless on (job) up == 1) or absent(job:autopilot:known)
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: No server of {{ or $labels.job "any cluster" }} can be scraped
+          action: Start the servers. If they are running, check the targets page of Prometheus for discovery, TLS and token errors.
       - alert: NoLeader
         expr: sum by (job) (consul_server_isLeader) == 0
         for: 30s
@@ -24,14 +36,24 @@ groups:
           summary: A server of {{ $labels.job }} is not healthy
           action: Run "autopilot operator autopilot state"; it says which one, and why.
       - alert: ServerSilent
-        expr: up{job="autopilot"} == 0
+        expr: up == 0 and on (job) job:autopilot:known
         for: 2m
         labels: { severity: warning }
         annotations:
           summary: '{{ $labels.instance }} does not answer'
           action: Start it again, or replace it.
+      # increase() misses the first value of a series, so this sums the increase of each minute. The previous value is the one of a
+      # minute ago or, after failed scrapes, the last one seen. A new or reset series counts in full, except on a target's first scrape.
+      # "+ 0" drops the metric name, as the subtraction does, so that both branches give the same series.
       - alert: LeadersChangeOften
-        expr: sum by (job) (increase(consul_raft_state_leader[15m])) > 3
+        expr: |
+          sum by (job) (sum_over_time((
+            consul_raft_state_leader - (
+              consul_raft_state_leader offset 1m
+              or last_over_time(consul_raft_state_leader[1d] offset 1m) unless on (job, instance) up offset 1m == 1
+            ) >= 0
+            or consul_raft_state_leader + 0 and on (job, instance) up offset 1m
+          )[15m:1m])) > 3
         labels: { severity: warning }
         annotations:
           summary: '{{ $labels.job }} got a new leader {{ $value | humanize }} times in 15 minutes'
@@ -50,14 +72,22 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} has no room for more data'
           action: Delete keys, or other files on its disk.
+      # Counted as in LeadersChangeOften: each series first appears with its first event.
       - alert: AutopilotFails
-        expr: sum by (job, reason) (increase(autopilot_events{kind="failed"}[15m])) > 3
+        expr: |
+          sum by (job, reason) (sum_over_time((
+            autopilot_events{kind="failed"} - (
+              autopilot_events{kind="failed"} offset 1m
+              or last_over_time(autopilot_events{kind="failed"}[1d] offset 1m) unless on (job, instance) up offset 1m == 1
+            ) >= 0
+            or autopilot_events{kind="failed"} + 0 and on (job, instance) up offset 1m
+          )[15m:1m])) > 3
         labels: { severity: warning }
         annotations:
           summary: 'Autopilot of {{ $labels.job }} cannot do what it decided: {{ $labels.reason }}'
           action: Run "autopilot operator autopilot events --audit".
       - alert: ForeignGossip
-        expr: sum by (instance, reason) (rate(autopilot_gossip_refused[5m])) > 0
+        expr: sum by (job, instance, reason) (rate(autopilot_gossip_refused[5m])) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -67,5 +97,13 @@ groups:
         expr: consul_agent_tls_cert_expiry < 14 * 86400
         labels: { severity: warning }
         annotations:
-          summary: The certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}
-          action: Give the server a new one, and send it SIGHUP.
+          summary: A certificate in the chain of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}
+          action: Replace the certificate files. The server reloads them automatically.
+      - alert: LogLinesDropped
+        expr: |
+          increase(autopilot_log_lines_dropped[15m]) > 0
+          or (autopilot_log_lines_dropped > 0 unless last_over_time(autopilot_log_lines_dropped[1d] offset 15m))
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $labels.instance }} dropped log lines'
+          action: Check the program or disk that receives its standard error. It is stalled or too slow.
