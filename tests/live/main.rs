@@ -13,6 +13,7 @@ mod faults;
 mod linearizable;
 mod locked;
 mod mixed;
+mod monitoring;
 mod operators;
 mod page;
 mod released;
