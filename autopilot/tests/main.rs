@@ -20,8 +20,3 @@ mod round;
 mod safety;
 mod steady;
 mod succession;
-
-/// Whether the slow tests run too: with `FULL=1`, as in `.ci/run`.
-fn full() -> bool {
-    std::env::var_os("FULL").is_some()
-}

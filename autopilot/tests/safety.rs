@@ -526,42 +526,32 @@ fn no_step_under_a_healthy_leader_costs_the_quorum() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_step_under_a_leader_that_hears_itself_late_costs_the_quorum() {
-    if !crate::full() {
-        return;
-    }
     visit_all(Doubtful);
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_step_under_a_silent_leader_costs_the_quorum() {
-    if !crate::full() {
-        return;
-    }
     visit_all(Silent);
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_step_under_a_leader_measured_far_behind_costs_the_quorum() {
-    if !crate::full() {
-        return;
-    }
     visit_all(Lagging);
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_step_under_a_leader_called_failed_costs_the_quorum() {
-    if !crate::full() {
-        return;
-    }
     visit_all(Failed);
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_step_under_a_leader_that_said_it_left_costs_the_quorum() {
-    if !crate::full() {
-        return;
-    }
     visit_all(Left);
 }
 
@@ -571,10 +561,8 @@ fn no_step_under_a_leader_unknown_to_the_application_costs_the_quorum() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_step_under_a_leader_of_unknown_status_costs_the_quorum() {
-    if !crate::full() {
-        return;
-    }
     visit_all(Unknown);
 }
 

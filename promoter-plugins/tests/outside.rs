@@ -38,10 +38,8 @@ promoter_conformance(&promoter_plugins::ReadReplicas::with_inner(OnePerRack));
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_policies_of_the_documentation_work_in_another_workspace() {
-    if std::env::var_os("FULL").is_none() {
-        return;
-    }
     let repository = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the repository");
     let folder = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("outside");
     fs::create_dir_all(folder.join("src")).unwrap();

@@ -34,8 +34,3 @@ mod tcp_cluster;
 #[cfg(feature = "tls")]
 mod tls;
 mod wire_vectors;
-
-/// Whether the slow tests run too: with `FULL=1`, as in `.ci/run`.
-fn full() -> bool {
-    std::env::var_os("FULL").is_some()
-}

@@ -561,10 +561,8 @@ fn a_large_state_reaches_the_disk_while_it_is_written() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn d05_a_crash_leaves_the_newest_finished_snapshot_or_a_whole_newer_one() {
-    if !crate::full() {
-        return;
-    }
     for operations in 0.. {
         let mut ended = false;
         for outcome in outcomes() {
@@ -630,10 +628,8 @@ fn parts(fs: &MemoryFileSystem) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_crash_leaves_a_true_part_of_an_incoming_snapshot_or_none() {
-    if !crate::full() {
-        return;
-    }
     for operations in 0.. {
         let mut ended = false;
         for outcome in outcomes() {

@@ -8,7 +8,6 @@ use std::process::Command;
 
 use simulation::defects::{self, Found};
 use simulation::mutant::Mutant;
-use simulation::swarm::is_thorough;
 use simulation::switch::PLANTED;
 use simulation::world::World;
 
@@ -422,13 +421,14 @@ fn spoils(defect: &str, story: &str, silent: bool) -> bool {
 
 /// A checker finds some defects in any story, even where nothing happens. Those have to spoil what a story itself asserts.
 #[test]
+#[ignore = "slow without the sim profile"]
 fn every_defect_spoils_the_story_that_retells_it() {
     let mut missed = Vec::new();
     let mut common = BTreeMap::new();
     for (story, defects) in FOUND {
         for defect in *defects {
             let mutant = Mutant::named(defect).unwrap_or_else(|| panic!("there is no defect {defect}"));
-            if !mutant.is_here() || !is_thorough() {
+            if !mutant.is_here() {
                 continue;
             }
             let flown = FLOWN.iter().any(|module| story.starts_with(module));
@@ -439,6 +439,7 @@ fn every_defect_spoils_the_story_that_retells_it() {
             }
         }
     }
+    assert!(!common.is_empty(), "this build has none of the defects");
     assert!(missed.is_empty(), "{}", missed.join("\n"));
 }
 
@@ -451,10 +452,9 @@ fn play(defect: usize) -> String {
 }
 
 #[test]
+#[ignore = "needs the build with planted defects that `cargo sim planted` makes"]
 fn every_defect_of_a_policy_spoils_the_stories_of_the_policies() {
-    if !PLANTED || !is_thorough() {
-        return;
-    }
+    assert!(std::hint::black_box(PLANTED), "run this test through `cargo sim planted test`");
     assert!(play(0).contains("test result: ok"), "they fail without a defect");
     let missed = PLAYED.iter().filter(|name| !play(defects::number(name)).contains("test result: FAILED"));
     assert_eq!(missed.collect::<Vec<_>>(), Vec::<&&str>::new());

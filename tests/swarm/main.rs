@@ -4,18 +4,20 @@ mod regions;
 
 use std::sync::LazyLock;
 
-use simulation::coverage::regions::AUTOPILOT;
 use simulation::mutant::Mutant;
 use simulation::options::Options;
-use simulation::swarm::{
-    Totals, caused_by_defect, hunt, hunt_by, is_thorough, run, some_of, swarm, swarm_of,
-};
+use simulation::swarm::{Totals, caused_by_defect, hunt, hunt_by, run, some_of, swarm, swarm_of};
 
 const EVENTS: u64 = 2500;
 
 /// What the fixed seeds came to.
 static FIXED: LazyLock<Totals> =
     LazyLock::new(|| swarm(1_000_000..1_000_000 + some_of(400), EVENTS, 2, |_| {}));
+
+/// The same with autopilot.
+static FIXED_WITH_AUTOPILOT: LazyLock<Totals> = LazyLock::new(|| {
+    swarm_of(1_000_000..1_000_000 + some_of(100), 2, |seed| Options::flown(seed, EVENTS), |_| {})
+});
 
 #[test]
 fn no_invariant_breaks_under_the_fixed_seeds() {
@@ -32,32 +34,11 @@ fn no_invariant_breaks_under_the_fixed_seeds() {
         })
         .collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
-    if !is_thorough() {
-        return;
-    }
-    for rare in [
-        "crashes",
-        "torn writes",
-        "truncations",
-        "compactions",
-        "snapshots installed",
-        "partitions",
-        "one-way cuts",
-        "changes of members committed",
-        "transfers done",
-        "reads confirmed",
-        "reads confirmed for followers",
-        "refused: leadership lost",
-        "commands with unknown fate",
-    ] {
-        assert!(totals.coverage.get(rare).is_some_and(|count| *count > 0), "the seeds never reach: {rare}");
-    }
 }
 
 #[test]
 fn no_rule_of_autopilot_breaks_under_the_fixed_seeds() {
-    let totals =
-        swarm_of(1_000_000..1_000_000 + some_of(100), 2, |seed| Options::flown(seed, EVENTS), |_| {});
+    let totals = &*FIXED_WITH_AUTOPILOT;
     let failures: Vec<String> = totals
         .failed
         .iter()
@@ -68,31 +49,6 @@ fn no_rule_of_autopilot_breaks_under_the_fixed_seeds() {
         })
         .collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
-    if !is_thorough() {
-        return;
-    }
-    let regions = AUTOPILOT.iter().map(|(_, _, counted)| *counted);
-    let others = [
-        "autopilot: promotions",
-        "autopilot: demotions",
-        "autopilot: removals of failed servers",
-        "ledgers: taken over",
-        "people: cordons",
-        "people: drains",
-        "people: maintenance windows",
-        "people: pauses",
-        "people: told not to stop a server",
-        "people: told that a server may stop while all were well",
-        "autopilot refuses: cordoned",
-        "autopilot refuses: drained",
-        "autopilot refuses: no-successor",
-        "autopilot refuses: floor",
-        "autopilot refuses: not-corroborated",
-        "witnesses: lies",
-    ];
-    for rare in regions.chain(others) {
-        assert!(totals.coverage.get(rare).is_some_and(|count| *count > 0), "the seeds never reach: {rare}");
-    }
 }
 
 /// Every effect of every core, every byte on every disk and every count are the same in two runs, and not in a third one.
@@ -120,9 +76,11 @@ fn a_seed_decides_everything() {
 }
 
 /// Those of these defects that this build has: only the copy of the tree that `sim planted` makes has those of the cores.
-fn here<const N: usize>(names: [&str; N]) -> impl Iterator<Item = Mutant> {
+fn here<const N: usize>(names: [&str; N]) -> Vec<Mutant> {
     let named = |name| Mutant::named(name).unwrap_or_else(|| panic!("there is no defect {name}"));
-    names.map(named).into_iter().filter(|mutant| mutant.is_here())
+    let present: Vec<Mutant> = names.map(named).into_iter().filter(|mutant| mutant.is_here()).collect();
+    assert!(!present.is_empty(), "this build has none of {names:?}");
+    present
 }
 
 #[test]

@@ -8,13 +8,69 @@ use simulation::coverage::regions::{AUTOPILOT, OUT_OF_REACH, REGIONS};
 use simulation::options::Options;
 use simulation::swarm::{is_thorough, swarm_of};
 
-use super::{EVENTS, FIXED};
+use super::{EVENTS, FIXED, FIXED_WITH_AUTOPILOT};
+
+fn require_all_seeds() {
+    assert!(is_thorough(), "set THOROUGH=1: a sample of the seeds does not reach the rare events");
+}
 
 #[test]
-fn every_region_within_reach_is_entered() {
-    if !is_thorough() {
-        return;
+#[ignore = "slow, and needs THOROUGH=1"]
+fn the_fixed_seeds_reach_the_rare_events_of_raft() {
+    require_all_seeds();
+    let totals = &*FIXED;
+    for rare in [
+        "crashes",
+        "torn writes",
+        "truncations",
+        "compactions",
+        "snapshots installed",
+        "partitions",
+        "one-way cuts",
+        "changes of members committed",
+        "transfers done",
+        "reads confirmed",
+        "reads confirmed for followers",
+        "refused: leadership lost",
+        "commands with unknown fate",
+    ] {
+        assert!(totals.coverage.get(rare).is_some_and(|count| *count > 0), "the seeds never reach: {rare}");
     }
+}
+
+#[test]
+#[ignore = "slow, and needs THOROUGH=1"]
+fn the_fixed_seeds_reach_the_rare_events_of_autopilot() {
+    require_all_seeds();
+    let totals = &*FIXED_WITH_AUTOPILOT;
+    let regions = AUTOPILOT.iter().map(|(_, _, counted)| *counted);
+    let others = [
+        "autopilot: promotions",
+        "autopilot: demotions",
+        "autopilot: removals of failed servers",
+        "ledgers: taken over",
+        "people: cordons",
+        "people: drains",
+        "people: maintenance windows",
+        "people: pauses",
+        "people: told not to stop a server",
+        "people: told that a server may stop while all were well",
+        "autopilot refuses: cordoned",
+        "autopilot refuses: drained",
+        "autopilot refuses: no-successor",
+        "autopilot refuses: floor",
+        "autopilot refuses: not-corroborated",
+        "witnesses: lies",
+    ];
+    for rare in regions.chain(others) {
+        assert!(totals.coverage.get(rare).is_some_and(|count| *count > 0), "the seeds never reach: {rare}");
+    }
+}
+
+#[test]
+#[ignore = "slow, and needs THOROUGH=1"]
+fn every_region_within_reach_is_entered() {
+    require_all_seeds();
     let mut missing: Vec<&str> = REGIONS.iter().map(|(region, _)| *region).collect();
     missing.retain(|region| !FIXED.regions.contains_key(region));
     // Some are entered by one seed in a few hundred.

@@ -335,11 +335,8 @@ fn open_files_max() -> usize {
 /// 10,000 at the same time, or as many as this process may open: it says how many. Both ends are here, so where that is little the
 /// servers hold fewer too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn ten_thousand_idle_connections_keep_nobody_out() {
-    // Slow.
-    if std::env::var_os("FULL").is_none() {
-        return;
-    }
     let files = open_files_max();
     let defaults = TcpOptions::default();
     let connections_max = defaults.connections_max.min(files / 8);

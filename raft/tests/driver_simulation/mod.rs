@@ -158,10 +158,8 @@ fn hunt(options: Options) -> Option<(u64, String)> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn planted_defects_are_found() {
-    if !crate::full() {
-        return;
-    }
     let lies = hunt(Options { disks_lie: true, ..Options::default() });
     println!("disks that lie: {lies:?}");
     assert!(lies.is_some());

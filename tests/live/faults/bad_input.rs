@@ -29,10 +29,8 @@ fn refused_start(command: &mut Command, words: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_server_that_cannot_start_says_why() {
-    if !live_tests::full() {
-        return;
-    }
     let mut cluster = Cluster::start(3);
     let folder = cluster.folder().to_owned();
     let agent = |name: &str| Agent::new(&folder, name);
@@ -125,10 +123,8 @@ fn send(address: &str, bytes: &[u8]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn garbage_on_the_raft_port_harms_nobody() {
-    if !live_tests::full() {
-        return;
-    }
     let cluster = Cluster::start(3);
     let mut nonsense: Vec<Vec<u8>> = vec![
         b"GET / HTTP/1.1\r\nHost: x\r\n\r\n".to_vec(),

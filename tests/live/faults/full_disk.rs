@@ -50,18 +50,12 @@ impl Drop for Disks {
 }
 
 #[test]
+#[ignore = "needs permission to mount a tmpfs"]
 fn a_full_disk_takes_no_more_data_and_everything_else_goes_on() {
-    if !live_tests::full() {
-        return;
-    }
     let folder = tempfile::tempdir().expect("a temporary folder");
     let mut disks = Disks(Vec::new());
     for name in ["n1", "n2", "n3"] {
-        if let Err(why) = disks.mount(&folder.path().join(name)) {
-            let required = std::env::var("LIVE_NAMESPACES").is_ok_and(|value| value == "required");
-            assert!(!required, "no small disks: {why}");
-            return println!("SKIPPED: no small disks: {why}");
-        }
+        disks.mount(&folder.path().join(name)).expect("this test needs permission to mount a tmpfs");
     }
     let mut cluster = Cluster::start_placed(3, |number, agent| agent.data = disks.0[number - 1].join("data"));
     let url = |cluster: &Cluster, path: &str| cluster.agents[cluster.follower()].url(path);

@@ -73,10 +73,8 @@ fn draining_the_leader_hands_over_and_loses_no_write() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cordon_survives_its_leader() {
-    if !live_tests::full() {
-        return;
-    }
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader();
     let cordoned = cluster.agents[cluster.follower()].name.clone();
@@ -107,10 +105,8 @@ fn a_cordon_survives_its_leader() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_removed_server_is_told_and_comes_back_only_when_it_is_let_in() {
-    if !live_tests::full() {
-        return;
-    }
     // Long, for leadership to be handed over within it on a busy machine.
     let patient = ["--raft-election-timeout", "2s"];
     let mut cluster = Cluster::start_placed(3, |_, agent| agent.flags.extend(patient.map(str::to_owned)));
@@ -155,10 +151,8 @@ fn a_removed_server_is_told_and_comes_back_only_when_it_is_let_in() {
 
 /// It stands still for so long that everybody takes it for dead, and lives on.
 #[test]
+#[ignore = "slow"]
 fn a_removed_server_that_was_silent_for_a_while_has_not_started_again() {
-    if !live_tests::full() {
-        return;
-    }
     let mut cluster = Cluster::start(3);
     let extra = cluster.add("n4", &[]);
     cluster.settle();
@@ -186,10 +180,8 @@ fn a_removed_server_that_was_silent_for_a_while_has_not_started_again() {
 
 /// Gossip forgets it with everybody's restart; the tombstone stays.
 #[test]
+#[ignore = "slow"]
 fn who_readmits_a_server_that_nobody_sees_is_told_to_start_it() {
-    if !live_tests::full() {
-        return;
-    }
     let mut cluster = Cluster::start(3);
     let extra = cluster.add("n4", &[]);
     cluster.settle();
@@ -234,10 +226,8 @@ fn orders_that_make_no_sense_are_one_clear_line() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn zones_are_shown_with_what_they_cost() {
-    if !live_tests::full() {
-        return;
-    }
     let mut cluster = Cluster::start(1);
     cluster.add("n2", &["--zone", "east"]);
     cluster.add("n3", &["--zone", "west"]);

@@ -60,10 +60,8 @@ fn kill_and_restart(
 }
 
 #[test]
+#[ignore = "slow"]
 fn acknowledged_writes_survive_twenty_kills() {
-    if !live_tests::full() {
-        return;
-    }
     let seed = seed();
     let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
     let mut cluster = Cluster::start(3);

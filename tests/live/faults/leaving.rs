@@ -35,10 +35,8 @@ fn a_machine_may_be_switched_off_once_its_server_says_that_it_has_left() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn machines_that_are_replaced_one_after_the_other_lose_nothing() {
-    if !live_tests::full() {
-        return;
-    }
     let mut cluster = Cluster::start(3);
     let value = "written before anybody left";
     wait("a write", || cluster.write(0, "kept", value));

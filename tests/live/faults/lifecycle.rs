@@ -44,10 +44,8 @@ fn servers_join_are_promoted_and_replace_the_dead() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_server_that_is_asked_to_stop_does_and_comes_back() {
-    if !live_tests::full() {
-        return;
-    }
     let mut cluster = Cluster::start(3);
     let follower = cluster.follower();
     let status = cluster.agents[follower].terminate();
@@ -59,10 +57,8 @@ fn a_server_that_is_asked_to_stop_does_and_comes_back() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_server_that_leaves_is_removed_and_ends() {
-    if !live_tests::full() {
-        return;
-    }
     let mut cluster = Cluster::start(3);
     cluster.add("n4", &[]);
     voters(&cluster, 4);

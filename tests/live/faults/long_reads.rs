@@ -17,10 +17,8 @@ fn ask_for_all(cluster: &Cluster, at: usize) -> TcpStream {
 }
 
 #[test]
+#[ignore = "slow"]
 fn long_answers_are_whole_or_seen_to_be_broken_and_cost_nobody_anything() {
-    if !live_tests::full() {
-        return;
-    }
     let cluster = Cluster::start(3);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     for number in 0..VALUES {

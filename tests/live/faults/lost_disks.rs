@@ -137,10 +137,8 @@ fn d12_a_wiped_voter_beside_a_quorum_is_let_in_again_by_itself() {
 /// Only the leader and the voter that is wiped hold what was acknowledged last. When both have gone, the wiped one and the
 /// third are two of three, and must elect nobody until one comes back that remembers.
 #[test]
+#[ignore = "slow"]
 fn d12_a_wiped_voter_elects_nobody_before_it_is_let_in_again() {
-    if !live_tests::full() {
-        return;
-    }
     let mut cluster = Cluster::start(3);
     let (leader, subject, third) = three(&cluster);
     keep_the_dead(&cluster, leader);
@@ -162,10 +160,8 @@ fn d12_a_wiped_voter_elects_nobody_before_it_is_let_in_again() {
 /// It was started first, alone, and is started again the same way: with nobody to join. Of three voters it is still one by then, of
 /// four it was removed.
 #[test]
+#[ignore = "slow"]
 fn a_founder_with_a_wiped_disk_comes_back_into_the_cluster_that_it_formed() {
-    if !live_tests::full() {
-        return;
-    }
     for others in [&["n2", "n3"][..], &["n2", "n3", "n4"]] {
         let mut cluster = Cluster::start(1);
         for name in others {
@@ -205,10 +201,8 @@ fn copy_all(from: &Path, to: &Path) {
 /// An older copy is found out where a server that led, and saw what the copy lacks acknowledged, speaks to it first. From then
 /// on it is like a wiped one.
 #[test]
+#[ignore = "slow"]
 fn d12_an_older_copy_is_found_out_by_the_leader_and_elects_nobody() {
-    if !live_tests::full() {
-        return;
-    }
     let mut cluster = Cluster::start(3);
     let (leader, subject, third) = three(&cluster);
     keep_the_dead(&cluster, leader);
@@ -244,10 +238,8 @@ fn d12_an_older_copy_is_found_out_by_the_leader_and_elects_nobody() {
 
 /// As a machine that is made from an image of another one comes with its data.
 #[test]
+#[ignore = "slow"]
 fn a_copy_of_a_running_server_stops_and_the_first_one_goes_on() {
-    if !live_tests::full() {
-        return;
-    }
     let cluster = Cluster::start(3);
     let subject = cluster.follower();
     let first = &cluster.agents[subject];

@@ -5,10 +5,8 @@ use live_tests::{Cluster, wait};
 
 /// As a virtual machine that is moved, or one behind a switch that restarts.
 #[test]
+#[ignore = "slow"]
 fn a_server_that_was_silent_and_removed_comes_back_by_itself() {
-    if !live_tests::full() {
-        return;
-    }
     let cluster = Cluster::start(4);
     let frozen = cluster.follower();
     let name = &cluster.agents[frozen].name;
@@ -25,10 +23,8 @@ fn a_server_that_was_silent_and_removed_comes_back_by_itself() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_server_that_a_person_removed_is_reported_as_locked_out_until_it_is_readmitted() {
-    if !live_tests::full() {
-        return;
-    }
     let cluster = Cluster::start(3);
     let removed = cluster.follower();
     let (name, leader) = (&cluster.agents[removed].name, cluster.leader());

@@ -88,10 +88,8 @@ fn servers_over_tls_survive_a_loss_and_one_without_stays_outside() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_server_with_the_certificate_of_another_stays_outside() {
-    if !live_tests::full() {
-        return;
-    }
     let certificates = Certificates::new();
     let mut cluster =
         Cluster::start_placed(3, |_, agent| agent.flags.extend(certificates.flags(&agent.name)));

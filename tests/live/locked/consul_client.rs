@@ -1,5 +1,4 @@
-//! A client that was made for Consul, as it is in the registry of Python. Without Python or that package the test says that it was
-//! skipped; with `LIVE_PYTHON=required` it fails.
+//! A Python client for Consul, installed from the Python package index.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -26,19 +25,10 @@ fn python(folder: &Path) -> Result<PathBuf, String> {
 }
 
 #[test]
+#[ignore = "needs Python and its package index"]
 fn a_client_made_for_consul_works_with_its_token_and_is_refused_without() {
-    if !live_tests::full() {
-        return;
-    }
     let folder = TempDir::new().expect("a temporary folder");
-    let python = match python(folder.path()) {
-        Ok(python) => python,
-        Err(why) => {
-            let required = std::env::var("LIVE_PYTHON").is_ok_and(|value| value == "required");
-            assert!(!required, "there is no {CLIENT}: {why}");
-            return eprintln!("skipped: there is no {CLIENT} to test a client made for Consul: {why}");
-        }
-    };
+    let python = python(folder.path()).unwrap_or_else(|why| panic!("cannot install {CLIENT}: {why}"));
     let keys = Keys::new(&["n1", "n2", "n3"]);
     keys.tell("[[token]]\nname = \"anonymous\"");
     let cluster = keys.cluster(3);

@@ -5,11 +5,15 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, Stdio};
-use std::sync::{OnceLock, mpsc};
+use std::sync::{LazyLock, mpsc};
 
 use live_tests::agent::free_port;
-use live_tests::{PATIENCE, wait};
+use live_tests::{PATIENCE, go, wait};
 use tempfile::TempDir;
+
+/// The server built on hashicorp/raft.
+static THEIRS: LazyLock<PathBuf> =
+    LazyLock::new(|| go::build("mixed/hashicorp", env!("CARGO_TARGET_TMPDIR")));
 
 /// What a server is made of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,36 +35,9 @@ impl Kind {
     fn program(self) -> PathBuf {
         match self {
             Self::Ours => env!("CARGO_BIN_EXE_raft-member").into(),
-            Self::Theirs => build_theirs().clone().expect("asked for before the test began"),
+            Self::Theirs => THEIRS.clone(),
         }
     }
-}
-
-/// Builds the Go program, once.
-///
-/// # Errors
-/// Why it cannot be built on this machine: there is no Go, or the module is not to be had.
-///
-/// # Panics
-/// If all is there and it does not build.
-pub(crate) fn build_theirs() -> &'static Result<PathBuf, String> {
-    static BUILT: OnceLock<Result<PathBuf, String>> = OnceLock::new();
-    BUILT.get_or_init(|| {
-        let go = |arguments: &[&str]| {
-            let mut command = Command::new("go");
-            command.args(arguments).env("GOWORK", "off").stdin(Stdio::null());
-            command.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("mixed/hashicorp"));
-            let output = command.output().map_err(|error| format!("go: {error}"))?;
-            let complaint = String::from_utf8_lossy(&output.stderr);
-            let failed = || format!("go {}: {}", arguments.join(" "), complaint.trim());
-            if output.status.success() { Ok(()) } else { Err(failed()) }
-        };
-        go(&["mod", "download"])?;
-        let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join("hashicorp-member");
-        let built = go(&["build", "-buildvcs=false", "-o", &program.to_string_lossy(), "."]);
-        built.expect("it builds where its modules are");
-        Ok(program)
-    })
 }
 
 #[derive(Debug)]

@@ -1,31 +1,14 @@
 //! Clusters in which some servers are of the `raft` crate and the others of hashicorp/raft.
 //!
-//! Needs Go, and the module from its proxy or its cache. Where they are not to be had, the tests say that they were skipped;
-//! with `LIVE_GO=required` they fail.
+//! Needs Go, and the module from its proxy or its cache.
 
 mod cluster;
 
-use cluster::{Cluster, Kind, build_theirs};
-
-/// Whether there are servers of both kinds on this machine.
-fn both_kinds() -> bool {
-    let required = std::env::var("LIVE_GO").is_ok_and(|value| value == "required");
-    match build_theirs() {
-        Ok(_) => true,
-        Err(reason) if required => panic!("LIVE_GO=required, and {reason}"),
-        Err(reason) => {
-            eprintln!("SKIPPED, no server of hashicorp/raft: {reason}");
-            false
-        }
-    }
-}
+use cluster::{Cluster, Kind};
 
 /// Each kind leads in turn. What is written under it, a member that it takes in with its snapshot, and one that it removes,
 /// are the same for all; also after its crash, and after a restart of everybody.
 fn each_kind_leads(founder: Kind) {
-    if !both_kinds() {
-        return;
-    }
     let mut cluster = Cluster::found([founder, founder.other(), founder]);
     for kind in [founder, founder.other()] {
         cluster.lead_by(kind);
@@ -56,31 +39,22 @@ fn each_kind_leads(founder: Kind) {
 }
 
 #[test]
+#[ignore = "needs Go"]
 fn each_kind_leads_a_cluster_that_ours_founded() {
-    if !live_tests::full() {
-        return;
-    }
     each_kind_leads(Kind::Ours);
 }
 
 #[test]
+#[ignore = "needs Go"]
 fn each_kind_leads_a_cluster_that_theirs_founded() {
-    if !live_tests::full() {
-        return;
-    }
     each_kind_leads(Kind::Theirs);
 }
 
 /// hashicorp/raft writes configurations without what only we know. A server of ours that has not seen the newest one and one
 /// that has still understand each other.
 #[test]
+#[ignore = "needs Go"]
 fn who_missed_what_the_other_kind_changed_follows_again() {
-    if !live_tests::full() {
-        return;
-    }
-    if !both_kinds() {
-        return;
-    }
     let mut cluster = Cluster::found([Kind::Ours, Kind::Theirs, Kind::Ours]);
     cluster.write("founded");
     cluster.agree();
@@ -103,13 +77,8 @@ fn who_missed_what_the_other_kind_changed_follows_again() {
 
 /// It got all it has from a leader that keeps nothing of what only we know, and is the only one left with the newest entries.
 #[test]
+#[ignore = "needs Go"]
 fn who_joined_under_the_other_kind_can_lead() {
-    if !live_tests::full() {
-        return;
-    }
-    if !both_kinds() {
-        return;
-    }
     let mut cluster = Cluster::found([Kind::Ours, Kind::Theirs, Kind::Theirs]);
     cluster.write("founded");
     cluster.agree();
@@ -129,13 +98,8 @@ fn who_joined_under_the_other_kind_can_lead() {
 }
 
 #[test]
+#[ignore = "needs Go"]
 fn a_cluster_of_theirs_becomes_one_of_ours_server_by_server() {
-    if !live_tests::full() {
-        return;
-    }
-    if !both_kinds() {
-        return;
-    }
     let mut cluster = Cluster::found([Kind::Theirs; 3]);
     for number in 0..3 {
         cluster.write(&format!("{number}-are-ours"));

@@ -151,14 +151,23 @@ fn a_damaged_backup_is_refused_and_changes_nothing() {
 /// Afterwards all servers hold the one state or the other, whole, whoever died when.
 #[test]
 fn a_restore_that_loses_its_leader_is_made_or_not() {
+    kill_the_leader_during_restores(&[100, 500]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_restore_is_atomic_whenever_its_leader_is_killed() {
+    kill_the_leader_during_restores(&[20, 200, 300, 800, 1200, 2000]);
+}
+
+/// Starts one restore for each delay, and kills the leader that many milliseconds later.
+fn kill_the_leader_during_restores(delays: &[u64]) {
     const KEYS: usize = 60;
     let mut cluster = Cluster::start(3);
     fill(&cluster, "old", KEYS, 64);
     let file = cluster.folder().join("backup.snap");
     save(&cluster, cluster.leader(), &file);
     let backup = std::fs::read(&file).expect("the backup");
-    let delays: &[u64] =
-        if live_tests::full() { &[20, 100, 200, 300, 500, 800, 1200, 2000] } else { &[100, 400] };
     let mut ends = Vec::new();
     for delay in delays {
         fill(&cluster, "new", KEYS, 1);

@@ -71,14 +71,8 @@ fn start_as_container(built: &Path, root: &Path) {
 }
 
 #[test]
+#[ignore = "needs dpkg-deb"]
 fn the_package_installs_a_server_that_does_its_work() {
-    if !live_tests::full() {
-        return;
-    }
-    if Command::new("dpkg-deb").arg("--version").output().is_err() {
-        eprintln!("SKIPPED: this machine has no dpkg-deb");
-        return;
-    }
     let folder = TempDir::new().expect("a temporary folder");
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../autopilot/agent/package/build");
     done(&run(Command::new(script).arg(binary()).env("CARGO_TARGET_DIR", folder.path())));

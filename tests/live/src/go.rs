@@ -1,0 +1,19 @@
+//! Builds the Go programs that some tests run.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+/// Builds the module in this folder of `tests/live` into the folder `output`, and returns the path of the program.
+///
+/// # Panics
+/// If Go is missing, a dependency cannot be downloaded, or the build fails.
+#[must_use]
+pub fn build(module: &str, output: &str) -> PathBuf {
+    let program = Path::new(output).join(module.replace('/', "-"));
+    let mut command = Command::new("go");
+    command.args(["build", "-buildvcs=false", "-o"]).arg(&program).arg(".");
+    command.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(module));
+    let built = command.env("GOWORK", "off").stdin(Stdio::null()).output().expect("this test needs Go");
+    assert!(built.status.success(), "go build in {module}: {}", String::from_utf8_lossy(&built.stderr));
+    program
+}
