@@ -353,6 +353,8 @@ impl<'a> Client<'a> {
                 End::Answered(self.shared.now(), Answer::Held(false))
             }
             Ok(got) if got.not_applied => End::Refused,
+            // Each request has its own connection, so nothing was sent.
+            Err(error) if error.contains("Connection refused") => End::Refused,
             Ok(_) | Err(_) => End::Unknown,
         };
         self.record(key, action, invoked, end, None);

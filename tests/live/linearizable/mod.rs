@@ -1,18 +1,18 @@
 //! Clients get into each other's way on a few keys while servers are killed, stopped and cut off; what they saw must be
 //! linearizable.
 //!
-//! `LIVE_SEED` repeats the choices of a run (not its timing), `LIVE_SECONDS` sets how long the faults last at least. Where no
-//! network namespaces can be made, the tests that need them say that they were skipped; with `LIVE_NAMESPACES=required` they fail.
+//! `LIVE_SEED` repeats the choices of a run (not its timing), `LIVE_SECONDS` sets how long the faults last at least.
 
 mod clients;
 mod cuts;
 mod leases;
 pub(crate) mod namespaces;
 mod nemesis;
+mod porcupine;
 
-use std::sync::Mutex;
+use std::sync::{LazyLock, Mutex};
 
-use clients::Mode;
+use clients::{Mode, Seen};
 use live_tests::Cluster;
 use live_tests::nemesis::{keep_members, seed};
 use namespaces::Namespaces;
@@ -23,34 +23,32 @@ use simulation::linearizable::{STEPS_MAX, Verdict, check};
 /// One cluster at a time: both tests want the whole machine.
 static TURN: Mutex<()> = Mutex::new(());
 
-#[test]
-fn histories_are_linearizable_under_kill_9_and_sigstop() {
-    if !live_tests::full() {
-        return;
-    }
+/// One run under `kill -9` and SIGSTOP, which both our checker and porcupine judge.
+static KILLS_AND_FREEZES: LazyLock<Seen> = LazyLock::new(|| {
     let _turn = TURN.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     let seed = seed();
     let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
     let mut cluster = Cluster::start_placed(3, |_, agent| keep_members(agent));
-    let seen = clients::watch(&mut cluster, seed, |cluster, clients| {
+    clients::watch(&mut cluster, seed, |cluster, clients| {
         nemesis::kills_and_pauses(cluster, clients, &mut random)
-    });
+    })
+});
+
+#[test]
+#[ignore = "slow"]
+fn histories_are_linearizable_under_kill_9_and_sigstop() {
+    let seen = &*KILLS_AND_FREEZES;
     seen.judge();
     assert!(seen.faults >= clients::FAULTS_MIN, "only {} faults", seen.faults);
 }
 
 #[test]
+#[ignore = "needs network namespaces"]
 fn histories_are_linearizable_under_one_way_cuts() {
-    if !live_tests::full() {
-        return;
-    }
     let _turn = TURN.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     let seed = seed();
     let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
-    let namespaces = match Namespaces::create(3) {
-        Ok(namespaces) => namespaces,
-        Err(reason) => return skipped("histories_are_linearizable_under_one_way_cuts", &reason),
-    };
+    let namespaces = Namespaces::create(3).expect("this test needs network namespaces");
     let mut cluster = Cluster::start_placed(3, |number, agent| {
         namespaces.place(number, agent);
         keep_members(agent);
@@ -65,16 +63,11 @@ fn histories_are_linearizable_under_one_way_cuts() {
 /// The clients of these tests would notice a lease that is too long: one server's election timeout, on which its lease
 /// rests, is not that of the others.
 #[test]
+#[ignore = "needs network namespaces"]
 fn a_lease_that_outlasts_an_election_is_noticed() {
-    if !live_tests::full() {
-        return;
-    }
     let _turn = TURN.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     let seed = seed();
-    let namespaces = match Namespaces::create(3) {
-        Ok(namespaces) => namespaces,
-        Err(reason) => return skipped("a_lease_that_outlasts_an_election_is_noticed", &reason),
-    };
+    let namespaces = Namespaces::create(3).expect("this test needs network namespaces");
     let mut cluster = Cluster::start_placed(3, |number, agent| {
         namespaces.place(number, agent);
         keep_members(agent);
@@ -94,12 +87,4 @@ fn a_lease_that_outlasts_an_election_is_noticed() {
     // No other way to read rests on clocks.
     let others = check(&seen.history_without(Mode::Lease), STEPS_MAX);
     assert_eq!(others, Verdict::Linearizable);
-}
-
-/// Says so past the test harness, which hides what a passing test prints. Fails where this must not be.
-fn skipped(test: &str, reason: &str) {
-    use std::io::Write;
-    let required = std::env::var("LIVE_NAMESPACES").is_ok_and(|value| value == "required");
-    assert!(!required, "no network namespaces here: {reason}");
-    let _ = writeln!(std::io::stderr(), "SKIPPED {test}: no network namespaces here: {reason}");
 }
