@@ -91,18 +91,14 @@ fn check(path: &str) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_command_line_does_what_its_document_shows() {
-    if !live_tests::full() {
-        return;
-    }
     assert!(check("docs/cli.md") >= 35);
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_http_api_does_what_its_document_shows_at_every_server() {
-    if !live_tests::full() {
-        return;
-    }
     assert!(check("docs/http-api.md") >= 15);
 }
 
@@ -112,9 +108,23 @@ fn the_examples_of_the_readme_do_what_it_shows() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_runbooks_do_what_they_show() {
-    if !live_tests::full() {
-        return;
-    }
     assert!(check("docs/operations.md") >= 5);
+}
+
+#[test]
+fn the_references_show_real_output_that_matches_their_patterns() {
+    for path in ["docs/cli.md", "docs/http-api.md"] {
+        for Example { line, result, sample, .. } in examples(&document(path)) {
+            let expected = result.unwrap_or_default();
+            let shown = sample.as_ref().unwrap_or(&expected);
+            let has_pattern = shown.lines().any(|line| line.starts_with("~ ") || line == "~~");
+            assert!(
+                !has_pattern,
+                "{path}:{line}: show real output, and move the patterns into `<!-- matches`"
+            );
+            compare(&expected, shown).unwrap_or_else(|difference| panic!("{path}:{line}: {difference}"));
+        }
+    }
 }

@@ -3,6 +3,9 @@
 //! A block fenced as `sh example` holds one command; the block fenced as `text result` after it holds what standard output
 //! must be, line by line. A line that begins with `~ ` is a regular expression for the whole line; `~~` stands for any
 //! number of lines. Runs of spaces count as one.
+//!
+//! Where output varies, the block shows real output, and the patterns follow in an HTML comment that begins with the line
+//! `<!-- matches`. Both the sample and the command's output must match them.
 
 use std::path::Path;
 
@@ -17,6 +20,8 @@ pub struct Example {
     pub command: String,
     /// What it prints; `None` if the document does not say.
     pub result: Option<String>,
+    /// The output that readers see, if `result` comes from a comment.
+    pub sample: Option<String>,
 }
 
 /// All examples of a document, in order.
@@ -25,12 +30,22 @@ pub fn examples(text: &str) -> Vec<Example> {
     let mut found: Vec<Example> = Vec::new();
     let mut lines = text.lines().enumerate();
     while let Some((number, line)) = lines.next() {
+        if line == "<!-- matches" {
+            let patterns: Vec<&str> =
+                lines.by_ref().map(|(_, line)| line).take_while(|line| *line != "-->").collect();
+            if let Some(last) = found.last_mut() {
+                last.sample = last.result.replace(patterns.join("\n"));
+            }
+            continue;
+        }
         let Some(kind) = line.trim().strip_prefix("```").filter(|kind| !kind.is_empty()) else { continue };
         let body: Vec<&str> =
             lines.by_ref().map(|(_, line)| line).take_while(|line| line.trim() != "```").collect();
         let body = body.join("\n");
         match kind {
-            "sh example" => found.push(Example { line: number + 2, command: body, result: None }),
+            "sh example" => {
+                found.push(Example { line: number + 2, command: body, result: None, sample: None })
+            }
             "text result" => {
                 if let Some(last) = found.last_mut() {
                     last.result = Some(body);
@@ -175,6 +190,13 @@ mod tests {
         assert!(compare(result, "x2\nb c\n").is_err());
         assert!(compare(result, "12\n").is_err());
         assert_eq!(compare("a\n~~\nd", "a\nb\nc\nd"), Ok(()));
+    }
+
+    #[test]
+    fn patterns_in_a_comment_replace_the_sample() {
+        let found =
+            examples("```sh example\ndate\n```\n```text result\n12\n```\n<!-- matches\n~ [0-9]+\n-->\n");
+        assert_eq!((found[0].sample.as_deref(), found[0].result.as_deref()), (Some("12"), Some("~ [0-9]+")));
     }
 
     #[test]

@@ -37,6 +37,7 @@ struct Engines;
 pub mod agent;
 pub mod blocks;
 pub mod cluster;
+pub mod go;
 pub mod http;
 pub mod nemesis;
 pub mod usage;
@@ -48,12 +49,6 @@ use std::time::{Duration, Instant};
 
 /// How long anything may take before a test gives up on it. Far beyond what a slow machine needs.
 pub const PATIENCE: Duration = Duration::from_secs(60);
-
-/// Whether the slow tests run too: with `FULL=1`, as in `.ci/run`.
-#[must_use]
-pub fn full() -> bool {
-    std::env::var_os("FULL").is_some()
-}
 
 /// Asks again and again until the answer is there.
 ///
