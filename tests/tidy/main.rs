@@ -2,8 +2,10 @@
 
 mod circles;
 mod coverage;
+mod guards;
 mod layers;
 mod source;
+mod tables;
 
 use source::{Source, block_end, files, repository, words};
 
