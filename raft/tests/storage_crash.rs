@@ -399,6 +399,24 @@ fn a_full_disk_gets_back_the_room_that_was_made_ready() {
     assert_eq!(log_with(&fs, options).recover().expect("whole").entries.len(), 5);
 }
 
+/// The last write fits into the preallocated segment, its mark does not, and the next segment is started.
+#[test]
+fn a_segment_that_is_closed_on_a_full_disk_survives_a_power_failure() {
+    for size in (1000..1500).step_by(4) {
+        let (fs, options, _) = filled_segment();
+        let mut log = log_with(&fs, options);
+        log.recover().expect("whole");
+        log.write(&[append(1, 4..=4, 2500)]).expect("there is space");
+        fs.set_capacity(Some(fs.used()));
+        let written =
+            (5..=6).take_while(|index| log.write(&[append(1, *index..=*index, size)]).is_ok()).count();
+        fs.crash(&mut Always { kept: Kept::NOTHING, names: false });
+        fs.set_capacity(None);
+        let recovered = log_with(&fs, options).recover().unwrap_or_else(|error| panic!("{size}: {error}"));
+        assert_eq!(recovered.entries.len(), 4 + written, "{size}");
+    }
+}
+
 /// Which it is depends on the size that segments should have, not on the one that they have.
 #[test]
 fn what_several_threads_read_of_a_large_log_is_in_order_and_damage_is_reported() {

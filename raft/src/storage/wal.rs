@@ -422,7 +422,9 @@ impl Active {
         let failed = |error| StorageError::io("write", self.path.display(), error);
         if let Err(error) = self.file.write_at(self.offset, bytes) {
             if is_full(&error) {
-                self.file.set_len(self.offset).map_err(failed)?;
+                // Durably: the segment may be closed without another sync, and must not get its zeros back.
+                let cut = self.file.set_len(self.offset).and_then(|()| self.file.sync_data());
+                cut.map_err(|error| failed(io::Error::other(error)))?;
                 self.filled = 0;
             }
             return Err(failed(error));
