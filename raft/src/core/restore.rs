@@ -103,6 +103,13 @@ impl RaftCore {
             self.refuse(request, refusal);
             return;
         }
+        // A change of members may follow an entry that only gives the cluster its id. A snapshot may not: it
+        // would make that id permanent here, although the others may never commit it.
+        let index = self.configuration_index();
+        if index > self.commit {
+            self.refuse(request, Refusal::ChangeInProgress { index });
+            return;
+        }
         if let Some(leader) = self.leader_mut() {
             leader.restore_asked = Some((request, above));
         }
