@@ -63,6 +63,20 @@ fn a01_servers_that_die_one_after_the_other_leave_min_quorum_voters() {
 }
 
 #[test]
+fn dead_voters_without_a_replacement_are_removed_a_cool_down_apart() {
+    let mut world = World::flown(7, 0, |flight| flight.config.removal.cool_down = seconds(5));
+    for _ in 0..2 {
+        let victim = followers(&mut world)[0];
+        world.retire(victim);
+    }
+    world.wait("the first is removed", |world| removals(world) == 1);
+    crate::eventful();
+    world.run_for(seconds(4));
+    assert_eq!(removals(&world), 1);
+    world.wait("the second is removed", |world| removals(world) == 2);
+}
+
+#[test]
 fn a03_a_rolling_reboot_costs_nobody_the_vote() {
     for count in [3, 5] {
         for every in [500, 1_000, 1_500, 3_000, 6_000] {

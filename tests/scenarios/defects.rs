@@ -50,6 +50,10 @@ pub(crate) const FOUND: &[(&str, &[&str])] = &[
     ("autopilot::a15_a_leader_that_hears_nobody_removes_nobody", &["contact-ignored", "no-check-quorum"]),
     ("autopilot::a16_nothing_is_decided_while_several_servers_change_at_once", &["acts-while-changing"]),
     ("autopilot::a_pause_or_a_clock_that_jumps_is_no_probation", &["gaps-ignored"]),
+    (
+        "autopilot::dead_voters_without_a_replacement_are_removed_a_cool_down_apart",
+        &["removal-cool-down-ignored"],
+    ),
     ("autopilot::the_leader_that_a_demotion_names_keeps_its_vote", &["leader-demoted"]),
     (
         "bounds::r20_what_is_not_committed_is_bounded_over_all_terms",

@@ -16,6 +16,8 @@ pub struct Member {
     pub broken: [bool; 2],
     /// See `broken`.
     pub judged_at: Time,
+    /// Whether there is only one measurement so far, so that the older half of `broken` is a copy.
+    first: bool,
     /// Since which look it was healthy in every one.
     pub healthy_since: Option<Time>,
     /// Since which look it was unhealthy in every one.
@@ -68,6 +70,7 @@ impl Observed {
             sample: None,
             broken: [false, false],
             judged_at: Time::ZERO,
+            first: false,
             healthy_since: Some(now),
             unhealthy_since: None,
             answered_at: None,
@@ -112,6 +115,7 @@ fn look_at(inputs: &Inputs, before: Option<&Member>, id: &ServerId) -> Member {
         sample,
         broken,
         judged_at,
+        first: before.is_none_or(|before| before.first && before.judged_at == judged_at),
         healthy_since: since(healthy, before.and_then(|before| before.healthy_since)),
         unhealthy_since: since(!healthy, before.and_then(|before| before.unhealthy_since)),
         answered_at: answered.max(before.and_then(|before| before.answered_at)),
@@ -133,7 +137,8 @@ fn note(inputs: &Inputs, before: Option<&Member>, sample: Option<(ServerStats, T
     match before {
         None => ([now, now], inputs.now),
         Some(before) if inputs.now.since(before.judged_at) < inputs.stats_age_max / 6 => {
-            ([before.broken[0], now], before.judged_at)
+            // A good look that replaces the first measurement also replaces its copy.
+            ([before.broken[0] && (now || !before.first), now], before.judged_at)
         }
         Some(before) => ([before.broken[1], now], inputs.now),
     }
