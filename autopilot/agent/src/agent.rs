@@ -28,6 +28,7 @@ use self::raft_port::bind_raft;
 use crate::app::{Addresses, App, Parts, VERSION};
 use crate::autopilot::application::Application;
 use crate::autopilot::leadership::CaughtUp;
+use crate::autopilot::reachability::Reachability;
 use crate::autopilot::{decisions, events, rounds};
 use crate::config::{AgentConfig, ConfigError, LockConfig};
 use crate::gossip::{GossipError, GossipSocket, Members, Past, Profile};
@@ -186,7 +187,7 @@ impl Agent {
         };
         whereabouts.follow(&members);
         let peers = Peers::new(Arc::clone(&lock));
-        let supervisor = start_autopilot(&config, &raft, &store, &members, &peers);
+        let (supervisor, reachability) = start_autopilot(&config, &raft, &store, &members, &peers);
         let app = Arc::new(App::new(Parts {
             config,
             policy: beside.policy,
@@ -197,6 +198,7 @@ impl Agent {
             store,
             members,
             supervisor,
+            reachability,
             peers,
         }));
 
@@ -418,7 +420,8 @@ fn start_autopilot(
     store: &KvStore,
     members: &Members,
     peers: &Peers,
-) -> Supervisor {
+) -> (Supervisor, Arc<Reachability>) {
+    let reachability = Arc::default();
     let query = config.update_interval / 2;
     let application = Application {
         store: store.clone(),
@@ -431,7 +434,7 @@ fn start_autopilot(
         peers: peers.clone(),
         // The answers are wanted within `query`.
         witness_within: query * 3 / 4,
-        reachability: Default::default(),
+        reachability: Arc::clone(&reachability),
     };
     let intervals = Intervals {
         update: config.update_interval,
@@ -440,7 +443,7 @@ fn start_autopilot(
         ..Intervals::default()
     };
     let builder = Autopilot::builder(raft.clone(), application).intervals(intervals);
-    autopilot::supervise(CaughtUp::new(raft.clone(), raft.leadership()), builder)
+    (autopilot::supervise(CaughtUp::new(raft.clone(), raft.leadership()), builder), reachability)
 }
 
 /// A random UUID (version 4).

@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::api::autopilot::LockedOut;
 use crate::autopilot::events::EventLog;
+use crate::autopilot::reachability::Reachability;
 use crate::config::AgentConfig;
 use crate::gossip::Members;
 use crate::history::History;
@@ -65,6 +66,7 @@ pub(crate) struct App {
     pub(crate) store: KvStore,
     pub(crate) members: Members,
     pub(crate) supervisor: Supervisor,
+    pub(crate) reachability: Arc<Reachability>,
     pub(crate) events: EventLog,
     /// A few figures of the last hour.
     pub(crate) history: History,
@@ -102,6 +104,7 @@ pub(crate) struct Parts {
     pub(crate) store: KvStore,
     pub(crate) members: Members,
     pub(crate) supervisor: Supervisor,
+    pub(crate) reachability: Arc<Reachability>,
     pub(crate) peers: Peers,
 }
 
@@ -119,6 +122,7 @@ impl App {
             store: parts.store,
             members: parts.members,
             supervisor: parts.supervisor,
+            reachability: parts.reachability,
             events: EventLog::default(),
             history: History::default(),
             peers: parts.peers,

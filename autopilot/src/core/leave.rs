@@ -29,6 +29,7 @@ pub enum Leave {
 
 /// Judges the wish of a server to leave. The voters that stay must be a quorum of what they then are; who is
 /// in doubt, or was told that it may stop, does not count. Members without a vote go at any time.
+/// If the departure would leave an even number of voters or fewer than three, a standby is promoted first.
 ///
 /// `min_quorum` does not hold against it: that is about the dead, and whoever lets a server leave means it.
 #[must_use]
@@ -36,17 +37,21 @@ pub fn leave(inputs: &Inputs, state: &State, server: &ServerId) -> Leave {
     let Some(leaver) = state.server(server) else { return Leave::Gone };
     let config = inputs.config.clone().unwrap_or_default();
     let safety = Safety::new(inputs, &config, state);
-    let Err(reason) = safety.parting(leaver) else { return Leave::Free };
     let others = || state.servers.values().filter(|other| other.id != *server);
+    let fit = |other: &&ServerState| may_vote(inputs, other) && safety.replacement(other).is_ok();
+    let heir = others().filter(fit).min_by(|a, b| server_order(a, b));
+    let replace = heir.map(|heir| Leave::Replace { id: heir.id.clone(), address: heir.address.clone() });
+    let Err(reason) = safety.parting(leaver) else {
+        let staying = state.voters.len().saturating_sub(1);
+        let missed = leaver.is_healthy_voter() && (staying < 3 || staying.is_multiple_of(2));
+        return replace.filter(|_| missed).unwrap_or(Leave::Free);
+    };
     let newcomer = comes(inputs, state);
     if !newcomer && leaver.is_voter() && !others().any(|other| other.is_voter() || is_there(other)) {
         return Leave::Last;
     }
-    let fit = |other: &&ServerState| may_vote(inputs, other) && safety.replacement(other).is_ok();
-    match others().filter(fit).min_by(|a, b| server_order(a, b)) {
-        Some(heir) => Leave::Replace { id: heir.id.clone(), address: heir.address.clone() },
-        None => Leave::Needed { reason, soon: newcomer || others().any(|other| recovers(inputs, other)) },
-    }
+    let soon = newcomer || others().any(|other| recovers(inputs, other));
+    replace.unwrap_or(Leave::Needed { reason, soon })
 }
 
 const fn is_there(server: &ServerState) -> bool {
@@ -134,6 +139,22 @@ mod tests {
             (seen.healthy, seen.proven) = (false, false);
         });
         assert_eq!(judged(&behind, "n1"), needed(0, 1, true), "it catches up");
+    }
+
+    #[test]
+    fn a_standby_in_probation_takes_over_before_the_failure_tolerance_falls() {
+        let standby =
+            |situation: Situation| situation.nonvoter("n9").healthy_for("n9", Duration::from_secs(1));
+        let three = || Situation::new("n1").voter("n2").voter("n3");
+        assert_eq!(judged(&standby(three()), "n2"), replace("n9"));
+        assert_eq!(judged(&standby(three()).cordoned("n9"), "n2"), Leave::Free);
+        assert_eq!(
+            judged(&standby(three().voter("n4")), "n2"),
+            Leave::Free,
+            "three tolerate as much as four"
+        );
+        assert_eq!(judged(&standby(three().voter("n4").voter("n5")), "n2"), replace("n9"));
+        assert_eq!(judged(&standby(Situation::new("n1").voter("n2")), "n2"), replace("n9"));
     }
 
     #[test]

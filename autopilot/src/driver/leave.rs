@@ -10,8 +10,8 @@ use super::{command::Command, request::Decided};
 use crate::core::{Leave, leave};
 use crate::model::{Actor, ClusterError, LeaveAnswer, Reason, Step};
 
-/// More steps than one leave takes: somebody gets a vote, and the one that leaves is taken out.
-const STEPS_MAX: usize = 4;
+/// More steps than one leave takes: up to three promotions, then the removal.
+const STEPS_MAX: usize = 5;
 
 impl Autopilot {
     /// Takes a member out that wants to leave, if the others go on without it. Where its vote would be

@@ -51,7 +51,7 @@ pub(crate) struct Application {
     pub(crate) peers: Peers,
     /// How long other servers may take to say whether they hear from a silent one.
     pub(crate) witness_within: Duration,
-    pub(crate) reachability: Reachability,
+    pub(crate) reachability: std::sync::Arc<Reachability>,
 }
 
 /// With so many voters a dead one stays until another votes in its place. Of two, neither may fail: no more than of three of

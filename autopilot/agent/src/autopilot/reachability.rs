@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use autopilot::Witnesses;
+use autopilot::{Finding, Witnesses};
 use parking_lot::Mutex;
 use raft::{Raft, ServerId, Term};
 use tokio::task::JoinSet;
@@ -34,10 +34,26 @@ struct Checks {
     running: JoinSet<Witnesses>,
     started: Option<Instant>,
     latest: Witnesses,
+    /// Consecutive checks in which most followers could not connect.
     failures: u32,
+    /// Consecutive checks in which any follower could not.
+    partial_failures: u32,
 }
 
 impl Reachability {
+    /// Returns a finding if some followers cannot connect, but too few for a leadership transfer.
+    pub(crate) fn finding(&self) -> Option<Finding> {
+        let checks = self.0.lock();
+        let Witnesses { dead, alive } = checks.latest;
+        (checks.partial_failures >= FAILURES && dead <= alive).then(|| {
+            let text = format!(
+                "{dead} of the {} other voters cannot connect to the leader's HTTP port, so requests sent to them fail; check the firewall, or transfer leadership",
+                dead + alive
+            );
+            Finding::new("leader-partly-unreachable", text)
+        })
+    }
+
     /// Starts a check if one is due. Returns the latest result if enough consecutive checks have failed.
     pub(crate) fn failure(&self, raft: &Raft, peers: &Peers, members: &Members) -> Option<Witnesses> {
         let metrics = Arc::clone(&raft.metrics().borrow());
@@ -47,6 +63,8 @@ impl Reachability {
         }
         if let Some(Ok(result)) = checks.running.try_join_next() {
             checks.latest = result;
+            checks.partial_failures =
+                if result.dead > 0 { checks.partial_failures.saturating_add(1) } else { 0 };
             checks.failures = if result.dead > result.alive { checks.failures.saturating_add(1) } else { 0 };
         }
         let interval = if checks.failures == 0 { INTERVAL } else { RETRY_INTERVAL };

@@ -21,7 +21,7 @@ pub(crate) fn state(app: &App, autopilot: &Autopilot) -> Arc<State> {
 /// Returns autopilot's findings, preceded by a lack of disk space.
 pub(crate) fn findings(app: &App) -> Vec<Finding> {
     let findings = app.supervisor.current().map(|autopilot| autopilot.findings()).unwrap_or_default();
-    out_of_space(app).into_iter().chain(findings.iter().cloned()).collect()
+    out_of_space(app).into_iter().chain(findings.iter().cloned()).chain(app.reachability.finding()).collect()
 }
 
 fn out_of_space(app: &App) -> Option<Finding> {

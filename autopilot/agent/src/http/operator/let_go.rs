@@ -9,6 +9,7 @@ use raft::Metrics;
 use super::orders::{must_not_stop, running};
 use crate::api;
 use crate::app::App;
+use crate::gossip::{Liveness, MemberView};
 use crate::http::call::{Call, Reply};
 use crate::http::error::ApiError;
 
@@ -18,11 +19,14 @@ const LOOK_PAUSE: Duration = Duration::from_millis(250);
 const ANSWER_WAIT: Duration = Duration::from_secs(1);
 /// Of how many others it is told why they do not help.
 const OTHERS_TOLD_MAX: usize = 8;
+/// How long a leaving voter waits for a new server to join and catch up.
+const NEWCOMER_WAIT: Duration = Duration::from_secs(5);
 
 /// Takes a server out, and waits for as long as the call says until the others can do without it.
 pub(super) async fn let_go(app: &App, call: &Call, id: ServerId) -> Result<Reply, ApiError> {
     let autopilot = running(app, call)?;
     let deadline = Instant::now() + call.params.wait()?.unwrap_or_default();
+    newcomers_catch_up(app, &autopilot, &id, deadline).await;
     loop {
         others_answer(app, &id).await;
         let (reason, soon) = match autopilot.leave(id.clone()).await {
@@ -54,6 +58,26 @@ pub(super) async fn let_go(app: &App, call: &Call, id: ServerId) -> Result<Reply
             // Others may count on it again, and it may lead.
             let _ = autopilot.stay(id.clone()).await;
             return Ok(needed(call, &autopilot, &id, &reason));
+        }
+        tokio::time::sleep(LOOK_PAUSE).await;
+    }
+}
+
+/// Gives servers that have just started a moment to become healthy, so that one of them can take over the vote.
+async fn newcomers_catch_up(app: &App, autopilot: &Autopilot, leaver: &ServerId, deadline: Instant) {
+    let deadline = deadline.min(Instant::now() + NEWCOMER_WAIT);
+    while Instant::now() < deadline {
+        let state = autopilot.state();
+        let is_new = |member: &MemberView| {
+            let id = &member.profile.id;
+            let waits = match state.server(&id.as_str().into()) {
+                Some(server) => !server.is_voter() && !server.health.healthy,
+                None => !app.outside.lock().iter().any(|refused| refused.id == *id),
+            };
+            waits && member.liveness == Liveness::Alive && !member.profile.read_replica
+        };
+        if !state.voters.contains(leaver) || !app.members.list().iter().any(is_new) {
+            return;
         }
         tokio::time::sleep(LOOK_PAUSE).await;
     }
