@@ -217,3 +217,48 @@ fn servers_of_holster_and_ours_take_part_in_one_election() {
     });
     assert!(ours > 0 && theirs > 0, "{ours} of ours led, {theirs} of holster");
 }
+
+#[test]
+fn a_leader_that_is_cut_off_steps_down_while_its_peers_keep_changing() {
+    in_every_seed(|seed| {
+        let mut world = five(seed);
+        world.cut_off("n0");
+        for round in 0..14 {
+            let peers = FIVE.iter().chain((round % 2 == 0).then_some(&"n5")).map(|id| (*id).to_owned());
+            world.ask("n0", Request::SetPeers { peers: peers.collect() });
+            world.run(seconds(1), |_| {});
+        }
+        assert!(!world.leaders().contains(&String::from("n0")));
+    });
+}
+
+#[test]
+fn candidates_that_cannot_win_do_not_block_the_others() {
+    in_every_seed(|seed| {
+        let mut world = World::new(seed);
+        // They ask for votes more often than the others time out.
+        world.config.election_timeout = seconds(1);
+        let outdated = [FIVE.as_slice(), &["g1", "g2", "g3", "g4", "g5", "g6"]].concat();
+        for (number, id) in FIVE.iter().enumerate() {
+            world.start(id, if number < 2 { &outdated } else { &FIVE });
+        }
+        world.wait("a leader", |world| world.leaders().len() == 1);
+    });
+}
+
+#[test]
+fn each_new_leader_has_a_higher_term() {
+    in_every_seed(|seed| {
+        let mut world = five(seed);
+        let mut last = 0;
+        for _ in 0..5 {
+            world.wait("a leader", |world| world.leaders().len() == 1);
+            let leader = world.leaders().remove(0);
+            let term = world.leader_term(&leader).expect("it leads");
+            assert!(term > last, "{term} after {last}");
+            last = term;
+            world.ask(&leader, Request::Resign {});
+            assert_eq!(world.leader_term(&leader), None);
+        }
+    });
+}

@@ -181,6 +181,13 @@ impl World {
         self.servers[id].core.state().leader
     }
 
+    pub(crate) fn leader_term(&self, id: &str) -> Option<u64> {
+        match &self.servers[id].core {
+            Core::Ours(core) => core.leader_term(),
+            Core::Holster(_) => None,
+        }
+    }
+
     /// Who leads, in their own view. One that stands still does nothing as a leader.
     pub(crate) fn leaders(&self) -> Vec<String> {
         let leads = |server: &Server| {

@@ -76,6 +76,9 @@ pub struct ElectionCore {
     patience: Duration,
     /// For so long it promises nothing: before its start it may have promised to follow somebody else.
     silence: Duration,
+    /// Whether it has postponed its own campaign for a candidate since it last heard a leader or asked for
+    /// votes. It does so only once, or a candidate that cannot win would block all others.
+    deferred: bool,
     out: Vec<Effect>,
 }
 
@@ -95,7 +98,11 @@ enum Part {
 
 #[derive(Debug)]
 struct Leading {
-    /// When it won, or when the peers changed since.
+    /// The term in which it won.
+    term: u64,
+    /// When it won.
+    won: Time,
+    /// When it won, or when it last heard from a majority of an earlier list of peers.
     since: Time,
     /// Whether a majority has answered a heartbeat: only then it leads.
     confirmed: bool,
@@ -122,6 +129,7 @@ impl ElectionCore {
             part: Part::Stopped,
             waited: Duration::ZERO,
             patience: Duration::ZERO,
+            deferred: false,
             out: Vec::new(),
         };
         core.follow(None);
@@ -170,6 +178,22 @@ impl ElectionCore {
             Part::Stopped => (Role::Shutdown, None),
         };
         State { leader, role, peers: self.config.peers.clone() }
+    }
+
+    /// Returns the highest term that this server has adopted since it started.
+    #[must_use]
+    pub const fn term(&self) -> u64 {
+        self.term
+    }
+
+    /// Returns the term in which this server was elected, while it leads. See `Election::leader_term` for what
+    /// it can fence.
+    #[must_use]
+    pub const fn leader_term(&self) -> Option<u64> {
+        match &self.part {
+            Part::Leader(Leading { confirmed: true, term, .. }) => Some(*term),
+            _ => None,
+        }
     }
 
     fn tick(&self) -> Duration {
@@ -225,6 +249,7 @@ impl ElectionCore {
     fn ask_for_votes(&mut self) {
         let patience = self.about(self.config.election_timeout);
         self.wait(patience);
+        self.deferred = false;
         let mut votes = BTreeSet::new();
         if self.config.peers.len() >= self.config.minimum_quorum {
             let candidate = self.config.id.clone();
@@ -241,9 +266,14 @@ impl ElectionCore {
         let Part::Candidate { votes: Some(votes) } = &self.part else { return };
         let peers = &self.config.peers;
         if peers.iter().filter(|peer| votes.contains(*peer)).count() > peers.len() / 2 {
-            let (since, next_heartbeat) = (self.now, self.now);
-            self.part =
-                Part::Leader(Leading { since, confirmed: false, next_heartbeat, answered: BTreeMap::new() });
+            self.part = Part::Leader(Leading {
+                term: self.term,
+                won: self.now,
+                since: self.now,
+                confirmed: false,
+                next_heartbeat: self.now,
+                answered: BTreeMap::new(),
+            });
             self.lead();
         }
     }
@@ -354,6 +384,7 @@ impl ElectionCore {
             return Err(format!("{id} follows {leader}"));
         }
         self.term = self.term.max(term);
+        self.deferred = false;
         match self.part {
             Part::Leader(_) => self.step_down(Some(from)),
             _ => self.follow(Some(from)),
@@ -376,21 +407,27 @@ impl ElectionCore {
             self.vote = Some((term, candidate));
             // A promise stands even if the leader itself asks for votes: it may have done so before it led.
             if self.promised().is_none() {
-                self.follow(None);
+                if !std::mem::replace(&mut self.deferred, true) {
+                    self.follow(None);
+                } else if !matches!(self.part, Part::Candidate { votes: None }) {
+                    // Its timer keeps running.
+                    self.part = Part::Follower { leader: None };
+                }
             }
         }
         Ok(Response::Vote { candidate: self.config.id.clone(), term: self.term, granted })
     }
 
     fn set_peers(&mut self, peers: Vec<String>) {
+        let heard = if let Part::Leader(leading) = &self.part { self.heard(leading) } else { None };
         let old = std::mem::replace(&mut self.config.peers, peers);
         if old.len() == self.config.peers.len() && old.iter().all(|peer| self.config.peers.contains(peer)) {
-            // A program that repeats the list must not give a leader that is cut off more time each time.
             return;
         }
         if let Part::Leader(leading) = &mut self.part {
-            // New peers get time to answer.
-            (leading.since, leading.next_heartbeat) = (self.now, self.now);
+            // New peers get the time that is left from the old majority. The change itself adds none.
+            leading.since = leading.since.max(heard.unwrap_or(Time::ZERO));
+            leading.next_heartbeat = self.now;
             match self.config.peers.len() < self.config.minimum_quorum {
                 true => self.step_down(None),
                 false => self.lead(),
@@ -408,9 +445,7 @@ impl ElectionCore {
             return;
         }
         match (&mut self.part, response) {
-            (Part::Leader(leading), Response::Heartbeat { .. })
-                if (leading.since..=self.now).contains(&at) =>
-            {
+            (Part::Leader(leading), Response::Heartbeat { .. }) if (leading.won..=self.now).contains(&at) => {
                 let last = leading.answered.entry(from.clone()).or_insert(at);
                 *last = at.max(*last);
                 self.term = self.term.max(*term);

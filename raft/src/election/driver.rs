@@ -122,6 +122,25 @@ impl Election {
         self.0.state.borrow().clone()
     }
 
+    /// Returns the highest term that this server has adopted since it started.
+    #[must_use]
+    pub fn term(&self) -> u64 {
+        self.0.core.lock().unwrap_or_else(PoisonError::into_inner).term()
+    }
+
+    /// Returns the term in which this server was elected, or `None` if it does not lead at this moment.
+    ///
+    /// A resource that rejects lower terms can fence a deposed leader, as long as all servers have the same
+    /// peers and none has restarted: then each election has one winner, and a later one has a higher term.
+    /// Terms are not stored, so after restarts they can repeat or fall. If that must not happen, fence with
+    /// the term of a [`Raft`](crate::Raft).
+    #[doc(alias = "fencing_token")]
+    #[must_use]
+    pub fn leader_term(&self) -> Option<u64> {
+        self.0.step(Input::Tick);
+        self.0.core.lock().unwrap_or_else(PoisonError::into_inner).leader_term()
+    }
+
     /// The present state, then each change.
     #[must_use]
     pub fn changes(&self) -> ElectionWatch {

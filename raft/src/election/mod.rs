@@ -1,7 +1,8 @@
 //! Leader election alone: no log, no disk, and the network is yours.
 //!
 //! Some servers agree which one of them leads. [`ElectionCore`] decides, `Election` (feature `tokio`) runs
-//! it. Servers of the `election` package of [mailgun/holster](https://github.com/mailgun/holster) can take part.
+//! it. It uses the messages of the `election` package of [mailgun/holster](https://github.com/mailgun/holster);
+//! that compatibility is tested only against a model of holster.
 //! While the network is broken, two servers may lead at the same time, by default for up to six seconds:
 //! `docs/election.md` says on what that rests, and when you need [`Raft`](crate) instead.
 //!
