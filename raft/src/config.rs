@@ -83,10 +83,11 @@ pub struct Config {
     /// Proposals that may wait in the queue before the core; beyond it they are refused as overloaded.
     /// Default 8,192; at least 1, at most 1,048,576.
     pub proposal_queue: usize,
-    /// Restore the state machine from the newest snapshot at the start. Default true. A state machine that
-    /// keeps its state itself, up to at least the snapshot, turns it off and gets only the entries after the
-    /// snapshot. One that [needs it](crate::StateMachine::needs_restore), as those in
-    /// [`sessions`](crate::sessions) and `stream`, is restored all the same.
+    /// Restore the state machine from the newest snapshot at start. Default true. With false, a state machine
+    /// that keeps its own state gets only the entries after the snapshot. It is still restored unless the
+    /// snapshot store [records](crate::storage::SnapshotStore::is_applied) that it holds that snapshot, and
+    /// always if it [needs it](crate::StateMachine::needs_restore). A state machine that
+    /// [reports a checkpoint](crate::StateMachine::load_checkpoint) does not need this setting.
     pub restore_on_start: bool,
     /// Stop the server once its removal from the cluster is committed. Default false: it goes on as a quiet
     /// follower that can be added again.

@@ -1,7 +1,7 @@
 //! One error enum for each operation. Every variant says whether a retry is safe and whether anything may
 //! have changed.
 
-use raft_types::{ClusterId, ConfigurationError, LogIndex, ServerId};
+use raft_types::{ClusterId, ConfigurationError, EntryId, LogIndex, ServerId};
 use thiserror::Error;
 
 use crate::config::ConfigError;
@@ -25,6 +25,18 @@ pub enum StartError {
     /// machine.
     #[error("the state machine cannot restore the snapshot: {0}")]
     Restore(#[source] std::io::Error),
+    /// The state machine cannot read its checkpoint. Nothing was changed; a retry is safe.
+    #[error("the state machine cannot load its checkpoint: {0}")]
+    Checkpoint(#[source] std::io::Error),
+    /// A durable state machine holds entries that this server's log never had. Nothing was changed; a retry
+    /// fails again.
+    #[error(
+        "the state machine has applied entry {applied}, which is not in the Raft log; use the data directory that belongs to it, or remove both and rejoin the cluster"
+    )]
+    ForeignState {
+        /// The state machine's last applied entry.
+        applied: EntryId,
+    },
 }
 
 /// Why a cluster was not bootstrapped.
@@ -87,6 +99,10 @@ pub enum ProposeError {
     /// there fails again. Propose from a task of your own and go on, or put into the log what is to follow.
     #[error("a state machine cannot wait for its own server to apply a command")]
     WithinStateMachine,
+    /// An earlier command of the same [batch](crate::Raft::propose_all) has an unknown outcome, so this one
+    /// was not proposed. Certainly not applied.
+    #[error("not proposed, because an earlier command of the batch failed")]
+    Skipped,
 }
 
 impl ProposeError {
@@ -99,6 +115,7 @@ impl ProposeError {
             | Self::Overloaded
             | Self::TooLarge { .. }
             | Self::Stopped
+            | Self::Skipped
             | Self::WithinStateMachine => false,
             Self::OutcomeUnknown | Self::AbortedByRestore => true,
         }
@@ -352,6 +369,13 @@ pub enum ReloadError {
     /// A tunable is out of bounds. Nothing was changed; a retry fails again.
     #[error(transparent)]
     Config(#[from] ConfigError),
+    /// The program that embeds the server refused other settings of the same reload. Nothing was changed; a
+    /// retry fails again.
+    #[error("{reason}")]
+    Refused {
+        /// The cause and the remedy.
+        reason: String,
+    },
     /// The server was shut down. Nothing was changed that lasts.
     #[error("the server has stopped")]
     Stopped,

@@ -107,4 +107,4 @@ pub use raft_types::{
     ClusterId, Configuration, ConfigurationChange, ConfigurationError, EntryId, Incarnation, LogIndex,
     Server, ServerAddress, ServerId, Suffrage, Term, Time,
 };
-pub use state_machine::{SnapshotWriter, StateMachine};
+pub use state_machine::{Checkpoint, SnapshotWriter, StateMachine};

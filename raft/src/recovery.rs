@@ -32,6 +32,7 @@ use serde::Deserialize;
 
 use crate::core::{Entry, EntryKind, HardState, SnapshotMeta, Write, WriteId};
 use crate::state_machine::StateMachine;
+use crate::state_machine::persistence::{self, Persistence, RestoreFailure};
 use crate::storage::{
     DataDirectory, FileSystem, LogOptions, LogStore, Recovered, SnapshotStore, StdFileSystem, StorageError,
 };
@@ -125,6 +126,9 @@ pub enum RecoverError {
     /// The state machine refused its own snapshot. Nothing was changed.
     #[error("the state machine cannot restore the snapshot: {0}")]
     Restore(#[source] io::Error),
+    /// The state machine failed, or holds entries that are not in this log. The Raft data is unchanged.
+    #[error("the state machine cannot apply the log: {0}")]
+    Apply(#[source] io::Error),
     /// The disk failed. The snapshot may have been stored already, with which a restart goes on.
     #[error(transparent)]
     Storage(#[from] StorageError),
@@ -181,8 +185,9 @@ fn read_peers_on(fs: &dyn FileSystem, path: &Path) -> Result<Configuration, Peer
     if bytes.len() as u64 > PEERS_BYTES_MAX {
         return Err(PeersError::TooLarge { path: path.to_owned() });
     }
+    let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
     let configuration =
-        parse_peers(&bytes).map_err(|source| PeersError::Malformed { path: path.to_owned(), source })?;
+        parse_peers(bytes).map_err(|source| PeersError::Malformed { path: path.to_owned(), source })?;
     configuration.validate().map_err(|source| PeersError::Invalid { path: path.to_owned(), source })?;
     Ok(configuration)
 }
@@ -250,7 +255,7 @@ pub fn recover_cluster(
             let id = recovered_entry(last)?;
             let before = found.as_ref().map_or(0, |meta| meta.configuration.epoch());
             let forced = configuration.clone().in_epoch(epoch(before, last, configuration));
-            bring_up(snapshots, machine, found.as_ref(), &news)?;
+            bring_up(snapshots, machine, found.as_ref(), &news, id)?;
             (store_snapshot(snapshots, machine, id, &forced)?, false)
         }
     };
@@ -313,41 +318,51 @@ fn recovered_entry(last: EntryId) -> Result<EntryId, RecoverError> {
 }
 
 /// Brings the state machine to the last entry.
+///
+/// A durable one commits once, at `recovered`: the entries count as committed only if the recovery completes.
 fn bring_up(
     snapshots: &dyn SnapshotStore,
     machine: &mut dyn StateMachine,
     snapshot: Option<&SnapshotMeta>,
     news: &[Entry],
+    recovered: EntryId,
 ) -> Result<(), RecoverError> {
-    if let Some(meta) = snapshot {
-        let (_, mut state) = snapshots.open(meta.last)?;
-        machine.restore(&mut *state).map_err(RecoverError::Restore)?;
-        machine.configuration_committed(meta.configuration_index, &meta.configuration);
+    let applied =
+        machine.load_checkpoint().map_err(RecoverError::Apply)?.map(|checkpoint| checkpoint.applied);
+    if applied == Some(recovered) {
+        return Ok(());
     }
-    let mut commands: Vec<Entry> = Vec::new();
-    for entry in news {
-        match &entry.kind {
-            EntryKind::Command => commands.push(entry.clone()),
+    let persistence = if applied.is_some() { Persistence::Checkpointed } else { Persistence::Memory };
+    let from = snapshot.map_or_else(EntryId::default, |meta| meta.last);
+    let held = applied.and_then(|applied| persistence::included(applied, from, news));
+    match (snapshot, held, applied) {
+        (Some(meta), None, _) => {
+            persistence.restore(machine, snapshots, meta).map_err(|failure| match failure {
+                RestoreFailure::Store(error) => RecoverError::Storage(error),
+                RestoreFailure::Machine(error) => RecoverError::Restore(error),
+            })?;
+        }
+        (None, None, Some(applied)) => {
+            let text = format!("it has applied entry {applied}, which is not in this log");
+            return Err(RecoverError::Apply(io::Error::other(text)));
+        }
+        _ => {}
+    }
+    let is_command = |entry: &Entry| matches!(entry.kind, EntryKind::Command);
+    for run in news[held.unwrap_or(0)..].chunk_by(|one, next| is_command(one) && is_command(next)) {
+        match &run[0].kind {
+            EntryKind::Command => {
+                for commands in run.chunks(APPLY_BATCH) {
+                    persistence::apply(machine, commands).map_err(RecoverError::Apply)?;
+                }
+            }
             EntryKind::Configuration(configuration) => {
-                apply(machine, &mut commands);
-                machine.configuration_committed(entry.id.index, configuration);
+                machine.configuration_committed(run[0].id.index, configuration);
             }
             EntryKind::Noop | EntryKind::Barrier => {}
         }
-        if commands.len() >= APPLY_BATCH {
-            apply(machine, &mut commands);
-        }
     }
-    apply(machine, &mut commands);
-    Ok(())
-}
-
-fn apply(machine: &mut dyn StateMachine, commands: &mut Vec<Entry>) {
-    if !commands.is_empty() {
-        // Nobody waits for the answers.
-        let _ = machine.apply(commands);
-        commands.clear();
-    }
+    persistence.commit(machine, recovered).map_err(RecoverError::Apply)
 }
 
 fn store_snapshot(

@@ -25,6 +25,9 @@
 //! one whose last request is farthest back in the log. That depends on the log alone, so every server forgets
 //! the same. A request of a forgotten session is refused and not applied.
 //!
+//! **Durable state machines** store the sessions as records of their [`Checkpoint`], in the same transaction as
+//! the commands.
+//!
 //! **Not here.** More than one request of a session at a time: a client opens as many sessions as it wants
 //! requests in flight.
 
@@ -35,10 +38,11 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use raft_types::{Configuration, LogIndex};
 
 use crate::core::Entry;
-use crate::state_machine::{SnapshotWriter, StateMachine};
+use crate::state_machine::{Checkpoint, SnapshotWriter, StateMachine, persistence};
 
 #[cfg(feature = "tokio")]
 mod client;
+mod records;
 #[cfg(feature = "tokio")]
 pub use client::{Session, SessionError, SessionRequest, SessionResponse};
 
@@ -171,10 +175,52 @@ struct Table {
     sessions: BTreeMap<u64, Remembered>,
     /// The newest request of each session and the session, to find the one farthest back.
     by_use: BTreeSet<(u64, u64)>,
+    /// The sessions that changed since the last checkpoint; `None` unless the state machine is durable.
+    changed: Option<BTreeSet<u64>>,
+}
+
+impl Remembered {
+    fn write(&self, out: &mut dyn Write) -> io::Result<()> {
+        for number in [self.drawn, self.number, self.used] {
+            out.write_all(&number.to_le_bytes())?;
+        }
+        let answer = self.answer.clone().unwrap_or_default();
+        let length = u32::try_from(answer.len()).map_err(io::Error::other)?;
+        out.write_all(&[u8::from(self.answer.is_some())])?;
+        out.write_all(&length.to_le_bytes())?;
+        out.write_all(&answer)
+    }
+
+    fn read(from: &mut dyn Read) -> io::Result<Self> {
+        let drawn = u64::from_le_bytes(take(from)?);
+        let number = u64::from_le_bytes(take(from)?);
+        let used = u64::from_le_bytes(take(from)?);
+        let kept = take::<1>(from)?[0] == 1;
+        let length = u32::from_le_bytes(take(from)?);
+        if length > ANSWER_BYTES_MAX {
+            return Err(damaged("a session's answer is longer than any can be"));
+        }
+        let mut answer = Vec::new();
+        if from.take(u64::from(length)).read_to_end(&mut answer)? < length as usize {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        Ok(Self { drawn, number, answer: kept.then(|| Bytes::from(answer)), used })
+    }
+}
+
+fn damaged(what: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, what.to_owned())
 }
 
 impl Table {
+    fn touch(&mut self, id: u64) {
+        if let Some(changed) = &mut self.changed {
+            changed.insert(id);
+        }
+    }
+
     fn insert(&mut self, id: u64, remembered: Remembered) {
+        self.touch(id);
         let used = remembered.used;
         if let Some(replaced) = self.sessions.insert(id, remembered) {
             self.by_use.remove(&(replaced.used, id));
@@ -186,6 +232,7 @@ impl Table {
         while self.sessions.len() >= limits.sessions_max.max(1) {
             let Some((_, oldest)) = self.by_use.pop_first() else { break };
             self.sessions.remove(&oldest);
+            self.touch(oldest);
         }
         self.insert(index, Remembered { drawn, used: index, ..Remembered::default() });
     }
@@ -195,6 +242,9 @@ impl Table {
         let Some(known) = self.sessions.get_mut(&session).filter(|known| known.drawn == drawn) else {
             return Some(Answer::Expired);
         };
+        if let Some(changed) = &mut self.changed {
+            changed.insert(session);
+        }
         self.by_use.remove(&(known.used, session));
         known.used = index;
         self.by_use.insert((index, session));
@@ -222,20 +272,13 @@ impl Table {
         let count = u32::try_from(self.sessions.len()).map_err(io::Error::other)?;
         out.write_all(&count.to_le_bytes())?;
         for (id, known) in &self.sessions {
-            for number in [*id, known.drawn, known.number, known.used] {
-                out.write_all(&number.to_le_bytes())?;
-            }
-            let answer = known.answer.clone().unwrap_or_default();
-            let length = u32::try_from(answer.len()).map_err(io::Error::other)?;
-            out.write_all(&[u8::from(known.answer.is_some())])?;
-            out.write_all(&length.to_le_bytes())?;
-            out.write_all(&answer)?;
+            out.write_all(&id.to_le_bytes())?;
+            known.write(out)?;
         }
         Ok(())
     }
 
     fn read(from: &mut dyn Read) -> io::Result<Self> {
-        let damaged = |what: &str| io::Error::new(io::ErrorKind::InvalidData, what.to_owned());
         if take::<4>(from)? != *SNAPSHOT_MAGIC {
             return Err(damaged("the snapshot was not written with sessions"));
         }
@@ -243,20 +286,7 @@ impl Table {
         let count = u32::from_le_bytes(take(from)?);
         for _ in 0..count {
             let id = u64::from_le_bytes(take(from)?);
-            let drawn = u64::from_le_bytes(take(from)?);
-            let number = u64::from_le_bytes(take(from)?);
-            let used = u64::from_le_bytes(take(from)?);
-            let kept = take::<1>(from)?[0] == 1;
-            let length = u32::from_le_bytes(take(from)?);
-            if length > ANSWER_BYTES_MAX {
-                return Err(damaged("a session's answer is longer than any can be"));
-            }
-            let mut answer = Vec::new();
-            if from.take(u64::from(length)).read_to_end(&mut answer)? < length as usize {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-            let answer = kept.then(|| Bytes::from(answer));
-            table.insert(id, Remembered { drawn, number, answer, used });
+            table.insert(id, Remembered::read(from)?);
         }
         if table.sessions.len() != count as usize {
             return Err(damaged("a session is there twice"));
@@ -300,12 +330,11 @@ impl<S: StateMachine> SessionStateMachine<S> {
     }
 
     /// Applies what was gathered and files the answers.
-    fn flush(&mut self, run: &mut Run, responses: &mut [Bytes]) {
+    fn flush(&mut self, run: &mut Run, responses: &mut [Bytes]) -> io::Result<()> {
         if run.commands.is_empty() {
-            return;
+            return Ok(());
         }
-        let answers = self.inner.apply(&run.commands);
-        assert_eq!(answers.len(), run.commands.len(), "the state machine answers every command");
+        let answers = persistence::apply(&mut self.inner, &run.commands)?;
         run.commands.clear();
         run.sessions.clear();
         for ((position, session), answer) in run.places.drain(..).zip(answers) {
@@ -317,6 +346,7 @@ impl<S: StateMachine> SessionStateMachine<S> {
                 }
             };
         }
+        Ok(())
     }
 }
 
@@ -331,6 +361,10 @@ struct Run {
 
 impl<S: StateMachine> StateMachine for SessionStateMachine<S> {
     fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
+        self.try_apply(commands).expect("the inner state machine failed")
+    }
+
+    fn try_apply(&mut self, commands: &[Entry]) -> io::Result<Vec<Bytes>> {
         let mut responses = vec![Bytes::new(); commands.len()];
         let mut run = Run::default();
         for (position, entry) in commands.iter().enumerate() {
@@ -344,14 +378,14 @@ impl<S: StateMachine> StateMachine for SessionStateMachine<S> {
                 Some(Err(())) => Answer::Malformed,
                 Some(Ok(Header::Open { drawn })) => {
                     // Answers still to be filed may belong to the session that is forgotten now.
-                    self.flush(&mut run, &mut responses);
+                    self.flush(&mut run, &mut responses)?;
                     self.table.open(index, drawn, self.limits);
                     Answer::Opened(index)
                 }
                 Some(Ok(Header::Request { session, drawn, number })) => {
                     // The answer to a repetition may still be to come.
                     if run.sessions.contains(&session) {
-                        self.flush(&mut run, &mut responses);
+                        self.flush(&mut run, &mut responses)?;
                     }
                     match self.table.judge(session, drawn, number, index) {
                         Some(answer) => answer,
@@ -368,8 +402,20 @@ impl<S: StateMachine> StateMachine for SessionStateMachine<S> {
             };
             responses[position] = answer.encode();
         }
-        self.flush(&mut run, &mut responses);
-        responses
+        self.flush(&mut run, &mut responses)?;
+        Ok(responses)
+    }
+
+    fn load_checkpoint(&mut self) -> io::Result<Option<Checkpoint>> {
+        let Some(mut checkpoint) = self.inner.load_checkpoint()? else { return Ok(None) };
+        self.table = Table::take_from(&mut checkpoint)?;
+        Ok(Some(checkpoint))
+    }
+
+    fn commit_checkpoint(&mut self, checkpoint: &Checkpoint) -> io::Result<()> {
+        let mut checkpoint = checkpoint.clone();
+        self.table.add_changes_to(&mut checkpoint)?;
+        self.inner.commit_checkpoint(&checkpoint)
     }
 
     fn snapshot(&self) -> SnapshotWriter {
@@ -382,8 +428,12 @@ impl<S: StateMachine> StateMachine for SessionStateMachine<S> {
     }
 
     fn restore(&mut self, state: &mut dyn Read) -> io::Result<()> {
-        let table = Table::read(state)?;
+        let mut table = Table::read(state)?;
         self.inner.restore(state)?;
+        table.changed = self.table.changed.take().map(|mut changed| {
+            changed.extend(self.table.sessions.keys().chain(table.sessions.keys()));
+            changed
+        });
         self.table = table;
         Ok(())
     }

@@ -1,7 +1,12 @@
+//! The trait that an application implements to have its state replicated.
+
+pub(crate) mod persistence;
+
+use std::collections::BTreeMap;
 use std::io;
 
 use bytes::Bytes;
-use raft_types::{Configuration, LogIndex};
+use raft_types::{Configuration, EntryId, LogIndex};
 
 use crate::core::Entry;
 
@@ -9,6 +14,12 @@ use crate::core::Entry;
 ///
 /// All calls come from one task that may block; none overlaps another, except that a [`SnapshotWriter`] runs
 /// beside later calls of [`StateMachine::apply`].
+///
+/// # State on disk
+/// A *durable* state machine keeps its state in a database. It implements [`StateMachine::try_apply`],
+/// [`StateMachine::load_checkpoint`] and [`StateMachine::commit_checkpoint`]. At start it is restored only if
+/// it is behind the newest snapshot, and it receives only the entries after its checkpoint.
+/// `docs/durable-state.md` is the guide.
 ///
 /// # Memory
 /// [`Entry::data`] is a buffer of its own, shared with the log and with nothing else: a state machine may
@@ -27,6 +38,43 @@ pub trait StateMachine: Send + 'static {
     /// A panic, or another number of answers than commands, counts as failed storage: the server takes no
     /// part until it is restarted, and comes to the same command again then.
     fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes>;
+
+    /// Like [`StateMachine::apply`], but it can fail. The server always calls this method, which by default
+    /// calls `apply`.
+    ///
+    /// # Errors
+    /// A local failure, such as a full disk. The server stops taking part until it is restarted, and then
+    /// passes the same commands again. Reject an invalid command in its response, not with an error: every
+    /// server would fail on it.
+    fn try_apply(&mut self, commands: &[Entry]) -> io::Result<Vec<Bytes>> {
+        Ok(self.apply(commands))
+    }
+
+    /// Returns the last committed checkpoint with all stored records, or the default checkpoint for an empty
+    /// database. Called once at start. The default, `None`, means that the state machine is not durable.
+    ///
+    /// With `Some`, [`Config::restore_on_start`](crate::Config::restore_on_start) and
+    /// [`StateMachine::needs_restore`] are ignored.
+    ///
+    /// # Errors
+    /// The database cannot be read. The server does not start.
+    #[doc(alias = "applied_index", alias = "last_applied")]
+    fn load_checkpoint(&mut self) -> io::Result<Option<Checkpoint>> {
+        Ok(None)
+    }
+
+    /// Atomically and durably stores the checkpoint together with all changes since the previous one.
+    ///
+    /// Only durable state machines receive this call: after `try_apply` and before clients get the responses,
+    /// before `snapshot`, and both before and after `restore`. The checkpoint before a restore is at index 0, so
+    /// that a restore need not be atomic.
+    ///
+    /// # Errors
+    /// As for [`StateMachine::try_apply`].
+    fn commit_checkpoint(&mut self, checkpoint: &Checkpoint) -> io::Result<()> {
+        let _ = checkpoint;
+        Ok(())
+    }
 
     /// Fixes the present state and returns what writes it out later.
     ///
@@ -64,3 +112,22 @@ pub trait StateMachine: Send + 'static {
 
 /// Writes the state fixed by [`StateMachine::snapshot`].
 pub type SnapshotWriter = Box<dyn FnOnce(&mut dyn io::Write) -> io::Result<()> + Send>;
+
+/// The position in the log of a durable state machine.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Checkpoint {
+    /// The last entry that the state includes.
+    pub applied: EntryId,
+    /// Opaque records of wrappers such as [`sessions`](crate::sessions), to be kept in a table of their own.
+    /// A commit carries only the changes, with `None` for a deletion.
+    pub records: BTreeMap<Bytes, Option<Bytes>>,
+}
+
+impl Checkpoint {
+    /// Creates a checkpoint without records.
+    #[must_use]
+    pub const fn new(applied: EntryId) -> Self {
+        Self { applied, records: BTreeMap::new() }
+    }
+}

@@ -51,9 +51,13 @@ figures! {
     VERIFY_LEADER "raft_verify_leader" Counter "times a quorum was asked whether this server leads";
     RESTORE "raft_restore" Counter "snapshots from outside to be restored";
     COMMIT_TIME "raft_commitTime" Histogram "ms from taking the oldest proposal of a batch to handing it, committed, to the state machine";
-    COMMIT_NUM_LOGS "raft_commitNumLogs" Histogram "entries handed to the state machine at a time";
+    COMMIT_NUM_LOGS "raft_commitNumLogs" Gauge "entries in the last batch passed to the state machine";
+    COMMIT_NUM_LOGS_SUM "raft_commitNumLogs_sum" Counter "entries passed to the state machine";
+    COMMIT_NUM_LOGS_COUNT "raft_commitNumLogs_count" Counter "batches passed to the state machine";
     DISPATCH_LOG "raft_leader_dispatchLog" Histogram "ms to make a batch of writes durable";
-    DISPATCH_NUM_LOGS "raft_leader_dispatchNumLogs" Histogram "entries in a batch of writes";
+    DISPATCH_NUM_LOGS "raft_leader_dispatchNumLogs" Gauge "entries in the last batch written to the log";
+    DISPATCH_NUM_LOGS_SUM "raft_leader_dispatchNumLogs_sum" Counter "entries written to the log";
+    DISPATCH_NUM_LOGS_COUNT "raft_leader_dispatchNumLogs_count" Counter "batches written to the log";
     FSM_APPLY "raft_fsm_applyBatch" Histogram "ms that the state machine takes for a batch of commands";
     FSM_APPLY_NUM "raft_fsm_applyBatchNum" Histogram "commands in such a batch";
     FSM_SNAPSHOT "raft_fsm_snapshot" Histogram "ms to fix the state for a snapshot";
@@ -69,6 +73,31 @@ figures! {
     STATE_FOLLOWER "raft_state_follower" Counter "times this server began to follow";
     STATE_CANDIDATE "raft_state_candidate" Counter "times it began to ask for votes";
     STATE_LEADER "raft_state_leader" Counter "times it began to lead";
+}
+
+pub(crate) const COMMIT_BATCH: [&str; 3] = [COMMIT_NUM_LOGS, COMMIT_NUM_LOGS_SUM, COMMIT_NUM_LOGS_COUNT];
+pub(crate) const DISPATCH_BATCH: [&str; 3] =
+    [DISPATCH_NUM_LOGS, DISPATCH_NUM_LOGS_SUM, DISPATCH_NUM_LOGS_COUNT];
+
+/// Describes all metrics and creates the counters at 0, so that a scraper sees their first increment.
+pub(crate) fn register() {
+    for &Figure { name, kind, meaning } in FIGURES {
+        match kind {
+            Kind::Counter => {
+                metrics::describe_counter!(name, meaning);
+                metrics::counter!(name).increment(0);
+            }
+            Kind::Gauge => metrics::describe_gauge!(name, meaning),
+            Kind::Histogram => metrics::describe_histogram!(name, meaning),
+        }
+    }
+}
+
+/// Reports the size of a batch: as a gauge, as hashicorp/raft does, and in two counters that give the mean.
+pub(crate) fn batch_size([last, entries, batches]: [&'static str; 3], size: usize) {
+    metrics::gauge!(last).set(count(size));
+    metrics::counter!(entries).increment(size as u64);
+    metrics::counter!(batches).increment(1);
 }
 
 /// Reports how long something took that began at `since`.

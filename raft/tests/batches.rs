@@ -19,7 +19,7 @@ async fn a_batch_is_applied_in_its_order_and_each_command_gets_its_answer() {
 }
 
 #[tokio::test]
-async fn one_command_may_fail_and_the_others_of_its_batch_be_applied() {
+async fn a_command_that_is_too_large_is_left_out_of_its_batch() {
     let config = Config { command_bytes_max: 10, proposal_queue: 4, ..Config::default() };
     let cluster = Cluster::bootstrapped(&["a"], config).await;
     let leader = cluster.leader().await;
@@ -46,4 +46,55 @@ async fn who_does_not_lead_refuses_every_command_of_a_batch() {
     }
     other.raft.shutdown().await;
     assert_eq!(other.raft.propose_all(["three"]).await, [Err(ProposeError::Stopped)]);
+}
+
+/// Limits that a batch reaches many times over.
+fn small() -> Config {
+    Config {
+        append_bytes_max: 1 << 10,
+        uncommitted_bytes_max: 4 << 10,
+        proposal_queue: 64,
+        ..Config::default()
+    }
+}
+
+fn numbered(name: &str, count: usize) -> Vec<String> {
+    (0..count).map(|n| format!("{name} {n:0200}")).collect()
+}
+
+#[tokio::test]
+async fn concurrent_batches_beyond_every_limit_wait_for_capacity() {
+    let cluster = Cluster::bootstrapped(&["a", "b", "c"], small()).await;
+    let leader = cluster.leader().await;
+    let names: Vec<String> = (0..20).map(|n| format!("batch {n:02}")).collect();
+    let propose = |name: &String| {
+        let (raft, commands) = (leader.raft.clone(), numbered(name, 100));
+        tokio::spawn(async move { raft.propose_all(commands).await })
+    };
+    for batch in names.iter().map(propose).collect::<Vec<_>>() {
+        assert_eq!(batch.await.expect("no panic").into_iter().find_map(Result::err), None);
+    }
+    for name in &names {
+        assert!(lines(leader).into_iter().filter(|line| line.starts_with(name)).eq(numbered(name, 100)));
+    }
+}
+
+#[tokio::test]
+async fn the_applied_commands_are_a_prefix_when_leadership_moves_away_and_back() {
+    let cluster = Cluster::bootstrapped(&["a", "b", "c"], small()).await;
+    let first = cluster.leader().await;
+    let commands = numbered("command", 5000);
+    let disturb = async {
+        cluster.wait_for("the first commands", |node| !lines(node).is_empty()).await;
+        first.raft.transfer_leadership(None).await.expect("two other voters");
+        cluster.leader().await.raft.transfer_leadership(Some(first.id.into())).await.expect("a voter");
+    };
+    let (answers, ()) = tokio::join!(first.raft.propose_all(commands.clone()), disturb);
+    let leader = cluster.leader().await;
+    leader.raft.barrier().await.expect("a leader");
+    let applied = lines(leader);
+    assert_eq!(applied, commands[..applied.len()]);
+    let (before, after) = answers.split_at(applied.len());
+    assert!(before.iter().all(|answer| answer.as_ref().err().is_none_or(ProposeError::may_be_applied)));
+    assert!(after.iter().all(Result::is_err));
 }

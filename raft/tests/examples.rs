@@ -29,6 +29,15 @@ fn three_servers_survive_the_loss_of_their_leader() {
 }
 
 #[test]
+fn a_durable_state_survives_restarts() {
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    for run in 1..=3 {
+        let output = example("durable").arg(folder.path()).output().expect("it runs");
+        assert_eq!(String::from_utf8_lossy(&output.stdout), format!("this is run {run}\n"));
+    }
+}
+
+#[test]
 fn three_bare_cores_agree_on_a_command() {
     let printed = run("bare_core");
     assert!(printed.contains(r#"[[b"hello"], [b"hello"], [b"hello"]]"#), "{printed}");

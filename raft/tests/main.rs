@@ -13,6 +13,7 @@ mod batches;
 mod clock;
 mod cluster;
 mod driver_simulation;
+mod durable;
 mod election;
 mod examples;
 mod follower_reads;

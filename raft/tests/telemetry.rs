@@ -35,7 +35,10 @@ impl One {
 
 impl CounterFn for One {
     fn increment(&self, value: u64) {
-        self.note(f64::from(u32::try_from(value).expect("a small number")));
+        // Counters are created at 0, which does not count as a report.
+        if value > 0 {
+            self.note(f64::from(u32::try_from(value).expect("a small number")));
+        }
     }
 
     fn absolute(&self, _: u64) {

@@ -70,7 +70,7 @@ fn dead_voters_without_a_replacement_are_removed_a_cool_down_apart() {
         world.retire(victim);
     }
     world.wait("the first is removed", |world| removals(world) == 1);
-    crate::eventful();
+    eventful();
     world.run_for(seconds(4));
     assert_eq!(removals(&world), 1);
     world.wait("the second is removed", |world| removals(world) == 2);

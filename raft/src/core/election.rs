@@ -194,6 +194,7 @@ impl RaftCore {
     pub(super) fn become_follower(&mut self, term: Term, leader: Option<Peer>) {
         let was = self.role.role();
         let before = self.hard_state.term;
+        self.note_step_down(term);
         let old = std::mem::replace(&mut self.role, RoleState::Follower);
         if let RoleState::Leader(old) = old {
             self.leave_leadership(*old);
@@ -211,6 +212,29 @@ impl RaftCore {
         if was != super::Role::Follower || term > before {
             self.notify_role();
         }
+    }
+
+    /// Records why a leader becomes a follower in `term`.
+    fn note_step_down(&mut self, term: Term) {
+        let RoleState::Leader(leader) = &self.role else { return };
+        self.step_down_reason = Some(if self.storage_failed {
+            "its storage or state machine failed"
+        } else if leader.transfer.as_ref().is_some_and(|transfer| transfer.taken_over) {
+            "it transferred leadership"
+        } else if term > self.hard_state.term {
+            "another server has a higher term"
+        } else if self.disk_stalled() {
+            "a write to its log has not finished within disk_stall_limit"
+        } else if !self.configuration().is_voter(&self.me.id) {
+            "it is no longer a voter"
+        } else {
+            "a quorum of voters has not responded within the leader lease timeout"
+        });
+    }
+
+    /// Returns, once, why this server last stepped down as leader. The text is meant for a log.
+    pub const fn take_step_down_reason(&mut self) -> Option<&'static str> {
+        self.step_down_reason.take()
     }
 
     fn leave_leadership(&mut self, old: Leader) {

@@ -72,12 +72,18 @@ impl RaftCore {
         if self.awaits_restore() {
             return Err(Refusal::RestoreInProgress);
         }
-        if leader.uncommitted_bytes >= self.config.uncommitted_bytes_max
-            || self.log.bytes() >= self.config.log_bytes_max
-        {
+        if self.is_overloaded() {
             return Err(Refusal::Overloaded);
         }
         Ok(())
+    }
+
+    /// Returns whether this server leads and refuses proposals until entries are committed or compacted.
+    #[must_use]
+    pub fn is_overloaded(&self) -> bool {
+        let RoleState::Leader(leader) = &self.role else { return false };
+        leader.uncommitted_bytes >= self.config.uncommitted_bytes_max
+            || self.log.bytes() >= self.config.log_bytes_max
     }
 
     fn follower_ids(&self) -> Vec<ServerId> {

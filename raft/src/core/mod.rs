@@ -125,6 +125,8 @@ pub struct RaftCore {
     freshness: Freshness,
     next_sequence: u64,
     storage_failed: bool,
+    /// Why this server stepped down, until the driver has taken it.
+    step_down_reason: Option<&'static str>,
     out: Vec<Effect>,
 }
 
@@ -189,6 +191,7 @@ impl RaftCore {
             freshness: Freshness::default(),
             next_sequence: 1,
             storage_failed: false,
+            step_down_reason: None,
             out: Vec::new(),
         };
         if core.contradicts(snapshot_last) {

@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info, warn};
 
 use super::apply::{Apply, Within, Work};
+use super::batches::Backlog;
 use super::disk::Disk;
 use super::executor::Jobs;
 use super::log_age::LogAge;
@@ -37,6 +38,7 @@ use crate::core::{
 };
 use crate::error::{ChangeError, ProposeError, ReadError};
 use crate::state_machine::StateMachine;
+use crate::state_machine::persistence::Persistence;
 use crate::storage::{LogStore, SnapshotStore, StorageError};
 use crate::telemetry::{self, Saturation};
 use crate::transport::{Incoming, Responder, SendError, Transport};
@@ -69,6 +71,7 @@ pub(super) struct Actor {
     disk_busy: bool,
     writes: Vec<Write>,
     apply: Apply,
+    persistence: Persistence,
     pub(super) apply_busy: bool,
     /// Since when the state machine has entries, or is asked for a snapshot; or since when that was said
     /// last.
@@ -90,6 +93,7 @@ pub(super) struct Actor {
     pub(super) storing: Option<Storing>,
     pub(super) pending: Pending,
     pub(super) held_back: HeldBack,
+    pub(super) backlog: Backlog,
     pub(super) reads: Reads,
     reports: mpsc::Receiver<Report>,
     pub(super) report_sender: mpsc::Sender<Report>,
@@ -105,6 +109,7 @@ pub(super) struct Actor {
 pub(super) struct Parts {
     pub(super) log_store: Box<dyn LogStore>,
     pub(super) state_machine: Box<dyn StateMachine>,
+    pub(super) persistence: Persistence,
     pub(super) snapshots: Arc<dyn SnapshotStore>,
     pub(super) transport: Arc<dyn Transport>,
     pub(super) jobs: Jobs,
@@ -118,7 +123,7 @@ impl Actor {
         parts: Parts,
     ) -> Result<(Self, Views), StorageError> {
         let within = Within::new();
-        let Parts { log_store, state_machine, snapshots, transport, jobs } = parts;
+        let Parts { log_store, state_machine, persistence, snapshots, transport, jobs } = parts;
         let (report_sender, reports) = mpsc::channel(REPORTS);
         let now = jobs.clock().now();
         let (observers, observations) = Observers::new(core.configuration());
@@ -132,7 +137,15 @@ impl Actor {
             disk: Disk::start(log_store, report_sender.clone(), &jobs)?,
             disk_busy: false,
             writes: Vec::new(),
-            apply: Apply::start(state_machine, Arc::clone(&snapshots), report_sender.clone(), &jobs, within)?,
+            apply: Apply::start(
+                state_machine,
+                persistence,
+                Arc::clone(&snapshots),
+                report_sender.clone(),
+                &jobs,
+                within,
+            )?,
+            persistence,
             apply_busy: false,
             applying_since: None,
             apply_due: Time::NEVER,
@@ -148,6 +161,7 @@ impl Actor {
             storing: None,
             pending: Pending::default(),
             held_back: HeldBack::default(),
+            backlog: Backlog::default(),
             reads: Reads::default(),
             reports,
             report_sender,
@@ -221,6 +235,7 @@ impl Actor {
             self.release_state_machine();
             self.step(Input::Tick);
             self.take_held_back();
+            self.drain_backlog();
             self.perform();
             self.publish();
             if self.has_been_removed() {
@@ -246,10 +261,16 @@ impl Actor {
         if self.waits_for_state_machine() && !self.apply.is_to_report() {
             return Time::ZERO;
         }
-        let waits = self.core.commit_index() > self.handed && !self.apply_busy && !self.core.storage_failed();
+        let waits = self.applicable() > self.handed && !self.apply_busy && !self.core.storage_failed();
         let apply = if waits { self.apply_due } else { Time::NEVER };
         let far = self.now() + Duration::from_secs(3600);
-        self.core.next_wake().min(apply).min(self.metrics_due).min(self.strangers.wake()).min(far)
+        self.core
+            .next_wake()
+            .min(apply)
+            .min(self.metrics_due)
+            .min(self.strangers.wake())
+            .min(self.backlog.wake())
+            .min(far)
     }
 
     pub(super) fn step(&mut self, input: Input) {
@@ -262,10 +283,19 @@ impl Actor {
         self.next_id
     }
 
+    /// The last entry that may be applied. A durable state machine never gets ahead of the local log, so that
+    /// the next start can check its checkpoint against the log.
+    fn applicable(&self) -> LogIndex {
+        match self.persistence {
+            Persistence::Checkpointed => self.core.commit_index().min(self.core.durable_index()),
+            Persistence::Memory | Persistence::Unreported => self.core.commit_index(),
+        }
+    }
+
     /// Whether something goes on as soon as the state machine is through with its entries. Otherwise it is
     /// soon enough to look when something comes.
     fn waits_for_state_machine(&self) -> bool {
-        let more = self.core.commit_index() > self.handed || self.restore.is_some();
+        let more = self.applicable() > self.handed || self.restore.is_some();
         let asked = !self.reads.is_empty() || self.duty.is_asked_for();
         self.apply_busy && (more || asked || self.jobs.are_tasks())
     }
@@ -581,13 +611,13 @@ impl Actor {
             self.give(Work::Restore(meta));
         } else if self.snapshot_due() {
             self.begin_snapshot();
-        } else if self.core.commit_index() > self.handed && !self.may_apply_later() {
-            let entries = self.core.entries(self.handed.next(), self.core.commit_index(), APPLY_BYTES);
+        } else if self.applicable() > self.handed && !self.may_apply_later() {
+            let entries = self.core.entries(self.handed.next(), self.applicable(), APPLY_BYTES);
             self.handed = entries.last().map_or(self.handed, |entry| entry.id.index);
             if let Some(since) = self.pending.oldest(self.handed) {
                 telemetry::took(telemetry::COMMIT_TIME, since);
             }
-            metrics::histogram!(telemetry::COMMIT_NUM_LOGS).record(telemetry::count(entries.len()));
+            telemetry::batch_size(telemetry::COMMIT_BATCH, entries.len());
             let replies = self.pending.take_for(&entries);
             self.apply_busy = true;
             self.applying_since = Some(self.now());
@@ -629,6 +659,7 @@ impl Actor {
         self.leadership.tell(Leadership::Follower { leader: None });
         self.metrics.publish(metrics_of(&self.core, &self.observers).stopped(), true);
         self.held_back.turn_away();
+        self.backlog.refuse(&ProposeError::Stopped);
         self.transport.shutdown();
         self.duty.give_up();
         if let Some(storing) = &self.storing {

@@ -16,6 +16,7 @@ use super::executor::{Jobs, Operation, caught, unless_it_panics};
 use super::queues::Report;
 use super::replies::ApplyReply;
 use crate::core::{Entry, EntryKind, SnapshotMeta};
+use crate::state_machine::persistence::{self, Persistence, RestoreFailure};
 use crate::state_machine::{SnapshotWriter, StateMachine};
 use crate::storage::{SnapshotStore, StorageError};
 use crate::telemetry::{self, Saturation};
@@ -147,6 +148,7 @@ pub(super) struct Apply {
 /// What the thread has: the state machine, and whom it tells.
 struct Caller {
     state_machine: Box<dyn StateMachine>,
+    persistence: Persistence,
     snapshots: Arc<dyn SnapshotStore>,
     reports: mpsc::Sender<Report>,
     waiting: Waiting,
@@ -158,6 +160,7 @@ struct Caller {
 impl Apply {
     pub(super) fn start(
         state_machine: Box<dyn StateMachine>,
+        persistence: Persistence,
         snapshots: Arc<dyn SnapshotStore>,
         reports: mpsc::Sender<Report>,
         jobs: &Jobs,
@@ -168,6 +171,7 @@ impl Apply {
         let reached = Arc::new(Reached::default());
         let caller = Caller {
             state_machine,
+            persistence,
             snapshots,
             reports,
             waiting: waiting.clone(),
@@ -232,7 +236,7 @@ impl Caller {
             saturation.busy();
             self.jobs.pause(Operation::Apply).await;
             let within = self.within;
-            let done = caught("run", "the state machine", || within.run(|| self.perform(work)));
+            let done = caught("run", "the state machine", || within.run(|| self.perform(work))).flatten();
             self.jobs.pause(Operation::Applied).await;
             let failed = done.is_err();
             if failed {
@@ -250,31 +254,34 @@ impl Caller {
         }
     }
 
-    fn perform(&mut self, work: Work) -> Done {
-        match work {
+    fn perform(&mut self, work: Work) -> Result<Done, StorageError> {
+        Ok(match work {
             Work::Entries(entries) => {
-                self.apply(&entries);
+                self.apply(&entries)?;
                 Done::Entries(entries.last().map_or(LogIndex::ZERO, |entry| entry.id.index))
             }
-            Work::Restore(meta) => Done::Other(self.restore(&meta)),
+            Work::Restore(meta) => Done::Other(self.restore(&meta)?),
             Work::Snapshot(meta) => {
                 let began = Instant::now();
+                // The snapshot may end in entries that are not commands. Without this checkpoint the state
+                // machine would seem to be behind it.
+                let committed = self.persistence.commit(&mut *self.state_machine, meta.last);
+                committed.map_err(|error| StorageError::io("commit the checkpoint at", meta.last, error))?;
                 let writer = self.state_machine.snapshot();
                 telemetry::took(telemetry::FSM_SNAPSHOT, began);
-                let started = write_snapshot(writer, began, &self.snapshots, meta, &self.reports, &self.jobs);
-                Done::Other(Report::SnapshotStarted { started })
+                Done::Other(Report::SnapshotStarted { started: self.write_snapshot(writer, began, meta) })
             }
-        }
+        })
     }
 
-    fn apply(&mut self, entries: &[Entry]) {
+    fn apply(&mut self, entries: &[Entry]) -> Result<(), StorageError> {
         let is_command = |entry: &Entry| matches!(entry.kind, EntryKind::Command);
         let mut position = 0;
         for run in entries.chunk_by(|one, next| is_command(one) && is_command(next)) {
             let id = run[0].id;
             match &run[0].kind {
                 EntryKind::Command => {
-                    let mut responses = self.apply_commands(run);
+                    let mut responses = self.apply_commands(run)?;
                     self.waiting.answer(position, run, &mut responses);
                 }
                 EntryKind::Configuration(configuration) => {
@@ -285,58 +292,58 @@ impl Caller {
             }
             position += run.len();
         }
+        Ok(())
     }
 
-    fn apply_commands(&mut self, commands: &[Entry]) -> Vec<Bytes> {
+    fn apply_commands(&mut self, commands: &[Entry]) -> Result<Vec<Bytes>, StorageError> {
         let since = Instant::now();
-        let responses = self.state_machine.apply(commands);
+        let (machine, last) = (&mut *self.state_machine, commands[commands.len() - 1].id);
+        let failed = |error| StorageError::io("apply the commands through", last, error);
+        let responses = persistence::apply(machine, commands).map_err(failed)?;
+        self.persistence.commit(machine, last).map_err(failed)?;
         telemetry::took(telemetry::FSM_APPLY, since);
         metrics::histogram!(telemetry::FSM_APPLY_NUM).record(telemetry::count(commands.len()));
-        assert_eq!(responses.len(), commands.len(), "the state machine answers every command");
-        responses
+        Ok(responses)
     }
 
-    fn restore(&mut self, meta: &SnapshotMeta) -> Report {
+    fn restore(&mut self, meta: &SnapshotMeta) -> Result<Report, StorageError> {
         let since = Instant::now();
-        let restored = self.snapshots.open(meta.last).and_then(|(_, mut state)| {
-            let restored = self.state_machine.restore(&mut *state);
-            restored.map_err(|error| StorageError::io("restore", meta.last, error))
-        });
-        match restored {
-            Ok(()) => {
-                telemetry::restored(since);
-                self.state_machine.configuration_committed(meta.configuration_index, &meta.configuration);
-                Report::Restored { last: meta.last }
-            }
-            Err(error) => Report::StorageFailed { error },
-        }
+        let restored = self.persistence.restore(&mut *self.state_machine, &*self.snapshots, meta);
+        restored.map_err(|failure| match failure {
+            RestoreFailure::Store(error) => error,
+            RestoreFailure::Machine(error) => StorageError::io("restore", meta.last, error),
+        })?;
+        self.persistence.mark_applied(&*self.snapshots, meta.last);
+        telemetry::restored(since);
+        Ok(Report::Restored { last: meta.last })
     }
-}
 
-/// Writes the snapshot from a thread of its own, beside later applies.
-fn write_snapshot(
-    writer: SnapshotWriter,
-    began: Instant,
-    snapshots: &Arc<dyn SnapshotStore>,
-    meta: SnapshotMeta,
-    reports: &mpsc::Sender<Report>,
-    jobs: &Jobs,
-) -> Result<(), StorageError> {
-    let (snapshots, reports, pace) = (Arc::clone(snapshots), reports.clone(), jobs.clone());
-    jobs.start("raft-snapshot", async move {
-        pace.pause(Operation::Store).await;
-        let store = async {
-            let since = Instant::now();
-            let mut sink = snapshots.create(&meta)?;
-            telemetry::took(telemetry::SNAPSHOT_CREATE, since);
-            let since = Instant::now();
-            writer(&mut *sink).map_err(|error| StorageError::io("write", "the snapshot", error))?;
-            let stored = sink.finish()?;
-            telemetry::took(telemetry::SNAPSHOT_PERSIST, since);
-            telemetry::took(telemetry::SNAPSHOT_TAKE, began);
-            Ok(stored)
-        };
-        let result = unless_it_panics("write", "the snapshot", store).await.flatten();
-        let _ = reports.send(Report::SnapshotTaken { result }).await;
-    })
+    /// Writes the snapshot on its own thread, while later entries are applied.
+    fn write_snapshot(
+        &self,
+        writer: SnapshotWriter,
+        began: Instant,
+        meta: SnapshotMeta,
+    ) -> Result<(), StorageError> {
+        let (snapshots, reports, pace) =
+            (Arc::clone(&self.snapshots), self.reports.clone(), self.jobs.clone());
+        let persistence = self.persistence;
+        self.jobs.start("raft-snapshot", async move {
+            pace.pause(Operation::Store).await;
+            let store = async {
+                let since = Instant::now();
+                let mut sink = snapshots.create(&meta)?;
+                telemetry::took(telemetry::SNAPSHOT_CREATE, since);
+                let since = Instant::now();
+                writer(&mut *sink).map_err(|error| StorageError::io("write", "the snapshot", error))?;
+                let stored = sink.finish()?;
+                persistence.mark_applied(&*snapshots, stored.last);
+                telemetry::took(telemetry::SNAPSHOT_PERSIST, since);
+                telemetry::took(telemetry::SNAPSHOT_TAKE, began);
+                Ok(stored)
+            };
+            let result = unless_it_panics("write", "the snapshot", store).await.flatten();
+            let _ = reports.send(Report::SnapshotTaken { result }).await;
+        })
+    }
 }

@@ -3,17 +3,17 @@
 use std::fmt;
 use std::sync::Arc;
 
-use raft_types::{EntryId, ServerId};
+use raft_types::ServerId;
 use rand::RngExt;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_util::sync::CancellationToken;
-use tracing::info;
 
 use super::actor::{Actor, Parts};
 use super::executor::{Executor, Jobs};
+use super::resume::{Resumed, resume};
 use super::{INBOX, Inner, Raft};
 use crate::config::Config;
-use crate::core::{Peer, Persisted, RaftCore};
+use crate::core::{Input, Peer, RaftCore};
 use crate::error::StartError;
 use crate::state_machine::StateMachine;
 use crate::storage::{LogStore, SnapshotStore, StorageError};
@@ -76,7 +76,7 @@ impl RaftBuilder {
         self
     }
 
-    /// Reads what is on disk, restores the state machine from the newest snapshot, and starts the server. A
+    /// Reads what is on disk, restores the state machine from the newest snapshot if necessary, and starts the server. A
     /// server that was never bootstrapped or joined waits to hear from a leader.
     ///
     /// # Errors
@@ -94,31 +94,30 @@ impl RaftBuilder {
         let mut state_machine = self.state_machine;
 
         let store = Arc::clone(&snapshots);
-        let restore = self.config.restore_on_start || state_machine.needs_restore();
-        let recover = move || {
-            let persisted = recover(&mut *log_store, &*store, &mut *state_machine, restore)?;
-            Ok::<_, StartError>((log_store, state_machine, persisted))
+        let restore_on_start = self.config.restore_on_start;
+        let read = move || {
+            let resumed = resume(&mut *log_store, &*store, &mut *state_machine, restore_on_start)?;
+            Ok::<_, StartError>((log_store, state_machine, resumed))
         };
-        let (log_store, state_machine, persisted) =
-            self.executor.run(async move { recover() }).await.expect("reading the disk does not panic")?;
-
-        info!(
-            last = %persisted.entries.last().map_or(persisted.base, |entry| entry.id),
-            snapshot = %persisted.snapshot.as_ref().map_or_else(EntryId::default, |meta| meta.last),
-            term = %persisted.hard_state.term,
-            "read what is on disk"
-        );
+        telemetry::register();
+        let (log_store, state_machine, Resumed { persisted, persistence, applied }) =
+            self.executor.run(async move { read() }).await.expect("reading the disk does not panic")?;
 
         let me = Peer { id: self.id, address: transport.local_address() };
         let seed = self.seed.unwrap_or_else(|| rand::rng().random());
         let clock = self.executor.clock().clone();
         let mut effects = Vec::new();
-        let core = RaftCore::restore(me.clone(), &self.config, seed, clock.now(), persisted, &mut effects)
-            .map_err(|error| StorageError::Corrupt {
-                path: "the log".to_owned(),
-                offset: 0,
-                detail: error.to_string(),
-            })?;
+        let mut core =
+            RaftCore::restore(me.clone(), &self.config, seed, clock.now(), persisted, &mut effects).map_err(
+                |error| StorageError::Corrupt {
+                    path: "the log".to_owned(),
+                    offset: 0,
+                    detail: error.to_string(),
+                },
+            )?;
+        if applied > core.applied_index() {
+            core.step(clock.now(), Input::Applied { index: applied }, &mut effects);
+        }
 
         let (commands, commands_receiver) = mpsc::channel(self.config.proposal_queue);
         let (inbox, inbox_receiver) = mpsc::channel(INBOX);
@@ -126,18 +125,23 @@ impl RaftBuilder {
         let (stopped_sender, stopped) = watch::channel(false);
         let stored = Arc::downgrade(&snapshots);
         let jobs = Jobs::new(self.executor);
-        let parts = Parts { log_store, state_machine, snapshots, transport: Arc::clone(&transport), jobs };
+        let parts = Parts {
+            log_store,
+            state_machine,
+            persistence,
+            snapshots,
+            transport: Arc::clone(&transport),
+            jobs,
+        };
         let (actor, views) = Actor::new(core, self.config.clone(), seed, parts)?;
         transport.start(me.clone(), inbox);
         drop(transport);
-        let ends = Ends(stopped_sender);
-        let actor_stop = stop.clone();
+        let (ends, actor_stop) = (Ends(stopped_sender), stop.clone());
         tokio::spawn(async move {
             let _ends = ends;
             actor.run(effects, commands_receiver, inbox_receiver, actor_stop).await;
         });
-        let command_bytes_max = self.config.command_bytes_max;
-        let batch_max = self.config.proposal_queue;
+        let Config { command_bytes_max, proposal_queue: batch_max, .. } = self.config;
         Ok(Raft {
             inner: Arc::new(Inner {
                 me,
@@ -146,6 +150,7 @@ impl RaftBuilder {
                 commands,
                 batched: Arc::new(Semaphore::new(batch_max)),
                 batch_max,
+                piece_bytes: self.config.append_bytes_max.max(self.config.uncommitted_bytes_max / 8),
                 clock,
                 views,
                 stop,
@@ -162,33 +167,6 @@ impl Drop for Ends {
     fn drop(&mut self) {
         self.0.send_replace(true);
     }
-}
-
-/// Reads log and snapshot, and brings the state machine to the snapshot if it wants that.
-fn recover(
-    log_store: &mut dyn LogStore,
-    snapshots: &dyn SnapshotStore,
-    state_machine: &mut dyn StateMachine,
-    restore: bool,
-) -> Result<Persisted, StartError> {
-    let recovered = log_store.recover()?;
-    let snapshot = recovered.newest_snapshot(snapshots)?;
-    if let Some(meta) = &snapshot {
-        if restore {
-            let since = std::time::Instant::now();
-            let (_, mut state) = snapshots.open(meta.last)?;
-            state_machine.restore(&mut *state).map_err(StartError::Restore)?;
-            telemetry::restored(since);
-        }
-        state_machine.configuration_committed(meta.configuration_index, &meta.configuration);
-    }
-    Ok(Persisted {
-        hard_state: recovered.hard_state,
-        snapshot,
-        base: recovered.base,
-        entries: recovered.entries,
-        commit: recovered.commit,
-    })
 }
 
 impl Raft {

@@ -92,7 +92,7 @@ impl Disk {
 /// The last write of a batch, which says how large it is.
 fn last_of(batch: &[Write]) -> WriteId {
     let entries = batch.iter().map(|write| write.entries.len()).sum();
-    metrics::histogram!(telemetry::DISPATCH_NUM_LOGS).record(telemetry::count(entries));
+    telemetry::batch_size(telemetry::DISPATCH_BATCH, entries);
     batch.last().map(|write| write.id).unwrap_or_default()
 }
 

@@ -7,6 +7,7 @@
 
 mod actor;
 mod apply;
+mod batches;
 mod builder;
 mod disk;
 mod due;
@@ -21,6 +22,7 @@ mod queues;
 mod reads;
 mod replies;
 mod restores;
+mod resume;
 mod snapshots;
 mod stats;
 mod strangers;
@@ -75,6 +77,8 @@ struct Inner {
     /// Commands that may wait in batches.
     batched: Arc<Semaphore>,
     batch_max: usize,
+    /// The bytes of a batch that are appended at once.
+    piece_bytes: usize,
     clock: Clock,
     views: Views,
     stop: CancellationToken,

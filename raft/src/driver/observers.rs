@@ -277,6 +277,9 @@ impl Actor {
     pub(super) fn on_event(&mut self, event: &Event) {
         match event {
             Event::Role { role, term } => {
+                if let Some(reason) = self.core.take_step_down_reason() {
+                    warn!(%term, "the leader stepped down: {reason}");
+                }
                 info!(%role, %term, "role");
                 let name = match role {
                     Role::Follower => telemetry::STATE_FOLLOWER,

@@ -1,7 +1,5 @@
 //! The calls that put commands into the log, and what the actor does with them.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use raft_types::{EntryId, Time};
 use tokio::sync::{mpsc, oneshot};
@@ -10,7 +8,7 @@ use super::Raft;
 use super::actor::Actor;
 use super::apply::Within;
 use super::queues::Command;
-use super::replies::{Answer, ApplyReply, Batch};
+use super::replies::{Answer, ApplyReply};
 use super::waiters::{Client, Waiter};
 use crate::core::{Input, Role};
 use crate::error::ProposeError;
@@ -66,24 +64,23 @@ impl HeldBack {
 
 /// Proposals that go to the core together.
 #[derive(Default)]
-struct Gathered {
+pub(super) struct Gathered {
     commands: Vec<(Bytes, Bytes)>,
     clients: Vec<Client>,
     bytes: usize,
 }
 
 impl Gathered {
-    /// Has the last command answered at this position of a batch.
-    fn answer_in(&mut self, batch: &Arc<Batch>, position: usize) {
-        if let Some(Client { done: ApplyReply::Of(last, positions), .. }) = self.clients.last_mut()
-            && Arc::ptr_eq(last, batch)
-            && positions.end == position
-        {
-            positions.end += 1;
-        } else {
-            let done = ApplyReply::Of(Arc::clone(batch), position..position + 1);
-            self.clients.push(Client { placed: None, done });
-        }
+    /// Adds commands, each with its extensions, and the clients that wait for them.
+    pub(super) fn add(
+        &mut self,
+        commands: impl IntoIterator<Item = (Bytes, Bytes)>,
+        clients: impl IntoIterator<Item = Client>,
+    ) {
+        let sized =
+            commands.into_iter().inspect(|(data, extensions)| self.bytes += data.len() + extensions.len());
+        self.commands.extend(sized);
+        self.clients.extend(clients);
     }
 }
 
@@ -95,16 +92,10 @@ impl Actor {
         for command in commands.drain(..) {
             match command {
                 Command::Propose { data, extensions, client } => {
-                    self.gather(&mut gathered, data, extensions);
-                    gathered.clients.push(client);
+                    self.reserve(&mut gathered, data.len() + extensions.len());
+                    gathered.add([(data, extensions)], [client]);
                 }
-                Command::ProposeAll { commands, batch, .. } => {
-                    gathered.commands.reserve(commands.len());
-                    for (position, data) in commands {
-                        self.gather(&mut gathered, data, Bytes::new());
-                        gathered.answer_in(&batch, position);
-                    }
-                }
+                Command::ProposeAll(piece) => self.on_piece(&mut gathered, piece),
                 other => {
                     self.propose(std::mem::take(&mut gathered));
                     self.on_command(other);
@@ -114,20 +105,17 @@ impl Actor {
         self.propose(gathered);
     }
 
-    /// Adds a proposal, as far as one append request carries them: the core looks at its limits once for
-    /// each.
-    fn gather(&mut self, gathered: &mut Gathered, data: Bytes, extensions: Bytes) {
-        let size = data.len() + extensions.len();
+    /// Proposes what was gathered if `size` more bytes would not fit into one append request. The core checks
+    /// its limits once per proposal.
+    pub(super) fn reserve(&mut self, gathered: &mut Gathered, size: usize) {
         if gathered.bytes + size > self.config.append_bytes_max {
             self.propose(std::mem::take(gathered));
         }
-        gathered.bytes += size;
-        gathered.commands.push((data, extensions));
     }
 
-    fn propose(&mut self, Gathered { commands, clients, .. }: Gathered) {
+    pub(super) fn propose(&mut self, Gathered { commands, clients, .. }: Gathered) {
         if self.core.is_handing_over() {
-            let clients = clients.into_iter().flat_map(Client::one_by_one);
+            // During a transfer no piece of a batch is gathered, so each client has one command.
             for ((data, extensions), client) in commands.into_iter().zip(clients) {
                 self.hold_back(Command::Propose { data, extensions, client });
             }
@@ -142,9 +130,10 @@ impl Actor {
     pub(super) fn hold_back(&mut self, command: Command) {
         let until = self.now() + 2 * self.config.election_timeout;
         let held = &mut self.held_back;
-        if held.commands.len() >= self.config.proposal_queue
-            || held.bytes >= self.config.uncommitted_bytes_max
-        {
+        let full = held.commands.len() >= self.config.proposal_queue
+            || held.bytes >= self.config.uncommitted_bytes_max;
+        // Pieces of batches are bounded by the permits that they hold.
+        if full && !matches!(command, Command::ProposeAll(_)) {
             return command.refuse(ProposeError::Overloaded);
         }
         if held.commands.is_empty() {
@@ -197,63 +186,6 @@ impl Raft {
         self.answer(done.await.unwrap_or(Err(ProposeError::OutcomeUnknown))).await
     }
 
-    /// Proposes many commands at once, which costs much less than one call for each. They stand in the log in
-    /// this order, and each is answered as by [`Raft::propose`], at its place: one may fail and the next be
-    /// applied. Of those that failed [`ProposeError::may_be_applied`] says which may take effect yet.
-    ///
-    /// A batch longer than [`Config::proposal_queue`](crate::Config::proposal_queue) is proposed piece by
-    /// piece. Dropping the future does not undo the call.
-    pub async fn propose_all<C: Into<Bytes>>(
-        &self,
-        commands: impl IntoIterator<Item = C>,
-    ) -> Vec<Result<Applied, ProposeError>> {
-        let mut commands = commands.into_iter().map(Into::into);
-        let mut answers = Vec::new();
-        loop {
-            let piece: Vec<Bytes> = commands.by_ref().take(self.inner.batch_max).collect();
-            if piece.is_empty() {
-                break;
-            }
-            match self.propose_piece(piece).await {
-                first if answers.is_empty() => answers = first,
-                more => answers.extend(more),
-            }
-        }
-        if answers.iter().any(Result::is_err) {
-            self.inner.views.metrics.shown().await;
-        }
-        answers
-    }
-
-    async fn propose_piece(&self, commands: Vec<Bytes>) -> Vec<Answer> {
-        let count = commands.len();
-        let done = self.refuse_state_machine().and_then(|()| self.queue_all(commands));
-        match done {
-            // The batch answers when it is dropped, whatever happens.
-            Ok(done) => done.await.unwrap_or_else(|_| vec![Err(ProposeError::OutcomeUnknown); count]),
-            Err(error) => vec![Err(error); count],
-        }
-    }
-
-    fn queue_all(&self, commands: Vec<Bytes>) -> Result<oneshot::Receiver<Vec<Answer>>, ProposeError> {
-        let room = Arc::clone(&self.inner.batched);
-        let wanted = u32::try_from(commands.len()).unwrap_or(u32::MAX);
-        let room = room.try_acquire_many_owned(wanted).map_err(|_| ProposeError::Overloaded)?;
-        let (batch, done) = Batch::new(commands.len());
-        let limit = self.inner.command_bytes_max;
-        let fits = |(position, command): &(usize, Bytes)| {
-            let size = command.len();
-            if size > limit {
-                batch.set(*position, Err(ProposeError::TooLarge { size, limit }));
-            }
-            size <= limit
-        };
-        let mut fitting = Vec::with_capacity(commands.len());
-        fitting.extend(commands.into_iter().enumerate().filter(fits));
-        self.queue_now(Command::ProposeAll { commands: fitting, batch: Arc::new(batch), _room: room })?;
-        Ok(done)
-    }
-
     /// Puts a command into the log and answers where it stands there, as soon as it does; it may never be
     /// committed. Whoever is interested can wait with [`Proposed::applied`].
     ///
@@ -286,7 +218,7 @@ impl Raft {
     }
 
     /// It would wait for itself.
-    fn refuse_state_machine(&self) -> Result<(), ProposeError> {
+    pub(super) fn refuse_state_machine(&self) -> Result<(), ProposeError> {
         if self.inner.views.within.is_caller() { Err(ProposeError::WithinStateMachine) } else { Ok(()) }
     }
 

@@ -1,13 +1,12 @@
 //! What reaches the actor: what clients ask, and what disk and state machine report.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use raft_types::{Configuration, ConfigurationChange, EntryId, LogIndex, ServerAddress, ServerId};
-use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 
 use super::LeaseRead;
-use super::replies::{ApplyReply, Batch};
+use super::batches::Piece;
+use super::replies::ApplyReply;
 use super::restores::{Outside, Stored};
 use super::snapshots::Received;
 use super::waiters::Client;
@@ -25,13 +24,7 @@ pub(super) enum Command {
         extensions: Bytes,
         client: Client,
     },
-    /// Commands, each with its place among the answers.
-    ProposeAll {
-        commands: Vec<(usize, Bytes)>,
-        batch: Arc<Batch>,
-        /// Its room in the queue.
-        _room: OwnedSemaphorePermit,
-    },
+    ProposeAll(Piece),
     Barrier {
         reply: ApplyReply,
     },
@@ -93,9 +86,7 @@ impl Command {
     pub(super) fn refuse(self, error: ProposeError) {
         match self {
             Self::Propose { client, .. } => client.refuse(error),
-            Self::ProposeAll { commands, batch, .. } => {
-                commands.iter().for_each(|(position, _)| batch.set(*position, Err(error.clone())));
-            }
+            Self::ProposeAll(piece) => piece.refuse(&error),
             Self::Barrier { reply } => reply.fail(error),
             _ => {}
         }

@@ -74,10 +74,6 @@ impl Batch {
         (Self { answers: Mutex::new(unknown), done: Some(done) }, receiver)
     }
 
-    pub(super) fn set(&self, position: usize, answer: Answer) {
-        self.answers()[position] = answer;
-    }
-
     fn answers(&self) -> MutexGuard<'_, Vec<Answer>> {
         self.answers.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -33,14 +33,6 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// A client for each of its commands.
-    pub(super) fn one_by_one(mut self) -> Vec<Self> {
-        let first = std::iter::from_fn(|| self.done.split_first(1));
-        let mut clients: Vec<Self> = first.map(|done| Self { placed: None, done }).collect();
-        clients.push(self);
-        clients
-    }
-
     pub(super) fn refuse(self, error: ProposeError) {
         // First why, then that it is nowhere.
         self.done.fail(error);

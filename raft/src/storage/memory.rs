@@ -103,6 +103,8 @@ type Stored = (SnapshotMeta, Bytes, u64);
 #[derive(Clone, Debug)]
 pub struct MemorySnapshots {
     shared: Arc<Mutex<Vec<Stored>>>,
+    /// The snapshot that was last marked as applied.
+    applied: Arc<Mutex<Option<EntryId>>>,
     retain: usize,
 }
 
@@ -110,7 +112,11 @@ impl MemorySnapshots {
     /// Keeps the `retain` newest snapshots, at least two.
     #[must_use]
     pub fn new(retain: usize) -> Self {
-        Self { shared: Arc::default(), retain: retain.max(RETAINED_MIN) }
+        Self { shared: Arc::default(), applied: Arc::default(), retain: retain.max(RETAINED_MIN) }
+    }
+
+    fn applied(&self) -> MutexGuard<'_, Option<EntryId>> {
+        self.applied.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn list(&self) -> MutexGuard<'_, Vec<Stored>> {
@@ -139,6 +145,20 @@ impl SnapshotStore for MemorySnapshots {
         let found = list.iter().find(|(meta, ..)| meta.last == last);
         let (meta, state, _) = found.ok_or(StorageError::NoSnapshot { last })?;
         Ok((meta.clone(), Box::new(io::Cursor::new(state.clone()))))
+    }
+
+    fn mark_applied(&self, last: EntryId) -> Result<(), StorageError> {
+        *self.applied() = Some(last);
+        Ok(())
+    }
+
+    fn clear_applied(&self) -> Result<(), StorageError> {
+        *self.applied() = None;
+        Ok(())
+    }
+
+    fn is_applied(&self, last: EntryId) -> bool {
+        *self.applied() == Some(last)
     }
 
     fn remove(&self, last: EntryId) -> Result<(), StorageError> {

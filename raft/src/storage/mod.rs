@@ -179,6 +179,32 @@ pub trait SnapshotStore: Send + Sync + 'static {
     /// # Errors
     /// A directory that cannot be changed.
     fn remove(&self, last: EntryId) -> Result<(), StorageError>;
+
+    /// Records that the state machine holds this snapshot or a later state. Does nothing by default.
+    ///
+    /// The marks let a server with [`Config::restore_on_start`](crate::Config::restore_on_start) off skip the
+    /// restore. Implement all three methods or none.
+    ///
+    /// # Errors
+    /// The mark cannot be stored.
+    fn mark_applied(&self, last: EntryId) -> Result<(), StorageError> {
+        let _ = last;
+        Ok(())
+    }
+
+    /// Durably removes all marks, because a restore is about to begin.
+    ///
+    /// # Errors
+    /// A mark may remain. The restore does not begin.
+    fn clear_applied(&self) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    /// Returns whether this snapshot is marked as applied. False by default, so that it is restored.
+    fn is_applied(&self, last: EntryId) -> bool {
+        let _ = last;
+        false
+    }
 }
 
 /// A snapshot being written. Dropping it without [`SnapshotSink::finish`] discards it.

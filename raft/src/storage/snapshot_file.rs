@@ -5,6 +5,7 @@
 //!   7-42-1795176681949/        <term>-<index>-<milliseconds since 1970>
 //!     meta.json                one line: what it stands for, size and checksum of the state
 //!     state.bin                the state machine's bytes
+//!     applied                  empty; present if a state machine on disk holds this snapshot
 //!   8-50-1795176690000.tmp/    being written, or left behind by a crash and removed at the next start
 //!   8-50-....part.tmp/         a part of one that comes from elsewhere, see `incoming`
 //! ```
@@ -40,6 +41,8 @@ const CHECKPOINT: u64 = 16 << 20;
 /// Made and removed at each start. Should a process be killed in between, it goes as what an interrupted
 /// write left.
 const PROBE: &str = "probe.tmp";
+/// The file behind [`SnapshotStore::mark_applied`].
+const APPLIED: &str = "applied";
 /// Far above what any cluster's configuration takes; a larger meta.json is not read.
 const META_BYTES_MAX: u64 = 16 << 20;
 
@@ -177,6 +180,11 @@ impl FileSnapshots {
         }
         stored.sort_by(|a, b| (b.meta.meta.last, &b.name).cmp(&(a.meta.meta.last, &a.name)));
         Ok(stored)
+    }
+
+    fn folder_of(&self, last: EntryId) -> Result<PathBuf, StorageError> {
+        let found = self.stored()?.into_iter().find(|stored| stored.meta.meta.last == last);
+        Ok(self.directory.join(found.ok_or(StorageError::NoSnapshot { last })?.name))
     }
 
     fn read_meta(&self, name: &str) -> io::Result<StoredMeta> {
@@ -353,6 +361,32 @@ impl SnapshotStore for FileSnapshots {
         let reader =
             self.fs.reader(&path).map_err(|error| StorageError::io("read", path.display(), error))?;
         Ok((meta.meta, Box::new(BufReader::with_capacity(BUFFER, reader))))
+    }
+
+    fn mark_applied(&self, last: EntryId) -> Result<(), StorageError> {
+        let folder = self.folder_of(last)?;
+        let marked = self.fs.create(&folder.join(APPLIED)).and_then(|_| self.fs.sync_dir(&folder));
+        marked.map_err(|error| StorageError::io("write to", folder.display(), error))
+    }
+
+    fn clear_applied(&self) -> Result<(), StorageError> {
+        for name in self.names()? {
+            let folder = self.directory.join(name);
+            let mark = folder.join(APPLIED);
+            match self.fs.remove_file(&mark).and_then(|()| self.fs.sync_dir(&folder)) {
+                Err(error)
+                    if !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) =>
+                {
+                    return Err(StorageError::io("remove", mark.display(), error));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn is_applied(&self, last: EntryId) -> bool {
+        self.folder_of(last).is_ok_and(|folder| self.fs.file_len(&folder.join(APPLIED)).is_ok())
     }
 
     fn remove(&self, last: EntryId) -> Result<(), StorageError> {

@@ -138,6 +138,18 @@ impl<S: SnapshotStore> SnapshotStore for Faulty<S> {
     fn remove(&self, last: EntryId) -> Result<(), StorageError> {
         self.store.remove(last)
     }
+
+    fn mark_applied(&self, last: EntryId) -> Result<(), StorageError> {
+        self.store.mark_applied(last)
+    }
+
+    fn clear_applied(&self) -> Result<(), StorageError> {
+        self.store.clear_applied()
+    }
+
+    fn is_applied(&self, last: EntryId) -> bool {
+        self.store.is_applied(last)
+    }
 }
 
 struct FaultySink {

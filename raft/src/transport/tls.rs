@@ -20,6 +20,8 @@
 //!
 //! Connections end without a closing message. Nothing is lost by that: every message says where it ends.
 
+mod revocable;
+
 use std::fmt;
 use std::fs::File;
 use std::io::{self, Read};
@@ -32,11 +34,11 @@ use std::time::Duration;
 use raft_types::ServerId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use self::rustls::client::danger::HandshakeSignatureValid;
 use self::rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use self::rustls::crypto::{WebPkiSupportedAlgorithms, ring};
+use self::rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use self::rustls::pki_types::pem::PemObject;
 use self::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use self::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -49,7 +51,17 @@ use super::convert::listed;
 use super::layer::{Accepted, ByteStream, Opening, StreamLayer};
 use crate::core::Peer;
 
+pub use revocable::{Revocable, Revocation};
 pub use tokio_rustls::rustls;
+
+/// Returns the cryptography that this crate uses: the provider that the program has
+/// [installed](CryptoProvider::install_default), or else ring.
+#[must_use]
+#[allow(deprecated, reason = "ring has no post-quantum key exchange; docs/decisions.md says why it stays")]
+pub fn crypto_provider() -> Arc<CryptoProvider> {
+    let installed = CryptoProvider::get_default().cloned();
+    installed.unwrap_or_else(|| Arc::new(rustls::crypto::ring::default_provider()))
+}
 
 /// The largest PEM file that is read, in bytes; a chain of certificates has some thousands.
 const PEM_BYTES_MAX: u64 = 1 << 20;
@@ -64,6 +76,7 @@ const HANDSHAKE: u8 = 0x16;
 
 /// What is in force for the next connection.
 type Current = dyn Fn() -> MutualTls + Send + Sync;
+type Revoke = dyn Fn(Vec<CertificateDer<'static>>) -> Revocation + Send + Sync;
 type NameOf = dyn Fn(&Peer) -> io::Result<ServerName<'static>> + Send + Sync;
 
 /// Which name a server's certificate must carry.
@@ -94,6 +107,7 @@ impl Names {
 pub struct TlsLayer {
     inner: Arc<dyn StreamLayer>,
     current: Arc<Current>,
+    revoke: Option<Arc<Revoke>>,
     names: Names,
     /// Whether certificates must carry the ids of their servers.
     ids: bool,
@@ -108,6 +122,7 @@ impl TlsLayer {
         Self {
             inner: Arc::new(inner),
             current: Arc::new(move || both.clone()),
+            revoke: None,
             names: Names::Of(Arc::new(dialled_host)),
             ids: false,
             or_plain: false,
@@ -120,6 +135,23 @@ impl TlsLayer {
     pub fn renewed_by(mut self, current: impl Fn() -> MutualTls + Send + Sync + 'static) -> Self {
         self.current = Arc::new(current);
         self
+    }
+
+    /// Closes open connections whose peer is no longer trusted. After each handshake `revoke` gets the peer's
+    /// certificate chain, and the connection fails once the returned future completes.
+    #[must_use]
+    pub fn revoked_by(
+        mut self,
+        revoke: impl Fn(Vec<CertificateDer<'static>>) -> Revocation + Send + Sync + 'static,
+    ) -> Self {
+        self.revoke = Some(Arc::new(revoke));
+        self
+    }
+
+    fn established(&self, stream: TlsStream<ByteStream>) -> ByteStream {
+        let Some(revoke) = &self.revoke else { return ByteStream::new(stream) };
+        let revocation = revoke(stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec());
+        ByteStream::new(Revocable::new(stream, revocation))
     }
 
     /// For the time in which a cluster changes over to TLS, and only then: connections without TLS are accepted
@@ -183,10 +215,10 @@ impl TlsLayer {
             check_name(stream.get_ref().1.peer_certificates(), name)?;
         }
         if !self.ids {
-            return Ok(ByteStream::new(stream));
+            return Ok(self.established(stream.into()));
         }
         let proven = server_ids(stream.get_ref().1.peer_certificates())?;
-        Ok(ByteStream::new(stream).with_proven_ids(proven))
+        Ok(self.established(stream.into()).with_proven_ids(proven))
     }
 
     /// The dialling side of one.
@@ -198,7 +230,7 @@ impl TlsLayer {
         if self.ids {
             check_id(&server_ids(stream.get_ref().1.peer_certificates())?, &to.id)?;
         }
-        Ok(ByteStream::new(stream))
+        Ok(self.established(stream.into()))
     }
 }
 
@@ -356,7 +388,7 @@ impl ClientCertVerifier for ServersOnly {
     }
 }
 
-/// Configurations for servers that show each other their certificates: TLS 1.3, cryptography by ring, no
+/// Configurations for servers that show each other their certificates: TLS 1.3, the [`crypto_provider`], no
 /// resumption of earlier sessions, so that every connection is checked in full.
 ///
 /// One certificate serves for both directions. If it limits its use, both must be among it: as a TLS server
@@ -381,7 +413,7 @@ impl MutualTls {
         key: PrivateKeyDer<'static>,
         authorities: RootCertStore,
     ) -> Result<Self, TlsError> {
-        let provider = Arc::new(ring::default_provider());
+        let provider = crypto_provider();
         let roots = Arc::new(authorities);
         let verifier = ServersOnly {
             any: WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
@@ -420,11 +452,20 @@ impl MutualTls {
 /// The private key in a PEM file of up to 1 MiB.
 ///
 /// # Errors
-/// [`TlsError::Unreadable`], [`TlsError::NoKey`].
+/// [`TlsError::Unreadable`], [`TlsError::NoKey`], [`TlsError::EncryptedKey`], [`TlsError::UnsupportedKey`].
 pub fn read_key(path: impl AsRef<Path>) -> Result<PrivateKeyDer<'static>, TlsError> {
     let path = path.as_ref();
-    PrivateKeyDer::from_pem_slice(&read(path)?)
-        .map_err(|cause| TlsError::NoKey { path: path.to_owned(), cause })
+    let pem = read(path)?;
+    let text = String::from_utf8_lossy(&pem);
+    if text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED") {
+        return Err(TlsError::EncryptedKey { path: path.to_owned() });
+    }
+    let key = PrivateKeyDer::from_pem_slice(&pem)
+        .map_err(|cause| TlsError::NoKey { path: path.to_owned(), cause })?;
+    match crypto_provider().key_provider.load_private_key(key.clone_key()) {
+        Ok(_) => Ok(key),
+        Err(_) => Err(TlsError::UnsupportedKey { path: path.to_owned() }),
+    }
 }
 
 /// Those whose certificates are accepted, from a PEM file of up to 1 MiB.
@@ -448,7 +489,8 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
         let text = format!("larger than {PEM_BYTES_MAX} bytes");
         return Err(unreadable(io::Error::new(io::ErrorKind::FileTooLarge, text)));
     }
-    Ok(bytes)
+    // Editors on Windows add byte-order marks, and concatenating files moves them to any line.
+    Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', "").into_bytes())
 }
 
 /// The certificates in a PEM file of up to 1 MiB, at least one.
@@ -490,6 +532,21 @@ pub enum TlsError {
         path: PathBuf,
         /// Why. Part of the text, as above.
         cause: rustls::pki_types::pem::Error,
+    },
+    /// The private key is protected by a passphrase.
+    #[error("the key in {0} is encrypted; decrypt it with: openssl pkey -in {0} -out plain-key.pem", path.display())]
+    EncryptedKey {
+        /// The file.
+        path: PathBuf,
+    },
+    /// The [`crypto_provider`] cannot sign with this key.
+    #[error(
+        "the key in {} is damaged or of an unsupported type, such as P-521; issue the certificate for a P-256, P-384, Ed25519 or RSA (2048 to 4096 bits) key",
+        path.display()
+    )]
+    UnsupportedKey {
+        /// The file.
+        path: PathBuf,
     },
     /// Certificate and key do not belong together, or are of a kind that is not supported.
     #[error("certificate or key cannot be used: {0}")]

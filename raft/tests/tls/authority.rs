@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use raft::transport::tls::rustls::crypto::ring;
 use raft::transport::tls::rustls::pki_types::pem::PemObject;
 use raft::transport::tls::rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use raft::transport::tls::rustls::{ClientConfig, RootCertStore};
@@ -59,7 +58,7 @@ impl Files {
 
     /// What a client has who trusts the authority and shows no certificate.
     pub(crate) fn without_certificate(&self) -> Arc<ClientConfig> {
-        let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let config = ClientConfig::builder_with_provider(raft::transport::tls::crypto_provider())
             .with_safe_default_protocol_versions()
             .expect("versions of the provider");
         Arc::new(config.with_root_certificates(self.roots()).with_no_client_auth())

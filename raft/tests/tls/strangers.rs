@@ -7,7 +7,6 @@ use std::time::Duration;
 use raft::core::Peer;
 use raft::transport::tls::TlsLayer;
 use raft::transport::tls::rustls::ServerConfig;
-use raft::transport::tls::rustls::crypto::ring;
 use raft::transport::tls::rustls::server::WebPkiClientVerifier;
 use raft::transport::{SendError, TcpLayer, TcpOptions, TcpTransport};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -88,7 +87,7 @@ async fn a_revoked_certificate_is_refused_where_the_configuration_has_the_list()
     let authority = Authority::new();
     let (stolen, list) = authority.issue_revoked(&["127.0.0.1"]);
     let files = authority.issue(&["127.0.0.1"]);
-    let provider = Arc::new(ring::default_provider());
+    let provider = raft::transport::tls::crypto_provider();
     let verifier = WebPkiClientVerifier::builder_with_provider(files.roots().into(), Arc::clone(&provider));
     let config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio_rustls::rustls::Error as TlsError;
-use tokio_rustls::rustls::crypto::ring;
+use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 use tokio_rustls::rustls::sign::CertifiedKey;
 use ureq::http::Uri;
@@ -90,9 +90,15 @@ impl Options {
             None => Err(unusable(certificate, &"no authority to trust is given")),
         });
         let tls = TlsConfig::builder().root_certs(RootCerts::new_with_certs(&authorities));
-        let tls = tls.unversioned_rustls_crypto_provider(Arc::new(ring::default_provider()));
+        let tls = tls.unversioned_rustls_crypto_provider(crypto_provider());
         Ok(tls.client_cert(own.transpose()?).build())
     }
+}
+
+/// The same choice as `raft::transport::tls::crypto_provider`; this crate does not depend on `raft`.
+#[allow(deprecated, reason = "ring has no post-quantum key exchange; docs/decisions.md says why it stays")]
+fn crypto_provider() -> Arc<CryptoProvider> {
+    CryptoProvider::get_default().cloned().unwrap_or_else(|| Arc::new(ring::default_provider()))
 }
 
 fn unusable(file: &Path, problem: &impl ToString) -> OptionsError {
@@ -120,7 +126,7 @@ fn identity(certificate: &Path, key: &Path) -> Result<ClientCert, OptionsError> 
         PrivateKey::from_pem(&read(key)?).map_err(|_| unusable(key, &"it holds no private key in PEM"))?;
     // The client would notice only with its first request.
     let der = PrivateKeyDer::try_from(secret.der().to_vec()).map_err(|error| unusable(key, &error))?;
-    CertifiedKey::from_der(vec![chain[0].der().to_vec().into()], der, &ring::default_provider()).map_err(
+    CertifiedKey::from_der(vec![chain[0].der().to_vec().into()], der, &crypto_provider()).map_err(
         |error| match error {
             TlsError::InconsistentKeys(_) => {
                 unusable(key, &format!("it does not go with {}: {error}", certificate.display()))

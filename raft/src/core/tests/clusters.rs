@@ -133,3 +133,18 @@ fn who_knows_no_id_takes_that_of_a_member_that_refuses_it() {
         assert!(!core.learn_from_refusal(&"b".into(), Some(THEIRS)), "{epoch:x} became another");
     }
 }
+
+/// The restored snapshot would make the id permanent here, although the others may never commit it.
+#[test]
+fn a_restore_waits_until_the_cluster_id_is_committed() {
+    let mut net = Net::new(&["a", "b", "c"], &[]);
+    net.pass(200);
+    let leader = net.leader();
+    let core = net.cores.get_mut(&ServerId::from(leader.as_str())).expect("a server");
+    core.start_change(core.configuration().clone().in_epoch(GIVEN.0));
+    let (request, mut effects) = (RequestId(u64::MAX), Vec::new());
+    core.step(core.now, Input::BeginRestore { request, above: LogIndex(0) }, &mut effects);
+    let refused = Outcome::Refused(Refusal::ChangeInProgress { index: core.configuration_index() });
+    let refuses = |effect: &Effect| matches!(effect, Effect::Resolve { outcome, .. } if *outcome == refused);
+    assert!(effects.iter().any(refuses), "{effects:?}");
+}

@@ -1,0 +1,56 @@
+//! Stores sessions in the checkpoints of a durable state machine.
+//!
+//! ```text
+//! "RSr1"           index:u64le of the checkpoint that these records belong to
+//! "RSr1" id:u64le  one session, as in a snapshot but without the id
+//! ```
+
+use std::collections::BTreeSet;
+use std::io;
+
+use bytes::Bytes;
+use raft_types::LogIndex;
+
+use super::{Remembered, Table, damaged, take};
+use crate::state_machine::Checkpoint;
+
+const PREFIX: &[u8] = b"RSr1";
+
+impl Table {
+    /// Removes the records of this layer from a loaded checkpoint and decodes them.
+    pub(super) fn take_from(checkpoint: &mut Checkpoint) -> io::Result<Self> {
+        let (mut table, mut index) = (Self::default(), LogIndex::ZERO);
+        let (own, others) =
+            std::mem::take(&mut checkpoint.records).into_iter().partition(|(key, _)| key.starts_with(PREFIX));
+        checkpoint.records = others;
+        for (key, value) in own {
+            let Some(value) = value else { continue };
+            match &key[PREFIX.len()..] {
+                [] => index = LogIndex(u64::from_le_bytes(take(&mut &*value)?)),
+                mut id => table.insert(u64::from_le_bytes(take(&mut id)?), Remembered::read(&mut &*value)?),
+            }
+        }
+        // At index 0 the state is empty or about to be restored.
+        if index != checkpoint.applied.index && checkpoint.applied.index != LogIndex::ZERO {
+            return Err(damaged(
+                "the stored sessions do not match the applied index; commit_checkpoint must store the records in the same transaction as the state",
+            ));
+        }
+        table.changed = Some(BTreeSet::new());
+        Ok(table)
+    }
+
+    /// Adds the sessions that changed since the last checkpoint.
+    pub(super) fn add_changes_to(&mut self, checkpoint: &mut Checkpoint) -> io::Result<()> {
+        for id in self.changed.replace(BTreeSet::new()).unwrap_or_default() {
+            let mut value = Vec::new();
+            let written = self.sessions.get(&id).map(|session| session.write(&mut value)).transpose()?;
+            checkpoint
+                .records
+                .insert([PREFIX, &id.to_le_bytes()].concat().into(), written.map(|()| value.into()));
+        }
+        let index = Bytes::copy_from_slice(&checkpoint.applied.index.0.to_le_bytes());
+        checkpoint.records.insert(Bytes::from_static(PREFIX), Some(index));
+        Ok(())
+    }
+}

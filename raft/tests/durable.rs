@@ -1,0 +1,268 @@
+//! State machines that keep their state on disk, through restarts, crashes and failures.
+
+#[path = "../examples/durable/server.rs"]
+mod server;
+#[path = "../examples/durable/store.rs"]
+mod store;
+
+use std::io::{self, Read};
+use std::path::Path;
+use std::process::Command;
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use raft::core::Entry;
+use raft::sessions::{Session, SessionStateMachine};
+use raft::storage::{DataDirectory, LogOptions, MemoryLog};
+use raft::transport::MemoryNetwork;
+use raft::{Checkpoint, Config, Configuration, Raft, Server, SnapshotWriter, StartError, StateMachine};
+
+use crate::cluster_support::{Cluster, Journal, address};
+use store::Store;
+
+type Hook = Arc<dyn Fn(&'static str) -> io::Result<()> + Send + Sync>;
+
+/// Calls a hook around every step of the inner state machine.
+struct Hooked<S>(S, Hook);
+
+impl<S> Hooked<S> {
+    fn around<T>(&mut self, step: &'static str, call: impl FnOnce(&mut S) -> io::Result<T>) -> io::Result<T> {
+        self.1(step)?;
+        let result = call(&mut self.0)?;
+        self.1("done").map(|()| result)
+    }
+}
+
+impl<S: StateMachine> StateMachine for Hooked<S> {
+    fn apply(&mut self, _: &[Entry]) -> Vec<Bytes> {
+        unreachable!("the server calls try_apply")
+    }
+
+    fn try_apply(&mut self, commands: &[Entry]) -> io::Result<Vec<Bytes>> {
+        self.around("apply", |inner| inner.try_apply(commands))
+    }
+
+    fn load_checkpoint(&mut self) -> io::Result<Option<Checkpoint>> {
+        self.0.load_checkpoint()
+    }
+
+    fn commit_checkpoint(&mut self, checkpoint: &Checkpoint) -> io::Result<()> {
+        self.around("commit", |inner| inner.commit_checkpoint(checkpoint))
+    }
+
+    fn snapshot(&self) -> SnapshotWriter {
+        let (write, hook) = (self.0.snapshot(), Arc::clone(&self.1));
+        Box::new(move |out| hook("snapshot").and_then(|()| write(out)).and_then(|()| hook("done")))
+    }
+
+    fn restore(&mut self, state: &mut dyn Read) -> io::Result<()> {
+        self.around("restore", |inner| inner.restore(state))
+    }
+}
+
+type Steps = Arc<Mutex<Vec<&'static str>>>;
+
+/// A hook that records the steps and fails in one of them.
+fn recorder(failing: &'static str) -> (Hook, Steps) {
+    let steps = Steps::default();
+    let recorded = Arc::clone(&steps);
+    let hook = move |step| {
+        recorded.lock().expect("no panic").push(step);
+        if step == failing { Err(io::Error::other("disk full")) } else { Ok(()) }
+    };
+    (Arc::new(hook), steps)
+}
+
+fn count(steps: &Steps, step: &str) -> usize {
+    steps.lock().expect("no panic").iter().filter(|seen| **seen == step).count()
+}
+
+async fn start(folder: &Path, database: &str, hook: Hook) -> Result<Raft, server::Error> {
+    let store = Store::open(&folder.join(database))?;
+    server::start(folder, SessionStateMachine::new(Hooked(store, hook))).await
+}
+
+#[tokio::test]
+async fn a_restart_neither_restores_nor_replays_and_remembers_responses() {
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let raft = start(folder.path(), "db", recorder("").0).await.expect("a start");
+    let mut session = Session::open(&raft).await.expect("a leader");
+    session.request("a=1").send(&raft).await.expect("a leader");
+    // The snapshot ends in an entry that the state machine never sees.
+    raft.barrier().await.expect("a leader");
+    raft.snapshot().await.expect("something new");
+    raft.shutdown().await;
+
+    let request = session.request("a=2");
+    for applies in [1, 0, 0] {
+        let (hook, steps) = recorder("");
+        let raft = start(folder.path(), "db", hook).await.expect("a start");
+        assert_eq!(request.send(&raft).await.expect("a known session").response, "2");
+        assert_eq!((count(&steps, "restore"), count(&steps, "apply")), (0, applies));
+        raft.shutdown().await;
+    }
+}
+
+#[tokio::test]
+async fn a_failed_apply_stops_the_server_and_is_repeated_after_a_restart() {
+    for failing in ["apply", "commit"] {
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let raft = start(folder.path(), "db", recorder(failing).0).await.expect("a start");
+        assert!(raft.propose("a=1").await.expect_err("the disk is full").may_be_applied());
+        raft.metrics().wait_for(|metrics| metrics.storage_failed).await.expect("it runs");
+        raft.shutdown().await;
+        let raft = start(folder.path(), "db", recorder("").0).await.expect("a start");
+        assert_eq!(raft.propose("a=2").await.expect("a leader").response, "2", "{failing}");
+        raft.shutdown().await;
+    }
+}
+
+#[tokio::test]
+async fn a_database_without_its_log_is_refused() {
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let raft = start(folder.path(), "db", recorder("").0).await.expect("a start");
+    raft.propose("a=1").await.expect("a leader");
+    raft.shutdown().await;
+    std::fs::remove_dir_all(folder.path().join("raft")).expect("it exists");
+    let error = start(folder.path(), "db", recorder("").0).await.expect_err("a foreign state");
+    assert!(matches!(error.downcast_ref(), Some(StartError::ForeignState { .. })), "{error}");
+}
+
+#[tokio::test]
+async fn a_forced_recovery_applies_nothing_twice() {
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let raft = start(folder.path(), "db", recorder("").0).await.expect("a start");
+    raft.propose("a=1").await.expect("a leader");
+    raft.shutdown().await;
+    {
+        let mut directory = DataDirectory::open(folder.path().join("raft")).expect("unlocked");
+        let mut log = directory.log(LogOptions::default()).expect("a log");
+        let snapshots = directory.snapshots(2).expect("snapshots");
+        let mut machine = SessionStateMachine::new(Store::open(&folder.path().join("db")).expect("unlocked"));
+        let alone = Configuration::new(vec![Server::voter("n1", "n1:1")]);
+        raft::recovery::recover_cluster(&mut log, &snapshots, &mut machine, &alone).expect("a recovery");
+    }
+    let raft = start(folder.path(), "db", recorder("").0).await.expect("a start");
+    assert_eq!(raft.propose("a=2").await.expect("a leader").response, "2");
+    raft.shutdown().await;
+}
+
+/// Applies, takes a snapshot, applies, restores that snapshot and applies again. Aborts at the given step.
+async fn run_until_crash(folder: &Path, at: usize) -> Result<(), server::Error> {
+    let steps = Mutex::new(0..);
+    let crash = move |step| {
+        if steps.lock().expect("no panic").next() == Some(at) {
+            println!("crashed in {step}");
+            std::process::abort();
+        }
+        Ok(())
+    };
+    let raft = start(folder, "db", Arc::new(crash)).await?;
+    let mut session = Session::open(&raft).await?;
+    session.request("a=1").send(&raft).await?;
+    let last = raft.snapshot().await?.last;
+    Session::open(&raft).await?.request("b=2").send(&raft).await?;
+    let (meta, state) = raft.open_snapshot(last).await?;
+    raft.restore(meta, state).await?;
+    session.request("a=3").send(&raft).await?;
+    raft.shutdown().await;
+    Ok(())
+}
+
+/// Restarts the server and returns its state with the sessions.
+async fn state_after_restart(folder: &Path, database: &str) -> Vec<u8> {
+    let machine =
+        Arc::new(Mutex::new(SessionStateMachine::new(Store::open(&folder.join(database)).expect("whole"))));
+    let raft = server::start(folder, Shared(Arc::clone(&machine))).await.expect("a start");
+    raft.shutdown().await;
+    let mut state = Vec::new();
+    machine.lock().expect("no panic").snapshot()(&mut state).expect("written");
+    state
+}
+
+/// Lets the test look at a state machine that the server owns.
+struct Shared(Arc<Mutex<SessionStateMachine<Store>>>);
+
+impl StateMachine for Shared {
+    fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
+        self.0.lock().expect("no panic").apply(commands)
+    }
+
+    fn load_checkpoint(&mut self) -> io::Result<Option<Checkpoint>> {
+        self.0.lock().expect("no panic").load_checkpoint()
+    }
+
+    fn commit_checkpoint(&mut self, checkpoint: &Checkpoint) -> io::Result<()> {
+        self.0.lock().expect("no panic").commit_checkpoint(checkpoint)
+    }
+
+    fn snapshot(&self) -> SnapshotWriter {
+        self.0.lock().expect("no panic").snapshot()
+    }
+
+    fn restore(&mut self, state: &mut dyn Read) -> io::Result<()> {
+        self.0.lock().expect("no panic").restore(state)
+    }
+}
+
+/// The test runs itself as a child process that crashes. The database must then equal one rebuilt from the log.
+#[tokio::test]
+async fn a_crash_at_any_step_loses_nothing_and_repeats_nothing() {
+    const NAME: &str = "durable::a_crash_at_any_step_loses_nothing_and_repeats_nothing";
+    if let (Ok(at), Some(folder)) = (std::env::var("CRASH_AT"), std::env::var_os("CRASH_IN")) {
+        return run_until_crash(folder.as_ref(), at.parse().expect("a number")).await.expect("no failure");
+    }
+    let mut printed = String::new();
+    for at in 0.. {
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let mut child = Command::new(std::env::current_exe().expect("a path"));
+        child.args(["--exact", NAME, "--nocapture"]).current_dir(folder.path());
+        let output =
+            child.env("CRASH_AT", at.to_string()).env("CRASH_IN", folder.path()).output().expect("it runs");
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.success() || stdout.contains("crashed in"), "step {at}: {output:?}");
+        printed += &stdout;
+        let survived = state_after_restart(folder.path(), "db").await;
+        assert_eq!(survived, state_after_restart(folder.path(), "rebuilt").await, "step {at}");
+        if output.status.success() {
+            assert!(survived.ends_with(b"a\x02\0\0\x0013"), "{survived:?}");
+            break;
+        }
+    }
+    for step in ["apply", "commit", "snapshot", "restore"] {
+        assert!(printed.contains(&format!("crashed in {step}")), "{step}");
+    }
+}
+
+/// The state machine implements none of the methods for checkpoints.
+#[tokio::test]
+async fn with_restore_on_start_off_a_failed_restore_is_repeated_once() {
+    let cluster = Cluster::bootstrapped(&["a"], Config { trailing_logs: 0, ..Config::default() }).await;
+    let leader = &cluster.leader().await.raft;
+    leader.propose("one").await.expect("a leader");
+    leader.snapshot().await.expect("something new");
+
+    let (journal, log, folder) =
+        (Journal::default(), MemoryLog::new(), tempfile::tempdir().expect("a directory"));
+    let follower = async |network: &MemoryNetwork, hook| {
+        Raft::builder("b", Hooked(Journal(Arc::clone(&journal.0)), hook))
+            .config(Config { restore_on_start: false, ..Config::default() })
+            .log_store(log.clone())
+            .snapshots(raft::storage::FileSnapshots::open(folder.path(), 2).expect("a directory"))
+            .transport(network.transport(address("b")))
+            .start()
+            .await
+            .expect("a start")
+    };
+    let failing = follower(&cluster.network, recorder("restore").0).await;
+    leader.add_nonvoter("b".into(), address("b").into(), None).await.expect("a leader");
+    failing.metrics().wait_for(|metrics| metrics.storage_failed).await.expect("it runs");
+    failing.shutdown().await;
+
+    for restores in [1, 0] {
+        let (hook, steps) = recorder("");
+        follower(&MemoryNetwork::new(), hook).await.shutdown().await;
+        assert_eq!(count(&steps, "restore"), restores);
+        assert_eq!(*journal.0.lock().expect("no panic"), ["one"]);
+    }
+}
