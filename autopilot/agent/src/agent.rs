@@ -2,9 +2,8 @@
 //! stopped together.
 
 mod raft_port;
-mod reload;
 
-use std::io::{self, Write};
+use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::pin;
@@ -15,9 +14,9 @@ use std::time::{Duration, Instant};
 use autopilot::{Actor, Autopilot, Intervals, Supervisor};
 use raft::core::Role;
 use raft::storage::{DataDirectory, LogOptions, StorageError};
-use raft::transport::tls::TlsError;
+use raft::transport::tls::{MutualTls, TlsError};
 use raft::transport::{TcpTransport, Transport};
-use raft::{Raft, ServerAddress, ServerId, recovery};
+use raft::{Raft, ReloadError, ServerAddress, ServerId, recovery};
 use rand::RngExt;
 use thiserror::Error;
 use tokio::net::TcpListener;
@@ -33,7 +32,7 @@ use crate::autopilot::{decisions, events, rounds};
 use crate::config::{AgentConfig, ConfigError, LockConfig};
 use crate::gossip::{GossipError, GossipSocket, Members, Past, Profile};
 use crate::kv::{KvMachine, KvStore};
-use crate::lock::certificates::{Certificates, OfRaft, Unfit};
+use crate::lock::certificates::{Certificates, Unfit};
 use crate::lock::{self, Lock};
 use crate::membership::departure::Stage;
 use crate::membership::whereabouts::Whereabouts;
@@ -42,7 +41,7 @@ use crate::peers::Peers;
 use crate::raft_runtime::RaftRuntime;
 use crate::setup::Setup;
 use crate::space::{disk, watch};
-use crate::{history, http};
+use crate::{history, http, logging, reload};
 
 /// How long handing leadership over may delay a stop.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -142,7 +141,7 @@ impl Agent {
     /// # Errors
     /// See [`StartError`].
     pub async fn start_with(setup: Setup) -> Result<Self, StartError> {
-        let Setup { config, beside } = setup;
+        let Setup { config, beside, source } = setup;
         config.validate()?;
         let config = AgentConfig { join: config.targets()?, ..config };
         let (directory, id, lock) = open_data(&config, beside.lock)?;
@@ -158,7 +157,6 @@ impl Agent {
             Ok((listener, address))
         });
         let (listener, http_address) = http.map_err(closed("HTTP", "http_addr", config.http_addr))?;
-        let gossip_locked = beside.gossip.locks();
         let socket = GossipSocket::bind(config.gossip_addr, config.advertise).await?;
         let socket = socket.with_keyring(beside.gossip);
         let advertised = |mut address: SocketAddr| {
@@ -191,6 +189,7 @@ impl Agent {
         let app = Arc::new(App::new(Parts {
             config,
             policy: beside.policy,
+            source,
             lock: Arc::clone(&lock),
             addresses,
             raft,
@@ -202,7 +201,7 @@ impl Agent {
             peers,
         }));
 
-        warn_if_exposed(addresses, &lock, gossip_locked);
+        warn_if_exposed(&app);
         let tasks = TaskTracker::new();
         spawn_all(&app, &tasks);
         tasks.spawn(http::serve(listener, http::router(Arc::clone(&app)), lock, app.stopping.clone()));
@@ -227,6 +226,24 @@ impl Agent {
     #[must_use]
     pub fn raft(&self) -> &Raft {
         &self.app.raft
+    }
+
+    /// Applies the log level and the tunables of [`raft::Raft::reload_config`]. The log shows what changed and what
+    /// needs a restart.
+    ///
+    /// # Errors
+    /// The tunables are invalid. Nothing was changed; the same configuration fails again.
+    pub async fn reload(&self, config: &AgentConfig) -> Result<(), ReloadError> {
+        reload::apply(&self.app, config, None).await
+    }
+
+    /// Like [`Agent::reload`], with tokens, limits, gossip keys and certificates.
+    ///
+    /// # Errors
+    /// As [`Agent::reload`]; [`ReloadError::Refused`] if a certificate is unusable or security would be weaker. Nothing
+    /// was changed.
+    pub async fn reload_with(&self, setup: Setup) -> Result<(), ReloadError> {
+        reload::apply(&self.app, &setup.config, Some(setup.beside)).await
     }
 
     /// Resolves once it has left because somebody asked it to (`PUT /v1/agent/leave`). The caller then calls [`Agent::leave`],
@@ -297,6 +314,7 @@ impl Agent {
         self.tasks.wait().await;
         self.app.raft.shutdown().await;
         self.transport.stopped().await;
+        let _ = tokio::task::spawn_blocking(logging::flush).await;
     }
 }
 
@@ -314,11 +332,17 @@ fn spawn_all(app: &Arc<App>, tasks: &TaskTracker) {
     tasks.spawn(removed::watch(Arc::clone(app)));
     tasks.spawn(watch::run(Arc::clone(app)));
     tasks.spawn(lock::watch::run(Arc::clone(app)));
+    tasks.spawn(lock::peers::run(Arc::clone(app)));
+    for certificates in app.lock.all_certificates() {
+        tasks.spawn(lock::watch::reload_changed_files(Arc::clone(app), Arc::clone(certificates)));
+    }
 }
 
 /// A port where nobody is asked who he is belongs into a network that only the servers and their operators reach.
-fn warn_if_exposed(addresses: Addresses, lock: &Lock, gossip_locked: bool) {
-    let tls = lock.certificates.as_ref().is_some_and(|certificates| !certificates.config.optional);
+fn warn_if_exposed(app: &App) {
+    app.posture().record(&app.config.data_dir);
+    let (addresses, lock, gossip_locked) = (app.addresses, &app.lock, app.members.keyring().locks());
+    let tls = lock.certificates.as_ref().is_some_and(|certificates| !certificates.current().config.optional);
     for (what, address, safe) in [
         ("HTTP", addresses.http, tls && lock.tokens().locks()),
         ("Raft", addresses.raft, tls || lock.of_raft.is_some()),
@@ -343,7 +367,15 @@ fn open_data(
         (None, Some(known)) => known,
         (None, None) => ServerId::from(random_id()),
     };
-    let of_raft = config.raft_tls.files().map(OfRaft::load).transpose().map_err(StartError::Tls)?;
+    match lock.check_server_identity(config.expects_peers()) {
+        // Earlier releases accepted this, and an upgrade must not stop a member.
+        Err(error) if directory.server_id().is_some() => tracing::error!("{error}"),
+        checked => checked?,
+    }
+    if let Some([cert, key, ca]) = config.raft_tls.files() {
+        MutualTls::from_pem_files(cert, key, ca).map_err(StartError::Tls)?;
+    }
+    let of_raft = config.raft_tls_config()?.map(|tls| Certificates::load(tls, id.clone())).transpose()?;
     let certificates = lock.tls.map(|tls| Certificates::load(tls, id.clone())).transpose()?;
     directory.bind_id(&id).map_err(failed)?;
     Ok((directory, id, Arc::new(Lock::new(certificates, of_raft, lock.tokens, lock.limits))))
@@ -548,8 +580,8 @@ pub async fn run_with(
         addresses.gossip,
         agent.id()
     );
-    // Nobody may be reading, which is no reason to stop.
-    let _ = io::stdout().write_all(ready.as_bytes()).and_then(|()| io::stdout().flush());
+    // A pipe that is closed or full must not stop the server.
+    let _ = tokio::task::spawn_blocking(move || logging::write_or_give_up(io::stdout(), ready)).await;
     let mut shutdown = pin!(shutdown);
     loop {
         tokio::select! {
@@ -571,7 +603,7 @@ pub async fn run_with(
             }
             Some(setup) = reloads.recv() => {
                 if let Err(error) = agent.reload_with(setup).await {
-                    tracing::error!("the configuration that was read again does not fit, and nothing is changed: {error}");
+                    reload::log_refusal(&error);
                 }
             }
         }

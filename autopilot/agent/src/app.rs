@@ -20,10 +20,12 @@ use crate::history::History;
 use crate::kv::policy::Policy;
 use crate::kv::{Command, KvStore, Outcome};
 use crate::lock::Lock;
+use crate::lock::posture::Posture;
 use crate::membership::departure::Departure;
 use crate::membership::founding::Promise;
 use crate::peers::Peers;
 use crate::raft_runtime::RaftRuntime;
+use crate::setup::SetupArgs;
 use crate::space::Space;
 
 /// The program's version, which gossip carries.
@@ -55,6 +57,8 @@ pub(crate) struct App {
     pub(crate) config: AgentConfig,
     /// What a cluster that this server forms begins with, beside its configuration.
     pub(crate) policy: Policy,
+    /// The arguments that a reload reads again.
+    pub(crate) source: Option<SetupArgs>,
     /// What keeps others out.
     pub(crate) lock: Arc<Lock>,
     pub(crate) id: ServerId,
@@ -97,6 +101,8 @@ pub(crate) struct App {
 pub(crate) struct Parts {
     pub(crate) config: AgentConfig,
     pub(crate) policy: Policy,
+    /// The arguments that a reload reads again.
+    pub(crate) source: Option<SetupArgs>,
     pub(crate) lock: Arc<Lock>,
     pub(crate) addresses: Addresses,
     pub(crate) raft: Raft,
@@ -114,6 +120,7 @@ impl App {
             id: parts.raft.id().clone(),
             config: parts.config,
             policy: parts.policy,
+            source: parts.source,
             lock: parts.lock,
             addresses: parts.addresses,
             started: Instant::now(),
@@ -137,6 +144,15 @@ impl App {
             departure: Departure::default(),
             stopping: CancellationToken::new(),
         }
+    }
+
+    /// Whether the cluster has other members.
+    pub(crate) fn has_peers(&self) -> bool {
+        self.raft.configuration().configuration.servers().iter().any(|server| server.id != self.id)
+    }
+
+    pub(crate) fn posture(&self) -> Posture {
+        Posture::running(&self.lock, &self.members.keyring())
     }
 
     /// Replicates a command and tells what the state machine answered.

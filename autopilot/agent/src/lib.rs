@@ -54,7 +54,7 @@ mod logging;
 mod membership;
 mod peers;
 mod raft_runtime;
-mod reread;
+mod reload;
 mod setup;
 mod space;
 mod telemetry;

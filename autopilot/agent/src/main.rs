@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use mimalloc::MiMalloc;
 
-/// Gives back what is deleted, which the system's own keeps for the most part: the figures are in docs/operations.md.
+/// Returns freed memory to the system, most of which the default allocator would keep.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 

@@ -72,12 +72,35 @@ impl Peers {
         path: &str,
         within: Duration,
     ) -> Option<Bytes> {
-        let request = self.request(Method::GET, to, path).header(OWN, 1);
-        let request = of_cluster(request, cluster).body(Body::empty()).ok()?;
+        let (status, body) = self.get(cluster, to, path, within).await?;
+        (status == StatusCode::OK).then_some(body)
+    }
+
+    /// Like [`Peers::ask`], but returns a response of any status.
+    pub(crate) async fn get(
+        &self,
+        cluster: Option<ClusterId>,
+        to: &Peer,
+        path: &str,
+        within: Duration,
+    ) -> Option<(StatusCode, Bytes)> {
+        self.exchange(of_cluster(self.request(Method::GET, to, path).header(OWN, 1), cluster), within).await
+    }
+
+    /// Sends a request over plain HTTP, and therefore without credentials.
+    pub(crate) async fn get_without_tls(
+        &self,
+        to: &Peer,
+        path: &str,
+        within: Duration,
+    ) -> Option<(StatusCode, Bytes)> {
+        self.exchange(Request::get(format!("{}{path}", address_of(to, false))), within).await
+    }
+
+    async fn exchange(&self, request: request::Builder, within: Duration) -> Option<(StatusCode, Bytes)> {
         let exchange = async {
-            let response =
-                self.send(request).await.ok().filter(|answer| answer.status() == StatusCode::OK)?;
-            Some(Limited::new(response.into_body(), SMALL_BYTES_MAX).collect().await.ok()?.to_bytes())
+            let (parts, body) = self.send(request.body(Body::empty()).ok()?).await.ok()?.into_parts();
+            Some((parts.status, Limited::new(body, SMALL_BYTES_MAX).collect().await.ok()?.to_bytes()))
         };
         tokio::time::timeout(within, exchange).await.ok().flatten()
     }

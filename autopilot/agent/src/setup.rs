@@ -17,11 +17,13 @@ pub struct Setup {
     /// The part that programs may change; checked again at the start.
     pub config: AgentConfig,
     pub(crate) beside: Beside,
+    /// The arguments that it was loaded from, for a reload.
+    pub(crate) source: Option<SetupArgs>,
 }
 
 impl Setup {
     /// As `autopilot agent` with these arguments, among them `--config` with a file. Files of keys and tokens are read, those of
-    /// certificates at the start.
+    /// certificates at the start. `PUT /v1/agent/reload` reads the same arguments and files again.
     ///
     /// # Errors
     /// [`ConfigError::Arguments`], also where they ask for `--help`; and whatever [`AgentConfig::load`] refuses.
@@ -39,13 +41,13 @@ impl Setup {
     /// As [`Setup::from_args`].
     pub fn from_settings(settings: &impl Serialize) -> Result<Self, ConfigError> {
         let (config, beside) = AgentConfig::of_settings(settings)?;
-        Ok(Self { config, beside })
+        Ok(Self { config, beside, source: None })
     }
 }
 
 impl From<AgentConfig> for Setup {
     fn from(config: AgentConfig) -> Self {
-        Self { config, beside: Beside::default() }
+        Self { config, beside: Beside::default(), source: None }
     }
 }
 
@@ -62,7 +64,7 @@ impl SetupArgs {
     /// Reads the file that they name, and lays them over it.
     pub(crate) fn load(&self) -> Result<Setup, ConfigError> {
         let (config, beside) = AgentConfig::load_with_beside(&self.agent, &self.beside)?;
-        Ok(Setup { config, beside })
+        Ok(Setup { config, beside, source: Some(self.clone()) })
     }
 }
 
@@ -110,7 +112,7 @@ mod tests {
             "meta": { "rack": "a \\ b" },
         }));
         let said = said.expect("valid");
-        assert_eq!(format!("{said:?}"), format!("{loaded:?}"));
+        assert_eq!(format!("{said:?}"), format!("{:?}", Setup { source: None, ..loaded }));
         assert!(
             said.beside.gossip.locks() && said.beside.lock.tls.is_some() && said.beside.lock.tokens.locks()
         );

@@ -1,4 +1,4 @@
-//! What a cluster costs as it grows: prints a row of the table in docs/operations.md for each number of servers.
+//! What a cluster costs as it grows: prints a table row for each number of servers.
 //!
 //! `cargo run --release -p live-tests --example growth -- 5 25 50 100`. The first five vote, the others are read replicas; with
 //! `--all-vote` before the numbers everybody votes.

@@ -10,6 +10,7 @@ mod lifecycle;
 mod long_reads;
 mod lost_disks;
 mod quorum;
+mod reporting;
 mod returns;
 mod stories;
 mod tls;

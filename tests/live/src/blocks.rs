@@ -44,7 +44,7 @@ pub fn examples(text: &str) -> Vec<Example> {
         let body = body.join("\n");
         match kind {
             "sh example" => {
-                found.push(Example { line: number + 2, command: body, result: None, sample: None })
+                found.push(Example { line: number + 2, command: body, result: None, sample: None });
             }
             "text result" => {
                 if let Some(last) = found.last_mut() {

@@ -3,10 +3,9 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
-use raft::transport::tls::rustls::crypto::ring;
+use raft::transport::tls::crypto_provider;
 use serde_json::Value;
 use ureq::http::{Request, Response};
 use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
@@ -22,6 +21,8 @@ pub struct Answer {
     pub index: u64,
     /// Whether it promises that nothing was changed.
     pub not_applied: bool,
+    /// Whether it has the header for an unknown outcome.
+    pub outcome_unknown: bool,
     /// In how many seconds to come back, if it says so.
     pub retry_after: Option<u64>,
 }
@@ -100,7 +101,7 @@ fn trusting(ca: &Path) -> Result<TlsConfig, String> {
         _ => None,
     });
     let roots = RootCerts::new_with_certs(&found.collect::<Vec<_>>());
-    let provider = Arc::new(ring::default_provider());
+    let provider = crypto_provider();
     Ok(TlsConfig::builder().root_certs(roots).unversioned_rustls_crypto_provider(provider).build())
 }
 
@@ -109,10 +110,11 @@ fn read(mut response: Response<ureq::Body>) -> Result<Answer, String> {
     let header = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok());
     let index = header("x-consul-index").and_then(|text| text.parse().ok()).unwrap_or(0);
     let not_applied = header("x-autopilot-not-applied").is_some();
+    let outcome_unknown = header("x-autopilot-outcome") == Some("unknown");
     let retry_after = header("retry-after").and_then(|text| text.parse().ok());
     let body = response.body_mut().read_to_vec().map_err(|error| error.to_string())?;
     let body = String::from_utf8_lossy(&body).into_owned();
-    Ok(Answer { status, body, index, not_applied, retry_after })
+    Ok(Answer { status, body, index, not_applied, outcome_unknown, retry_after })
 }
 
 /// A GET.

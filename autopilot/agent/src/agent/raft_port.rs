@@ -10,6 +10,7 @@ use raft::transport::{TcpLayer, TcpOptions, TcpTransport};
 
 use crate::config::AgentConfig;
 use crate::lock::Lock;
+use crate::lock::certificates::{Certificates, TlsConfig};
 
 pub(super) async fn bind_raft(config: AgentConfig, lock: Arc<Lock>) -> io::Result<TcpTransport> {
     let advertise = config
@@ -18,7 +19,7 @@ pub(super) async fn bind_raft(config: AgentConfig, lock: Arc<Lock>) -> io::Resul
     let options = TcpOptions { advertise, ..TcpOptions::default() };
     let layer = TcpLayer::bind(config.raft_addr).await?;
     if let Some(certificates) = lock.of_raft.clone() {
-        let layer = secured(layer, move || certificates.current());
+        let layer = secured(layer, certificates);
         let layer = match config.raft_tls.server_name().map_err(io::Error::other)? {
             Some(name) => layer.with_name(name),
             None => layer,
@@ -26,16 +27,18 @@ pub(super) async fn bind_raft(config: AgentConfig, lock: Arc<Lock>) -> io::Resul
         let layer = if config.raft_tls.ids { layer.with_server_ids() } else { layer };
         TcpTransport::over(layer, options)
     } else if let Some(certificates) = lock.certificates.clone() {
-        let (name, optional) = (certificates.config.name.clone(), certificates.config.optional);
-        let layer = secured(layer, move || certificates.current().mutual);
-        let layer = layer.with_name(name).with_server_ids();
+        let TlsConfig { name, optional, .. } = certificates.current().config.clone();
+        let layer = secured(layer, certificates).with_name(name).with_server_ids();
         TcpTransport::over(if optional { layer.or_plain() } else { layer }, options)
     } else {
         TcpTransport::over(layer, options)
     }
 }
 
-fn secured(layer: TcpLayer, current: impl Fn() -> MutualTls + Send + Sync + 'static) -> TlsLayer {
-    let MutualTls { server, client } = current();
-    TlsLayer::new(layer, server, client).renewed_by(current)
+fn secured(layer: TcpLayer, certificates: Arc<Certificates>) -> TlsLayer {
+    let MutualTls { server, client } = certificates.current().mutual.clone();
+    let renewed = Arc::clone(&certificates);
+    TlsLayer::new(layer, server, client)
+        .renewed_by(move || renewed.current().mutual.clone())
+        .revoked_by(move |peer| certificates.revocation(peer))
 }

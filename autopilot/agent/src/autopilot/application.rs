@@ -20,10 +20,10 @@ use thiserror::Error;
 use crate::app::{META_ZONE, replicate};
 use crate::autopilot::policy::Rules;
 use crate::autopilot::reachability::Reachability;
+use crate::autopilot::witnesses::witnesses;
 use crate::clock::unix_ms;
 use crate::config::PromoterKind;
 use crate::gossip::{Liveness, MemberView, Members};
-use crate::http::witness::witnesses;
 use crate::kv::command::LEDGER_BYTES_MAX;
 use crate::kv::{AutopilotSettings, Command, KeptLedger, KvStore, Made, Outcome};
 use crate::peers::Peers;
@@ -51,7 +51,7 @@ pub(crate) struct Application {
     pub(crate) peers: Peers,
     /// How long other servers may take to say whether they hear from a silent one.
     pub(crate) witness_within: Duration,
-    pub(crate) reachability: std::sync::Arc<Reachability>,
+    pub(crate) reachability: Arc<Reachability>,
 }
 
 /// With so many voters a dead one stays until another votes in its place. Of two, neither may fail: no more than of three of

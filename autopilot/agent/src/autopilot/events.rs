@@ -3,8 +3,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use autopilot::{Autopilot, Event, Supervisor};
+use autopilot::{Actor, Autopilot, Event, Supervisor};
 use parking_lot::Mutex;
+use raft::Raft;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
 
@@ -58,15 +59,8 @@ impl EventLog {
     /// Adds an event that is so old by now.
     fn push(&self, event: &Event, age: Duration) {
         let age = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-        let mut ring = self.ring.lock();
-        let index = (ring.last_index + 1).max((event.term.0 << TERM_SHIFT) + event.sequence);
-        ring.last_index = index;
-        let kept = if event.is_change() { &mut ring.changes } else { &mut ring.others };
-        if kept.len() == EVENTS_MAX {
-            kept.pop_front();
-        }
-        kept.push_back(api::Event {
-            index,
+        self.keep(api::Event {
+            index: (event.term.0 << TERM_SHIFT) + event.sequence,
             time_unix_ms: unix_ms().saturating_sub(age),
             kind: event.what.to_string(),
             server: event.server.to_string(),
@@ -79,6 +73,38 @@ impl EventLog {
             configuration_index: event.index.map(|index| index.0),
             inputs: event.inputs.map(|hash| hash.to_string()),
         });
+    }
+
+    /// Adds a change that did not pass through autopilot to the audit log.
+    pub(crate) fn note_change(&self, raft: &Raft, kind: &str, by: &Actor, text: &str) {
+        tracing::info!(what = %kind, %by, reason = %text, "autopilot");
+        let term = raft.metrics().borrow().term.0;
+        self.keep(api::Event {
+            index: term << TERM_SHIFT,
+            time_unix_ms: unix_ms(),
+            kind: kind.to_owned(),
+            server: raft.id().to_string(),
+            reason: "requested".to_owned(),
+            text: text.to_owned(),
+            by: by.to_string(),
+            term,
+            change: true,
+            decided_on: None,
+            configuration_index: None,
+            inputs: None,
+        });
+    }
+
+    /// Stores an event, under a higher index if its own is taken.
+    fn keep(&self, event: api::Event) {
+        let mut ring = self.ring.lock();
+        let index = event.index.max(ring.last_index + 1);
+        ring.last_index = index;
+        let kept = if event.change { &mut ring.changes } else { &mut ring.others };
+        if kept.len() == EVENTS_MAX {
+            kept.pop_front();
+        }
+        kept.push_back(api::Event { index, ..event });
         drop(ring);
         self.last.send_replace(index);
     }

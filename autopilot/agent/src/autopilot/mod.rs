@@ -9,3 +9,4 @@ pub(crate) mod policy;
 pub(crate) mod reachability;
 pub(crate) mod reported;
 pub(crate) mod rounds;
+pub(crate) mod witnesses;

@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use raft::{Raft, ServerId, Term};
 use tokio::task::JoinSet;
 
+use crate::autopilot::witnesses::poll;
 use crate::gossip::{MemberView, Members};
-use crate::http::witness::poll;
 use crate::peers::Peers;
 
 /// The time between two checks while the leader is reachable, and after a failed check.

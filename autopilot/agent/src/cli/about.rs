@@ -70,16 +70,18 @@ pub(crate) fn validate(args: &ValidateArgs) -> Result<Outcome, VerbError> {
 }
 
 /// Gives what else is needed for a start.
-fn check_certificates(Setup { config, beside }: &Setup) -> Result<Option<&'static str>, ConfigError> {
-    config.raft_tls.files().map_or(Ok(()), certificates::check_of_raft)?;
-    let Some(tls) = &beside.lock.tls else { return Ok(None) };
+fn check_certificates(Setup { config, beside, .. }: &Setup) -> Result<Option<&'static str>, ConfigError> {
+    beside.lock.check_server_identity(config.expects_peers())?;
     let id = match &config.node_id {
         Some(id) => Ok(Some(id.as_str().into())),
         None => DataDirectory::owner(&config.data_dir),
     };
-    let lacks_id = matches!(id, Ok(None));
+    let lacks_id = matches!(id, Ok(None)) && beside.lock.tls.is_some();
     // Whoever may not read the folder of the server checks the rest.
-    certificates::read(tls, id.ok().flatten().as_ref())?;
+    let id = id.ok().flatten();
+    for tls in config.raft_tls_config()?.into_iter().chain(beside.lock.tls.clone()) {
+        certificates::read(tls, id.as_ref())?;
+    }
     Ok(lacks_id.then_some(
         "Note: a certificate is good for one server; say which one this is with node_id, or with --node-id at the start",
     ))

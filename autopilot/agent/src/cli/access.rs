@@ -1,10 +1,9 @@
 //! How the command line gets in where a server is locked: the authority that it trusts, its token, and its own certificate.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use clap::Args;
-use raft::transport::tls::rustls::crypto::ring;
+use raft::transport::tls::crypto_provider;
 use ureq::tls::{Certificate, ClientCert, PemItem, PrivateKey, RootCerts, TlsConfig, parse_pem};
 
 use crate::lock::tokens::Secret;
@@ -93,7 +92,7 @@ fn trusting(authorities: &[Certificate<'static>], own: Option<ClientCert>) -> Tl
     TlsConfig::builder()
         .root_certs(RootCerts::new_with_certs(authorities))
         .client_cert(own)
-        .unversioned_rustls_crypto_provider(Arc::new(ring::default_provider()))
+        .unversioned_rustls_crypto_provider(crypto_provider())
         .build()
 }
 
@@ -112,7 +111,8 @@ fn unusable(file: &Path, problem: &str) -> FileError {
 }
 
 fn read(file: &Path) -> Result<Vec<u8>, FileError> {
-    std::fs::read(file).map_err(|error| unusable(file, &error.to_string()))
+    let bytes = std::fs::read(file).map_err(|error| unusable(file, &error.to_string()))?;
+    Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec())
 }
 
 fn token_in(file: &Path) -> Result<Secret, FileError> {

@@ -1,6 +1,6 @@
 //! `autopilot agent`: one server in this process, until somebody wants it to stop.
 
-use std::io::{Read, Write};
+use std::io::Read;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -9,9 +9,8 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::agent::run_with;
-use crate::reread::Calls;
 use crate::setup::{Setup, SetupArgs};
-use crate::{logging, telemetry};
+use crate::{logging, reload, telemetry};
 
 /// How long work that cannot be cancelled may go on after the server has stopped.
 const LINGER: Duration = Duration::from_secs(5);
@@ -31,11 +30,12 @@ pub(crate) struct ServerArgs {
 
 /// Runs the server and gives the exit code.
 pub(crate) fn run(args: &ServerArgs) -> ExitCode {
-    match serve(args) {
+    let result = serve(args);
+    logging::flush();
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // Its terminal or whoever read its log may be gone, which `eprintln` would take for a reason to panic.
-            let _ = writeln!(std::io::stderr(), "Error: {error:#}");
+            logging::write_or_give_up(std::io::stderr(), format!("Error: {error:#}\n"));
             ExitCode::FAILURE
         }
     }
@@ -85,21 +85,16 @@ async fn shutdown(mut interrupts: Signal, mut terminations: Signal, closed: Opti
 }
 
 /// Reads the configuration again at each SIGHUP, which is what `systemctl reload` and logrotate send, and a terminal that
-/// closes; and when somebody asks. One that is wrong changes nothing.
-async fn read_again(hangups: Signal, args: SetupArgs, reload: mpsc::Sender<Setup>) {
-    let mut calls = Calls::new(hangups);
-    while let Some(call) = calls.next().await {
+/// closes. An invalid one changes nothing.
+async fn read_again(mut hangups: Signal, args: SetupArgs, reloads: mpsc::Sender<Setup>) {
+    while hangups.recv().await.is_some() {
         let args = args.clone();
-        let read = tokio::task::spawn_blocking(move || args.load()).await;
-        call.done(match read {
-            Ok(Ok(read)) => {
-                // Whoever stops takes no configuration any more.
-                let _ = reload.send(read).await;
-                Ok(())
-            }
-            Ok(Err(error)) => Err(error.to_string()),
-            Err(error) => Err(error.to_string()),
-        });
+        match tokio::task::spawn_blocking(move || args.load()).await {
+            // The send fails only while the server stops.
+            Ok(Ok(setup)) => drop(reloads.send(setup).await),
+            Ok(Err(error)) => reload::log_refusal(&error),
+            Err(error) => reload::log_refusal(&error),
+        }
     }
 }
 

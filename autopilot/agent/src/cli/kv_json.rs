@@ -4,16 +4,20 @@
 
 use std::io::{self, Read};
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::render::clean;
+use super::render::{clean, cut};
 use crate::api::KvEntry;
 use crate::cli::args::ClientArgs;
 use crate::cli::client::{Client, Method, Request, RequestError};
 use crate::cli::outcome::{Outcome, VerbError};
+use crate::http::MAY_HAVE_BEEN_MADE;
 use crate::http::params::encode;
+use crate::kv::command::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
 /// What servers take at once: operations, and bytes of JSON with room for what stands around it.
 const BATCH_MAX: usize = 128;
@@ -34,7 +38,7 @@ pub(crate) struct ExportArgs {
 pub(crate) struct ImportArgs {
     /// What kv export has printed, @FILE to read it from a file, or - to read it from standard input
     data: String,
-    /// Put this before every key
+    /// Import the keys below this path; a slash separates it from each key
     #[arg(long, default_value = "")]
     prefix: String,
     #[command(flatten)]
@@ -42,17 +46,36 @@ pub(crate) struct ImportArgs {
 }
 
 /// A key as Consul exports it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 struct Exported {
     key: String,
-    #[serde(default)]
     flags: u64,
     /// Base64.
-    #[serde(default)]
     value: Option<String>,
-    /// There is one only, which Consul calls `default`.
-    #[serde(default, skip_serializing)]
+}
+
+/// A key as `kv export` or the HTTP API prints it. A misspelled field must not become an empty value.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Imported {
+    #[serde(alias = "Key")]
+    key: String,
+    #[serde(default, alias = "Flags")]
+    flags: u64,
+    #[serde(default, alias = "Value")]
+    value: Option<String>,
+    #[serde(default, alias = "Namespace")]
     namespace: String,
+    #[serde(default, alias = "Partition")]
+    partition: String,
+    #[serde(default, rename = "CreateIndex")]
+    _create_index: IgnoredAny,
+    #[serde(default, rename = "ModifyIndex")]
+    _modify_index: IgnoredAny,
+    #[serde(default, rename = "LockIndex")]
+    _lock_index: IgnoredAny,
+    #[serde(default, rename = "Session")]
+    _session: IgnoredAny,
 }
 
 /// Runs `kv export`.
@@ -73,7 +96,6 @@ fn export_from(client: &Client, prefix: &str) -> Result<Outcome, VerbError> {
         key: entry.key,
         flags: entry.flags,
         value: Some(entry.value.unwrap_or_default()),
-        namespace: String::new(),
     };
     let exported: Vec<Exported> = entries.into_iter().map(exported).collect();
     let mut out = Vec::new();
@@ -97,24 +119,43 @@ pub(crate) fn import(args: &ImportArgs) -> Result<Outcome, VerbError> {
     Ok(import_into(&args.client.client()?, &entries))
 }
 
-/// Nothing is sent unless all of it can be read.
+/// Checks every entry as the server would, so that a bad file writes nothing.
 fn parse(data: &str, prefix: &str) -> Result<Vec<Exported>, String> {
-    let mut entries: Vec<Exported> = serde_json::from_str(data).map_err(|error| error.to_string())?;
-    for entry in &mut entries {
-        if !["", "default"].contains(&entry.namespace.as_str()) {
-            return Err(format!(
-                "{:?} is in the namespace {:?}, and there are none here",
-                entry.key, entry.namespace
-            ));
+    let entries: Vec<Imported> =
+        serde_json::from_str(data.trim_start_matches('\u{feff}')).map_err(|error| error.to_string())?;
+    // `kv get` ignores leading slashes.
+    let prefix = prefix.trim_matches('/');
+    let check = |(at, entry): (usize, Imported)| {
+        let Imported { key, flags, value, namespace, partition, .. } = entry;
+        let wrong = |problem: String| {
+            format!("entry {} ({:?}) {problem}; nothing was imported", at + 1, cut(&key, 80))
+        };
+        if let Some(scope) =
+            [namespace, partition].iter().find(|scope| !["", "default"].contains(&scope.as_str()))
+        {
+            return Err(wrong(format!(
+                "is in the namespace or partition {scope:?}, and there are none here"
+            )));
         }
-        entry.key.insert_str(0, prefix);
-    }
-    Ok(entries)
+        let joined =
+            if prefix.is_empty() { key.clone() } else { format!("{prefix}/{}", key.trim_start_matches('/')) };
+        if key.is_empty() || joined.len() > KEY_BYTES_MAX {
+            return Err(wrong(format!("needs a key of 1 to {KEY_BYTES_MAX} bytes")));
+        }
+        let bytes = BASE64_STANDARD.decode(value.as_deref().unwrap_or_default());
+        match bytes.map_err(|error| wrong(format!("has a value that is not base64: {error}")))?.len() {
+            size if size > VALUE_BYTES_MAX => {
+                Err(wrong(format!("has {size} bytes, the limit is {VALUE_BYTES_MAX}")))
+            }
+            _ => Ok(Exported { key: joined, flags, value }),
+        }
+    };
+    entries.into_iter().enumerate().map(check).collect()
 }
 
 /// The operation that writes a key.
 fn operation(entry: &Exported) -> String {
-    let Exported { key, flags, value, .. } = entry;
+    let Exported { key, flags, value } = entry;
     json!({"KV": {"Verb": "set", "Key": key, "Value": value, "Flags": flags}}).to_string()
 }
 
@@ -144,12 +185,15 @@ fn import_into(client: &Client, entries: &[Exported]) -> Outcome {
         if let Err(error) = client.expect(&Request::new(Method::Put, "/txn").body(body)) {
             let done = entries.len() - rest.len();
             let (first, last) = (&rest[0].key, &rest[count - 1].key);
-            let doubt = match error {
-                RequestError::TimedOut { .. } | RequestError::Broken { .. } => {
-                    "may be written or not, together"
+            let unknown = match &error {
+                RequestError::TimedOut { .. } | RequestError::Broken { .. } => true,
+                // 502 and 504 come from a proxy, which does not know the outcome.
+                RequestError::Refused { status, body, .. } => {
+                    body.contains(MAY_HAVE_BEEN_MADE) || matches!(status, 502 | 504)
                 }
-                _ => "are not written",
+                _ => false,
             };
+            let doubt = if unknown { "may be written or not, together" } else { "are not written" };
             let complaint = format!(
                 "Error: {error}\n{done} of {} keys are written, those from {first:?} to {last:?} {doubt}, and none after them; \
                  the same command can be run again",
@@ -170,12 +214,7 @@ mod tests {
 
     fn entries(count: usize, bytes: usize) -> Vec<Exported> {
         let value = Some("A".repeat(bytes));
-        let one = |at| Exported {
-            key: format!("k{at:03}"),
-            flags: 7,
-            value: value.clone(),
-            namespace: String::new(),
-        };
+        let one = |at| Exported { key: format!("k{at:03}"), flags: 7, value: value.clone() };
         (0..count).map(one).collect()
     }
 
@@ -205,6 +244,26 @@ mod tests {
         assert!(parse(r#"[{"key":"a"},{"value":"x"}]"#, "").is_err());
         assert!(parse(r#"[{"key":"a","namespace":"team"}]"#, "").is_err_and(|error| error.contains("team")));
         assert!(parse(r#"[{"key":"a","namespace":"default","value":null}]"#, "").is_ok());
+        let large =
+            format!(r#""key":"b","value":"{}""#, BASE64_STANDARD.encode(vec![0; VALUE_BYTES_MAX + 1]));
+        for (entry, why) in [
+            (r#""key":"b","val":"MQ==""#, "unknown field `val`"),
+            (r#""key":"b","value":"plain text""#, "entry 2 (\"b\") has a value that is not base64"),
+            (r#""key":"""#, "needs a key"),
+            (&large, "the limit is"),
+        ] {
+            let error = parse(&format!(r#"[{{"key":"a"}},{{{entry}}}]"#), "").expect_err(why);
+            assert!(error.contains(why), "{error}");
+        }
+    }
+
+    #[test]
+    fn the_output_of_the_http_api_is_imported_below_a_prefix() {
+        let data = "\u{feff}[{\"Key\":\"a/\",\"Value\":\"MQ==\",\"Flags\":7,\"ModifyIndex\":3}]";
+        let expected = Exported { key: "x/a/".to_owned(), flags: 7, value: Some("MQ==".to_owned()) };
+        for prefix in ["x", "x/", "/x", "/x/"] {
+            assert_eq!(parse(data, prefix), Ok(vec![expected.clone()]), "{prefix}");
+        }
     }
 
     #[test]

@@ -8,7 +8,7 @@ use toml::Spanned;
 use toml::de::DeTable;
 
 use super::error::ConfigError;
-use crate::lock::certificates::{SERVER_NAME, TlsConfig, Unfit, refuse_public};
+use crate::lock::certificates::{SERVER_NAME, Section, TlsConfig, Unfit, refuse_public};
 use crate::lock::limits::LimitsConfig;
 use crate::lock::tokens::{ANONYMOUS, Hash, Rights, Secret, Token, Tokens};
 
@@ -21,6 +21,17 @@ pub(crate) struct LockConfig {
     pub(crate) tls: Option<TlsConfig>,
     pub(crate) tokens: Tokens,
     pub(crate) limits: LimitsConfig,
+}
+
+impl LockConfig {
+    /// Checks that a server that requires tokens can authenticate itself to its peers.
+    pub(crate) fn check_server_identity(&self, has_peers: bool) -> Result<(), ConfigError> {
+        if has_peers && self.tokens.locks() && self.tls.is_none() && self.tokens.own.is_none() {
+            let message = "servers with tokens must authenticate each other, or they cannot bootstrap or leave; configure [tls], or add a server token with: autopilot token new servers --servers";
+            return wrong("token", message.to_owned());
+        }
+        Ok(())
+    }
 }
 
 /// The arguments for `[tls]`. Tokens are none: every user of a machine can read those.
@@ -151,7 +162,7 @@ impl TlsSection {
                     .to_owned(),
             );
         }
-        Ok(Some(TlsConfig { cert, key, ca, name, optional, verify_clients }))
+        Ok(Some(TlsConfig { section: Section::Tls, cert, key, ca, name, optional, verify_clients }))
     }
 }
 
@@ -227,7 +238,7 @@ fn read_token(file: &Path) -> Result<Secret, ConfigError> {
     refuse_public("token.file", file)?;
     let text = std::fs::read_to_string(file);
     let text = match &text {
-        Ok(text) => text.trim(),
+        Ok(text) => text.trim_start_matches('\u{feff}').trim(),
         Err(error) => return wrong("token.file", format!("cannot read {}: {error}", file.display())),
     };
     if text.len() < 32 || !text.chars().all(|c| c.is_ascii_graphic()) {

@@ -28,6 +28,7 @@ pub use crate::duration::Span;
 use crate::address::{self, GOSSIP_PORT, HTTP_PORT, RAFT_PORT};
 use crate::gossip::Keyring;
 use crate::kv::AutopilotSettings;
+use crate::lock::certificates::{Section, TlsConfig};
 use crate::typed::plain;
 
 /// The longest name, id, zone or datacenter, in bytes: all of them travel in each gossip datagram.
@@ -195,6 +196,21 @@ impl AgentConfig {
     ) -> Result<(Self, Beside), ConfigError> {
         let file = args.config.as_deref().map(settings::read_file).transpose()?;
         Self::merge(file.unwrap_or_default(), args, more)
+    }
+
+    /// Whether the settings name other servers.
+    pub(crate) fn expects_peers(&self) -> bool {
+        self.bootstrap_expect > 1 || !self.join.is_empty()
+    }
+
+    /// Returns the TLS settings of `[raft]`, if there are any.
+    pub(crate) fn raft_tls_config(&self) -> Result<Option<TlsConfig>, ConfigError> {
+        let Some(files) = self.raft_tls.files() else { return Ok(None) };
+        let [cert, key, ca] = files.map(Path::to_owned);
+        let ip = self.advertise.unwrap_or_else(|| self.raft_addr.ip());
+        let name = self.raft_tls.server_name()?.unwrap_or_else(|| ip.into());
+        let section = Section::Raft { ids: self.raft_tls.ids };
+        Ok(Some(TlsConfig { section, cert, key, ca, name, optional: false, verify_clients: false }))
     }
 
     /// The defaults with these tunables of autopilot, checked.

@@ -42,6 +42,9 @@ impl Driver {
     }
 
     pub(super) async fn run(mut self, mut requests: mpsc::Receiver<Request>) {
+        for refused in Refused::ALL {
+            metrics::counter!(GOSSIP_REFUSED, "reason" => refused.code()).increment(0);
+        }
         let mut buffer = vec![0; DATAGRAM_BYTES_MAX + 1];
         let mut greet = tokio::time::interval(GREET_INTERVAL);
         greet.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

@@ -361,6 +361,10 @@ impl Members {
         let _ = self.request(Request::Find(id.to_owned()));
     }
 
+    pub(crate) fn keyring(&self) -> Keyring {
+        self.keyring.borrow().clone()
+    }
+
     /// Seals and opens with these keys from now on. Tells whether they are others than before.
     pub(crate) fn set_keyring(&self, keyring: Keyring) -> bool {
         let changed = *self.keyring.borrow() != keyring;

@@ -120,6 +120,8 @@ pub(super) enum Refused {
 }
 
 impl Refused {
+    pub(super) const ALL: [Self; 2] = [Self::Plain, Self::Key];
+
     /// Its name in figures.
     pub(super) const fn code(self) -> &'static str {
         match self {
@@ -130,6 +132,11 @@ impl Refused {
 }
 
 impl Keyring {
+    /// Returns how plain gossip is treated, or `None` without keys.
+    pub(crate) fn plain(&self) -> Option<Plain> {
+        self.locks().then_some(self.plain)
+    }
+
     /// # Errors
     /// [`KeyError::None`] and [`KeyError::TooMany`].
     pub(crate) fn new(keys: Vec<Key>, plain: Plain) -> Result<Self, KeyError> {

@@ -85,6 +85,25 @@ pub(super) fn admit(app: &App, call: &mut Call, need: Need) -> Result<(), ApiErr
     Ok(())
 }
 
+/// Waits for the response to a blocking query, and ends the query as soon as its token no longer permits it.
+pub(super) async fn while_permitted(
+    app: &App,
+    call: &Call,
+    need: Need,
+    response: impl Future<Output = Result<Reply, ApiError>>,
+) -> Result<Reply, ApiError> {
+    let mut tokens = app.lock.token_changes();
+    let mut response = std::pin::pin!(response);
+    let check = || admit(app, &mut call.clone(), need);
+    loop {
+        check()?;
+        tokio::select! {
+            response = &mut response => return check().and(response),
+            _ = tokens.changed() => {}
+        }
+    }
+}
+
 /// Clients know these words from Consul.
 fn denied(why: &str) -> ApiError {
     ApiError::Forbidden(format!("Permission denied: {why}"))

@@ -18,7 +18,7 @@ use crate::gossip::{Liveness, MemberView};
 use crate::membership::departure::{LeaveError, Stage};
 use crate::membership::{follow, leave};
 use crate::peers::Peer;
-use crate::{address, duration, reread};
+use crate::{address, duration};
 
 /// Everyone that gossip knows.
 pub(super) async fn members(app: Arc<App>, call: Arc<Call>) -> Result<Reply, ApiError> {
@@ -148,7 +148,7 @@ fn stats(app: &App) -> BTreeMap<&'static str, BTreeMap<&'static str, String>> {
         ("uptime", duration::format(Duration::from_secs(app.started.elapsed().as_secs()))),
     ]);
     let disk = BTreeMap::from([("short_of_room", app.space.own().unwrap_or_default())]);
-    BTreeMap::from([("raft", raft), ("consul", server), ("disk", disk)])
+    BTreeMap::from([("raft", raft), ("consul", server), ("disk", disk), ("security", app.posture().stats())])
 }
 
 /// Joins the cluster of the server at this gossip address.
@@ -173,7 +173,7 @@ pub(super) async fn leave_cluster(app: Arc<App>, call: Arc<Call>) -> Result<Repl
         let left = app.stopping.run_until_cancelled(leave::leave(&app, force)).await;
         left.unwrap_or(Err(LeaveError::Stopped))
     });
-    match leaving.await.map_err(|error| ApiError::Failed(error.to_string()))? {
+    match leaving.await.map_err(|error| ApiError::Unknown(error.to_string()))? {
         Ok(()) => Ok(Reply::empty()),
         Err(LeaveError::Needed { answer, .. }) => {
             Ok(Reply::new(StatusCode::CONFLICT, "application/json", answer))
@@ -181,6 +181,9 @@ pub(super) async fn leave_cluster(app: Arc<App>, call: Arc<Call>) -> Result<Repl
         Err(error @ LeaveError::Stopped) => {
             Err(ApiError::Failed(format!("this server has not left: {error}; the others take it out")))
         }
+        Err(error @ LeaveError::Unknown { .. }) => Err(ApiError::Unknown(format!(
+            "this server has not left: {error}; try again, or let it go whatever that costs with ?force"
+        ))),
         Err(error) => Err(ApiError::Failed(format!(
             "this server has not left: {error}; it is a member as before: try again, or let it go whatever that costs with ?force"
         ))),
@@ -188,8 +191,13 @@ pub(super) async fn leave_cluster(app: Arc<App>, call: Arc<Call>) -> Result<Repl
 }
 
 /// Reads the settings of this server again.
-pub(super) async fn reload(_: Arc<App>, _: Arc<Call>) -> Result<Reply, ApiError> {
-    reread::ask().await.map_err(|error| ApiError::Failed(format!("nothing was changed: {error}")))?;
+pub(super) async fn reload(app: Arc<App>, _: Arc<Call>) -> Result<Reply, ApiError> {
+    // On its own task, so that a client that disconnects leaves no partial reload.
+    let reloaded = tokio::spawn(async move { crate::reload::from_source(&app).await }).await;
+    reloaded.map_err(|error| ApiError::Unknown(error.to_string()))?.map_err(|error| {
+        crate::reload::log_refusal(&error);
+        ApiError::Failed(format!("nothing was changed: {error}"))
+    })?;
     Ok(Reply::empty())
 }
 

@@ -30,6 +30,8 @@ use crate::peers::CLUSTER;
 pub(super) const HOPS: &str = "x-autopilot-hops";
 /// Marks an error after which certainly nothing was changed, so that the asking server may try again.
 pub(super) const NOT_APPLIED: &str = "x-autopilot-not-applied";
+/// Has the value `unknown` if a write may or may not have been made.
+pub(super) const OUTCOME: &str = "x-autopilot-outcome";
 /// Consul's name for how a read was asked for: `leader`, `consistent` or `stale`.
 pub(super) const EFFECTIVE_CONSISTENCY: &str = "x-consul-effective-consistency";
 /// How a read was answered: `lease`, `read-index`, `log` or `local`.
@@ -297,8 +299,9 @@ impl Reply {
     }
 
     pub(super) fn of_error(error: ApiError) -> Self {
-        let retry = error.may_be_retried();
+        let (retry, unknown) = (error.may_be_retried(), matches!(error, ApiError::Unknown(_)));
         let reply = Self::new(error.status(), "text/plain; charset=utf-8", error.text());
+        let reply = if unknown { reply.with_header(OUTCOME, "unknown") } else { reply };
         if retry { reply.with_header(NOT_APPLIED, 1) } else { reply }
     }
 

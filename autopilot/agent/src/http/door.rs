@@ -2,8 +2,10 @@
 
 use std::io;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
+use raft::transport::tls::Revocable;
 use raft::transport::tls::rustls::client::verify_server_name;
 use raft::transport::tls::rustls::server::ParsedCertificate;
 use tokio::net::TcpStream;
@@ -19,7 +21,7 @@ const HANDSHAKE: u8 = 0x16;
 /// How long a handshake may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) type Stream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
+pub(super) type Stream = Either<TcpStream, Box<Revocable<TlsStream<TcpStream>>>>;
 
 /// How somebody has come in.
 pub(super) enum Entry {
@@ -41,19 +43,24 @@ pub(super) async fn open(
     };
     let mut first = [0];
     stream.peek(&mut first).await?;
+    let current = certificates.current();
     if first[0] != HANDSHAKE {
         let stream = Either::Left(stream);
-        return Ok(match certificates.config.optional {
+        return Ok(match current.config.optional {
             true => Entry::Welcome(stream, visitor),
             false => Entry::Plain(stream),
         });
     }
-    let accepting = TlsAcceptor::from(certificates.current().https).accept(stream);
+    let accepting = TlsAcceptor::from(Arc::clone(&current.https)).accept(stream);
     let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, accepting).await??;
     let shown = stream.get_ref().1.peer_certificates();
     let server = shown.and_then(<[_]>::first).is_some_and(|certificate| {
         let parsed = ParsedCertificate::try_from(certificate);
-        parsed.is_ok_and(|parsed| verify_server_name(&parsed, &certificates.config.name).is_ok())
+        parsed.is_ok_and(|parsed| verify_server_name(&parsed, &current.config.name).is_ok())
     });
-    Ok(Entry::Welcome(Either::Right(Box::new(stream)), Visitor { server, ..visitor }))
+    let revocation = certificates.revocation(shown.unwrap_or_default().to_vec());
+    Ok(Entry::Welcome(
+        Either::Right(Box::new(Revocable::new(stream, revocation))),
+        Visitor { server, ..visitor },
+    ))
 }

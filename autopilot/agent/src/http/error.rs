@@ -4,6 +4,9 @@ use autopilot::{ClusterError, RequestError};
 use axum::http::StatusCode;
 use raft::{ProposeError, ReadError};
 
+/// The documented phrase in every response whose outcome is unknown.
+pub(crate) const MAY_HAVE_BEEN_MADE: &str = "may have been made";
+
 /// Why a request was not answered as asked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ApiError {
@@ -29,8 +32,10 @@ pub(super) enum ApiError {
     NoLeader,
     /// The leader cannot do it just now (500). Certainly nothing was changed.
     NotNow(String),
-    /// It failed (500). Something may have been changed where the text says so.
+    /// It failed (500), and the outcome is known.
     Failed(String),
+    /// The change may or may not have been made (500).
+    Unknown(String),
 }
 
 impl ApiError {
@@ -57,7 +62,9 @@ impl ApiError {
             Self::Busy(_) => StatusCode::TOO_MANY_REQUESTS,
             Self::Full(_) => StatusCode::INSUFFICIENT_STORAGE,
             Self::Missing(_) => StatusCode::NOT_IMPLEMENTED,
-            Self::NoLeader | Self::NotNow(_) | Self::Failed(_) => StatusCode::INTERNAL_SERVER_ERROR,
+            Self::NoLeader | Self::NotNow(_) | Self::Failed(_) | Self::Unknown(_) => {
+                StatusCode::INTERNAL_SERVER_ERROR
+            }
         }
     }
 
@@ -71,6 +78,10 @@ impl ApiError {
             | Self::Full(text)
             | Self::NotNow(text)
             | Self::Failed(text) => text,
+            Self::Unknown(text) if text.contains(MAY_HAVE_BEEN_MADE) => text,
+            Self::Unknown(text) => {
+                format!("{text}; the change {MAY_HAVE_BEEN_MADE}: read before trying again")
+            }
             Self::TooLarge { limit } => {
                 format!("Request body too large, max size: {limit} bytes; send less")
             }
@@ -86,6 +97,7 @@ impl From<ProposeError> for ApiError {
         match error {
             ProposeError::NotLeader { .. } => Self::NoLeader,
             ProposeError::Overloaded => Self::NotNow(error.to_string()),
+            _ if error.may_be_applied() => Self::Unknown(error.to_string()),
             _ => Self::Failed(error.to_string()),
         }
     }
@@ -114,6 +126,9 @@ impl From<RequestError> for ApiError {
                 | ClusterError::ChangeInProgress { .. }
                 | ClusterError::ConfigurationMoved { .. },
             ) => Self::NotNow(error.to_string()),
+            RequestError::Stopped
+            | RequestError::NotStored { .. }
+            | RequestError::Cluster(ClusterError::OutcomeUnknown { .. }) => Self::Unknown(error.to_string()),
             _ => Self::Failed(error.to_string()),
         }
     }

@@ -14,7 +14,7 @@ use http_body_util::BodyExt;
 use hyper::body::{Body as _, Incoming};
 use raft::core::Role;
 
-use super::call::{Call, EFFECTIVE_CONSISTENCY, HOPS, Handler, NOT_APPLIED, READ_BY, Reply};
+use super::call::{Call, EFFECTIVE_CONSISTENCY, HOPS, Handler, NOT_APPLIED, OUTCOME, READ_BY, Reply};
 use super::error::ApiError;
 use super::pieces::Rest;
 use crate::app::App;
@@ -45,6 +45,16 @@ const HANDED_ON: [&str; 8] = [
     NOT_APPLIED,
     "x-content-type-options",
     "content-security-policy",
+];
+
+/// How a leader of an earlier release, which sends no [`OUTCOME`] header, describes an unknown outcome.
+const EARLIER_UNKNOWN: [&str; 6] = [
+    "the change may have been made",
+    "it may be applied yet",
+    "was restored while the command waited",
+    "the outcome is not known",
+    "was stopped while the request was under way",
+    "before you restore it again",
 ];
 
 /// Where the leader is, as this server sees it.
@@ -229,6 +239,12 @@ pub(super) async fn hand_on(
             ApiError::NotNow(text)
         });
     }
+    if parts.status == StatusCode::INTERNAL_SERVER_ERROR && call.method != axum::http::Method::GET {
+        let text = String::from_utf8_lossy(&body);
+        if parts.headers.contains_key(OUTCOME) || EARLIER_UNKNOWN.iter().any(|phrase| text.contains(phrase)) {
+            return Err(ApiError::Unknown(text.into_owned()));
+        }
+    }
     let mut headers = Vec::new();
     for name in HANDED_ON {
         if let Some(value) = parts.headers.get(name).and_then(|value| value.to_str().ok()) {
@@ -262,9 +278,7 @@ fn lost(call: &Call, to: SocketAddr, reason: &str) -> ApiError {
     if call.method == axum::http::Method::GET {
         ApiError::NotNow(format!("the leader at {to} did not answer: {reason}"))
     } else {
-        ApiError::Failed(format!(
-            "the leader at {to} did not answer: {reason}; the change may have been made: read before trying again"
-        ))
+        ApiError::Unknown(format!("the leader at {to} did not answer: {reason}"))
     }
 }
 

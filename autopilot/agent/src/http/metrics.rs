@@ -55,6 +55,7 @@ fn report(app: &App) {
         .map(|autopilot| reported::state(app, &autopilot))
         .filter(|state| !state.is_empty());
     telemetry::health(state.as_deref());
+    telemetry::process(crate::logging::dropped_lines());
 }
 
 #[cfg(test)]

@@ -51,6 +51,7 @@ use read::staleness;
 
 pub use crate::duration;
 
+pub(crate) use error::MAY_HAVE_BEEN_MADE;
 pub(crate) use server::serve;
 
 /// The largest body of anything but a value.
@@ -239,10 +240,17 @@ impl axum::handler::Handler<(), Arc<App>> for Endpoint {
             let answer = match admitted {
                 Ok(call) => {
                     let call = Arc::new(call);
-                    let reply = answer(&app, &call, self.place, &self.handler).await;
+                    let reply = answer(&app, &call, self.place, &self.handler);
+                    let blocks = matches!(call.method, Method::GET | Method::HEAD)
+                        && call.wait().is_ok_and(|wait| !wait.is_zero());
+                    let reply = match blocks {
+                        true => access::while_permitted(&app, &call, self.need, reply).await,
+                        false => reply.await,
+                    };
                     // Only whoever asked first reads it; a server that handed the request on knows the bare words.
                     let reply = reply.map_err(|error| match error {
                         ApiError::NoLeader if call.hops == 0 => ApiError::NotNow(no_leader(&app)),
+                        ApiError::Unknown(text) if call.method == Method::GET => ApiError::NotNow(text),
                         error => error,
                     });
                     // A change is answered whatever it takes.

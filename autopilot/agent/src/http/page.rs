@@ -17,7 +17,7 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; st
 
 pub(super) fn files() -> Router<Arc<App>> {
     Router::new()
-        .route("/ui", get(async || Redirect::permanent("/ui/")))
+        .route("/ui", get(async || Redirect::permanent("ui/")))
         .route("/ui/", file("text/html; charset=utf-8", include_str!("../ui/index.html")))
         .route("/ui/page.css", file("text/css; charset=utf-8", include_str!("../ui/page.css")))
         .route("/ui/page.js", file("text/javascript; charset=utf-8", include_str!("../ui/page.js")))

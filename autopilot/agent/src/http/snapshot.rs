@@ -107,7 +107,10 @@ pub(super) async fn restore(app: Arc<App>, call: Arc<Call>) -> Result<Reply, Api
     let store = app.store.clone();
     let file = tokio::task::spawn_blocking(move || Ok(adopted.finish(&store)?.into_inner()?)).await;
     let file = file.map_err(|error| ApiError::Failed(error.to_string()))?.map_err(not_written)?;
+    let by = super::operator::target::actor(&call)?;
     let restored = begin(&app, &meta, file).await?;
+    let text = format!("keys and configuration replaced by snapshot {}", meta.id);
+    app.events.note_change(&app.raft, "restored", &by, &text);
     tracing::warn!(snapshot = %meta.id, index = %restored.index, "restored a snapshot: its keys and configuration replace those of the cluster");
     Ok(Reply::empty())
 }
@@ -152,9 +155,7 @@ fn not_written(error: io::Error) -> ApiError {
 fn not_restored(error: RestoreError) -> ApiError {
     match error {
         RestoreError::NotLeader { .. } => ApiError::NoLeader,
-        RestoreError::OutcomeUnknown => {
-            ApiError::Failed(format!("{error}: read what is there before you restore it again"))
-        }
+        RestoreError::OutcomeUnknown => ApiError::Unknown(error.to_string()),
         error => ApiError::NotNow(format!("nothing was restored: {error}")),
     }
 }

@@ -148,11 +148,8 @@ pub(super) async fn run(app: Arc<App>, call: Arc<Call>) -> Result<Reply, ApiErro
 
 /// Says what became of a transaction.
 fn reply(call: &Call, answer: &Bytes) -> Result<Reply, ApiError> {
-    let outcome = TransactionOutcome::decode(answer).map_err(|error| {
-        ApiError::Failed(format!(
-            "the answer is damaged: {error}; the transaction may have been done: read before trying again"
-        ))
-    })?;
+    let outcome = TransactionOutcome::decode(answer)
+        .map_err(|error| ApiError::Unknown(format!("the answer is damaged: {error}")))?;
     let (status, body) = match outcome {
         TransactionOutcome::Done(found) => {
             let results =

@@ -6,8 +6,10 @@ use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use raft::transport::tls::{read_authorities, read_certificates, read_key};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PublicKeyData, SanType, date_time_ymd,
@@ -15,6 +17,7 @@ use rcgen::{
 use ring::digest::{SHA256, digest};
 
 use super::certificates::{LOCALHOST, SERVER_NAME};
+use super::chain::{self, Usage};
 
 /// The authority's own certificate, and its key.
 const AUTHORITY: [&str; 2] = ["ca.pem", "ca-key.pem"];
@@ -59,6 +62,9 @@ pub(crate) enum MakeError {
     /// One half of an authority cannot sign.
     #[error("{} is there and {} is not; both make an authority: bring the other one, or choose another --dir", .there.display(), .missing.display())]
     HalfAnAuthority { there: PathBuf, missing: PathBuf },
+    /// The existing CA cannot sign. Nothing was written.
+    #[error("cannot sign with the CA in {}: {problem}", .path.display())]
+    UnusableCa { path: PathBuf, problem: String },
     #[error("{}: {cause}", .path.display())]
     File { path: PathBuf, cause: io::Error },
     #[error("{what}: {cause}")]
@@ -98,13 +104,25 @@ pub(crate) fn make(
     };
     let servers = servers.iter().map(|server| (server, of_server(server)));
     let clients = clients.iter().map(|client| (client, Ok(of_client(client))));
-    for ((bearer, params), [certificate, key_file]) in servers.chain(clients).zip(&files) {
+    let unusable = |problem: String| MakeError::UnusableCa { path: authority.clone(), problem };
+    let roots = Arc::new(read_authorities(&authority).map_err(|error| unusable(error.to_string()))?);
+    let mut issued = Vec::new();
+    for (bearer, params) in servers.chain(clients) {
         let wrong = |cause| MakeError::Certificate { what: bearer.id.clone(), cause };
         let (mut params, key) = (params.map_err(wrong)?, KeyPair::generate().map_err(wrong)?);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.use_authority_key_identifier_extension = true;
         lasting(&mut params, days);
         let signed = params.signed_by(&key, &issuer).map_err(wrong)?;
+        chain::verify(std::slice::from_ref(signed.der()), &roots, Usage::Client).map_err(|error| {
+            unusable(format!(
+                "its certificate for {} would be refused ({error}); use the CA's own tool",
+                bearer.id
+            ))
+        })?;
+        issued.push((signed, key));
+    }
+    for ((signed, key), [certificate, key_file]) in issued.iter().zip(&files) {
         write(key_file, &key.serialize_pem())?;
         write(certificate, &signed.pem())?;
     }
@@ -127,11 +145,34 @@ fn known_authority(certificate: &Path, key_file: &Path) -> Result<Issuer<'static
             return Err(MakeError::HalfAnAuthority { there: there.to_owned(), missing: missing.to_owned() });
         }
     }
-    let text = std::fs::read_to_string(key_file)
-        .map_err(|cause| MakeError::File { path: key_file.to_owned(), cause })?;
-    let key = KeyPair::from_pem(&text)
-        .map_err(|cause| MakeError::Certificate { what: key_file.display().to_string(), cause })?;
-    Ok(Issuer::new(of_authority(&key), key))
+    let unusable = |problem: String| MakeError::UnusableCa { path: certificate.to_owned(), problem };
+    let key = read_key(key_file).map_err(|error| unusable(error.to_string()))?;
+    let key = KeyPair::try_from(&key).map_err(|_| {
+        let file = key_file.display();
+        unusable(format!(
+            "the key is not in PKCS #8 format; convert it with: openssl pkey -in {file} -out pkcs8.pem"
+        ))
+    })?;
+    // During a rotation the file holds several CAs.
+    let bundle = read_certificates(certificate).map_err(|error| unusable(error.to_string()))?;
+    let mut usable = Err(format!("{} is not the key of any certificate in it", key_file.display()));
+    for der in &bundle {
+        let Some(ca) = chain::parse(std::slice::from_ref(der)).pop() else { continue };
+        if *ca.public_key().subject_public_key.data != *key.der_bytes() {
+            continue;
+        }
+        let signs = ca.key_usage().ok().flatten().is_none_or(|usage| usage.value.key_cert_sign());
+        usable = match (ca.is_ca() && signs, ca.validity().is_valid()) {
+            (true, true) => {
+                return Issuer::from_ca_cert_der(der, key).map_err(|error| unusable(error.to_string()));
+            }
+            (false, _) => {
+                Err("it lacks CA:TRUE or the key usage keyCertSign; choose another --dir".to_owned())
+            }
+            (_, false) => Err("it has expired or is not valid yet; choose another --dir".to_owned()),
+        };
+    }
+    usable.map_err(unusable)
 }
 
 fn named(name: &str) -> CertificateParams {
@@ -140,7 +181,7 @@ fn named(name: &str) -> CertificateParams {
     params
 }
 
-/// The same for the same key, so that the key alone is enough to go on signing.
+/// Different keys get different names, so that two CAs can share a file during a rotation.
 fn of_authority(key: &KeyPair) -> CertificateParams {
     let mark = digest(&SHA256, key.der_bytes());
     let mark: String = mark.as_ref()[..4].iter().map(|byte| format!("{byte:02x}")).collect();

@@ -1,274 +1,261 @@
-//! The certificates of this server: read, checked, and read again while it runs.
+//! Loads, checks and reloads this server's certificates.
 //!
-//! Whatever would keep this server from talking to the others is an error here, which names the file and the setting, and not a
-//! puzzle in their logs.
+//! A certificate that peers would refuse is an error here, with the file and the setting, and not in their logs.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use parking_lot::RwLock;
 use raft::ServerId;
-use raft::transport::tls::rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use raft::transport::tls::rustls::crypto::ring;
-use raft::transport::tls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use raft::transport::tls::rustls::client::verify_server_name;
+use raft::transport::tls::rustls::pki_types::{CertificateDer, ServerName};
 use raft::transport::tls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
-use raft::transport::tls::rustls::version::TLS13;
-use raft::transport::tls::rustls::{self, CertificateError, RootCertStore, ServerConfig};
-use raft::transport::tls::{MutualTls, TlsError, read_authorities, read_certificates, read_key, server_ids};
+use raft::transport::tls::rustls::{self, RootCertStore, ServerConfig};
+use raft::transport::tls::{
+    MutualTls, Revocation, TlsError, crypto_provider, read_authorities, read_certificates, read_key,
+    server_ids,
+};
+use ring::digest::{Context, SHA256};
+use tokio::sync::watch;
 
-use crate::clock::date_of_unix_ms;
+use super::chain::{self, Usage};
 
-/// What the certificates of all servers carry, and no others.
+/// The name that the certificates of all servers carry, and no others.
 pub(crate) const SERVER_NAME: &str = "autopilot.internal";
-/// What they carry for clients on the same machine.
+/// The name that they carry for clients on the same machine.
 pub(crate) const LOCALHOST: &str = "localhost";
-/// How long before its end a certificate is worth a warning.
+/// How long before its expiry a certificate causes a warning.
 pub(crate) const WARNED_BEFORE: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// What `[tls]` says.
+/// The section of the configuration file that names the certificates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Section {
+    /// `[tls]`, for all TCP ports.
+    Tls,
+    /// `[raft]`, for the Raft port only.
+    Raft {
+        /// Whether certificates must carry their server's id.
+        ids: bool,
+    },
+}
+
+impl Section {
+    /// The settings for certificate, key and CA.
+    const fn keys(self) -> [&'static str; 3] {
+        match self {
+            Self::Tls => ["tls.cert", "tls.key", "tls.ca"],
+            Self::Raft { .. } => ["raft.tls_cert", "raft.tls_key", "raft.tls_ca"],
+        }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TlsConfig {
+    pub(crate) section: Section,
     pub(crate) cert: PathBuf,
     pub(crate) key: PathBuf,
     pub(crate) ca: PathBuf,
-    /// What every server's certificate carries.
+    /// The name that peers expect in this server's certificate.
     pub(crate) name: ServerName<'static>,
-    /// Whether connections without TLS are taken too, and tried where there is none with it.
+    /// Whether plain connections are accepted too, and used where TLS fails.
     pub(crate) optional: bool,
-    /// Whether clients need a certificate as well.
+    /// Whether clients need a certificate.
     pub(crate) verify_clients: bool,
 }
 
-/// Why certificates cannot be used. Those that are in use stay.
+impl TlsConfig {
+    /// Hashes the three files. Blocks.
+    pub(crate) fn fingerprint(&self) -> Vec<u8> {
+        let mut hash = Context::new(&SHA256);
+        for file in [&self.cert, &self.key, &self.ca] {
+            // Loading reports a file that is unreadable or absurdly large.
+            if std::fs::metadata(file).is_ok_and(|file| file.is_file() && file.len() <= 1 << 20) {
+                hash.update(&std::fs::read(file).unwrap_or_default());
+            }
+        }
+        hash.finish().as_ref().to_vec()
+    }
+}
+
+/// Why certificates cannot be used. Those in use stay.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{key}: {message}")]
 pub(crate) struct Unfit {
     /// The setting.
     pub(crate) key: &'static str,
-    /// What is wrong with the file, and what to do.
+    /// The cause and the remedy.
     pub(crate) message: String,
 }
 
-/// Certificates that are good now.
-#[derive(Clone, Debug)]
+/// Certificates that have passed all checks.
+#[derive(Debug)]
 pub(crate) struct Loaded {
+    pub(crate) config: TlsConfig,
+    pub(crate) fingerprint: Vec<u8>,
     /// Between servers, in both directions.
     pub(crate) mutual: MutualTls,
-    /// For whoever connects to HTTP.
+    /// For the HTTP port.
     pub(crate) https: Arc<ServerConfig>,
-    /// When the certificate ends, in seconds since 1970.
-    pub(crate) ends: u64,
+    /// The earliest expiry in the chain, in seconds since 1970.
+    pub(crate) expires: u64,
+    chain: Vec<CertificateDer<'static>>,
+    roots: Arc<RootCertStore>,
 }
 
-/// The ones of this server.
+impl Loaded {
+    /// Whether a peer that presented this chain may stay connected.
+    fn trusts(&self, peer: &[CertificateDer<'_>]) -> bool {
+        if peer.is_empty() {
+            return !self.config.verify_clients;
+        }
+        [Usage::Server, Usage::Client]
+            .into_iter()
+            .any(|usage| chain::verify(peer, &self.roots, usage).is_ok())
+    }
+}
+
+/// The certificates in use.
 #[derive(Debug)]
 pub(crate) struct Certificates {
-    pub(crate) config: TlsConfig,
     id: ServerId,
-    current: RwLock<Loaded>,
+    current: watch::Sender<Arc<Loaded>>,
 }
 
 impl Certificates {
-    /// Reads and checks them for the server with this id.
     pub(crate) fn load(config: TlsConfig, id: ServerId) -> Result<Arc<Self>, Unfit> {
-        let current = RwLock::new(read(&config, Some(&id))?);
-        Ok(Arc::new(Self { config, id, current }))
+        let current = watch::Sender::new(Arc::new(read(config, Some(&id))?));
+        Ok(Arc::new(Self { id, current }))
     }
 
-    /// Reads the files again. Tells whether the certificate is another one.
-    pub(crate) fn renew(&self) -> Result<bool, Unfit> {
-        let loaded = read(&self.config, Some(&self.id))?;
-        let before = std::mem::replace(&mut *self.current.write(), loaded.clone());
-        Ok(before.ends != loaded.ends)
+    pub(crate) fn current(&self) -> Arc<Loaded> {
+        Arc::clone(&self.current.borrow())
     }
 
-    pub(crate) fn current(&self) -> Loaded {
-        self.current.read().clone()
+    /// Reads and checks a replacement without using it; `None` if nothing changed. Blocks.
+    ///
+    /// `name` and `optional` change only at a restart.
+    pub(crate) fn prepare(&self, wanted: TlsConfig, has_peers: bool) -> Result<Option<Loaded>, Unfit> {
+        let current = self.current();
+        let TlsConfig { section, name, optional, .. } = current.config.clone();
+        let config = TlsConfig { section, name, optional, ..wanted };
+        if config == current.config && config.fingerprint() == current.fingerprint {
+            return Ok(None);
+        }
+        let loaded = read(config, Some(&self.id))?;
+        if has_peers && !current.trusts(&loaded.chain) {
+            let message = format!(
+                "the certificate in {} is from a CA that this server has not trusted so far, so peers would refuse it; first add the new CA to the CA file of every server, or restart this server",
+                loaded.config.cert.display()
+            );
+            return Err(Unfit { key: section.keys()[0], message });
+        }
+        Ok(Some(loaded))
+    }
+
+    /// Uses these for new connections, and closes those whose peer they do not trust.
+    pub(crate) fn replace(&self, loaded: Loaded) {
+        self.current.send_replace(Arc::new(loaded));
+    }
+
+    /// Completes when a peer with this chain is no longer trusted.
+    pub(crate) fn revocation(&self, peer: Vec<CertificateDer<'static>>) -> Revocation {
+        let mut current = self.current.subscribe();
+        Box::pin(async move {
+            // The first check covers a reload during the handshake.
+            while current.borrow_and_update().trusts(&peer) {
+                if current.changed().await.is_err() {
+                    std::future::pending::<()>().await;
+                }
+            }
+        })
     }
 }
 
-/// Those that `[raft]` names, for Raft alone. They are taken as they are.
-#[derive(Debug)]
-pub(crate) struct OfRaft {
-    files: [PathBuf; 3],
-    /// With their end, in seconds since 1970.
-    current: RwLock<(MutualTls, u64)>,
-}
-
-impl OfRaft {
-    /// Reads certificate, key and authority.
-    pub(crate) fn load(files: [&Path; 3]) -> Result<Arc<Self>, TlsError> {
-        let current = RwLock::new(read_of_raft(files)?);
-        Ok(Arc::new(Self { files: files.map(Path::to_owned), current }))
+/// Reads and checks the files. They are checked against the server's id only if that is known.
+pub(crate) fn read(config: TlsConfig, id: Option<&ServerId>) -> Result<Loaded, Unfit> {
+    let fingerprint = config.fingerprint();
+    let TlsConfig { section, cert, key, ca, verify_clients, .. } = &config;
+    let [of_cert, of_key, of_ca] = section.keys();
+    if *section == Section::Tls {
+        refuse_public(of_key, key)?;
     }
-
-    /// Reads the files again. Tells whether the certificate is another one.
-    pub(crate) fn renew(&self) -> Result<bool, TlsError> {
-        let loaded = read_of_raft(self.files.each_ref().map(PathBuf::as_path))?;
-        let ends = loaded.1;
-        Ok(std::mem::replace(&mut *self.current.write(), loaded).1 != ends)
-    }
-
-    pub(crate) fn current(&self) -> MutualTls {
-        self.current.read().0.clone()
-    }
-
-    /// When the certificate ends, in seconds since 1970.
-    pub(crate) fn ends(&self) -> u64 {
-        self.current.read().1
-    }
-}
-
-/// Looks at the files that `[raft]` names. Beside what a start refuses, the certificate must be good now.
-pub(crate) fn check_of_raft(files: [&Path; 3]) -> Result<(), Unfit> {
-    let [cert, key, _] = files;
-    let (_, ends) =
-        read_of_raft(files).map_err(|error| unusable(["raft.tls", "raft.tls_key"], &error, key, cert))?;
-    if left(ends).is_zero() {
-        return Err(Unfit { key: "raft.tls_cert", message: ended(cert, ends) });
-    }
-    Ok(())
-}
-
-fn read_of_raft([cert, key, ca]: [&Path; 3]) -> Result<(MutualTls, u64), TlsError> {
-    let (chain, secret, roots) = (read_certificates(cert)?, read_key(key)?, read_authorities(ca)?);
-    let ends = end(&chain, &roots);
-    Ok((MutualTls::new(chain, secret, roots)?, ends))
-}
-
-/// Reads and checks the files; whose they are only where it is known who this server is.
-pub(crate) fn read(config: &TlsConfig, id: Option<&ServerId>) -> Result<Loaded, Unfit> {
-    let TlsConfig { cert, key, ca, verify_clients, .. } = config;
-    refuse_public("tls.key", key)?;
-    let chain = read_certificates(cert).map_err(|error| unfit("tls.cert", &error))?;
-    let secret = read_key(key).map_err(|error| unfit("tls.key", &error))?;
-    let roots = Arc::new(read_authorities(ca).map_err(|error| unfit("tls.ca", &error))?);
-    let ends = check(config, id, &chain, &roots)?;
-    let mutual = MutualTls::new(chain, secret, (*roots).clone())
-        .map_err(|error| unusable(["tls.cert", "tls.key"], &error, key, cert))?;
-    let provider = Arc::new(ring::default_provider());
-    let clients = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider));
+    let chain = read_certificates(cert).map_err(|error| unfit(of_cert, &error))?;
+    let secret = read_key(key).map_err(|error| unfit(of_key, &error))?;
+    let bundle = read_certificates(ca).map_err(|error| unfit(of_ca, &error))?;
+    let roots = Arc::new(read_authorities(ca).map_err(|error| unfit(of_ca, &error))?);
+    chain::check(&chain, &roots, &ca.display().to_string())
+        .and_then(|()| check_names(&config, id, &chain))
+        .map_err(|problem| unfit(of_cert, &format!("the certificate in {} {problem}", cert.display())))?;
+    let mutual = MutualTls::new(chain.clone(), secret, (*roots).clone()).map_err(|error| match error {
+        TlsError::Unusable(rustls::Error::InconsistentKeys(_)) => {
+            let (key, cert) = (key.display(), cert.display());
+            unfit(
+                of_key,
+                &format!(
+                    "the key in {key} is not that of the certificate in {cert}; give both files of one server"
+                ),
+            )
+        }
+        error => unfit(of_cert, &error),
+    })?;
+    let clients = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), crypto_provider());
     let clients = if *verify_clients { clients } else { clients.allow_unauthenticated() };
-    let clients = clients.build().map_err(|error| unfit("tls.ca", &error))?;
-    let https = ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
-    let https = https.map_err(|error| unfit("tls.cert", &error))?;
-    let https =
-        https.with_client_cert_verifier(clients).with_cert_resolver(Arc::clone(&mutual.server.cert_resolver));
-    Ok(Loaded { mutual, https: Arc::new(https), ends })
+    let clients = clients.build().map_err(|error| unfit(of_ca, &error))?;
+    // TLS 1.2 too, which is all that many proxies offer to an upstream server.
+    let https = ServerConfig::builder_with_provider(crypto_provider())
+        .with_safe_default_protocol_versions()
+        .map_err(|error| unfit(of_cert, &error))?
+        .with_client_cert_verifier(clients)
+        .with_cert_resolver(Arc::clone(&mutual.server.cert_resolver));
+    let expires = chain::expiry(&chain, &bundle);
+    Ok(Loaded { config, fingerprint, mutual, https: Arc::new(https), expires, chain, roots })
 }
 
 fn unfit(key: &'static str, error: &dyn std::fmt::Display) -> Unfit {
     Unfit { key, message: error.to_string() }
 }
 
-/// Why files cannot be used together; the second setting names the key.
-fn unusable([all, of_key]: [&'static str; 2], error: &TlsError, key: &Path, cert: &Path) -> Unfit {
-    match error {
-        TlsError::Unusable(rustls::Error::InconsistentKeys(_)) => Unfit {
-            key: of_key,
-            message: format!(
-                "the key in {} is not that of the certificate in {}; give both files of one server",
-                key.display(),
-                cert.display()
-            ),
-        },
-        error => unfit(all, error),
-    }
-}
-
-fn ended(cert: &Path, ends: u64) -> String {
-    format!(
-        "the certificate in {} ended on {}; make a new one, as with: autopilot tls init",
-        cert.display(),
-        date(ends)
-    )
-}
-
-/// What everybody on the machine can read proves nothing.
+/// Refuses a secret that every user of the machine can read.
 pub(crate) fn refuse_public(key: &'static str, path: &Path) -> Result<(), Unfit> {
     match std::fs::metadata(path) {
         Ok(file) if file.permissions().mode() & 0o007 != 0 => Err(Unfit {
             key,
             message: format!("others may read {0}; keep it for the owner: chmod 600 {0}", path.display()),
         }),
-        // Reading says it better.
+        // Reading the file gives the better error.
         _ => Ok(()),
     }
 }
 
-/// Whether the others will take this certificate for that of this server. Gives its end.
-fn check(
+/// Checks that peers take the certificate for this server's. The error continues "the certificate in FILE".
+fn check_names(
     config: &TlsConfig,
     id: Option<&ServerId>,
-    chain: &[CertificateDer<'static>],
-    roots: &RootCertStore,
-) -> Result<u64, Unfit> {
-    let file = config.cert.display();
-    let wrong = |message| Unfit { key: "tls.cert", message };
-    let parsed = ParsedCertificate::try_from(&chain[0]).map_err(|error| unfit("tls.cert", &error))?;
-    verify(chain, roots, UnixTime::now()).map_err(|error| {
-        wrong(match error {
-            rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. }) => {
-                ended(&config.cert, not_after.as_secs())
-            }
-            rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) => format!(
-                "the certificate in {file} is not from an authority in {}; give the one that signed it as tls.ca",
-                config.ca.display()
-            ),
-            error => format!("the certificate in {file} cannot be used: {error}"),
-        })
-    })?;
+    chain: &[CertificateDer<'_>],
+) -> Result<(), String> {
     let shared = config.name.to_str();
-    verify_server_name(&parsed, &config.name).map_err(|_| {
-        wrong(format!(
-            "the certificate in {file} does not carry the name {shared}, which tells servers from others; make it with: autopilot tls init, or name another one with tls.name"
-        ))
+    let setting = if config.section == Section::Tls { "tls.name" } else { "raft.tls_name" };
+    ParsedCertificate::try_from(&chain[0]).and_then(|leaf| verify_server_name(&leaf, &config.name)).map_err(|_| {
+        format!(
+            "does not carry the name {shared}, which peers expect; make it with: autopilot tls init, or set another name with {setting}"
+        )
     })?;
-    let ids = server_ids(Some(chain)).map_err(|error| unfit("tls.cert", &error))?;
-    if let Some(id) = id
-        && (!ids.contains(id) || [LOCALHOST, &shared].contains(&id.as_str()))
-    {
-        let names = ids.iter().map(ServerId::as_str).filter(|name| ![LOCALHOST, &shared].contains(name));
-        let names: std::collections::BTreeSet<&str> = names.collect();
-        let names = names.into_iter().collect::<Vec<_>>().join(", ");
-        return Err(wrong(format!(
-            "the certificate in {file} is one of {names}, and this server has the id {id}; give it its own, as from: autopilot tls init {id}. A server that has no data yet can get another id with node_id"
-        )));
+    let Some(id) = id.filter(|_| config.section != Section::Raft { ids: false }) else { return Ok(()) };
+    let ids = server_ids(Some(chain)).map_err(|error| format!("cannot be used: {error}"))?;
+    let names = ids.iter().map(ServerId::as_str).filter(|name| ![LOCALHOST, &shared].contains(name));
+    let names: std::collections::BTreeSet<&str> = names.collect();
+    if names.contains(id.as_str()) {
+        return Ok(());
     }
-    Ok(end(chain, roots))
+    let names = names.into_iter().collect::<Vec<_>>().join(", ");
+    Err(format!(
+        "is one of {names}, and this server has the id {id}; give it its own, as from: autopilot tls init {id}. A server that has no data yet can get another id with node_id"
+    ))
 }
 
-/// Whether an authority vouches for a server's certificate at that time.
-fn verify(
-    chain: &[CertificateDer<'static>],
-    roots: &RootCertStore,
-    now: UnixTime,
-) -> Result<(), rustls::Error> {
-    let algorithms = ring::default_provider().signature_verification_algorithms.all;
-    let parsed = ParsedCertificate::try_from(&chain[0])?;
-    verify_server_cert_signed_by_trust_anchor(&parsed, roots, &chain[1..], now, algorithms)
-}
-
-/// When a certificate ends, in seconds since 1970.
-fn end(chain: &[CertificateDer<'static>], roots: &RootCertStore) -> u64 {
-    // At the end of time every certificate has ended, and the error says when.
-    match verify(chain, roots, UnixTime::since_unix_epoch(Duration::from_secs(u64::MAX))) {
-        Err(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => {
-            not_after.as_secs()
-        }
-        _ => u64::MAX,
-    }
-}
-
-/// How long a certificate lasts that ends then.
-pub(crate) fn left(ends: u64) -> Duration {
+/// Returns the time until an expiry in seconds since 1970.
+pub(crate) fn left(expires: u64) -> Duration {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Duration::from_secs(ends).saturating_sub(now)
-}
-
-/// A moment in seconds since 1970.
-pub(crate) fn date(seconds: u64) -> String {
-    date_of_unix_ms(seconds.saturating_mul(1000)).unwrap_or_else(|| "no day".to_owned())
+    Duration::from_secs(expires).saturating_sub(now)
 }

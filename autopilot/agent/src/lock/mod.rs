@@ -5,7 +5,10 @@
 
 pub(crate) mod authority;
 pub(crate) mod certificates;
+pub(crate) mod chain;
 pub(crate) mod limits;
+pub(crate) mod peers;
+pub(crate) mod posture;
 pub(crate) mod tokens;
 pub(crate) mod watch;
 
@@ -13,9 +16,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
+use tokio::sync::watch::{Receiver, Sender};
 
-use certificates::{Certificates, OfRaft};
+use certificates::Certificates;
 use limits::{Limits, LimitsConfig};
 use tokens::Tokens;
 
@@ -25,47 +29,51 @@ pub(crate) struct Lock {
     /// For HTTP, and for Raft unless that has certificates of its own.
     pub(crate) certificates: Option<Arc<Certificates>>,
     /// For Raft alone, as `[raft]` names them.
-    pub(crate) of_raft: Option<Arc<OfRaft>>,
-    tokens: RwLock<Arc<Tokens>>,
+    pub(crate) of_raft: Option<Arc<Certificates>>,
+    tokens: Sender<Arc<Tokens>>,
     pub(crate) limits: Limits,
     /// Whose certificates end soon, when, and since when the leader knows; empty elsewhere.
     pub(crate) ending: Mutex<BTreeMap<String, (u64, Instant)>>,
+    /// Notes on servers that are less secured than the others; empty except on the leader.
+    pub(crate) weaker: Mutex<Vec<String>>,
+    /// Held during a reload, so that two never interleave.
+    pub(crate) reloading: tokio::sync::Mutex<()>,
 }
 
 impl Lock {
     pub(crate) fn new(
         certificates: Option<Arc<Certificates>>,
-        of_raft: Option<Arc<OfRaft>>,
+        of_raft: Option<Arc<Certificates>>,
         tokens: Tokens,
         limits: LimitsConfig,
     ) -> Self {
         let limits = Limits::new(limits);
-        Self {
-            certificates,
-            of_raft,
-            tokens: RwLock::new(Arc::new(tokens)),
-            limits,
-            ending: Mutex::default(),
-        }
+        Self { certificates, of_raft, tokens: Sender::new(Arc::new(tokens)), limits, ..Self::default() }
     }
 
-    /// When the first certificate of this server ends, in seconds since 1970; `None`: it has none.
-    pub(crate) fn ends(&self) -> Option<u64> {
-        let of_all = self.certificates.as_ref().map(|certificates| certificates.current().ends);
-        let of_raft = self.of_raft.as_ref().map(|certificates| certificates.ends());
-        of_all.into_iter().chain(of_raft).min()
+    pub(crate) fn all_certificates(&self) -> impl Iterator<Item = &Arc<Certificates>> {
+        self.certificates.iter().chain(&self.of_raft)
     }
 
-    /// The tokens that count now.
+    /// Returns the earliest expiry of this server's certificates, in seconds since 1970.
+    pub(crate) fn expires(&self) -> Option<u64> {
+        self.all_certificates().map(|certificates| certificates.current().expires).min()
+    }
+
     pub(crate) fn tokens(&self) -> Arc<Tokens> {
-        Arc::clone(&self.tokens.read())
+        Arc::clone(&self.tokens.borrow())
     }
 
-    /// Takes others from now on. Tells whether they are different.
+    pub(crate) fn token_changes(&self) -> Receiver<Arc<Tokens>> {
+        self.tokens.subscribe()
+    }
+
+    /// Replaces the tokens and returns whether they differ.
     pub(crate) fn renew_tokens(&self, tokens: Tokens) -> bool {
-        let mut current = self.tokens.write();
-        let different = **current != tokens;
-        *current = Arc::new(tokens);
-        different
+        self.tokens.send_if_modified(|current| {
+            let different = **current != tokens;
+            *current = Arc::new(tokens);
+            different
+        })
     }
 }

@@ -1,15 +1,18 @@
-//! Watches when the first certificate of this server ends: a figure always, and a warning in its last month, here and at the leader.
+//! Watches the certificates: reloads changed files, and reports the expiry as a metric and, in the last month, as a warning.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::certificates::{WARNED_BEFORE, date, left};
+use super::certificates::{Certificates, WARNED_BEFORE, left};
+use super::chain::date;
 use crate::app::App;
 use crate::http::ask;
 use crate::telemetry::certificates_end_in;
 
 /// How often to look: a certificate that was renewed should not be warned about for long.
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);
+/// How often the files are read.
+const FILE_INTERVAL: Duration = Duration::from_secs(2);
 /// How often the leader is told, which forgets it otherwise.
 const TELL_INTERVAL: Duration = Duration::from_secs(60);
 /// How often the log says it.
@@ -21,7 +24,7 @@ pub(crate) async fn run(app: Arc<App>) {
     let is_due = |last: &Option<(u64, Instant)>, ends: u64, interval: Duration| {
         last.is_none_or(|(before, at)| before != ends || at.elapsed() >= interval)
     };
-    while let Some(ends) = app.lock.ends() {
+    while let Some(ends) = app.lock.expires() {
         let left = left(ends);
         certificates_end_in(left);
         if left < WARNED_BEFORE && is_due(&said, ends, SAY_INTERVAL) {
@@ -41,10 +44,45 @@ pub(crate) async fn run(app: Arc<App>) {
     }
 }
 
+/// Reloads the files once they have changed and stayed the same for two polls, which skips half-written ones.
+pub(crate) async fn reload_changed_files(app: Arc<App>, certificates: Arc<Certificates>) {
+    let (mut seen, mut refused) = (Vec::new(), None);
+    while app.stopping.run_until_cancelled(tokio::time::sleep(FILE_INTERVAL)).await.is_some() {
+        let _reloading = app.lock.reloading.lock().await;
+        let (polled, before, has_peers) =
+            (Arc::clone(&certificates), std::mem::take(&mut seen), app.has_peers());
+        let poll = tokio::task::spawn_blocking(move || {
+            let config = polled.current().config.clone();
+            let now = config.fingerprint();
+            let prepared = if now == before { polled.prepare(config, has_peers) } else { Ok(None) };
+            (now, prepared)
+        });
+        let Some(Ok((now, prepared))) = app.stopping.run_until_cancelled(poll).await else { return };
+        seen = now;
+        match prepared {
+            Ok(None) => refused = None,
+            Ok(Some(loaded)) => {
+                tracing::info!(
+                    "reloaded the changed TLS files; the certificate expires on {}",
+                    date(loaded.expires)
+                );
+                certificates.replace(loaded);
+            }
+            Err(error) if refused.as_ref() == Some(&error) => {}
+            Err(error) => {
+                tracing::error!(
+                    "the changed TLS files were refused, and the previous ones stay in use: {error}"
+                );
+                refused = Some(error);
+            }
+        }
+    }
+}
+
 /// What somebody should know and do.
 fn text(name: &str, id: &str, ends: u64) -> String {
     format!(
-        "the certificate of {name} ends on {}: put a new one with the same names in its place, as from \"autopilot tls init {id}\", and send the server SIGHUP",
+        "the certificate of {name} ends on {}, or a CA in its chain does: replace the files, for example with those from \"autopilot tls init {id}\"",
         date(ends)
     )
 }

@@ -14,7 +14,7 @@ use axum::http::Uri;
 use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
 use hyper_util::rt::TokioIo;
-use raft::transport::tls::server_ids;
+use raft::transport::tls::{Revocable, server_ids};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -78,11 +78,12 @@ impl Connector {
 
     async fn dial(mut self, url: Uri) -> io::Result<Stream> {
         let plain = self.tcp.call(url.clone()).await.map_err(io::Error::other)?.into_inner();
-        let Some(certificates) = &self.certificates else { return Ok(Stream::plain(plain)) };
+        let certificates = self.certificates.as_ref().filter(|_| url.scheme_str() == Some("https"));
+        let Some(certificates) = certificates else { return Ok(Stream::plain(plain)) };
         let secured = tokio::time::timeout(CONNECT_TIMEOUT, secure(plain, certificates, meant(&url)));
         match secured.await.unwrap_or_else(|late| Err(late.into())) {
             Ok(stream) => Ok(stream),
-            Err(_) if certificates.config.optional => {
+            Err(_) if certificates.current().config.optional => {
                 Ok(Stream::plain(self.tcp.call(url).await.map_err(io::Error::other)?.into_inner()))
             }
             Err(error) => {
@@ -95,8 +96,9 @@ impl Connector {
 }
 
 async fn secure(plain: TcpStream, certificates: &Certificates, meant: Option<String>) -> io::Result<Stream> {
-    let connector = TlsConnector::from(certificates.current().mutual.client);
-    let stream = connector.connect(certificates.config.name.clone(), plain).await?;
+    let current = certificates.current();
+    let connector = TlsConnector::from(Arc::clone(&current.mutual.client));
+    let stream = connector.connect(current.config.name.clone(), plain).await?;
     if let Some(meant) = meant {
         let ids = server_ids(stream.get_ref().1.peer_certificates())?;
         if !ids.iter().any(|id| id.as_str() == meant) {
@@ -106,7 +108,9 @@ async fn secure(plain: TcpStream, certificates: &Certificates, meant: Option<Str
             ));
         }
     }
-    Ok(Stream(TokioIo::new(Either::Right(Box::new(stream)))))
+    let revocation =
+        certificates.revocation(stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec());
+    Ok(Stream(TokioIo::new(Either::Right(Box::new(Revocable::new(stream, revocation))))))
 }
 
 impl Service<Uri> for Connector {
@@ -125,7 +129,7 @@ impl Service<Uri> for Connector {
 
 /// A connection of the client.
 #[derive(Debug)]
-pub(super) struct Stream(TokioIo<Either<TcpStream, Box<TlsStream<TcpStream>>>>);
+pub(super) struct Stream(TokioIo<Either<TcpStream, Box<Revocable<TlsStream<TcpStream>>>>>);
 
 impl Stream {
     fn plain(stream: TcpStream) -> Self {

@@ -55,7 +55,8 @@ impl Figures {
         for line in text.lines() {
             if let Some(declared) = line.strip_prefix("# TYPE ") {
                 kind = declared.rsplit(' ').next().unwrap_or_default();
-            } else if let Some((figure, value)) = line.rsplit_once(' ')
+            } else if !line.starts_with('#')
+                && let Some((figure, value)) = line.rsplit_once(' ')
                 && let Some(value) = value.parse().ok().filter(|value: &f64| value.is_finite())
             {
                 let (name, labels) = figure.split_once('{').unwrap_or((figure, ""));

@@ -1,8 +1,6 @@
 //! A program that runs a locked server in itself, by what is public.
 
-use std::sync::Arc;
-
-use raft::transport::tls::rustls::crypto::ring;
+use raft::transport::tls::crypto_provider;
 use serde_json::json;
 use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
 
@@ -18,7 +16,7 @@ async fn status(authority: &[u8], url: String, token: Option<&str>) -> Option<u1
     });
     let tls = TlsConfig::builder()
         .root_certs(RootCerts::new_with_certs(&trusted.collect::<Vec<_>>()))
-        .unversioned_rustls_crypto_provider(Arc::new(ring::default_provider()))
+        .unversioned_rustls_crypto_provider(crypto_provider())
         .build();
     let client = ureq::Agent::config_builder().tls_config(tls).proxy(None).http_status_as_error(false);
     let mut request = ureq::Agent::from(client.build()).get(url);

@@ -218,6 +218,7 @@ pub(crate) async fn readmit(app: Arc<App>, call: Arc<Call>) -> Result<Reply, Api
     app.propose(&Command::KeepOut { id: id.to_string(), life: 0 }).await?;
     autopilot.add_server(id, address.to_string()).await.map_err(|error| match error {
         AddServerError::Request(error) => error.into(),
+        error @ AddServerError::PartlyDone { .. } => ApiError::Unknown(error.to_string()),
         error => ApiError::Failed(error.to_string()),
     })?;
     Ok(Reply::json(&call, &true))

@@ -94,7 +94,7 @@ pub(crate) async fn remove_peer(app: Arc<App>, call: Arc<Call>) -> Result<Reply,
     if server.id == app.id && state.configuration.voters().any(|voter| voter.id != app.id) {
         // Removed here, this leader would end before anybody else knew by whom and why.
         hand_over::to_the_fittest(&app.raft, Some(&autopilot)).await.map_err(|error| {
-            ApiError::Failed(format!("it leads and cannot hand leadership over: {error}"))
+            ApiError::Failed(format!("it was not removed: it leads and cannot hand leadership over: {error}"))
         })?;
         return Err(ApiError::NotNow(format!(
             "server {} led and has handed leadership over; it is not removed yet: try again",

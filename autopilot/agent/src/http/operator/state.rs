@@ -1,11 +1,14 @@
 //! `/v1/operator/autopilot`: the shared configuration, health and the whole state with its reasons.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use autopilot::{Autopilot, NodeStatus, ServerId, Severity, State};
 use axum::http::StatusCode;
 use promoter_plugins::Policies;
+use serde_json::{Map, Value, json};
 
+use super::target;
 use crate::api::Reason;
 use crate::api::autopilot::{AutopilotState, Health, ServerHealth, Upgrade};
 use crate::api::configuration::AutopilotConfiguration;
@@ -55,7 +58,16 @@ pub(crate) async fn configure(app: Arc<App>, call: Arc<Call>) -> Result<Reply, A
         let body = current
             .updated(&call.body)
             .map_err(|error| ApiError::Bad(format!("Error parsing autopilot config: {error}")))?;
-        let applied = store(&app, body, cas.unwrap_or(index)).await?;
+        let (changes, by) = (describe_changes(&current, &body), target::actor(&call)?);
+        let applied = store(&app, body, cas.unwrap_or(index)).await;
+        match &applied {
+            Ok(true) => app.events.note_change(&app.raft, "configured", &by, &changes),
+            Err(ApiError::Unknown(_)) => {
+                app.events.note_change(&app.raft, "configured", &by, &format!("outcome unknown: {changes}"));
+            }
+            _ => {}
+        }
+        let applied = applied?;
         if applied || cas.is_some() {
             return Ok(Reply::json(&call, &applied));
         }
@@ -63,6 +75,23 @@ pub(crate) async fn configure(app: Arc<App>, call: Arc<Call>) -> Result<Reply, A
     Err(ApiError::NotNow(
         "other clients keep changing the configuration; nothing was changed, retry".to_owned(),
     ))
+}
+
+/// Lists the settings that differ, as in `MinQuorum: 0 -> 3`.
+fn describe_changes(before: &AutopilotConfiguration, after: &AutopilotConfiguration) -> String {
+    fn compare(path: &str, before: &Value, after: &Value, changes: &mut Vec<String>) {
+        let keys: BTreeSet<&String> =
+            [before, after].into_iter().filter_map(Value::as_object).flat_map(Map::keys).collect();
+        if keys.is_empty() && before != after {
+            changes.push(format!("{}: {before} -> {after}", path.trim_start_matches('.')));
+        }
+        for key in keys.into_iter().filter(|key| !["CreateIndex", "ModifyIndex"].contains(&key.as_str())) {
+            compare(&format!("{path}.{key}"), &before[key], &after[key], changes);
+        }
+    }
+    let mut changes = Vec::new();
+    compare("", &json!(before), &json!(after), &mut changes);
+    if changes.is_empty() { "no setting changed".to_owned() } else { changes.join(", ") }
 }
 
 /// Validates the configuration and stores it if the current one has this index.
@@ -180,5 +209,7 @@ fn notes(app: &App, state: &State) -> Vec<Reason> {
     let warnings = warnings.iter().map(|(code, text)| Reason::new(code, text));
     let ends = watch::notes(app).into_iter().map(|text| Reason::new("certificate-ends", &text));
     let findings = reported::findings(app).into_iter().map(|it| Reason::new(&it.code, &it.text));
-    findings.chain(many).chain(fewer).chain(warnings).chain(ends).collect()
+    let weaker: Vec<_> =
+        app.lock.weaker.lock().iter().map(|text| Reason::new("less-secured", text)).collect();
+    findings.chain(weaker).chain(many).chain(fewer).chain(warnings).chain(ends).collect()
 }

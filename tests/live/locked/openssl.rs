@@ -1,0 +1,125 @@
+//! Certificates made by OpenSSL, and OpenSSL as a client.
+
+use std::process::{Command, Output};
+
+use live_tests::agent::{binary, run};
+use live_tests::{Agent, wait};
+
+use super::Keys;
+
+/// `issue NAME SIGNER EXTENSIONS [DAYS [KEY-OPTIONS]]` writes NAME.pem and NAME-key.pem.
+const FUNCTIONS: &str = r#"
+umask 077
+CA='basicConstraints=critical,CA:TRUE'
+NAMES='subjectAltName=DNS:autopilot.internal,DNS:n1,IP:127.0.0.1'
+issue() {
+  openssl genpkey ${5:--algorithm EC -pkeyopt ec_paramgen_curve:P-256} -out $1-key.pem
+  printf "$3" > extensions
+  if [ $1 = $2 ]; then signer="-signkey $1-key.pem"; else signer="-CA $2.pem -CAkey $2-key.pem"; fi
+  openssl req -new -key $1-key.pem -subj "/O=Example/CN=$1" |
+    openssl x509 -req $signer -days ${4:-365} ${3:+-extfile extensions} -out $1.pem
+}
+"#;
+
+fn shell(keys: &Keys, script: &str) -> Output {
+    let output =
+        run(Command::new("sh").current_dir(keys.path("")).args(["-ec", &format!("{FUNCTIONS}{script}")]));
+    assert!(output.status.success(), "{script}: {output:?}");
+    output
+}
+
+fn folder(script: &str) -> Keys {
+    let keys = Keys(tempfile::tempdir().expect("a temporary directory"));
+    shell(&keys, script);
+    keys
+}
+
+fn autopilot(keys: &Keys, arguments: &[&str]) -> Result<(), String> {
+    let output = run(Command::new(binary()).current_dir(keys.path("")).args(arguments));
+    if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&output.stderr).into_owned()) }
+}
+
+fn validate(keys: &Keys, section: &str, prefix: &str) -> Result<(), String> {
+    let files = format!("{prefix}cert = 'n1.pem'\n{prefix}key = 'n1-key.pem'\n{prefix}ca = 'ca.pem'");
+    std::fs::write(keys.path("agent.toml"), format!("node_id = 'n1'\n[{section}]\n{files}"))
+        .expect("written");
+    autopilot(keys, &["validate", "agent.toml"])
+}
+
+#[test]
+#[ignore = "needs OpenSSL"]
+fn what_peers_would_refuse_is_refused_with_cause_and_remedy() {
+    let p521 = "'-algorithm EC -pkeyopt ec_paramgen_curve:P-521'";
+    let encrypted = "issue n1 ca $NAMES; mv n1-key.pem k; openssl pkey -in k -out n1-key.pem -aes128 -passout pass:secret";
+    for (script, why) in [
+        ("issue n1 ca \"$NAMES\\nextendedKeyUsage=serverAuth\"", "serverAuth, clientAuth"),
+        ("issue n1 ca \"$NAMES\\nextendedKeyUsage=clientAuth\"", "serverAuth, clientAuth"),
+        ("issue n1 ca ''", "v3 certificate"),
+        (&format!("issue n1 ca $NAMES 365 {p521}"), "P-521"),
+        (&format!("issue ca ca $CA 365 {p521}; issue n1 ca $NAMES"), "P-521"),
+        (encrypted, "is encrypted; decrypt it"),
+        (&format!("{encrypted} -traditional"), "is encrypted; decrypt it"),
+        ("issue mid ca $CA; issue n1 mid $NAMES; cat mid.pem n1.pem > c; mv c n1.pem", "wrong order"),
+        ("issue mid ca $CA; issue n1 mid $NAMES", "missing intermediate"),
+    ] {
+        let keys = folder(&format!("issue ca ca $CA; {script}"));
+        for (section, prefix) in [("tls", ""), ("raft", "tls_")] {
+            let error = validate(&keys, section, prefix).expect_err(script);
+            // OpenSSL 3.2 and later make a v3 certificate without names instead of a v1 one.
+            assert!(
+                error.contains(why) || (why.starts_with("v3") && error.contains("does not carry")),
+                "{script}: {error}"
+            );
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs OpenSSL"]
+fn tls_init_signs_with_an_existing_ca_or_writes_nothing() {
+    for key in ["", "365 '-algorithm RSA'", "365 '-algorithm ED25519'"] {
+        let keys = folder(&format!(
+            "issue other other $CA; issue ca ca $CA {key}; cat other.pem ca.pem > c; mv c ca.pem"
+        ));
+        assert_eq!(autopilot(&keys, &["tls", "init", "n1"]), Ok(()), "{key}");
+        assert_eq!(validate(&keys, "tls", ""), Ok(()), "{key}");
+        shell(&keys, "openssl verify -CAfile ca.pem n1.pem");
+    }
+    for (script, why) in [
+        (
+            "issue ca ca $CA; issue other other $CA; mv other-key.pem ca-key.pem",
+            "is not the key of any certificate",
+        ),
+        ("issue ca ca $NAMES", "lacks CA:TRUE"),
+        ("issue ca ca $CA; openssl ec -in ca-key.pem -out k; mv k ca-key.pem", "PKCS #8"),
+    ] {
+        let keys = folder(script);
+        let error = autopilot(&keys, &["tls", "init", "n1"]).expect_err(script);
+        assert!(error.contains(why) && !keys.path("n1-key.pem").exists(), "{script}: {error}");
+    }
+}
+
+#[test]
+#[ignore = "needs OpenSSL"]
+fn the_earliest_expiry_in_the_chain_is_reported_and_tls_1_2_is_served() {
+    for (ca, mid) in [(365, 2), (2, 365)] {
+        let keys = folder(&format!(
+            "issue ca ca $CA {ca}; issue mid ca $CA {mid}; issue n1 mid $NAMES; cat mid.pem >> n1.pem
+             issue unrelated unrelated $CA 1; cat unrelated.pem >> ca.pem"
+        ));
+        let mut agent = Agent::new(&keys.path(""), "n1");
+        (agent.flags, agent.access.ca) = (keys.tls("n1"), Some(keys.path("ca.pem")));
+        agent.start(&["--bootstrap-expect", "1"]);
+        let seconds: f64 = wait("the metric", || {
+            let text = agent.ask("GET", "/v1/agent/metrics?format=prometheus", b"")?.ok()?;
+            text.lines()
+                .find_map(|line| line.strip_prefix("consul_agent_tls_cert_expiry ")?.parse().ok())
+                .ok_or(text.clone())
+        });
+        assert!((1.9..=2.0).contains(&(seconds / 86_400.0)), "{seconds}");
+        shell(
+            &keys,
+            &format!("openssl s_client -tls1_2 -verify_return_error -CAfile ca.pem -connect {}", agent.http),
+        );
+    }
+}
