@@ -110,6 +110,40 @@ pub trait StateMachine: Send + 'static {
     }
 }
 
+impl StateMachine for Box<dyn StateMachine> {
+    fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
+        (**self).apply(commands)
+    }
+
+    fn try_apply(&mut self, commands: &[Entry]) -> io::Result<Vec<Bytes>> {
+        (**self).try_apply(commands)
+    }
+
+    fn load_checkpoint(&mut self) -> io::Result<Option<Checkpoint>> {
+        (**self).load_checkpoint()
+    }
+
+    fn commit_checkpoint(&mut self, checkpoint: &Checkpoint) -> io::Result<()> {
+        (**self).commit_checkpoint(checkpoint)
+    }
+
+    fn snapshot(&self) -> SnapshotWriter {
+        (**self).snapshot()
+    }
+
+    fn restore(&mut self, state: &mut dyn io::Read) -> io::Result<()> {
+        (**self).restore(state)
+    }
+
+    fn needs_restore(&self) -> bool {
+        (**self).needs_restore()
+    }
+
+    fn configuration_committed(&mut self, index: LogIndex, configuration: &Configuration) {
+        (**self).configuration_committed(index, configuration);
+    }
+}
+
 /// Writes the state fixed by [`StateMachine::snapshot`].
 pub type SnapshotWriter = Box<dyn FnOnce(&mut dyn io::Write) -> io::Result<()> + Send>;
 

@@ -1,8 +1,9 @@
 //! What a server reports to the [`metrics`] facade, under the names that hashicorp/raft gives to the same
 //! figures.
 //!
-//! Without a recorder nothing is kept and each report costs next to nothing. Names are global: servers of one
-//! process add up. Durations are in milliseconds, as there.
+//! Without a recorder nothing is kept and each report costs next to nothing. Servers of one process add up,
+//! unless each has a recorder of its own ([`Executor::with_recorder`](crate::Executor::with_recorder)).
+//! Durations are in milliseconds, as there.
 
 #![allow(clippy::disallowed_methods, reason = "measures what the driver does")]
 

@@ -16,6 +16,8 @@ const APPLIED: TableDefinition<'_, (), (u64, u64)> = TableDefinition::new("raft-
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
+pub(crate) type Reader = Arc<dyn Fn(&[u8]) -> Result<Option<Vec<u8>>> + Send + Sync>;
+
 pub(crate) struct Store {
     /// The changes since the last checkpoint.
     pending: Option<WriteTransaction>,
@@ -31,6 +33,15 @@ impl Store {
         transaction.open_table(APPLIED)?;
         transaction.commit()?;
         Ok(store)
+    }
+
+    /// Returns a function that reads the committed value of a key.
+    #[allow(dead_code, reason = "only some of the programs that include this file read")]
+    pub(crate) fn reader(&self) -> Reader {
+        let database = Arc::clone(&self.database);
+        Arc::new(move |key| {
+            Ok(database.begin_read()?.open_table(DATA)?.get(key)?.map(|value| value.value().to_vec()))
+        })
     }
 
     fn transaction(&mut self) -> Result<WriteTransaction> {

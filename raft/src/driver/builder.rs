@@ -99,7 +99,7 @@ impl RaftBuilder {
             let resumed = resume(&mut *log_store, &*store, &mut *state_machine, restore_on_start)?;
             Ok::<_, StartError>((log_store, state_machine, resumed))
         };
-        telemetry::register();
+        self.executor.recorded(async { telemetry::register() }).await;
         let (log_store, state_machine, Resumed { persisted, persistence, applied }) =
             self.executor.run(async move { read() }).await.expect("reading the disk does not panic")?;
 
@@ -124,7 +124,7 @@ impl RaftBuilder {
         let stop = CancellationToken::new();
         let (stopped_sender, stopped) = watch::channel(false);
         let stored = Arc::downgrade(&snapshots);
-        let jobs = Jobs::new(self.executor);
+        let jobs = Jobs::new(self.executor.clone());
         let parts = Parts {
             log_store,
             state_machine,
@@ -137,10 +137,10 @@ impl RaftBuilder {
         transport.start(me.clone(), inbox);
         drop(transport);
         let (ends, actor_stop) = (Ends(stopped_sender), stop.clone());
-        tokio::spawn(async move {
+        tokio::spawn(self.executor.recorded(async move {
             let _ends = ends;
             actor.run(effects, commands_receiver, inbox_receiver, actor_stop).await;
-        });
+        }));
         let Config { command_bytes_max, proposal_queue: batch_max, .. } = self.config;
         Ok(Raft {
             inner: Arc::new(Inner {

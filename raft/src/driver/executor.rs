@@ -11,6 +11,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
+use metrics::Recorder;
 use raft_types::{Clock, Time};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -32,6 +33,7 @@ use crate::storage::StorageError;
 pub struct Executor {
     kind: Kind,
     clock: Clock,
+    recorder: Option<Arc<dyn Recorder + Send + Sync>>,
 }
 
 #[derive(Clone)]
@@ -60,7 +62,7 @@ impl Executor {
     /// A thread for the disk, one for the state machine, one for each snapshot. The default.
     #[must_use]
     pub fn threads() -> Self {
-        Self { kind: Kind::Threads, clock: Clock::system() }
+        Self { kind: Kind::Threads, clock: Clock::system(), recorder: None }
     }
 
     /// For tests: tasks of the runtime, by whose clock the server judges too. Stores and state machine then
@@ -71,7 +73,7 @@ impl Executor {
     pub fn tasks(delay: impl Fn(Operation) -> Duration + Send + Sync + 'static) -> Self {
         let start = Instant::now();
         let clock = Clock::new(move || Time::ZERO + start.elapsed());
-        Self { kind: Kind::Tasks(Arc::new(delay)), clock }
+        Self { kind: Kind::Tasks(Arc::new(delay)), clock, recorder: None }
     }
 
     /// The same with another clock to judge by.
@@ -81,12 +83,29 @@ impl Executor {
         self
     }
 
+    /// Reports this server's [`telemetry`](crate::telemetry) to a recorder of its own, not to the global one.
+    #[must_use]
+    pub fn with_recorder(mut self, recorder: impl Recorder + Send + Sync + 'static) -> Self {
+        self.recorder = Some(Arc::new(recorder));
+        self
+    }
+
+    /// Wraps a future so that its metrics go to this server's recorder.
+    pub(super) fn recorded<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
+        let (recorder, mut work) = (self.recorder.clone(), Box::pin(work));
+        poll_fn(move |context| match &recorder {
+            Some(recorder) => metrics::with_local_recorder(&**recorder, || work.as_mut().poll(context)),
+            None => work.as_mut().poll(context),
+        })
+    }
+
     pub(super) const fn clock(&self) -> &Clock {
         &self.clock
     }
 
     /// Starts something that works for long. Fails where the system has no thread to give.
     fn start(&self, name: &str, work: impl Future<Output = ()> + Send + 'static) -> io::Result<()> {
+        let work = self.recorded(work);
         match &self.kind {
             Kind::Threads => {
                 thread::Builder::new().name(name.to_owned()).spawn(move || block_on(work)).map(drop)
@@ -103,6 +122,7 @@ impl Executor {
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<T> {
+        let work = self.recorded(work);
         match &self.kind {
             Kind::Threads => tokio::task::spawn_blocking(move || block_on(work)),
             Kind::Tasks(_) => tokio::spawn(work),

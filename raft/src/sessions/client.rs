@@ -69,8 +69,30 @@ impl Session {
     /// # Errors
     /// As there. Dropping the future may leave a session that nobody uses.
     pub async fn open_as(raft: &Raft, drawn: u64) -> Result<Self, SessionError> {
-        let applied = raft.propose_with(Bytes::new(), Header::Open { drawn }.encode()).await?;
-        match Answer::decode(&applied.response) {
+        let applied = raft.propose_with(Bytes::new(), Self::opening(drawn)).await?;
+        Self::opened(drawn, &applied.response)
+    }
+
+    /// Returns the extensions of an empty command that opens a session, for a client that reaches the leader
+    /// by its own means. `drawn` is a random number.
+    #[must_use]
+    pub fn opening(drawn: u64) -> Bytes {
+        Header::Open { drawn }.encode()
+    }
+
+    /// Returns whether an entry with these extensions opens a session, and so never reaches the inner state
+    /// machine.
+    #[must_use]
+    pub fn is_opening(extensions: &[u8]) -> bool {
+        matches!(Header::decode(extensions), Some(Ok(Header::Open { .. })))
+    }
+
+    /// Returns the session from the response to [`Session::opening`].
+    ///
+    /// # Errors
+    /// [`SessionError::NoSessions`].
+    pub fn opened(drawn: u64, response: &Bytes) -> Result<Self, SessionError> {
+        match Answer::decode(response) {
             Some(Answer::Opened(id)) => Ok(Self { id, drawn, next: 1 }),
             _ => Err(SessionError::NoSessions),
         }
@@ -100,11 +122,25 @@ impl SessionRequest<'_> {
     /// # Errors
     /// See [`SessionError`]. Cancel safe: it may be dropped and called again.
     pub async fn send(&self, raft: &Raft) -> Result<SessionResponse, SessionError> {
+        let Applied { id, response } = raft.propose_with(self.command.clone(), self.extensions()).await?;
+        Ok(SessionResponse { id, response: Self::decode(&response)? })
+    }
+
+    /// Returns the extensions to propose with the command, for a client that reaches the leader by its own
+    /// means.
+    #[must_use]
+    pub fn extensions(&self) -> Bytes {
         let Session { id: session, drawn, .. } = *self.session;
-        let header = Header::Request { session, drawn, number: self.number };
-        let Applied { id, response } = raft.propose_with(self.command.clone(), header.encode()).await?;
-        match Answer::decode(&response) {
-            Some(Answer::Done(response)) => Ok(SessionResponse { id, response }),
+        Header::Request { session, drawn, number: self.number }.encode()
+    }
+
+    /// Returns the inner state machine's response from the response to such a proposal.
+    ///
+    /// # Errors
+    /// See [`SessionError`].
+    pub fn decode(response: &Bytes) -> Result<Bytes, SessionError> {
+        match Answer::decode(response) {
+            Some(Answer::Done(response)) => Ok(response),
             Some(Answer::Expired) => Err(SessionError::Expired),
             Some(Answer::Overtaken) => Err(SessionError::Overtaken),
             Some(Answer::NotKept) => Err(SessionError::AnswerNotKept),
