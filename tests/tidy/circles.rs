@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use crate::source::{Source, files, words};
 
 /// Folders without circles.
-const FOLDERS: &[&str] = &["autopilot/agent/src", "autopilot/src/core"];
+const FOLDERS: &[&str] =
+    &["autopilot/agent/src", "autopilot/node/src", "autopilot/operator/src", "autopilot/src/core"];
 
 type Path = Vec<String>;
 

@@ -188,19 +188,22 @@ fn every_invariant_checker_is_documented() {
 #[test]
 fn every_endpoint_is_documented_with_an_example() {
     let document = std::fs::read_to_string(repository().join("docs/http-api.md")).expect("docs/http-api.md");
-    let router =
-        std::fs::read_to_string(repository().join("autopilot/agent/src/http/mod.rs")).expect("the router");
-    let code = router.split("#[cfg(test)]").next().expect("the router comes first");
-    let paths: Vec<&str> = code.split('"').filter(|part| part.starts_with("/v1/")).collect();
-    assert!(paths.len() >= 10, "the router has moved: {paths:?}");
+    let sources = ["agent/src/http", "node/src", "operator/src"]
+        .map(|folder| files(&format!("autopilot/{folder}"), ".rs"));
+    let code = sources.iter().flatten().filter_map(|source| source.text.split("#[cfg(test)]").next());
+    let tables = code.filter(|code| code.contains("Routes::new("));
+    let paths: Vec<&str> =
+        tables.flat_map(|code| code.split('"')).filter(|part| part.starts_with("/v1/")).collect();
+    assert!(paths.len() >= 40, "the router has moved: {paths:?}");
     let examples: Vec<&str> =
         document.split("```sh example").skip(1).filter_map(|part| part.split("```").next()).collect();
     let missing: Vec<&&str> = paths
         .iter()
         .filter(|path| {
             let fixed = path.split('{').next().expect("a path begins somewhere").trim_end_matches('/');
-            // This one stops the server that is asked; tests/live/faults/lifecycle.rs asks it.
-            let shown = **path == "/v1/agent/leave" || examples.iter().any(|example| example.contains(fixed));
+            // The first stops the server, and the agent does not serve the second. Other live tests call them.
+            let shown = ["/v1/agent/leave", "/v1/agent/propose"].contains(path)
+                || examples.iter().any(|example| example.contains(fixed));
             !(shown && document.contains(fixed))
         })
         .collect();

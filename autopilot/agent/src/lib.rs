@@ -1,11 +1,8 @@
-//! The autopilot server: one process that keeps a replicated key-value state, gossips with its peers, answers HTTP, and
-//! runs autopilot while it leads.
+//! The `autopilot` program: a replicated key-value store on [`autopilot_node`], the command line and the demo.
 //!
-//! In reading order: [`config`] is what a server is told, [`kv`] the state, [`gossip`] who is there, `agent` how the
-//! parts are started and stopped together ([`Agent`], [`run`]), `membership` how servers become members,
-//! `autopilot` what autopilot asks, and [`http`] what clients ask.
+//! [`kv`] is the state machine, [`http`] its endpoints, and [`Agent`] a running server.
 //!
-//! A program can run a server in itself. It says what can stand in the file of settings, under the names that it has there:
+//! A program can embed an agent. It passes settings under the names that they have in the configuration file:
 //!
 //! ```no_run
 //! use autopilot_agent::{Agent, Setup};
@@ -24,7 +21,7 @@
 //! ```
 //!
 //! [`Setup::from_args`] takes the arguments of `autopilot agent` instead, among them `--config` with a file. [`run_with`] runs such a
-//! server until it is told to stop.
+//! server until it is asked to stop.
 
 #![allow(
     clippy::disallowed_methods,
@@ -32,39 +29,21 @@
     reason = "the agent is a driver: it reads clocks and starts tasks"
 )]
 
-pub mod address;
-pub mod config;
-pub mod duration;
-pub mod gossip;
 pub mod http;
 pub mod kv;
-pub mod typed;
 
 mod agent;
-mod api;
-mod app;
-mod archive;
-mod autopilot;
 mod cli;
-mod clock;
 mod dev;
-mod history;
-mod lock;
-mod logging;
-mod membership;
-mod peers;
-mod raft_runtime;
-mod reload;
-mod setup;
-mod space;
-mod telemetry;
 
 #[cfg(test)]
 mod tests;
 
-pub use agent::{Agent, StartError, run, run_with, run_with_reloads};
-pub use app::Addresses;
+pub use agent::{Agent, log_to_stderr, run, run_with, run_with_reloads};
+pub use autopilot_node::gossip as members;
+pub use autopilot_node::{Addresses, Setup, StartError, address, config, gossip};
+pub use autopilot_operator::{duration, typed};
 pub use cli::command_line;
-pub use gossip as members;
-pub use logging::log_to_stderr;
-pub use setup::Setup;
+
+/// The version of this program.
+const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -1,5 +1,6 @@
 //! Clusters that ask who is there: made with the commands that people use.
 
+mod applications;
 mod changeover;
 mod consul_client;
 mod document;
@@ -118,15 +119,21 @@ fn command(keys: &Keys, agent: &Agent, token: &str) -> Command {
 
 /// All paths that a server answers, as its source names them.
 fn paths() -> Vec<String> {
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../autopilot/agent/src/http/mod.rs");
-    let source = std::fs::read_to_string(source).expect("it is there");
-    let quoted =
-        |before: &'static str| source.split(before).skip(1).filter_map(|rest| rest.split('"').next());
-    let orders = quoted("path(\"").map(|name| format!("/v1/operator/autopilot/{name}"));
-    // One is the beginning of these.
-    let others = quoted("\"/v1").map(|rest| format!("/v1{rest}"));
-    let others = others.filter(|path| path != "/v1/operator/autopilot/{name}");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../autopilot");
+    let tables = [
+        "agent/src/http/mod.rs",
+        "operator/src/operator.rs",
+        "node/src/backup/endpoints.rs",
+        "node/src/disk/mod.rs",
+        "node/src/membership/endpoints/mod.rs",
+        "node/src/monitor/certificates.rs",
+        "node/src/pilot/witnesses.rs",
+        "node/src/server/endpoints.rs",
+    ];
+    let source = tables.map(|file| std::fs::read_to_string(root.join(file)).expect("it is there")).concat();
+    // The first is only a prefix.
+    let paths = source.split('"').filter(|it| *it != "/v1/agent/autopilot/hears/" && it.starts_with("/v1/"));
     let filled =
         |path: String| path.replace("{*key}", "secret").replace("{*what}", "create").replace(['{', '}'], "");
-    others.chain(orders).map(filled).collect()
+    paths.map(str::to_owned).map(filled).collect::<std::collections::BTreeSet<_>>().into_iter().collect()
 }

@@ -27,8 +27,9 @@ pub fn binary() -> &'static Path {
         // target/<profile>/deps/<test>
         let folder = test.ancestors().nth(2).expect("a test lies two folders deep");
         let mut build = Command::new(std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned()));
-        // With an example besides, cargo builds it from the very parts that `cargo test --workspace` has built already.
+        // With examples besides, cargo builds it from the very parts that `cargo test --workspace` has built already.
         build.args(["build", "--quiet", "--workspace", "--bin", "autopilot", "--example", "growth"]);
+        build.args(["--example", "counter", "--example", "notes"]);
         build.current_dir(env!("CARGO_MANIFEST_DIR")).stdin(Stdio::null());
         // Cargo sets these for the test. The build script of ring watches them, so they would cause a full rebuild.
         for (name, _) in std::env::vars_os() {
@@ -86,6 +87,8 @@ pub struct Agent {
     pub flags: Vec<String>,
     /// Environment variables that name files.
     pub env: Vec<(&'static str, PathBuf)>,
+    /// The example of `autopilot-node` that it runs in place of `autopilot agent`.
+    pub example: Option<&'static str>,
     /// How the test gets in.
     pub access: Access,
     log: PathBuf,
@@ -107,6 +110,7 @@ impl Agent {
             hurries: true,
             flags: Vec::new(),
             env: Vec::new(),
+            example: None,
             access: Access::default(),
             log: folder.join(format!("{name}.log")),
             child: None,
@@ -116,18 +120,19 @@ impl Agent {
     /// The command that starts it.
     #[must_use]
     pub fn command(&self) -> Command {
+        let example = self.example.map(|name| binary().with_file_name("examples").join(name));
+        let program = example.as_deref().unwrap_or_else(|| binary());
         let mut command = match &self.namespace {
-            None => Command::new(binary()),
+            None => Command::new(program),
             Some(namespace) => {
                 // Becomes the server itself, so that signals reach it.
                 let mut command = Command::new("ip");
-                command.args(["netns", "exec", namespace]).arg(binary());
+                command.args(["netns", "exec", namespace]).arg(program);
                 command
             }
         };
-        command
-            .args(["agent", "--node-name", &self.name, "--node-id", &self.name, "--data-dir"])
-            .arg(&self.data);
+        command.args(example.is_none().then_some("agent"));
+        command.args(["--node-name", &self.name, "--node-id", &self.name, "--data-dir"]).arg(&self.data);
         command.args(["--raft-addr", &self.raft, "--http-addr", &self.http, "--gossip-addr", &self.gossip]);
         if self.hurries {
             command.args([

@@ -56,7 +56,13 @@ impl Cluster {
 
     /// Starts one more server that joins the others.
     pub fn add(&mut self, name: &str, more: &[&str]) -> usize {
-        let agent = Agent::new(self.folder.path(), name);
+        self.add_placed(name, more, |_| {})
+    }
+
+    /// Like [`Cluster::add`], after `place` has changed the server.
+    pub fn add_placed(&mut self, name: &str, more: &[&str], place: impl Fn(&mut Agent)) -> usize {
+        let mut agent = Agent::new(self.folder.path(), name);
+        place(&mut agent);
         self.agents.push(agent);
         self.restart_with(self.agents.len() - 1, more);
         self.agents.len() - 1

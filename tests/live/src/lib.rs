@@ -34,6 +34,11 @@ struct Election;
 #[doc = include_str!("../../../docs/engines.md")]
 struct Engines;
 
+/// The programs in docs/node.md compile.
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/node.md")]
+struct Nodes;
+
 pub mod agent;
 pub mod blocks;
 pub mod cluster;

@@ -4,17 +4,13 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::Args;
-use raft::storage::DataDirectory;
 use serde::Deserialize;
 
 use super::render::{clean, json};
-use crate::app::VERSION;
 use crate::cli::args::AskArgs;
 use crate::cli::client::{Client, Method, Request};
 use crate::cli::outcome::{Format, Outcome, VerbError};
-use crate::config::{AgentArgs, ConfigError};
-use crate::lock::certificates;
-use crate::setup::{Setup, SetupArgs};
+use crate::{Setup, VERSION};
 
 /// Runs `version`.
 pub(crate) fn version() -> Outcome {
@@ -61,39 +57,23 @@ pub(crate) struct ValidateArgs {
 
 /// Runs `validate`: looks at everything that a start looks at before it opens a port or a folder.
 pub(crate) fn validate(args: &ValidateArgs) -> Result<Outcome, VerbError> {
-    let agent = AgentArgs { config: Some(args.file.clone()), ..AgentArgs::default() };
-    let note = check_certificates(&SetupArgs { agent, ..SetupArgs::default() }.load()?)?;
+    let note = (!Setup::from_file(&args.file)?.check_security()?).then_some(
+        "Note: a certificate is good for one server; say which one this is with node_id, or with --node-id at the start",
+    );
     if args.quiet {
         return Ok(Outcome::default());
     }
     Ok(Outcome::line("Configuration is valid!").with_note(note.map(str::to_owned)))
 }
 
-/// Gives what else is needed for a start.
-fn check_certificates(Setup { config, beside, .. }: &Setup) -> Result<Option<&'static str>, ConfigError> {
-    beside.lock.check_server_identity(config.expects_peers())?;
-    let id = match &config.node_id {
-        Some(id) => Ok(Some(id.as_str().into())),
-        None => DataDirectory::owner(&config.data_dir),
-    };
-    let lacks_id = matches!(id, Ok(None)) && beside.lock.tls.is_some();
-    // Whoever may not read the folder of the server checks the rest.
-    let id = id.ok().flatten();
-    for tls in config.raft_tls_config()?.into_iter().chain(beside.lock.tls.clone()) {
-        certificates::read(tls, id.as_ref())?;
-    }
-    Ok(lacks_id.then_some(
-        "Note: a certificate is good for one server; say which one this is with node_id, or with --node-id at the start",
-    ))
-}
-
 #[cfg(test)]
 mod tests {
+    use raft::storage::DataDirectory;
     use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 
     use super::super::fake::Fake;
     use super::*;
-    use crate::lock::authority::{make, write};
+    use autopilot_node::security::ca::{make, write};
 
     #[test]
     fn figures_stand_in_their_groups() {

@@ -6,8 +6,8 @@ use clap::Args;
 use raft::transport::tls::crypto_provider;
 use ureq::tls::{Certificate, ClientCert, PemItem, PrivateKey, RootCerts, TlsConfig, parse_pem};
 
-use crate::lock::tokens::Secret;
 use crate::typed::plain;
+use autopilot_node::security::Secret;
 
 /// Consul's flags and variables.
 #[derive(Debug, Clone, Default, Args)]

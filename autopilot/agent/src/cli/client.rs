@@ -11,9 +11,9 @@ use ureq::unversioned::transport::{DefaultConnector, NextTimeout};
 use super::access::{Access, FileError};
 use super::render::{clean, cut};
 use crate::address::{Address, HTTP_PORT};
-use crate::http::params::encode;
-use crate::peers::TOKEN;
 use crate::typed::plain;
+use autopilot_node::headers::TOKEN;
+use autopilot_operator::http::params::encode;
 
 /// Largest answer read. A listing of the whole key-value store fits; a server gone wrong does not fill the memory.
 const ANSWER_BYTES_MAX: u64 = 256 << 20;

@@ -5,11 +5,11 @@ use clap::Args;
 use super::operator::orders::sentence;
 use super::render::{clean, json};
 use crate::address;
-use crate::api::autopilot::Stop;
 use crate::cli::args::AskArgs;
 use crate::cli::client::{Client, Method, Request};
 use crate::cli::outcome::{Format, Outcome, VerbError};
-use crate::http::params::encode;
+use autopilot_operator::api::autopilot::Stop;
+use autopilot_operator::http::params::encode;
 
 /// Arguments of `join`.
 #[derive(Debug, Clone, Args)]

@@ -8,11 +8,11 @@ use clap::{Args, Subcommand};
 
 use super::kv_json::{self, ExportArgs, ImportArgs};
 use super::render::{clean, json};
-use crate::api::KvEntry;
 use crate::cli::args::{AskArgs, ClientArgs};
 use crate::cli::client::{Client, Method, Request};
 use crate::cli::outcome::{Format, Outcome, VerbError};
-use crate::http::params::encode;
+use crate::http::entry::KvEntry;
+use autopilot_operator::http::params::encode;
 
 /// Largest value read from a file or standard input. Servers refuse values above 512 KiB; reading more than
 /// a little above would only fill the memory before the refusal.

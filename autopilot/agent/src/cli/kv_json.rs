@@ -11,13 +11,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::render::{clean, cut};
-use crate::api::KvEntry;
 use crate::cli::args::ClientArgs;
 use crate::cli::client::{Client, Method, Request, RequestError};
 use crate::cli::outcome::{Outcome, VerbError};
-use crate::http::MAY_HAVE_BEEN_MADE;
-use crate::http::params::encode;
+use crate::http::entry::KvEntry;
 use crate::kv::command::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use autopilot_operator::http::MAY_HAVE_BEEN_MADE;
+use autopilot_operator::http::params::encode;
 
 /// What servers take at once: operations, and bytes of JSON with room for what stands around it.
 const BATCH_MAX: usize = 128;

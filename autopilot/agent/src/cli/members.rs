@@ -5,10 +5,10 @@ use std::cmp::Reverse;
 use clap::Args;
 
 use super::render::{Cell, Palette, Style, Table, json};
-use crate::api::Member;
 use crate::cli::args::AskArgs;
 use crate::cli::client::{Client, Method, Request};
 use crate::cli::outcome::{Format, Outcome, VerbError};
+use autopilot_operator::api::Member;
 
 /// Arguments of `members`.
 #[derive(Debug, Clone, Args)]

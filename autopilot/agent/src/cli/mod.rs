@@ -10,9 +10,7 @@
 
 mod about;
 mod access;
-mod agent;
 mod args;
-mod argv;
 pub(crate) mod client;
 mod cluster;
 #[cfg(test)]
@@ -20,17 +18,18 @@ pub(crate) mod fake;
 mod keygen;
 mod kv;
 mod kv_json;
-mod lock;
 mod members;
 mod operator;
 mod outcome;
 pub(crate) mod render;
+mod security;
 mod snapshot;
 mod watch;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
 
+use autopilot_node::process;
 use clap::{CommandFactory, Parser, Subcommand};
 
 use crate::dev;
@@ -50,7 +49,7 @@ struct CommandLine {
 #[derive(Debug, Subcommand)]
 enum Verb {
     /// Run a server
-    Agent(Box<agent::ServerArgs>),
+    Agent(Box<process::Args>),
     /// Start a cluster on this machine to watch, or to be shown with --story
     Dev(dev::DevArgs),
     /// Look after a cluster of another engine: etcd
@@ -85,10 +84,10 @@ enum Verb {
     Keygen,
     /// Make certificates for a locked cluster
     #[command(subcommand)]
-    Tls(lock::TlsVerb),
+    Tls(security::TlsVerb),
     /// Make tokens for a locked cluster
     #[command(subcommand)]
-    Token(lock::TokenVerb),
+    Token(security::TokenVerb),
     /// Print a completion script for a shell
     Completions {
         /// Which shell
@@ -101,10 +100,10 @@ enum Verb {
 #[must_use]
 pub fn command_line() -> ExitCode {
     // Consul's flag spelling is accepted.
-    let args = argv::go_flags(std::env::args_os(), &mut CommandLine::command());
+    let args = process::go_flags(std::env::args_os(), &mut CommandLine::command());
     let palette = Palette::for_stdout();
     let outcome = match &CommandLine::parse_from(args).verb {
-        Verb::Agent(args) => return agent::run(args),
+        Verb::Agent(args) => return crate::agent::builder().run(args),
         Verb::Dev(args) => return dev::run(args),
         Verb::Watch(verb) => return watch::run(verb),
         Verb::Members(args) => members::run(args, palette),
@@ -119,8 +118,8 @@ pub fn command_line() -> ExitCode {
         Verb::Validate(args) => about::validate(args),
         Verb::Version => Ok(about::version()),
         Verb::Keygen => keygen::run(),
-        Verb::Tls(verb) => lock::tls(verb),
-        Verb::Token(verb) => lock::token(verb),
+        Verb::Tls(verb) => security::tls(verb),
+        Verb::Token(verb) => security::token(verb),
         Verb::Completions { shell } => Ok(completions(*shell)),
     };
     match outcome {

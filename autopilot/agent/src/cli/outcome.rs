@@ -8,9 +8,9 @@ use clap::ValueEnum;
 use super::client::RequestError;
 use super::render;
 use crate::address::{AddressError, GOSSIP_PORT};
-use crate::archive::unpack::ArchiveError;
 use crate::config::ConfigError;
-use crate::lock::authority::MakeError;
+use autopilot_node::backup::ArchiveError;
+use autopilot_node::security::ca::MakeError;
 
 /// The form of the output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use crate::api::KvEntry;
 use crate::cli::client::{Client, Method, Request, RequestError};
+use crate::http::entry::KvEntry;
 
 /// Everything a story writes is below this prefix.
 const PREFIX: &str = "story/";

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use autopilot::Proposal;
 
-use crate::api::RaftConfiguration;
-use crate::api::autopilot::{AutopilotState, Event, Explained, Fact, ServerState};
 use crate::cli::client::{Client, Method, Request, RequestError};
 use crate::duration;
+use autopilot_operator::api::RaftConfiguration;
+use autopilot_operator::api::autopilot::{AutopilotState, Event, Explained, Fact, ServerState};
 
 /// How long one answer may take. A paused server must not freeze the table for longer.
 const PATIENCE: Duration = Duration::from_millis(600);
@@ -269,26 +269,25 @@ pub(crate) fn changes(before: Option<&AutopilotState>, now: &AutopilotState) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::Reason;
-    use crate::api::autopilot::Upgrade;
     use crate::cli::fake::Fake;
+    use crate::tests::filled;
+    use autopilot_operator::api::Reason;
+    use autopilot_operator::api::autopilot::Upgrade;
 
     fn server(name: &str, status: &str) -> ServerState {
-        ServerState {
+        filled!(ServerState {
             id: format!("id-{name}"),
             name: name.to_owned(),
             status: status.to_owned(),
-            healthy: true,
-            ..ServerState::default()
-        }
+            healthy: true
+        })
     }
 
     fn cluster(servers: &[&ServerState]) -> AutopilotState {
-        AutopilotState {
+        filled!(AutopilotState {
             leader: servers.iter().find(|s| s.status == "leader").map_or_else(String::new, |s| s.id.clone()),
-            servers: servers.iter().map(|server| (server.id.clone(), (*server).clone())).collect(),
-            ..AutopilotState::default()
-        }
+            servers: servers.iter().map(|server| (server.id.clone(), (*server).clone())).collect()
+        })
     }
 
     fn check<const B: usize, const N: usize>(
@@ -304,10 +303,11 @@ mod tests {
     fn changes_are_told_once() {
         let (leader, voter) = (server("n1", "leader"), server("n2", "voter"));
         let mut waiting = server("n3", "non-voter");
-        waiting.blocked_by = Some(Reason { code: "probation".into(), text: "probation, 2s left".into() });
+        waiting.blocked_by =
+            Some(filled!(Reason { code: "probation".into(), text: "probation, 2s left".into() }));
         let mut still_waiting = waiting.clone();
         still_waiting.blocked_by =
-            Some(Reason { code: "probation".into(), text: "probation, 1s left".into() });
+            Some(filled!(Reason { code: "probation".into(), text: "probation, 1s left".into() }));
 
         check([&leader], [&leader, &voter], &["n2 is a voter"]);
         check(
@@ -329,8 +329,8 @@ mod tests {
     fn an_upgrade_is_told_when_it_goes_on() {
         let at = |status: &str, needs: Option<&str>| {
             let (status, needs) = (status.to_owned(), needs.map(str::to_owned));
-            let upgrade = Upgrade { status, needs, target_version: "2.0".to_owned(), ..Upgrade::default() };
-            AutopilotState { upgrade: Some(upgrade), ..cluster(&[&server("n1", "leader")]) }
+            let upgrade = filled!(Upgrade { status, needs, target_version: "2.0".to_owned() });
+            filled!(AutopilotState { upgrade: Some(upgrade), ..cluster(&[&server("n1", "leader")]) })
         };
         let (idle, promoting) = (at("idle", None), at("promoting", None));
         let waiting = at("await-new-servers", Some("id-n1 may restart"));
@@ -349,8 +349,7 @@ mod tests {
     fn autopilots_own_words_replace_the_same_change() {
         let (waiting, voter) = (server("n1", "non-voter"), server("n1", "voter"));
         let told = changes(Some(&cluster(&[&waiting])), &cluster(&[&voter]));
-        let event =
-            |kind: &str, server: &str| Event { kind: kind.into(), server: server.into(), ..Event::default() };
+        let event = |kind: &str, server: &str| filled!(Event { kind: kind.into(), server: server.into() });
         assert!(told[0].is_told_by(&[event("removed", "id-n1"), event("promoted", "id-n1")]));
         assert!(!told[0].is_told_by(&[event("promoted", "id-n2"), event("removed", "id-n1")]));
         let leads = changes(None, &cluster(&[&server("n1", "leader")]));

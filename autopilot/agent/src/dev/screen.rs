@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use super::observe::Observation;
 use super::view::{self, Facts, Moment, Picture, Voice};
-use crate::api::autopilot::AutopilotState;
 use crate::cli::render::Palette;
+use autopilot_operator::api::autopilot::AutopilotState;
 
 /// Most moments remembered; a terminal shows fewer.
 const TIMELINE_MAX: usize = 200;

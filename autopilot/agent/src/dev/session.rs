@@ -10,7 +10,7 @@ use super::observe::{Observation, Observer, Source, changes, followed};
 use super::process::{ServerProcess, Spec, StartError};
 use super::screen::Screen;
 use super::view::{Facts, Fate, Label, Voice};
-use crate::api::autopilot::Event;
+use autopilot_operator::api::autopilot::Event;
 
 /// How long a new server must be healthy before it is promoted: long enough to be seen, short enough to be watched.
 const STABILIZATION: &str = "3s";

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use super::observe::NOT_WANTED;
-use crate::api::Reason;
-use crate::api::autopilot::{AutopilotState, ServerState};
 use crate::cli::render::{Cell, Palette, Style, Table, clean, cut};
 use crate::duration;
+use autopilot_operator::api::Reason;
+use autopilot_operator::api::autopilot::{AutopilotState, ServerState};
 
 /// What became of a server's process.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::duration::GoDuration;
+use crate::tests::filled;
 
 fn facts(name: &str, fate: Fate) -> Facts {
     Facts {
@@ -15,18 +16,17 @@ fn facts(name: &str, fate: Fate) -> Facts {
 }
 
 fn reason(code: &str, text: &str) -> Reason {
-    Reason { code: code.to_owned(), text: text.to_owned() }
+    filled!(Reason { code: code.to_owned(), text: text.to_owned() })
 }
 
 fn member(name: &str, status: &str, stable_for: &str) -> ServerState {
-    ServerState {
+    filled!(ServerState {
         id: format!("id-{name}"),
         name: name.to_owned(),
         status: status.to_owned(),
         healthy: true,
-        stable_for: duration::parse(stable_for).ok().map(GoDuration),
-        ..ServerState::default()
-    }
+        stable_for: duration::parse(stable_for).ok().map(GoDuration)
+    })
 }
 
 fn sample() -> (Vec<Facts>, AutopilotState) {
@@ -44,12 +44,11 @@ fn sample() -> (Vec<Facts>, AutopilotState) {
     let mut waiting = member("n4", "non-voter", "1.234567s");
     waiting.blocked_by = Some(reason("probation", "probation, 1.8s left of 3s"));
     let members = [member("n1", "voter", "1m2s"), member("n2", "leader", "61s"), sick, waiting];
-    let state = AutopilotState {
+    let state = filled!(AutopilotState {
         healthy: true,
         failure_tolerance: 1,
-        servers: members.into_iter().map(|member| (member.id.clone(), member)).collect(),
-        ..AutopilotState::default()
-    };
+        servers: members.into_iter().map(|member| (member.id.clone(), member)).collect()
+    });
     (facts, state)
 }
 
@@ -96,10 +95,7 @@ fn the_table_fits_eighty_columns() {
     (server.http, server.pid) = ("127.0.0.1:65535".to_owned(), 4_194_304);
     let mut member = member("n1", "voter", "59m59s");
     member.healthy = false;
-    let state = AutopilotState {
-        servers: [(member.id.clone(), member)].into_iter().collect(),
-        ..AutopilotState::default()
-    };
+    let state = filled!(AutopilotState { servers: [(member.id.clone(), member)].into_iter().collect() });
     let widest = table(&[server], Some(&state)).text(Palette::PLAIN).lines().map(|l| l.chars().count()).max();
     assert!(widest.is_some_and(|widest| widest <= 80), "{widest:?}");
 }
@@ -125,12 +121,12 @@ fn a_standby_is_not_said_to_wait() {
     let mut standby = member("n2", "non-voter", "5s");
     standby.node_type = "zone-standby".into();
     standby.redundancy_zone = "b".into();
-    standby.blocked_by = Some(Reason { code: NOT_WANTED.into(), text: "nobody asks for it".into() });
+    standby.blocked_by = Some(filled!(Reason { code: NOT_WANTED.into(), text: "nobody asks for it".into() }));
     let said = |member: &ServerState| remark(&facts("n2", Fate::Running), Some(member), true).remove(0).0;
     assert_eq!(said(&standby), "stands by for zone b");
     standby.node_type = "voter".into();
     assert_eq!(said(&standby), "has no vote by the policy");
-    standby.blocked_by = Some(Reason { code: "probation".into(), text: "2s left".into() });
+    standby.blocked_by = Some(filled!(Reason { code: "probation".into(), text: "2s left".into() }));
     assert_eq!(said(&standby), "no vote yet: 2s left");
 }
 

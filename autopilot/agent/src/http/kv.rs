@@ -2,20 +2,17 @@
 
 use std::sync::Arc;
 
-use axum::http::{Method, StatusCode};
+use autopilot_node::read::{self, with_freshness, with_source};
+use autopilot_operator::http::{Access, ApiError, Call, Reply};
+use axum::http::StatusCode;
 use rand::RngExt;
 
-use super::call::{Call, Reply};
-use super::error::ApiError;
+use super::entry::KvEntry;
 use super::kv_list::KeyList;
-use super::read::{self, with_freshness, with_source};
-use super::space::take_more_data;
-use crate::api::KvEntry;
-use crate::app::App;
+use super::{NO_SESSIONS, Service};
 use crate::kv::command::KEY_BYTES_MAX;
 use crate::kv::store::Reading;
 use crate::kv::{Command, Outcome};
-use crate::lock::tokens::Touch;
 
 /// Where keys begin in the path.
 const PREFIX: &str = "/v1/kv/";
@@ -23,33 +20,36 @@ const PREFIX: &str = "/v1/kv/";
 fn key_of(call: &Call) -> Result<String, ApiError> {
     let key = call.path_after(PREFIX)?;
     if key.len() > KEY_BYTES_MAX {
-        return Err(ApiError::Bad(format!("the key has {} bytes, the limit is {KEY_BYTES_MAX}", key.len())));
+        return Err(ApiError::BadRequest(format!(
+            "the key has {} bytes, the limit is {KEY_BYTES_MAX}",
+            key.len()
+        )));
     }
     Ok(key)
 }
 
 fn required_key(call: &Call) -> Result<String, ApiError> {
     let key = key_of(call)?;
-    if key.is_empty() { Err(ApiError::Bad("Missing key name".to_owned())) } else { Ok(key) }
+    if key.is_empty() { Err(ApiError::BadRequest("Missing key name".to_owned())) } else { Ok(key) }
 }
 
 /// The keys that a request is about.
-pub(super) fn touched(call: &Call) -> Result<Vec<Touch>, ApiError> {
-    Ok(vec![Touch { writes: call.method != Method::GET && call.method != Method::HEAD, key: key_of(call)? }])
+pub(super) fn touched(call: &Call) -> Result<Vec<Access>, ApiError> {
+    Ok(vec![Access::new(!call.is_read(), key_of(call)?)])
 }
 
 /// One key, the keys with a prefix, or only their names; with `index` waits for a change.
-pub(super) async fn read(app: Arc<App>, call: Arc<Call>) -> Result<Reply, ApiError> {
+pub(super) async fn read(service: Arc<Service>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let blocking = call.params.blocking()?;
     let wanted = call.params.consistency()?;
-    let mut changed = app.store.watch();
+    let mut changed = service.store.watch();
     changed.borrow_and_update();
-    let restores = app.store.restores();
-    let ((reply, index), by) = read::read(&app.raft, wanted, || look(&app, &call)).await?;
+    let restores = service.store.restores();
+    let ((reply, index), by) = read::read(service.node.raft(), wanted, || look(&service, &call)).await?;
     let Some(blocking) = blocking.filter(|blocking| index <= blocking.index) else {
         return Ok(with_source(reply, wanted, by));
     };
-    let _place = app.waiting.try_acquire().map_err(|_| {
+    let _place = service.node.operator().blocking_queries().try_acquire().map_err(|_| {
         ApiError::Busy(
             "too many blocking queries are waiting here; retry later or ask another server".to_owned(),
         )
@@ -61,38 +61,38 @@ pub(super) async fn read(app: Arc<App>, call: Arc<Call>) -> Result<Reply, ApiErr
         tokio::select! {
             news = changed.changed() => {
                 // Whatever is applied after a fresh look is newer than it.
-                let restored = app.store.restores() != restores;
-                if news.is_err() || restored || index_of(&app, &call)? > blocking.index {
-                    let (reply, _) = look(&app, &call)?;
+                let restored = service.store.restores() != restores;
+                if news.is_err() || restored || index_of(&service, &call)? > blocking.index {
+                    let (reply, _) = look(&service, &call)?;
                     return Ok(with_source(reply, wanted, by));
                 }
             }
             () = tokio::time::sleep_until(deadline) => {
-                let ((reply, _), by) = read::read(&app.raft, wanted, || look(&app, &call)).await?;
+                let ((reply, _), by) = read::read(service.node.raft(), wanted, || look(&service, &call)).await?;
                 return Ok(with_source(reply, wanted, by));
             }
-            () = app.stopping.cancelled() => {
-                return Err(ApiError::NotNow("this server is shutting down".to_owned()));
+            () = service.node.stopping() => {
+                return Err(ApiError::Unavailable("this server is shutting down".to_owned()));
             }
         }
     }
 }
 
 /// The index to wait from.
-fn index_of(app: &App, call: &Call) -> Result<u64, ApiError> {
+fn index_of(service: &Service, call: &Call) -> Result<u64, ApiError> {
     let key = key_of(call)?;
     let many = call.params.flag("keys") || call.params.flag("recurse");
-    Ok(if many { app.store.index_below(&key) } else { app.store.get(&key).index })
+    Ok(if many { service.store.index_below(&key) } else { service.store.get(&key).index })
 }
 
 /// What is there now, and the index to wait from.
-fn look(app: &App, call: &Call) -> Result<(Reply, u64), ApiError> {
+fn look(service: &Service, call: &Call) -> Result<(Reply, u64), ApiError> {
     let params = &call.params;
     let (reply, index) = if params.flag("keys") || params.flag("recurse") {
-        look_at_many(app, call)?
+        look_at_many(service, call)?
     } else {
         let key = required_key(call)?;
-        let entry = app.store.get(&key);
+        let entry = service.store.get(&key);
         let reply = match entry.value {
             None => not_found(),
             Some(found) if params.flag("raw") => {
@@ -105,13 +105,13 @@ fn look(app: &App, call: &Call) -> Result<(Reply, u64), ApiError> {
         };
         (reply, entry.index)
     };
-    Ok((with_freshness(app, reply.with_header("x-consul-index", index)), index))
+    Ok((with_freshness(service.node.raft(), reply.with_header("x-consul-index", index)), index))
 }
 
-fn look_at_many(app: &App, call: &Call) -> Result<(Reply, u64), ApiError> {
+fn look_at_many(service: &Service, call: &Call) -> Result<(Reply, u64), ApiError> {
     let params = &call.params;
     let (prefix, names) = (key_of(call)?, params.flag("keys"));
-    let Reading { value: view, index } = app.store.view(&prefix);
+    let Reading { value: view, index } = service.store.view(&prefix);
     // Names below the root are an empty list when there are none; everything else is then not found.
     if view.is_empty() && !(names && prefix.is_empty()) {
         return Ok((not_found(), index));
@@ -121,7 +121,7 @@ fn look_at_many(app: &App, call: &Call) -> Result<(Reply, u64), ApiError> {
     } else {
         KeyList::entries(view, call.pretty)
     };
-    Ok((Reply::in_pieces("application/json", list)?, index))
+    Ok((Reply::streamed("application/json", list)?, index))
 }
 
 fn not_found() -> Reply {
@@ -129,10 +129,10 @@ fn not_found() -> Reply {
 }
 
 /// Stores the body. Answers `true`, or `false` when the condition did not hold.
-pub(super) async fn put(app: Arc<App>, call: Arc<Call>) -> Result<Reply, ApiError> {
+pub(super) async fn put(service: Arc<Service>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let key = required_key(&call)?;
     if ["acquire", "release"].iter().any(|name| call.params.get(name).is_some()) {
-        return Err(ApiError::no_sessions());
+        return Err(NO_SESSIONS);
     }
     let command = Command::Put {
         key,
@@ -140,17 +140,17 @@ pub(super) async fn put(app: Arc<App>, call: Arc<Call>) -> Result<Reply, ApiErro
         flags: call.params.number("flags")?.unwrap_or(0),
         cas: call.params.number("cas")?,
     };
-    take_more_data(&app)?;
-    let outcome = app.propose(&command).await?;
+    service.node.check_disk_space()?;
+    let outcome = Outcome::decode(&service.propose(&command).await?);
     Ok(Reply::json(&call, &(outcome == Outcome::Applied)))
 }
 
 /// Removes a key, or with `recurse` all keys with a prefix.
-pub(super) async fn delete(app: Arc<App>, call: Arc<Call>) -> Result<Reply, ApiError> {
+pub(super) async fn delete(service: Arc<Service>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let cas = call.params.number("cas")?;
     let command = if call.params.flag("recurse") {
         if cas.is_some() {
-            return Err(ApiError::Bad(
+            return Err(ApiError::BadRequest(
                 "Conflicting flags: recurse and cas cannot be given together".to_owned(),
             ));
         }
@@ -158,6 +158,6 @@ pub(super) async fn delete(app: Arc<App>, call: Arc<Call>) -> Result<Reply, ApiE
     } else {
         Command::Delete { key: required_key(&call)?, cas }
     };
-    let outcome = app.propose(&command).await?;
+    let outcome = Outcome::decode(&service.propose(&command).await?);
     Ok(Reply::json(&call, &(outcome == Outcome::Applied)))
 }

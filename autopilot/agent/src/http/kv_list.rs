@@ -2,13 +2,13 @@
 
 use std::io;
 
+use autopilot_operator::http::{PIECE_BYTES, Source};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use serde::Serialize;
 
-use super::pieces::{PIECE_BYTES, Source};
-use crate::api::KvEntry;
+use super::entry::KvEntry;
 use crate::kv::{Entry, View};
 
 /// Keys in one piece: what is short takes time too.

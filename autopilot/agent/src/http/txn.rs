@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use autopilot_node::read::{READ_BY, ReadBy, with_freshness};
+use autopilot_operator::http::{Access, ApiError, Call, PIECE_BYTES, Reply};
 use axum::http::StatusCode;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -14,17 +16,11 @@ use serde::de::{Error as _, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
-use super::call::{Call, READ_BY, Reply};
-use super::error::ApiError;
-use super::pieces::PIECE_BYTES;
-use super::read::{ReadBy, with_freshness};
-use super::space::take_more_data;
-use crate::api::KvEntry;
-use crate::app::{App, replicate};
+use super::Service;
+use super::entry::KvEntry;
 use crate::kv::command::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::kv::transaction::{Failure, Found, OPERATIONS_MAX};
 use crate::kv::{Command, Operation, TransactionOutcome};
-use crate::lock::tokens::Touch;
 
 /// The largest body: a largest value in base64, and room for others beside it.
 pub(super) const BODY_BYTES_MAX: usize = 1 << 20;
@@ -115,27 +111,26 @@ impl<'de> Deserialize<'de> for Wanted {
 }
 
 /// The keys that a request is about.
-pub(super) fn touched(call: &Call) -> Result<Vec<Touch>, ApiError> {
+pub(super) fn touched(call: &Call) -> Result<Vec<Access>, ApiError> {
     let touched = parse(&call.body)?.into_iter().map(|operation| match operation {
         Operation::Set { key, .. }
         | Operation::Delete { key, .. }
-        | Operation::DeleteTree { prefix: key } => Touch { writes: true, key },
+        | Operation::DeleteTree { prefix: key } => Access::new(true, key),
         Operation::Get { key, .. }
         | Operation::GetTree { prefix: key }
         | Operation::CheckIndex { key, .. }
-        | Operation::CheckNotExists { key } => Touch { writes: false, key },
+        | Operation::CheckNotExists { key } => Access::new(false, key),
     });
     Ok(touched.collect())
 }
 
 /// Does everything that the body asks for, or nothing.
-pub(super) async fn run(app: Arc<App>, call: Arc<Call>) -> Result<Reply, ApiError> {
+pub(super) async fn run(service: Arc<Service>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let operations = parse(&call.body)?;
     if operations.iter().any(|operation| matches!(operation, Operation::Set { .. })) {
-        take_more_data(&app)?;
+        service.node.check_disk_space()?;
     }
-    let command = Command::Transaction(operations).encode();
-    let answer = replicate(&app.raft, command).await?;
+    let answer = service.propose(&Command::Transaction(operations)).await?;
     let reply = if answer.len() < PIECE_BYTES {
         reply(&call, &answer)
     } else {
@@ -143,13 +138,13 @@ pub(super) async fn run(app: Arc<App>, call: Arc<Call>) -> Result<Reply, ApiErro
         let work = move || reply(&call, &answer);
         tokio::task::spawn_blocking(work).await.expect("writing JSON does not panic")
     };
-    Ok(with_freshness(&app, reply?))
+    Ok(with_freshness(service.node.raft(), reply?))
 }
 
 /// Says what became of a transaction.
 fn reply(call: &Call, answer: &Bytes) -> Result<Reply, ApiError> {
     let outcome = TransactionOutcome::decode(answer)
-        .map_err(|error| ApiError::Unknown(format!("the answer is damaged: {error}")))?;
+        .map_err(|error| ApiError::OutcomeUnknown(format!("the answer is damaged: {error}")))?;
     let (status, body) = match outcome {
         TransactionOutcome::Done(found) => {
             let results =
@@ -178,13 +173,13 @@ fn reply(call: &Call, answer: &Bytes) -> Result<Reply, ApiError> {
 
 fn parse(body: &[u8]) -> Result<Vec<Operation>, ApiError> {
     let wanted: Wanted = serde_json::from_slice(body)
-        .map_err(|error| ApiError::Bad(format!("Failed to parse the transaction: {error}")))?;
+        .map_err(|error| ApiError::BadRequest(format!("Failed to parse the transaction: {error}")))?;
     if wanted.0.is_empty() {
-        return Err(ApiError::Bad("Failed to parse the transaction: no operations".to_owned()));
+        return Err(ApiError::BadRequest("Failed to parse the transaction: no operations".to_owned()));
     }
     let checked = wanted.0.into_iter().enumerate().map(|(at, wanted)| {
         operation(wanted).map_err(|error| match error {
-            ApiError::Bad(text) => ApiError::Bad(format!("operation {at}: {text}")),
+            ApiError::BadRequest(text) => ApiError::BadRequest(format!("operation {at}: {text}")),
             other => other,
         })
     });
@@ -192,7 +187,7 @@ fn parse(body: &[u8]) -> Result<Vec<Operation>, ApiError> {
 }
 
 fn operation(wanted: WantedOperation) -> Result<Operation, ApiError> {
-    let bad = |text: String| Err(ApiError::Bad(text));
+    let bad = |text: String| Err(ApiError::BadRequest(text));
     let only_kv = |found: &str| bad(format!("only KV is supported, not {found}: there is no catalog here"));
     if let Some((name, _)) = wanted.others.iter().find(|(_, value)| value.is_object()) {
         return only_kv(&format!("{name:?}"));
@@ -234,7 +229,7 @@ fn operation(wanted: WantedOperation) -> Result<Operation, ApiError> {
 fn decoded(value: Option<String>) -> Result<Bytes, ApiError> {
     let value = BASE64
         .decode(value.unwrap_or_default())
-        .map_err(|error| ApiError::Bad(format!("the value is not base64: {error}")))?;
+        .map_err(|error| ApiError::BadRequest(format!("the value is not base64: {error}")))?;
     if value.len() > VALUE_BYTES_MAX {
         return Err(ApiError::TooLarge { limit: VALUE_BYTES_MAX });
     }
@@ -294,7 +289,7 @@ mod tests {
             (format!(r#"{{"KVS": {get}}}"#), "not \"KVS\""),
             (r#"{"KV": {"Verb": "get", "Key": "a", "Namespace": "b"}}"#.to_owned(), "no \"b\""),
         ] {
-            let Err(ApiError::Bad(text)) = parse(format!("[{operation}]").as_bytes()) else {
+            let Err(ApiError::BadRequest(text)) = parse(format!("[{operation}]").as_bytes()) else {
                 panic!("{operation} passed")
             };
             assert!(text.contains(said), "{operation}: {text}");
@@ -322,7 +317,7 @@ mod tests {
             (one(r#"{"Verb": "set", "Key": "a", "Index": -1}"#), "-1"),
             (one(&long), "1024"),
         ] {
-            let Err(ApiError::Bad(text)) = parse(body.as_bytes()) else { panic!("{body} passed") };
+            let Err(ApiError::BadRequest(text)) = parse(body.as_bytes()) else { panic!("{body} passed") };
             assert!(text.contains(said), "{body}: {text}");
         }
         let large = BASE64.encode(vec![7; VALUE_BYTES_MAX + 1]);

@@ -6,17 +6,11 @@
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 
-use super::codec::DecodeError;
+use autopilot_node::control::codec::DecodeError;
+use autopilot_node::control::{ControlState, StagedBackup, StateError};
+
 use super::snapshot::{Records, invalid, misplaced, read_records, restore_record};
 use super::state::State;
-use super::store::KvStore;
-use crate::archive::unpack::StateError;
-
-impl From<io::Error> for StateError {
-    fn from(error: io::Error) -> Self {
-        Self::Read(error)
-    }
-}
 
 /// What one record says: a state with nothing else in it.
 fn only(record: &[u8]) -> io::Result<State> {
@@ -25,55 +19,29 @@ fn only(record: &[u8]) -> io::Result<State> {
     Ok(state)
 }
 
-/// The state of a backup, as far as this cluster takes it over.
-pub(crate) struct Adopted<W> {
-    records: Records<W>,
-    keys: u64,
-    kv_index: u64,
-    is_configured: bool,
-    has_policy: bool,
-}
-
-/// Copies from a backup what a cluster takes over. A state that no server could take in is refused.
-pub(crate) fn adopt<W: Write>(state: &mut dyn Read, out: W) -> Result<Adopted<W>, StateError> {
-    let records = Records::begin(out).map_err(StateError::Write)?;
-    let mut adopted = Adopted { records, keys: 0, kv_index: 0, is_configured: false, has_policy: false };
-    let mut last: Option<String> = None;
+/// Copies the keys of a backup and collects its control state. Refuses a snapshot that a server could not restore.
+pub(super) fn stage(state: &mut dyn Read, out: &mut dyn Write) -> Result<StagedBackup, StateError> {
+    let mut records = Records::begin(out).map_err(StateError::Write)?;
+    let (mut control, mut keys, mut last) = (ControlState::default(), 0, None::<String>);
     let end = read_records(state, |record| {
         let says = only(record)?;
-        if let Some((key, _)) = says.entries.iter().next() {
-            if last.as_deref().is_some_and(|last| last >= key) {
-                return Err(invalid(misplaced(key)).into());
-            }
-            last = Some(key.to_owned());
-            adopted.keys += 1;
+        let Some((key, _)) = says.entries.iter().next() else {
+            return Ok(control.restore_record(record).map_err(invalid)?);
+        };
+        if last.as_deref().is_some_and(|last| last >= key) {
+            return Err(invalid(misplaced(key)).into());
         }
-        adopted.is_configured |= says.autopilot.is_some();
-        adopted.has_policy |= says.policy.is_some();
-        if says.ledger.is_some() || !says.kept_out.is_empty() {
-            return Ok(());
-        }
-        adopted.records.copy(record).map_err(StateError::Write)
+        (last, keys) = (Some(key.to_owned()), keys + 1);
+        records.copy(record).map_err(StateError::Write)
     })?;
-    adopted.kv_index = end.kv_index;
-    if end.keys == adopted.keys { Ok(adopted) } else { Err(invalid(DecodeError::Checksum).into()) }
-}
-
-impl<W: Write> Adopted<W> {
-    /// Whether servers of earlier versions cannot read it.
-    pub(crate) const fn has_policy(&self) -> bool {
-        self.has_policy
+    if end.keys != keys {
+        return Err(invalid(DecodeError::Checksum).into());
     }
-
-    /// Adds what this cluster keeps.
-    pub(crate) fn finish(mut self, present: &KvStore) -> io::Result<W> {
-        let present = present.state();
-        if !self.is_configured {
-            self.records.settings(&present)?;
-        }
-        self.records.servers(&present)?;
-        self.records.end(self.keys, self.kv_index)
-    }
+    let mut rest = records.detach().map_err(StateError::Write)?;
+    Ok(StagedBackup::new(control, move |control| {
+        rest.control(control)?;
+        Ok((Vec::new(), rest.end(keys, end.kv_index)?))
+    }))
 }
 
 /// How many there are of something, and their bytes.
@@ -114,9 +82,9 @@ pub(crate) fn count(
                 }
                 "KVS"
             }
-            None if says.autopilot.is_some() => "Autopilot",
-            None if says.policy.is_some() => "AutopilotPolicy",
-            None if says.ledger.is_some() => "AutopilotLedger",
+            None if says.control.autopilot.is_some() => "Autopilot",
+            None if says.control.policy.is_some() => "AutopilotPolicy",
+            None if says.control.ledger.is_some() => "AutopilotLedger",
             None => "RemovedServer",
         };
         contents.kinds.entry(kind).or_default().add(record.len());
@@ -127,11 +95,12 @@ pub(crate) fn count(
 
 #[cfg(test)]
 mod tests {
+    use autopilot_node::control::ControlStore;
     use bytes::Bytes;
     use raft::StateMachine;
 
     use super::super::command::{AutopilotSettings, Command, Made};
-    use super::super::store::KvMachine;
+    use super::super::store::{KvMachine, KvStore};
     use super::super::testing::{put, run, snapshot_bytes};
     use super::*;
 
@@ -149,8 +118,9 @@ mod tests {
     }
 
     fn adopted(backup: &[u8], present: &KvStore) -> Result<Vec<u8>, StateError> {
-        let mut rest = backup;
-        Ok(adopt(&mut rest, Vec::new())?.finish(present).expect("memory does not fail"))
+        let (mut rest, mut staged) = (backup, Vec::new());
+        let (prefix, suffix) = stage(&mut rest, &mut staged)?.frame(&present.control())?;
+        Ok([prefix, staged, suffix].concat())
     }
 
     #[test]
@@ -179,7 +149,7 @@ mod tests {
     fn whatever_is_taken_over_every_server_can_take_in() {
         let (backup, store) = cluster("a", 3, "n1");
         let (empty, _) = KvMachine::new();
-        crate::tests::fuzz::run(&[snapshot_bytes(&backup), snapshot_bytes(&empty)], |bytes| {
+        autopilot_node::testing::fuzz::run(&[snapshot_bytes(&backup), snapshot_bytes(&empty)], |bytes| {
             if let Ok(state) = adopted(bytes, &store) {
                 let (mut machine, _) = KvMachine::new();
                 machine.restore(&mut state.as_slice()).expect("it was found good");

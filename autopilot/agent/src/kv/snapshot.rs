@@ -2,31 +2,23 @@
 //! checksum. What earlier versions wrote is still read.
 
 use std::io::{self, Read, Write};
-use std::sync::Arc;
 
+use autopilot_node::control::ControlState;
+use autopilot_node::control::codec::{DecodeError, Reader, put_bytes};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::codec::{DecodeError, KEY_BYTES_MAX, Reader, VALUE_BYTES_MAX, put_bytes};
-use super::command::{put_ledger, put_policy, put_settings};
+use super::command::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use super::entries::Entry;
 use super::entries::in_order::InOrder;
-use super::state::{KeptLedger, State, Versioned};
+use super::state::State;
 
 /// The first bytes of a snapshot.
 const SNAPSHOT_MAGIC: &[u8; 8] = b"APKVSNP1";
 /// The largest record of a snapshot: one key with its value and numbers.
 const RECORD_BYTES_MAX: usize = KEY_BYTES_MAX + VALUE_BYTES_MAX + 256;
 const RECORD_ENTRY: u8 = 1;
-/// Settings without groups, as earlier versions wrote them; still read.
-const RECORD_AUTOPILOT_PLAIN: u8 = 2;
+// All other tags are those of `ControlState::records`.
 const RECORD_END: u8 = 3;
-const RECORD_KEPT_OUT: u8 = 4;
-const RECORD_AUTOPILOT: u8 = 5;
-/// A ledger without a stamp, as earlier versions wrote it; still read.
-const RECORD_LEDGER_PLAIN: u8 = 6;
-const RECORD_LEDGER: u8 = 7;
-/// Earlier versions cannot read it.
-const RECORD_POLICY: u8 = 8;
 
 /// What is handed on at a time when a snapshot is written, in bytes.
 const BLOCK: usize = 64 << 10;
@@ -80,41 +72,14 @@ impl<W: Write> Records<W> {
         })
     }
 
-    /// What people want of autopilot.
-    pub(super) fn settings(&mut self, state: &State) -> io::Result<()> {
-        if let Some(autopilot) = &state.autopilot {
-            self.record(|out| {
-                out.put_u8(RECORD_AUTOPILOT);
-                put_settings(out, &autopilot.value);
-                out.put_u64_le(autopilot.create_index);
-                out.put_u64_le(autopilot.modify_index);
-            })?;
-        }
-        if let Some(policy) = &state.policy {
-            self.record(|out| {
-                out.put_u8(RECORD_POLICY);
-                put_policy(out, policy);
-            })?;
-        }
-        Ok(())
+    pub(super) fn control(&mut self, control: &ControlState) -> io::Result<()> {
+        control.records().iter().try_for_each(|record| self.copy(record))
     }
 
-    /// What is known of the servers of this cluster, and ordered for them.
-    pub(super) fn servers(&mut self, state: &State) -> io::Result<()> {
-        if let Some(kept) = &state.ledger {
-            self.record(|out| {
-                out.put_u8(RECORD_LEDGER);
-                put_ledger(out, &kept.ledger, kept.unix_ms, kept.made);
-            })?;
-        }
-        for (id, life) in state.kept_out.iter() {
-            self.record(|out| {
-                out.put_u8(RECORD_KEPT_OUT);
-                put_bytes(out, id.as_bytes());
-                out.put_u64_le(*life);
-            })?;
-        }
-        Ok(())
+    /// Flushes the records so far, and collects the following ones in memory.
+    pub(super) fn detach(mut self) -> io::Result<Records<Vec<u8>>> {
+        self.flush()?;
+        Ok(Records { out: Vec::new(), block: self.block, checksum: self.checksum })
     }
 
     pub(super) fn end(mut self, keys: u64, kv_index: u64) -> io::Result<W> {
@@ -135,8 +100,7 @@ pub(super) fn write(state: &State, out: &mut dyn Write) -> io::Result<()> {
     for (key, entry) in state.entries.iter() {
         records.entry(key, entry)?;
     }
-    records.settings(state)?;
-    records.servers(state)?;
+    records.control(&state.control)?;
     records.end(state.entries.len() as u64, state.kv_index).map(drop)
 }
 
@@ -248,39 +212,21 @@ pub(super) fn restore_record(state: &mut State, record: &[u8]) -> Result<(), Dec
         state.entries.insert(key, entry);
         return Ok(());
     }
-    let mut reader = Reader::new(Bytes::copy_from_slice(record));
-    match reader.u8()? {
-        tag @ (RECORD_AUTOPILOT | RECORD_AUTOPILOT_PLAIN) => {
-            let plain = tag == RECORD_AUTOPILOT_PLAIN;
-            let value = if plain { reader.plain_settings()? } else { reader.settings()? };
-            let (create_index, modify_index) = (reader.u64()?, reader.u64()?);
-            state.autopilot = Some(Arc::new(Versioned { value, create_index, modify_index }));
-        }
-        RECORD_POLICY => {
-            state.policy = Some(Arc::new(reader.policy()?));
-        }
-        tag @ (RECORD_LEDGER | RECORD_LEDGER_PLAIN) => {
-            let (ledger, unix_ms, made) = reader.ledger(tag == RECORD_LEDGER)?;
-            state.ledger = Some(KeptLedger { ledger, unix_ms, made });
-        }
-        RECORD_KEPT_OUT => {
-            let id = reader.text("id", KEY_BYTES_MAX)?;
-            Arc::make_mut(&mut state.kept_out).insert(id, reader.u64()?);
-        }
-        value => return Err(DecodeError::Unknown { what: "record", value }),
-    }
-    reader.finish()
+    state.control.restore_record(record)
 }
 
 #[cfg(test)]
 mod tests {
     use raft::StateMachine;
 
-    use super::super::command::{AutopilotSettings, Command, Made, set_autopilot};
-    use super::super::policy::Policy;
+    use super::super::command::{AutopilotSettings, Command, Made};
     use super::super::store::KvMachine;
-    use super::super::testing::{put, run, run_bytes, snapshot_bytes};
+    use super::super::testing::{put, run, run_bytes, set_autopilot, snapshot_bytes};
     use super::*;
+    use crate::tests::filled;
+    use autopilot_operator::settings::Policy;
+
+    const RECORD_AUTOPILOT_PLAIN: u8 = 2;
 
     fn filled() -> KvMachine {
         let (mut machine, _) = KvMachine::new();
@@ -319,7 +265,7 @@ mod tests {
     #[test]
     fn earlier_versions_read_a_snapshot_until_a_policy_was_set() {
         let (mut machine, _) = KvMachine::new();
-        let policy = Policy { target: Some(3), ..Policy::default() };
+        let policy = filled!(Policy { target: Some(3) });
         for (index, wanted, kept) in [
             (1, Policy::default(), None),
             (2, policy.clone(), Some(policy)),
@@ -330,7 +276,10 @@ mod tests {
             run_bytes(&mut machine, index, command);
             let (mut copy, store) = KvMachine::new();
             copy.restore(&mut snapshot_bytes(&machine).as_slice()).expect("valid");
-            assert_eq!(store.policy().as_deref(), kept.as_ref());
+            assert_eq!(
+                autopilot_node::control::ControlStore::control(&store).policy.as_deref(),
+                kept.as_ref()
+            );
             assert_eq!(store.autopilot().expect("restored").modify_index, index);
         }
     }
@@ -369,7 +318,7 @@ mod tests {
     #[test]
     fn any_bytes_are_a_snapshot_or_refused_and_what_is_read_survives() {
         let (empty, _) = KvMachine::new();
-        crate::tests::fuzz::run(&[snapshot_bytes(&filled()), snapshot_bytes(&empty)], |bytes| {
+        autopilot_node::testing::fuzz::run(&[snapshot_bytes(&filled()), snapshot_bytes(&empty)], |bytes| {
             let mut bytes = bytes.to_vec();
             let _ = read(&mut bytes.as_slice());
             // The same with a checksum that fits, else little of it is looked at.

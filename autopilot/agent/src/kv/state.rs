@@ -1,50 +1,18 @@
 //! The replicated state, and what each command does to it.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
+use autopilot_node::control::{ControlCommand, ControlState, KeptLedger};
+use autopilot_operator::settings::Policy;
 use bytes::Bytes;
 
-use super::command::{AutopilotSettings, Command, Made, Outcome};
+use super::command::{Command, Outcome};
 use super::entries::{Entries, Entry};
-use super::policy::Policy;
 use super::transaction::{Failure, Found, Operation, RESULT_BYTES_MAX, RESULT_OVERHEAD, TransactionOutcome};
-
-/// Removed servers that are remembered; beyond it the one whose removed life is the oldest is forgotten.
-pub(super) const KEPT_OUT_MAX: usize = 256;
-
-/// A value with the log indexes of its creation and last change.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Versioned<T> {
-    /// The value.
-    pub value: T,
-    /// The log index at which it was created.
-    pub create_index: u64,
-    /// The log index of the last change.
-    pub modify_index: u64,
-}
-
-/// What a leader's autopilot knew, for the next leader. Not a key: clients do not see it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeptLedger {
-    /// The ledger as JSON.
-    pub ledger: Bytes,
-    /// When it was made, in milliseconds since 1970 by the clock of that leader.
-    pub unix_ms: u64,
-    /// Which one it is.
-    pub made: Made,
-}
 
 /// Cloning it takes no time, however much it holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct State {
     pub(super) entries: Entries,
-    pub(super) autopilot: Option<Arc<Versioned<AutopilotSettings>>>,
-    /// `None` until one is set for the first time. From then on servers of earlier versions can read neither log nor snapshots.
-    pub(super) policy: Option<Arc<Policy>>,
-    pub(super) ledger: Option<KeptLedger>,
-    /// Servers that a person removed, each with the number of the life it had then.
-    pub(super) kept_out: Arc<BTreeMap<String, u64>>,
+    pub(super) control: ControlState,
     /// The index of the last change of any key, deletions included.
     pub(super) kv_index: u64,
     /// The index of the last deletion of any key, or a later one: a snapshot does not tell it.
@@ -78,11 +46,13 @@ impl State {
             Command::Put { key, value, flags, cas } => self.put(index, &key, kept(value, size), flags, cas),
             Command::Delete { key, cas } => self.delete(index, &key, cas),
             Command::DeletePrefix { prefix } => self.delete_prefix(index, &prefix),
-            Command::SetAutopilot { settings, cas } => self.set_autopilot(index, *settings, policy, cas),
-            Command::KeepLedger { ledger, unix_ms, made } => {
-                self.keep_ledger(KeptLedger { ledger, unix_ms, made })
+            Command::SetAutopilot { settings, cas } => {
+                self.control.apply(index, ControlCommand::Configure { settings, policy: policy.into(), cas })
             }
-            Command::KeepOut { id, life } => self.keep_out(id, life),
+            Command::KeepLedger { ledger, unix_ms, made } => {
+                self.control.apply(index, ControlCommand::KeepLedger(KeptLedger { ledger, unix_ms, made }))
+            }
+            Command::KeepOut { id, life } => self.control.apply(index, ControlCommand::KeepOut { id, life }),
         };
         outcome.encode()
     }
@@ -125,50 +95,6 @@ impl State {
         if self.entries.remove_prefix(prefix) > 0 {
             (self.kv_index, self.deletion_index) = (index, index);
         }
-        Outcome::Applied
-    }
-
-    fn keep_out(&mut self, id: String, life: u64) -> Outcome {
-        let kept_out = Arc::make_mut(&mut self.kept_out);
-        if life == 0 {
-            kept_out.remove(&id);
-        } else {
-            kept_out.insert(id, life);
-        }
-        while kept_out.len() > KEPT_OUT_MAX {
-            let oldest = kept_out.iter().min_by_key(|(_, life)| **life);
-            let oldest = oldest.map(|(id, _)| id.clone()).expect("more than none");
-            kept_out.remove(&oldest);
-        }
-        Outcome::Applied
-    }
-
-    /// One that was made earlier and arrives late holds fewer orders than were acknowledged.
-    fn keep_ledger(&mut self, ledger: KeptLedger) -> Outcome {
-        let unstamped = ledger.made == Made::default();
-        if self.ledger.as_ref().is_some_and(|kept| !unstamped && ledger.made < kept.made) {
-            return Outcome::Refused;
-        }
-        self.ledger = Some(ledger);
-        Outcome::Applied
-    }
-
-    fn set_autopilot(
-        &mut self,
-        index: u64,
-        settings: AutopilotSettings,
-        policy: Policy,
-        cas: Option<u64>,
-    ) -> Outcome {
-        let known = self.autopilot.as_ref();
-        if cas.is_some_and(|wanted| wanted != known.map_or(0, |config| config.modify_index)) {
-            return Outcome::Refused;
-        }
-        let create_index = known.map_or(index, |config| config.create_index);
-        if self.policy.is_some() || !policy.is_default() {
-            self.policy = Some(Arc::new(policy));
-        }
-        self.autopilot = Some(Arc::new(Versioned { value: settings, create_index, modify_index: index }));
         Outcome::Applied
     }
 

@@ -9,6 +9,9 @@ use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+pub use autopilot_node::control::KeptLedger;
+use autopilot_node::control::{ControlState, ControlStore, StagedBackup, StateError};
+pub use autopilot_operator::settings::Versioned;
 use bytes::Bytes;
 use parking_lot::RwLock;
 use raft::{SnapshotWriter, StateMachine};
@@ -16,10 +19,8 @@ use tokio::sync::watch;
 
 use super::command::{AutopilotSettings, Command};
 pub use super::entries::Entry;
-use super::policy::Policy;
 use super::snapshot;
 use super::state::State;
-pub use super::state::{KeptLedger, Versioned};
 use super::view::View;
 
 /// What the answers to commands that are applied together may hold, in bytes. All of them are made before the first is
@@ -93,35 +94,25 @@ impl KvStore {
     /// The autopilot configuration; `None` before the first leader has seeded it.
     #[must_use]
     pub fn autopilot(&self) -> Option<Versioned<AutopilotSettings>> {
-        self.shown.read().autopilot.as_deref().cloned()
-    }
-
-    /// The policy beside it; `None` as long as none was ever set.
-    pub(crate) fn policy(&self) -> Option<Arc<Policy>> {
-        self.shown.read().policy.clone()
+        self.shown.read().control.autopilot.as_deref().cloned()
     }
 
     /// What the autopilot of the last leader knew.
     #[must_use]
     pub fn ledger(&self) -> Option<KeptLedger> {
-        self.shown.read().ledger.clone()
+        self.shown.read().control.ledger.clone()
     }
 
     /// Which life of this server a person removed from the cluster last, if anybody did.
     #[must_use]
     pub fn removed_life(&self, id: &str) -> Option<u64> {
-        self.shown.read().kept_out.get(id).copied()
+        self.shown.read().control.kept_out.get(id).copied()
     }
 
     /// Whether a person removed this life of this server from the cluster, or a later one.
     #[must_use]
     pub fn is_kept_out(&self, id: &str, life: u64) -> bool {
-        self.shown.read().kept_out.get(id).is_some_and(|removed| life <= *removed)
-    }
-
-    /// All of it as it is now.
-    pub(super) fn state(&self) -> State {
-        self.shown.read().clone()
+        self.shown.read().control.kept_out.get(id).is_some_and(|removed| life <= *removed)
     }
 
     /// How often the state was replaced as a whole. From one time to the next its indexes may fall.
@@ -133,6 +124,20 @@ impl KvStore {
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<u64> {
         self.changed.clone()
+    }
+}
+
+impl ControlStore for KvStore {
+    fn control(&self) -> ControlState {
+        self.shown.read().control.clone()
+    }
+
+    fn stage_backup(
+        &self,
+        snapshot: &mut dyn Read,
+        out: &mut dyn io::Write,
+    ) -> Result<StagedBackup, StateError> {
+        super::archived::stage(snapshot, out)
     }
 }
 
@@ -212,9 +217,9 @@ mod tests {
     use raft::core::EntryKind;
 
     use super::super::command::{Made, Outcome};
-    use super::super::state::KEPT_OUT_MAX;
     use super::super::testing::{put, run, snapshot_bytes};
     use super::*;
+    use autopilot_node::control::KEPT_OUT_MAX;
 
     #[test]
     fn a_key_keeps_its_creation_and_moves_its_change() {

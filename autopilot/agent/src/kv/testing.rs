@@ -1,5 +1,7 @@
 //! What the tests of the state have in common.
 
+use autopilot_node::control::ControlCommand;
+use autopilot_operator::settings::{AutopilotSettings, Policy};
 use bytes::Bytes;
 use raft::core::EntryKind;
 use raft::{EntryId, StateMachine};
@@ -28,4 +30,9 @@ pub(super) fn snapshot_bytes(machine: &KvMachine) -> Vec<u8> {
     let mut bytes = Vec::new();
     machine.snapshot()(&mut bytes).expect("memory does not fail");
     bytes
+}
+
+/// The bytes of a command that sets the configuration with a policy.
+pub(super) fn set_autopilot(settings: AutopilotSettings, policy: &Policy, cas: Option<u64>) -> Bytes {
+    ControlCommand::Configure { settings: settings.into(), policy: policy.clone().into(), cas }.encode()
 }

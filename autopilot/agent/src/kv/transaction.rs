@@ -5,8 +5,9 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::codec::{DecodeError, KEY_BYTES_MAX, Outcome, Reader, VALUE_BYTES_MAX, put_bytes, put_cas};
+use super::command::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use super::entries::Entry;
+use autopilot_node::control::codec::{DecodeError, Outcome, Reader, put_bytes, put_cas};
 
 /// The most operations in one transaction (as in Consul).
 pub const OPERATIONS_MAX: usize = 128;
@@ -511,7 +512,7 @@ mod tests {
         for length in 0..bytes.len() {
             assert!(Command::decode(&bytes.slice(..length)).is_err(), "cut to {length}");
         }
-        crate::tests::fuzz::run(&[bytes.to_vec()], |bytes| {
+        autopilot_node::testing::fuzz::run(&[bytes.to_vec()], |bytes| {
             if let Ok(command) = Command::decode(&Bytes::copy_from_slice(bytes)) {
                 assert_eq!(Command::decode(&command.encode()), Ok(command));
             }
@@ -529,7 +530,7 @@ mod tests {
         ] {
             let bytes = outcome.encode();
             assert_eq!(TransactionOutcome::decode(&bytes), Ok(outcome.clone()));
-            crate::tests::fuzz::run(&[bytes.to_vec()], |bytes| {
+            autopilot_node::testing::fuzz::run(&[bytes.to_vec()], |bytes| {
                 drop(TransactionOutcome::decode(&Bytes::copy_from_slice(bytes)));
             });
             for length in 0..bytes.len() {

@@ -4,9 +4,9 @@ use raft::transport::tls::crypto_provider;
 use serde_json::json;
 use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
 
-use crate::lock::authority::make;
-use crate::lock::tokens::Secret;
 use crate::{Agent, Setup};
+use autopilot_node::security::Secret;
+use autopilot_node::security::ca::make;
 
 /// The status of an answer; `None`: there is none.
 async fn status(authority: &[u8], url: String, token: Option<&str>) -> Option<u16> {
@@ -52,6 +52,10 @@ async fn a_program_starts_a_locked_server_and_changes_its_tokens() {
     assert_eq!([ask(None).await, ask(Some("first")).await], [Some(403), Some(200)]);
     let plain = status(&authority, format!("http://{address}/v1/agent/self"), Some("first")).await;
     assert_ne!(plain, Some(200), "without TLS");
+
+    let scraped = status(&authority, format!("https://{address}/v1/agent/metrics"), Some("first")).await;
+    assert_eq!(scraped, Some(200));
+    assert!(agent.node().metrics().render().contains("\nconsul_agent_tls_cert_expiry "));
 
     agent.reload_with(setup("second")).await.expect("it fits");
     assert_eq!([ask(Some("first")).await, ask(Some("second")).await], [Some(403), Some(200)]);

@@ -1,13 +1,12 @@
 //! The end of certificates that Raft alone has.
 
 use super::{config, form, healthy, until};
+use crate::Agent;
 use crate::config::{AgentConfig, RaftTls};
-use crate::lock::authority::make;
-use crate::{Agent, telemetry};
+use autopilot_node::security::ca::make;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_certificates_of_raft_have_an_end_that_is_a_figure_and_a_note() {
-    telemetry::record();
     let dir = tempfile::tempdir().expect("a temporary directory");
     make(dir.path(), &["id-a".parse().expect("a server")], &[], 9).expect("certificates");
     let file = |name: &str| Some(dir.path().join(name));
@@ -25,7 +24,6 @@ async fn the_certificates_of_raft_have_an_end_that_is_a_figure_and_a_note() {
         answer.text().contains("certificate-ends") && answer.text().contains("the certificate of a ends on")
     })
     .await;
-    // Other tests of this process have servers whose certificates last longer or shorter.
     until(&agent[0], "/v1/agent/metrics?format=prometheus", |answer| {
         let figure =
             answer.text().lines().find_map(|line| line.strip_prefix("consul_agent_tls_cert_expiry "));

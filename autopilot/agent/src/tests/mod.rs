@@ -2,10 +2,9 @@
 
 mod embedded;
 mod ending;
-mod figures;
-pub(crate) mod fuzz;
 mod leaving;
 mod many_voters;
+mod metrics;
 mod policies;
 mod reunion;
 mod shrinking;
@@ -23,7 +22,6 @@ use hyper_util::rt::TokioExecutor;
 use raft::{Configuration, Server};
 use serde_json::Value;
 
-use crate::app::WAITING_MAX;
 use crate::config::AgentConfig;
 use crate::{Agent, StartError};
 
@@ -852,7 +850,9 @@ async fn a_query_that_waits_at_a_leader_goes_on_at_the_next_one() {
     let index = get(&agents[0], "/v1/kv/k").await.index();
     let path = format!("/v1/kv/k?raw&index={index}&wait=5m");
     let (woken, ()) = tokio::join!(get(&agents[0], &path), async {
-        while leader.app.waiting.available_permits() == WAITING_MAX {
+        while leader.node().operator().blocking_queries().available_permits()
+            == autopilot_operator::Operator::WAITING_MAX
+        {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         leader.stop().await;
@@ -961,14 +961,13 @@ async fn a_server_that_leaves_without_a_quorum_still_hears_that_it_is_to_stop() 
     b.stop().await;
     c.stop().await;
     let (stop, told) = tokio::sync::oneshot::channel::<()>();
-    let app = std::sync::Arc::clone(&a.app);
     let heard = std::sync::atomic::AtomicBool::new(false);
     let hurry = async {
         let _ = told.await;
         heard.store(true, std::sync::atomic::Ordering::Relaxed);
     };
-    tokio::join!(a.leave_or_stop(hurry), async {
-        while app.departure.stage() == crate::membership::departure::Stage::Stays {
+    tokio::join!(a.node().leave_until(hurry), async {
+        while !a.node().is_leaving() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         stop.send(()).expect("it listens");
@@ -994,3 +993,18 @@ async fn an_order_is_told_to_those_who_wait_and_is_no_key(agents: &[Agent], lead
     );
     assert_eq!(get(follower, "/v1/kv/?keys").await.text(), "[]", "an order is no key");
 }
+
+/// A struct expression for a non-exhaustive type of another crate.
+macro_rules! filled {
+    ($type:ident { $($field:ident $(: $value:expr)?,)* ..$base:expr }) => {{
+        let mut filled: $type = $base;
+        $(filled.$field = $crate::tests::filled!(@ $field $($value)?);)*
+        filled
+    }};
+    ($type:ident { $($field:ident $(: $value:expr)?),* $(,)? }) => {
+        $crate::tests::filled!($type { $($field $(: $value)?,)* ..$type::default() })
+    };
+    (@ $field:ident) => { $field };
+    (@ $field:ident $value:expr) => { $value };
+}
+pub(crate) use filled;

@@ -91,7 +91,7 @@ async fn a_server_whose_gossip_shows_nobody_hands_requests_to_the_leader_that_it
     let name = mute.id().as_str().trim_start_matches("id-").to_owned();
     let at = mute.addresses();
     for agent in &agents {
-        agent.app.members.stop().await;
+        agent.node().members().stop().await;
     }
     mute.stop().await;
     let mute = again(dir.path(), &name, at).await;

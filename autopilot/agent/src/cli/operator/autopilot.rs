@@ -4,12 +4,12 @@ use clap::Subcommand;
 
 use super::orders::{DrainArgs, MaintenanceArgs, OrderArgs, StopArgs};
 use super::{configuration, events, orders, plan, replay};
-use crate::api::autopilot::{AutopilotState, Health, LockedOut, ServerState, Upgrade, Zone};
 use crate::cli::args::AskArgs;
 use crate::cli::client::{Client, Method, Request};
 use crate::cli::outcome::{Format, Outcome, VerbError};
 use crate::cli::render::{Cell, Palette, Table, clean, json};
 use crate::duration;
+use autopilot_operator::api::autopilot::{AutopilotState, Health, LockedOut, ServerState, Upgrade, Zone};
 
 /// `operator autopilot`.
 #[derive(Debug, Clone, Subcommand)]

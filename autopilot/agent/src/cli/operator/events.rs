@@ -6,12 +6,12 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::Value;
 
-use crate::api::autopilot::Event;
 use crate::cli::args::AskArgs;
 use crate::cli::client::{Client, Method, Request, RequestError};
 use crate::cli::outcome::{Format, Outcome, VerbError};
 use crate::cli::render::{clean, json};
-use crate::clock::date_of_unix_ms;
+use autopilot_operator::api::autopilot::Event;
+use autopilot_operator::clock::date_of_unix_ms;
 
 /// How long one request waits for news; less than any client's patience.
 const WAIT: Duration = Duration::from_secs(10);

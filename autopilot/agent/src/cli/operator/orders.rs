@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 
-use crate::api::Reason;
-use crate::api::autopilot::{Given, Orders, Removed, Stop};
 use crate::cli::access::AccessArgs;
 use crate::cli::args::{AskArgs, FormatArgs, http_client};
 use crate::cli::client::{Client, Method, Request, RequestError};
 use crate::cli::outcome::{Format, Outcome, VerbError};
 use crate::cli::render::{Palette, Table, clean, json};
 use crate::duration::{self, GoDuration};
+use autopilot_operator::api::Reason;
+use autopilot_operator::api::autopilot::{Given, Orders, Removed, Stop};
 
 /// How often a drain is looked at.
 const LOOK: Duration = Duration::from_millis(250);

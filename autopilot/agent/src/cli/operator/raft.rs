@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use clap::{Args, Subcommand};
 
 use crate::address::{Address, RAFT_PORT};
-use crate::api::autopilot::Health;
-use crate::api::{Member, RaftConfiguration, RaftServer};
 use crate::cli::args::AskArgs;
 use crate::cli::client::{Client, Method, Request};
 use crate::cli::members::alone;
 use crate::cli::outcome::{Format, Outcome, VerbError};
 use crate::cli::render::{Cell, Palette, Style, Table, json};
+use autopilot_operator::api::autopilot::Health;
+use autopilot_operator::api::{Member, RaftConfiguration, RaftServer};
 
 /// `operator raft`.
 #[derive(Debug, Clone, Subcommand)]

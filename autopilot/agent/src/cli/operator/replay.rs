@@ -13,16 +13,16 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::configuration::{json_object, overlay};
-use crate::api::Member;
-use crate::api::autopilot::RoundsPart;
-use crate::autopilot::policy::{ByRules, Rules};
 use crate::cli::args::AskArgs;
 use crate::cli::client::{Client, Method, Request, RequestError};
 use crate::cli::outcome::{Format, Outcome, VerbError};
 use crate::cli::render::{clean, json};
-use crate::clock::{date_of_unix_ms, unix_ms};
 use crate::config::PromoterKind;
 use crate::duration;
+use autopilot_operator::api::Member;
+use autopilot_operator::api::autopilot::RoundsPart;
+use autopilot_operator::clock::{date_of_unix_ms, unix_ms};
+use autopilot_operator::settings::{AutopilotSettings, ByRules, Policy, Rules};
 
 /// Which rounds, and the configuration to replay them under. What is not given is in each round as it was recorded.
 #[derive(Debug, Clone, Args)]
@@ -108,7 +108,9 @@ impl Under {
         let policy = match known {
             Some(known) => known,
             None => {
-                let alone = self.promoter.map(|promoter| Rules { promoter, ..Rules::default() });
+                let alone = self
+                    .promoter
+                    .map(|promoter| Rules::new(AutopilotSettings::default(), Policy::default(), promoter));
                 let rules: Rules = changed(alone.as_ref().unwrap_or(&recorded), &self.changes.1)?;
                 (recorded, rules.promoter())
             }

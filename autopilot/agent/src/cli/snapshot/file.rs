@@ -3,11 +3,13 @@
 use std::fs::File;
 use std::path::Path;
 
+use autopilot_node::Application;
+
 use super::watched::{Moved, Moving};
-use crate::archive::Meta;
-use crate::archive::unpack::unpack;
 use crate::cli::outcome::VerbError;
-use crate::kv::archived::{Contents, count};
+use crate::kv::archived::{Contents, Share, count};
+use autopilot_node::backup::Meta;
+use autopilot_node::backup::unpack;
 
 pub(super) fn open(path: &Path) -> Result<File, VerbError> {
     File::open(path).map_err(|error| VerbError::Input { what: path.display().to_string(), error })
@@ -20,6 +22,13 @@ pub(super) fn read(
     moved: &Moved,
     group: impl Fn(&str) -> Option<String>,
 ) -> Result<(Meta, Contents), VerbError> {
-    let read = unpack(Moving::new(file, moved), |_, state| count(state, group));
+    let read = unpack(Moving::new(file, moved), |meta, state| {
+        if meta.application() == Application::AGENT {
+            return count(state, group);
+        }
+        // Only that application can decode its state. The checksums are verified all the same.
+        let kinds = [("ApplicationState", Share { count: 1, bytes: meta.size })].into();
+        Ok(Contents { kinds, ..Contents::default() })
+    });
     read.map_err(|error| VerbError::Snapshot { file: path.display().to_string(), error })
 }

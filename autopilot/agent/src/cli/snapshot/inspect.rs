@@ -10,11 +10,11 @@ use serde_json::json;
 
 use super::file::{open, read};
 use super::watched::{size, watched};
-use crate::archive::Meta;
 use crate::cli::args::FormatArgs;
 use crate::cli::outcome::{Format, Outcome, VerbError};
 use crate::cli::render::{self, Palette, Table};
 use crate::kv::archived::{Contents, Share};
+use autopilot_node::backup::Meta;
 
 /// Arguments of `snapshot inspect`.
 #[derive(Debug, Clone, Args)]

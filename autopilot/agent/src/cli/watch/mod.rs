@@ -1,7 +1,7 @@
 //! `autopilot watch`: autopilot beside a cluster of another engine.
 
 mod args;
-mod figures;
+mod metrics;
 mod picture;
 mod screen;
 
@@ -15,9 +15,9 @@ use autopilot_etcd::{EtcdCluster, Report, Watcher};
 use clap::Subcommand;
 use tokio::net::TcpListener;
 
+use self::metrics::WatchMetrics;
 use crate::dev::interrupt::Interrupt;
 use args::EtcdArgs;
-use figures::Figures;
 use picture::Picture;
 use screen::Screen;
 
@@ -48,9 +48,10 @@ fn watch(args: &EtcdArgs) -> anyhow::Result<ExitCode> {
     let stall_wait = settings.config.stall_timeout().unwrap_or_default() + pause * 4;
     let mut watcher = Watcher::new(EtcdCluster::new(args.options(&settings)?)?, settings);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    let mut metrics = WatchMetrics::default();
     if let Some(address) = args.metrics_addr {
         let listener = runtime.block_on(TcpListener::bind(address));
-        runtime.spawn(figures::serve(listener.with_context(|| format!("cannot listen on {address}"))?));
+        runtime.spawn(metrics.serve(listener.with_context(|| format!("cannot listen on {address}"))?));
     }
     let interrupt = Interrupt::listen()?;
     let mut look = runtime.block_on(watcher.look());
@@ -62,10 +63,10 @@ fn watch(args: &EtcdArgs) -> anyhow::Result<ExitCode> {
     }
     let mut screen = Screen::new(args.format.format, args.once);
     let ended = look.map(|first| {
-        let (mut look, mut figures) = (Ok(first), Figures::default());
+        let mut look = Ok(first);
         loop {
             let events = watcher.events();
-            figures.report(look.as_ref().ok(), &events);
+            metrics.report(look.as_ref().ok(), &events);
             let picture = Picture::new(&look, &events);
             // One that acts goes on when nobody reads its output any more.
             let unread = screen.show(&picture).is_err() && !args.act;

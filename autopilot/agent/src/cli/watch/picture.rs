@@ -4,10 +4,10 @@ use autopilot::{ClusterError, Event, EventKind, Plan, State};
 use autopilot_etcd::{Duty, Report};
 use serde::Serialize;
 
-use crate::api::Reason;
-use crate::api::autopilot::{AutopilotState, ServerState};
 use crate::cli::render::{Cell, Palette, Style, Table, clean};
 use crate::duration::{GoDuration, short};
+use autopilot_operator::api::Reason;
+use autopilot_operator::api::autopilot::{AutopilotState, ServerState};
 
 /// The agent's state of autopilot, and more keys.
 #[derive(Serialize)]

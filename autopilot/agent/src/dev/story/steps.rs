@@ -289,17 +289,18 @@ fn probation(seen: &Observation, id: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::Reason;
-    use crate::api::autopilot::{AutopilotState, ServerState};
+    use crate::tests::filled;
+    use autopilot_operator::api::Reason;
+    use autopilot_operator::api::autopilot::{AutopilotState, ServerState};
 
     fn member(name: &str, status: &str) -> ServerState {
-        ServerState { name: name.into(), status: status.into(), healthy: true, ..ServerState::default() }
+        filled!(ServerState { name: name.into(), status: status.into(), healthy: true })
     }
 
     fn seen(members: Vec<ServerState>) -> Observation {
         let leader = members.iter().find(|m| m.status == "leader").map_or(String::new(), |m| m.name.clone());
         let servers = members.into_iter().map(|member| (member.name.clone(), member)).collect();
-        let state = AutopilotState { healthy: true, leader, servers, ..AutopilotState::default() };
+        let state = filled!(AutopilotState { healthy: true, leader, servers });
         Observation { state: Some(state), ..Observation::default() }
     }
 
@@ -311,7 +312,7 @@ mod tests {
     #[test]
     fn what_is_missing_is_named() {
         let mut waiting = member("n2", "non-voter");
-        waiting.blocked_by = Some(Reason { code: "probation".into(), text: "2s left".into() });
+        waiting.blocked_by = Some(filled!(Reason { code: "probation".into(), text: "2s left".into() }));
         let mut sick = member("n1", "leader");
         sick.healthy = false;
         let check = |observation: &Observation, wanted, expected: &str| {
@@ -327,7 +328,7 @@ mod tests {
         check(&Observation { problem: Some("n1: gone".into()), ..Observation::default() }, 1, "n1: gone");
         assert_eq!(probation(&seen(vec![waiting.clone()]), "n2"), Some("2s left".to_owned()));
         assert_eq!(probation(&seen(vec![member("n2", "voter")]), "n2"), None);
-        waiting.blocked_by = Some(Reason { code: "no-contact".into(), text: "silent".into() });
+        waiting.blocked_by = Some(filled!(Reason { code: "no-contact".into(), text: "silent".into() }));
         assert_eq!(probation(&seen(vec![waiting]), "n2"), None);
     }
 }

@@ -110,17 +110,18 @@ fn voter_of_each(seen: &Observation) -> Result<Vec<String>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::autopilot::{AutopilotState, Zone};
+    use crate::tests::filled;
+    use autopilot_operator::api::autopilot::{AutopilotState, Zone};
 
     #[test]
     fn each_zone_needs_one_voter_and_a_standby() {
         let zone = |name: &str, voters: usize, servers: usize| {
             let ids = |count| (0..count).map(|number| format!("{name}{number}")).collect();
-            (name.to_owned(), Zone { servers: ids(servers), voters: ids(voters), ..Zone::default() })
+            (name.to_owned(), filled!(Zone { servers: ids(servers), voters: ids(voters) }))
         };
         let check = |healthy, zones: &[(String, Zone)], expected: Result<&[&str], &str>| {
             let redundancy_zones = zones.iter().cloned().collect();
-            let state = AutopilotState { healthy, redundancy_zones, ..AutopilotState::default() };
+            let state = filled!(AutopilotState { healthy, redundancy_zones });
             let found = voter_of_each(&Observation { state: Some(state), ..Observation::default() });
             let expected = expected.map(|ids| ids.iter().map(|id| (*id).to_owned()).collect());
             assert_eq!(found, expected.map_err(str::to_owned));

@@ -1,0 +1,79 @@
+//! Compares `Node::propose` with `Raft::propose` on one cluster of three nodes with real sockets and disks.
+
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a benchmark reads the clock")]
+
+use std::time::{Duration, Instant};
+
+use autopilot_node::testing::TestCluster;
+use autopilot_node::{Node, Replicated};
+use tokio::task::JoinSet;
+
+const CLIENTS: usize = 64;
+const ROUNDS: usize = 7;
+const ROUND: Duration = Duration::from_secs(1);
+
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+struct Counter(u64);
+
+impl Replicated for Counter {
+    type Command = u64;
+    type Response = u64;
+
+    fn apply(&mut self, amount: u64) -> u64 {
+        self.0 += amount;
+        self.0
+    }
+}
+
+/// Returns the commits per second, through `Raft::propose` if `bare` is set.
+async fn measure(node: &Node<Counter>, bare: bool) -> f64 {
+    let (start, mut clients) = (Instant::now(), JoinSet::new());
+    for _ in 0..CLIENTS {
+        let node = node.clone();
+        clients.spawn(async move {
+            let mut commits = 0_u32;
+            while start.elapsed() < ROUND {
+                if bare {
+                    // The number 1 in MessagePack.
+                    node.raft().propose(&[1_u8][..]).await.expect("committed");
+                } else {
+                    node.propose(&1).await.expect("committed");
+                }
+                commits += 1;
+            }
+            commits
+        });
+    }
+    f64::from(clients.join_all().await.into_iter().sum::<u32>()) / start.elapsed().as_secs_f64()
+}
+
+#[tokio::main]
+async fn main() {
+    let cluster = TestCluster::start(3, || Node::builder("counter", Counter::default())).await;
+    let leader = cluster.leader().await;
+    let (leader, follower) = (cluster.node(leader), cluster.node((leader + 1) % 3));
+    let mut rounds = Vec::new();
+    for _ in 0..ROUNDS {
+        rounds.push([
+            measure(leader, true).await,
+            measure(leader, false).await,
+            measure(follower, false).await,
+        ]);
+    }
+    let median = |value: &dyn Fn(&[f64; 3]) -> f64| {
+        let mut values: Vec<f64> = rounds.iter().map(value).collect();
+        values.sort_by(f64::total_cmp);
+        values[ROUNDS / 2]
+    };
+    for (way, name) in ["Raft::propose", "Node::propose on the leader", "Node::propose on a follower"]
+        .into_iter()
+        .enumerate()
+    {
+        println!(
+            "{name:<28} {:>8.0} commits/s {:>5.2} x",
+            median(&|round| round[way]),
+            median(&|round| round[way] / round[0])
+        );
+    }
+    cluster.shutdown().await;
+}

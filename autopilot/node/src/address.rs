@@ -1,0 +1,291 @@
+//! Addresses as people write them: `10.0.0.1`, `server-1:8301`, `http://10.0.0.1:8500`, `::1`, lists of them.
+//!
+//! What is clear is completed to `host:port`. What is not is refused before anything is done with it, for a wrong address is
+//! else looked up for ever as the name of a host.
+
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use thiserror::Error;
+
+use autopilot_operator::typed::plain;
+
+/// The advertised addresses of a server. For port 0 in the configuration, they show the port that was bound.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Addresses {
+    /// HTTP.
+    pub http: SocketAddr,
+    /// Raft over TCP.
+    pub raft: SocketAddr,
+    /// Gossip over UDP.
+    pub gossip: SocketAddr,
+}
+
+/// Where Raft listens unless told otherwise.
+pub const RAFT_PORT: u16 = 8300;
+/// Where gossip does.
+pub const GOSSIP_PORT: u16 = 8301;
+/// Where HTTP does.
+pub const HTTP_PORT: u16 = 8500;
+
+/// What is wrong with an address, as a clause that follows it. Nothing was done with it.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum AddressError {
+    /// There is no text.
+    #[error("it is empty")]
+    Empty,
+    /// There is a port only.
+    #[error("it has no host")]
+    NoHost,
+    /// No name or IP address looks like that.
+    #[error("{0:?} is neither a host name nor an IP address")]
+    Host(String),
+    /// The port is none.
+    #[error("{0:?} is not a port, a number up to 65535")]
+    Port(String),
+    /// There is a path, a user or the like.
+    #[error("it has more than a host and a port")]
+    More,
+    /// An IPv6 address without brackets ends with what may be a port.
+    #[error("it may mean {0} or {1}")]
+    TwoMeanings(String, String),
+    /// A server listens at IP addresses.
+    #[error("a server needs the IP address in the place of a name")]
+    Name,
+    /// There is a port where none belongs.
+    #[error("the port does not belong here")]
+    IpOnly,
+    /// The URL of the HTTP API, where gossip is meant.
+    #[error("that is where HTTP is answered, and the port for gossip is needed, mostly {GOSSIP_PORT}")]
+    HttpUrl,
+}
+
+/// A host, with what was said beside it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Address {
+    /// What stands before `://`, in lower case.
+    pub scheme: Option<String>,
+    /// A name or an IP address, an IPv6 address without its brackets.
+    pub host: String,
+    /// The port, if there is one.
+    pub port: Option<u16>,
+}
+
+impl Address {
+    /// Reads one address. `usual` is the port that is most likely meant.
+    ///
+    /// # Errors
+    /// See [`AddressError`].
+    pub fn parse(text: &str, usual: u16) -> Result<Self, AddressError> {
+        let text = plain(text);
+        let (scheme, rest) = match text.split_once("://") {
+            Some((scheme, rest)) => (Some(scheme.to_lowercase()), rest),
+            None => (None, text),
+        };
+        let rest = rest.strip_suffix('/').unwrap_or(rest);
+        if rest.is_empty() {
+            return Err(if text.is_empty() { AddressError::Empty } else { AddressError::NoHost });
+        }
+        if rest.contains(|c: char| "/?#@=,;\"'".contains(c) || c.is_whitespace() || c.is_control()) {
+            return Err(AddressError::More);
+        }
+        let (host, port) = host_and_port(rest, usual)?;
+        Ok(Self { scheme, host: host.to_owned(), port })
+    }
+
+    /// `host:port`, ready to be looked up.
+    #[must_use]
+    pub fn with_port(&self, otherwise: u16) -> String {
+        let (host, port) = (&self.host, self.port.unwrap_or(otherwise));
+        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+    }
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.port {
+            Some(port) => f.write_str(&self.with_port(port)),
+            None if self.host.contains(':') => write!(f, "[{}]", self.host),
+            None => f.write_str(&self.host),
+        }
+    }
+}
+
+fn host_and_port(text: &str, usual: u16) -> Result<(&str, Option<u16>), AddressError> {
+    if let Some(rest) = text.strip_prefix('[') {
+        let (host, port) = rest.split_once(']').ok_or_else(|| AddressError::Host(text.to_owned()))?;
+        // A link-local address needs the number of an interface.
+        let (ip, scope) = host.split_once('%').unwrap_or((host, "0"));
+        if !is_v6(ip) || scope.parse::<u32>().is_err() {
+            return Err(AddressError::Host(host.to_owned()));
+        }
+        return match port {
+            "" => Ok((host, None)),
+            _ => Ok((host, Some(port_of(port.strip_prefix(':').unwrap_or(port))?))),
+        };
+    }
+    let Some((host, port)) = text.rsplit_once(':') else {
+        return if text.parse::<u16>().is_ok() { Err(AddressError::NoHost) } else { name(text, None) };
+    };
+    if is_v6(text) {
+        return match port.parse::<u16>() {
+            Ok(port) if is_v6(host) && port == usual => Ok((host, Some(port))),
+            Ok(_) if is_v6(host) && port.len() > 3 => {
+                Err(AddressError::TwoMeanings(format!("[{host}]:{port}"), format!("[{text}]:{usual}")))
+            }
+            _ => Ok((text, None)),
+        };
+    }
+    let port = port_of(port)?;
+    if is_v6(host) { Ok((host, Some(port))) } else { name(host, Some(port)) }
+}
+
+fn is_v6(text: &str) -> bool {
+    text.parse::<Ipv6Addr>().is_ok()
+}
+
+fn port_of(text: &str) -> Result<u16, AddressError> {
+    text.parse().map_err(|_| AddressError::Port(text.to_owned()))
+}
+
+/// A name, or an IPv4 address. What ends with a number is no name, so it is a mistyped address.
+fn name(host: &str, port: Option<u16>) -> Result<(&str, Option<u16>), AddressError> {
+    if host.is_empty() {
+        return Err(AddressError::NoHost);
+    }
+    let fits = |c: char| c.is_alphanumeric() || "-_.".contains(c);
+    let last = host.trim_end_matches('.').rsplit('.').next().unwrap_or_default();
+    let is_ip = last.chars().all(|c| c.is_ascii_digit());
+    if !host.chars().all(fits) || (is_ip && host.parse::<Ipv4Addr>().is_err()) {
+        return Err(AddressError::Host(host.to_owned()));
+    }
+    Ok((host, port))
+}
+
+/// The gossip addresses in a text, each as `host:port`, at least one. Commas, semicolons and blanks are between them.
+///
+/// # Errors
+/// The first that is none, and what is wrong with it.
+pub fn gossip(text: &str) -> Result<Vec<String>, (String, AddressError)> {
+    let parts = plain(text).split(|c: char| c == ',' || c == ';' || c.is_whitespace());
+    let targets = parts.filter(|part| !part.is_empty()).map(|part| {
+        let address = Address::parse(part, GOSSIP_PORT).map_err(|error| (part.to_owned(), error))?;
+        match address.scheme {
+            Some(_) if address.port == Some(HTTP_PORT) => Err((part.to_owned(), AddressError::HttpUrl)),
+            _ => Ok(address.with_port(GOSSIP_PORT)),
+        }
+    });
+    let targets = targets.collect::<Result<Vec<_>, _>>()?;
+    if targets.is_empty() { Err((text.to_owned(), AddressError::Empty)) } else { Ok(targets) }
+}
+
+/// An address to listen at.
+///
+/// # Errors
+/// See [`AddressError`].
+pub fn listen(text: &str, usual: u16) -> Result<SocketAddr, AddressError> {
+    if let Ok(address) = plain(text).parse() {
+        return Ok(address);
+    }
+    let address = Address::parse(text, usual)?;
+    Ok(SocketAddr::new(ip_of(&address.host)?, address.port.unwrap_or(usual)))
+}
+
+/// An IP address alone.
+///
+/// # Errors
+/// See [`AddressError`].
+pub fn ip(text: &str) -> Result<IpAddr, AddressError> {
+    if let Ok(ip) = plain(text).parse() {
+        return Ok(ip);
+    }
+    let address = Address::parse(text, 0)?;
+    if address.port.is_some() { Err(AddressError::IpOnly) } else { ip_of(&address.host) }
+}
+
+fn ip_of(host: &str) -> Result<IpAddr, AddressError> {
+    match host.parse() {
+        Ok(ip) => Ok(ip),
+        Err(_) if host.eq_ignore_ascii_case("localhost") => Ok(Ipv4Addr::LOCALHOST.into()),
+        Err(_) => Err(AddressError::Name),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_clear_is_completed() {
+        for (text, expected) in [
+            ("10.0.0.2:8401", "10.0.0.2:8401"),
+            ("10.0.0.2", "10.0.0.2:8301"),
+            ("server-1.example", "server-1.example:8301"),
+            ("http://10.0.0.2:8301", "10.0.0.2:8301"),
+            ("HTTP://10.0.0.2/", "10.0.0.2:8301"),
+            ("tcp://10.0.0.2:9", "10.0.0.2:9"),
+            ("::1", "[::1]:8301"),
+            ("[::1]", "[::1]:8301"),
+            ("[::1]:9", "[::1]:9"),
+            ("::1:8301", "[::1]:8301"),
+            ("fd00::10:1", "[fd00::10:1]:8301"),
+            ("fd00:1:2:3:4:5:6:7:8401", "[fd00:1:2:3:4:5:6:7]:8401"),
+            ("[fe80::1%3]:8301", "[fe80::1%3]:8301"),
+            ("\"10.0.0.2:8301\"\r\n", "10.0.0.2:8301"),
+        ] {
+            assert_eq!(gossip(text), Ok(vec![expected.to_owned()]), "{text}");
+        }
+    }
+
+    #[test]
+    fn lists_are_split() {
+        for text in ["a:1,b", "a:1 b", " a:1, b,", "a:1;b\r\n", "\"a:1, b\"", "a:1,\"b\""] {
+            assert_eq!(gossip(text), Ok(vec!["a:1".to_owned(), "b:8301".to_owned()]), "{text}");
+        }
+    }
+
+    #[test]
+    fn what_is_not_clear_is_refused() {
+        for (text, said) in [
+            ("", "empty"),
+            (" , ", "empty"),
+            ("8301", "no host"),
+            (":8301", "no host"),
+            ("http://", "no host"),
+            ("10.0.0.256", "neither"),
+            ("10.0.0:8301", "neither"),
+            ("a:b:8301", "neither"),
+            ("[a]:8301", "neither"),
+            ("[::1", "neither"),
+            ("a_b!:1", "neither"),
+            ("a:port", "\"port\" is not a port"),
+            ("a:99999", "not a port"),
+            ("a:", "not a port"),
+            ("http://a:8301/v1", "more than"),
+            ("provider=aws tag_key=x", "more than"),
+            ("http://10.0.0.2:8500", "8301"),
+            ("fd00::5:1234", "[fd00::5]:1234 or [fd00::5:1234]:8301"),
+        ] {
+            let (_, error) = gossip(text).expect_err(text);
+            assert!(error.to_string().contains(said), "{text}: {error}");
+        }
+    }
+
+    #[test]
+    fn servers_listen_at_ip_addresses() {
+        let listens = |text: &str| listen(text, HTTP_PORT).map(|address| address.to_string());
+        for (text, expected) in [
+            ("127.0.0.1:0", "127.0.0.1:0"),
+            ("10.0.0.1", "10.0.0.1:8500"),
+            ("http://10.0.0.1:80", "10.0.0.1:80"),
+            ("localhost", "127.0.0.1:8500"),
+            ("::", "[::]:8500"),
+        ] {
+            assert_eq!(listens(text).as_deref(), Ok(expected), "{text}");
+        }
+        assert_eq!(listens("server-1"), Err(AddressError::Name));
+        assert_eq!(ip("[::1]\r").map(|ip| ip.to_string()).as_deref(), Ok("::1"));
+        assert_eq!(ip("10.0.0.1:8300"), Err(AddressError::IpOnly));
+    }
+}

@@ -1,0 +1,244 @@
+//! `/v1/snapshot`: the state of the cluster as an archive, and an archive as the state of the cluster.
+//!
+//! Both pass through a piece at a time. What comes is unpacked into a nameless file beside this server's data, and only once it
+//! has proven whole does Raft hear of it.
+
+use std::fs::File;
+use std::io::{self, BufWriter, Cursor, Read, Seek};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use autopilot_operator::Operator;
+use autopilot_operator::clock::unix_ms;
+use autopilot_operator::http::{
+    ApiError, Call, DRAIN_BYTES_MAX, Endpoint, Permission, Place, Reply, Routes, Source,
+};
+use axum::body::Body;
+use axum::http::Method;
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use raft::core::SnapshotMeta;
+use raft::transport::SnapshotState;
+use raft::{Configuration, EntryId, LogIndex, Raft, RestoreError, SnapshotError, Term};
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+
+use super::pack::Packer;
+use super::{ArchiveError, Meta, unpack};
+use crate::application::Application;
+use crate::control::{ControlStore, StagedBackup};
+use crate::disk::DiskGuard;
+use crate::membership::{Membership, earlier_version};
+use crate::peer_client::hops;
+use crate::read::{self, with_freshness, with_source};
+
+/// How long a client may send nothing in the middle of an archive.
+const SILENT_MAX: Duration = Duration::from_secs(30);
+/// How long the leader may take for a restore that this server handed on.
+const HANDED_ON_MAX: Duration = Duration::from_secs(6 * 3600);
+/// How long to wait until the leader can begin, and between two attempts.
+const BEGIN_WITHIN: Duration = Duration::from_secs(10);
+const BEGIN_PAUSE: Duration = Duration::from_millis(100);
+/// Where an archive is unpacked; never seen unless the process dies just then.
+const UNPACKED_FILE: &str = "restore.tmp";
+
+pub(crate) struct Backups {
+    pub(crate) application: Application,
+    pub(crate) membership: Arc<Membership>,
+    pub(crate) disk: Arc<DiskGuard>,
+    pub(crate) operator: Arc<Operator>,
+    /// One permit, held during a restore.
+    pub(crate) restoring: Arc<Semaphore>,
+}
+
+impl Backups {
+    pub(crate) fn endpoints(self) -> Vec<Endpoint> {
+        Routes::new(Arc::new(self))
+            .route(Method::GET, "/v1/snapshot", Place::LeaderUnlessStale, Permission::Everything, save)
+            .route(Method::PUT, "/v1/snapshot", Place::Local, Permission::Everything, restore)
+            .body_limit(None)
+            .finish()
+    }
+}
+
+impl Source for Packer<SnapshotState> {
+    fn write(&mut self, out: &mut Vec<u8>) -> io::Result<bool> {
+        Self::write(self, out)
+    }
+}
+
+/// Gives everything that is replicated, as it is now.
+async fn save(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let raft = &backups.membership.raft;
+    let wanted = call.params.consistency()?;
+    let ((), by) = read::read(raft, wanted, || Ok(())).await?;
+    let failed =
+        |error: &dyn std::fmt::Display| ApiError::Unavailable(format!("cannot take a snapshot: {error}"));
+    let last = match raft.snapshot().await {
+        Ok(meta) => meta.last,
+        Err(SnapshotError::NothingNew) => {
+            let metrics = raft.metrics();
+            let metrics = metrics.borrow();
+            EntryId { term: metrics.snapshot_term, index: metrics.snapshot_index }
+        }
+        Err(error) => return Err(failed(&error)),
+    };
+    let (meta, state) = raft.open_snapshot(last).await.map_err(|error| failed(&error))?;
+    let now = unix_ms();
+    let packer = Packer::new(&Meta::new(&meta, &backups.application, now), state, now / 1000)
+        .map_err(|error| failed(&error))?;
+    let reply = Reply::streamed("application/x-gzip", packer)?.with_header("x-consul-index", last.index);
+    Ok(with_source(with_freshness(raft, reply), wanted, by))
+}
+
+/// Replaces the keys and the autopilot configuration of the cluster. Members, orders and tombstones stay.
+async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let Backups { application, membership, disk, operator, restoring } = &*backups;
+    let Some(body) = call.take_upload() else {
+        return Err(ApiError::BadRequest("there is no snapshot in the request".to_owned()));
+    };
+    match membership.leader.find_leader().await? {
+        // What was sent is gone, so there is one attempt.
+        Some(leader) if hops(&call) == 0 => {
+            return membership.leader.forward(&leader, &call, body, HANDED_ON_MAX).await;
+        }
+        Some(_) => return Err(ApiError::NoLeader),
+        None => {}
+    }
+    // It counts as busy for as long as something of it is on the disk.
+    let only = disk.check().and_then(|()| {
+        let busy = |_| ApiError::Busy("another snapshot is being restored; nothing was changed".to_owned());
+        Arc::clone(restoring).try_acquire_owned().map_err(busy)
+    });
+    let (store, name) = (Arc::clone(&membership.control.store), application.name.clone());
+    let path = membership.config.data_dir.join(UNPACKED_FILE);
+    let mut upload = Upload { body, piece: Bytes::new(), runtime: Handle::current() };
+    let unpacked = tokio::task::spawn_blocking(move || {
+        let unpacked = only.and_then(|only| Ok((only, receive(&mut upload, &path, &*store, &name)?)));
+        if unpacked.is_err() {
+            // Else the client gets to read of a broken pipe, and not why.
+            let _ = io::copy(&mut upload.take(DRAIN_BYTES_MAX as u64), &mut io::sink());
+        }
+        unpacked
+    });
+    let unpacked = unpacked.await.map_err(|error| ApiError::Failed(error.to_string()))?;
+    let (_only, (meta, staged, file)) = unpacked?;
+    if staged.control.policy.is_some()
+        && let Some(obstacle) = earlier_version::in_the_way(membership)
+    {
+        return Err(ApiError::Conflict(format!("there is a policy in the snapshot: {obstacle}")));
+    }
+
+    let frame = staged.frame(&membership.control.state()).map_err(not_written)?;
+    let by = call.actor()?;
+    let restored = begin(&membership.raft, &meta, file, frame).await?;
+    let what = if application.is_agent() { "keys" } else { "state" };
+    operator.audit("restored", &by, &format!("{what} and configuration replaced by snapshot {}", meta.id));
+    tracing::warn!(snapshot = %meta.id, index = %restored.index, "restored a snapshot: its {what} and configuration replace those of the cluster");
+    Ok(Reply::empty())
+}
+
+/// Has Raft restore the state in a file. That is refused while members change, which passes.
+async fn begin(
+    raft: &Raft,
+    meta: &Meta,
+    mut file: File,
+    (prefix, suffix): (Vec<u8>, Vec<u8>),
+) -> Result<EntryId, ApiError> {
+    let since = Instant::now();
+    let size = file.stream_position().map_err(not_written)? + (prefix.len() + suffix.len()) as u64;
+    let of_origin = SnapshotMeta {
+        last: EntryId { term: Term(meta.term), index: LogIndex(meta.index) },
+        configuration: Configuration::default(),
+        configuration_index: LogIndex::ZERO,
+        size,
+    };
+    loop {
+        file.rewind().map_err(not_written)?;
+        let staged = file.try_clone().map_err(not_written)?;
+        let state = Cursor::new(prefix.clone()).chain(staged).chain(Cursor::new(suffix.clone()));
+        match raft.restore(of_origin.clone(), state).await {
+            Err(RestoreError::NotReady | RestoreError::ChangeInProgress { .. })
+                if since.elapsed() < BEGIN_WITHIN =>
+            {
+                tokio::time::sleep(BEGIN_PAUSE).await;
+            }
+            restored => return restored.map_err(not_restored),
+        }
+    }
+}
+
+fn refused(error: ArchiveError) -> ApiError {
+    match error {
+        ArchiveError::Write(error) => not_written(error),
+        error => ApiError::BadRequest(format!("nothing was restored: {error}")),
+    }
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "as map_err gives it")]
+fn not_written(error: io::Error) -> ApiError {
+    let text = format!("nothing was restored: the leader cannot write the snapshot to its disk: {error}");
+    if error.kind() == io::ErrorKind::StorageFull { ApiError::DiskFull(text) } else { ApiError::Failed(text) }
+}
+
+fn not_restored(error: RestoreError) -> ApiError {
+    match error {
+        RestoreError::NotLeader { .. } => ApiError::NoLeader,
+        RestoreError::OutcomeUnknown => ApiError::OutcomeUnknown(error.to_string()),
+        error => ApiError::Unavailable(format!("nothing was restored: {error}")),
+    }
+}
+
+/// Verifies an archive and stages its snapshot in a file.
+fn receive(
+    upload: &mut Upload,
+    path: &Path,
+    store: &dyn ControlStore,
+    application: &str,
+) -> Result<(Meta, StagedBackup, File), ApiError> {
+    let mut file = BufWriter::new(nameless(path).map_err(not_written)?);
+    let stage = |meta: &Meta, state: &mut dyn Read| {
+        (meta.application() == application).then(|| store.stage_backup(state, &mut file)).transpose()
+    };
+    let (meta, staged) = unpack(upload, stage).map_err(refused)?;
+    let staged = staged.ok_or_else(|| {
+        ApiError::BadRequest(format!(
+            "nothing was restored: this is a snapshot of the application {:?}, and this cluster runs {application:?}",
+            meta.application()
+        ))
+    })?;
+    Ok((meta, staged, file.into_inner().map_err(|error| not_written(error.into_error()))?))
+}
+
+/// A file that is gone with the last who has it open, whatever happens to this process.
+fn nameless(path: &Path) -> io::Result<File> {
+    let file = File::options().read(true).write(true).create(true).truncate(true).open(path)?;
+    std::fs::remove_file(path)?;
+    Ok(file)
+}
+
+/// A body, read from blocking code.
+struct Upload {
+    body: Body,
+    /// What has come and is not read yet.
+    piece: Bytes,
+    runtime: Handle,
+}
+
+impl Read for Upload {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        while self.piece.is_empty() {
+            let next = async { tokio::time::timeout(SILENT_MAX, self.body.frame()).await };
+            match self.runtime.block_on(next)? {
+                None => return Ok(0),
+                Some(frame) => {
+                    self.piece = frame.map_err(io::Error::other)?.into_data().unwrap_or_default();
+                }
+            }
+        }
+        let piece = self.piece.split_to(self.piece.len().min(out.len()));
+        out[..piece.len()].copy_from_slice(&piece);
+        Ok(piece.len())
+    }
+}

@@ -1,0 +1,105 @@
+//! Backup archives.
+//!
+//! An archive is a gzipped tar file, as Consul's is, with three files in this order: `meta.json`, `state.bin` (a snapshot)
+//! and `SHA256SUMS`. It is written and read as a stream. `meta.json` names the application that made it.
+
+pub(crate) mod endpoints;
+
+mod pack;
+mod unpack;
+
+use raft::Suffrage;
+use raft::core::SnapshotMeta;
+use serde::{Deserialize, Serialize};
+
+pub use self::unpack::{ArchiveError, unpack};
+use crate::application::Application;
+
+const META: &str = "meta.json";
+const STATE: &str = "state.bin";
+const SUMS: &str = "SHA256SUMS";
+
+/// The product in `meta.json`. Other applications than the agent append a slash and their name.
+const PRODUCT: &str = "autopilot";
+
+/// What an archive says of its state. The keys up to `Size` are those of hashicorp/raft, as in Consul's archives.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Meta {
+    /// The format version.
+    pub version: u64,
+    /// A unique name.
+    #[serde(rename = "ID")]
+    pub id: String,
+    /// The index of the last entry that the state includes.
+    pub index: u64,
+    /// The term of that entry.
+    pub term: u64,
+    /// The members at that time. A restore leaves those of today.
+    #[serde(default)]
+    configuration: Members,
+    #[serde(default)]
+    configuration_index: u64,
+    /// Bytes of state.
+    pub size: u64,
+    /// Whose state it is; nobody's where another program made the archive.
+    #[serde(default)]
+    product: String,
+    /// The version of the program that made it.
+    #[serde(default)]
+    program_version: String,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct Members {
+    servers: Vec<Member>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct Member {
+    suffrage: u8,
+    #[serde(rename = "ID")]
+    id: String,
+    address: String,
+}
+
+impl Meta {
+    /// Returns the name of the application that made the archive; empty for another product's.
+    #[must_use]
+    pub fn application(&self) -> &str {
+        match self.product.strip_prefix(PRODUCT) {
+            Some("") => Application::AGENT,
+            rest => rest.and_then(|rest| rest.strip_prefix('/')).unwrap_or_default(),
+        }
+    }
+
+    /// Describes a snapshot that is archived now.
+    fn new(snapshot: &SnapshotMeta, application: &Application, unix_ms: u64) -> Self {
+        let (index, term) = (snapshot.last.index.0, snapshot.last.term.0);
+        let servers = snapshot.configuration.servers().iter().map(|server| Member {
+            suffrage: u8::from(server.suffrage == Suffrage::Nonvoter),
+            id: server.id.to_string(),
+            address: server.address.to_string(),
+        });
+        Self {
+            version: 1,
+            id: format!("{term}-{index}-{unix_ms}"),
+            index,
+            term,
+            configuration: Members { servers: servers.collect() },
+            configuration_index: snapshot.configuration_index.0,
+            size: snapshot.size,
+            product: if application.is_agent() {
+                PRODUCT.to_owned()
+            } else {
+                format!("{PRODUCT}/{}", application.name)
+            },
+            program_version: application.version.clone(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,166 @@
+//! Reads an archive a piece at a time, and tells at its end whether it is whole.
+
+use std::io::{self, BufRead, BufReader, Read};
+use std::path::Path;
+
+use flate2::bufread::GzDecoder;
+use ring::digest::{Context, SHA256};
+use tar::{Archive, Entry};
+use thiserror::Error;
+
+use super::pack::hex;
+use super::{META, Meta, STATE, SUMS};
+use crate::control::StateError;
+
+/// The first bytes of whatever gzip wrote.
+const GZIP: [u8; 2] = [0x1f, 0x8b];
+/// The largest `meta.json` and `SHA256SUMS`: a thousand members fit.
+const TEXT_BYTES_MAX: u64 = 1 << 20;
+
+/// Why an archive is not taken.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "the messages explain the variants")]
+pub enum ArchiveError {
+    #[error(
+        "this is no snapshot: it is not compressed with gzip, as archives of \"autopilot snapshot save\" are"
+    )]
+    NoArchive,
+    #[error("the snapshot is damaged or cut off: {0}; take another copy")]
+    Damaged(String),
+    #[error(
+        "this is a snapshot of Consul or another program, whose state means nothing here; \
+         take its keys over with \"consul kv export\" and \"autopilot kv import\""
+    )]
+    Foreign,
+    #[error(
+        "the snapshot is whole, but not for this version, and was made by {by}: {why}; use that version or a newer one"
+    )]
+    Unknown { by: String, why: String },
+    /// Not the archive's fault.
+    #[error("the state of the snapshot cannot be written: {0}")]
+    Write(io::Error),
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "as map_err gives it")]
+fn damaged(error: impl ToString) -> ArchiveError {
+    ArchiveError::Damaged(error.to_string())
+}
+
+/// Reads an archive to its end and passes its state to `take`. The state is verified only afterwards, so `take` must not
+/// act on it.
+///
+/// # Errors
+/// See [`ArchiveError`].
+pub fn unpack<T>(
+    archive: impl Read,
+    take: impl FnOnce(&Meta, &mut dyn Read) -> Result<T, StateError>,
+) -> Result<(Meta, T), ArchiveError> {
+    let mut archive = BufReader::new(archive);
+    let begins = archive.fill_buf().map_err(damaged)?;
+    if !GZIP.starts_with(&begins[..begins.len().min(2)]) {
+        return Err(ArchiveError::NoArchive);
+    }
+    let mut archive = Archive::new(GzDecoder::new(archive));
+    let mut files = archive.entries().map_err(damaged)?;
+    let mut next = |name: &str| {
+        let file = files.next().ok_or_else(|| damaged(format!("it ends before {name}")))?.map_err(damaged)?;
+        let found = file.path().map_err(damaged)?.into_owned();
+        if found == Path::new(name) {
+            Ok(file)
+        } else {
+            Err(damaged(format!("{} stands where {name} belongs", found.display())))
+        }
+    };
+
+    let text = text(&mut next(META)?)?;
+    let meta: Meta = serde_json::from_slice(&text).map_err(|error| damaged(format!("{META}: {error}")))?;
+    if meta.application().is_empty() {
+        return Err(ArchiveError::Foreign);
+    }
+    let sum_of_meta = Summed::sum(&text);
+
+    let state = next(STATE)?;
+    if state.size() != meta.size {
+        return Err(damaged(format!("{} bytes of state stand where {} belong", state.size(), meta.size)));
+    }
+    let mut state = Summed { from: state, sum: Context::new(&SHA256) };
+    let taken = match take(&meta, &mut state) {
+        Err(StateError::Write(error)) => return Err(ArchiveError::Write(error)),
+        taken => taken,
+    };
+    // Only the sums can tell what is damaged from what is not understood.
+    io::copy(&mut state, &mut io::sink()).map_err(damaged)?;
+    let sum_of_state = hex(state.sum);
+
+    let sums = self::text(&mut next(SUMS)?)?;
+    check(&sums, &[(META, &sum_of_meta), (STATE, &sum_of_state)])?;
+    if files.next().is_some() {
+        return Err(damaged("there is more in it than belongs there"));
+    }
+    end(archive.into_inner())?;
+    match taken {
+        Ok(taken) => Ok((meta, taken)),
+        Err(StateError::Read(error) | StateError::Write(error)) => {
+            let by = format!("{} {}", meta.application(), meta.program_version);
+            Err(ArchiveError::Unknown { by, why: error.to_string() })
+        }
+    }
+}
+
+fn text(file: &mut Entry<'_, impl Read>) -> Result<Vec<u8>, ArchiveError> {
+    if file.size() > TEXT_BYTES_MAX {
+        return Err(damaged("a text in it is too long"));
+    }
+    let mut text = Vec::new();
+    file.read_to_end(&mut text).map_err(damaged)?;
+    Ok(text)
+}
+
+/// Each file is named once with its sum, in whatever order.
+fn check(sums: &[u8], files: &[(&str, &str)]) -> Result<(), ArchiveError> {
+    let sums = std::str::from_utf8(sums).map_err(damaged)?;
+    for (name, sum) in files {
+        if !sums.lines().any(|line| line.split_once("  ") == Some((sum, name))) {
+            return Err(damaged(format!("the checksum of {name} is another one")));
+        }
+    }
+    if sums.lines().count() == files.len() {
+        Ok(())
+    } else {
+        Err(damaged(format!("{SUMS} names other files")))
+    }
+}
+
+/// Gzip has a checksum of its own at the very end, and nothing may follow.
+fn end(mut rest: GzDecoder<impl BufRead>) -> Result<(), ArchiveError> {
+    io::copy(&mut rest, &mut io::sink()).map_err(damaged)?;
+    let mut more = [0; 1];
+    match rest.into_inner().read(&mut more) {
+        Ok(0) => Ok(()),
+        Ok(_) => Err(damaged("something follows its end")),
+        Err(error) => Err(damaged(error)),
+    }
+}
+
+/// Sums up what is read through it.
+struct Summed<R> {
+    from: R,
+    sum: Context,
+}
+
+impl Summed<()> {
+    fn sum(bytes: &[u8]) -> String {
+        let mut sum = Context::new(&SHA256);
+        sum.update(bytes);
+        hex(sum)
+    }
+}
+
+impl<R: Read> Read for Summed<R> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        let count = self.from.read(out)?;
+        self.sum.update(&out[..count]);
+        Ok(count)
+    }
+}

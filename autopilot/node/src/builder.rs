@@ -1,0 +1,238 @@
+//! Configures and starts a node.
+
+use std::fmt;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use autopilot::Promoter;
+use autopilot_operator::Metrics;
+use autopilot_operator::http::Endpoint;
+use axum::Router;
+use bytes::Bytes;
+use parking_lot::RwLock;
+use raft::StateMachine;
+
+use crate::application::Application;
+use crate::config::{AgentConfig, ConfigError, Setup};
+use crate::control::{ControlStore, MARK};
+use crate::machine::envelope::Envelope;
+use crate::machine::typed::{self, Replicated, Typed};
+use crate::machine::{CommandCheck, Controlled, Raw, SnapshotCheck};
+use crate::node::Node;
+use crate::proposer::Proposer;
+use crate::server::{self, Machine, Plan, StartError};
+
+type Open<S> = Box<dyn FnOnce(&Path, SnapshotCheck) -> io::Result<(Machine, Arc<RwLock<S>>)> + Send>;
+type WithNode<S, T> = Box<dyn FnOnce(Node<S>) -> T + Send>;
+
+/// Configures a [`Node`]. The defaults are those of `autopilot agent`.
+#[must_use]
+pub struct Builder<S> {
+    pub(crate) plan: Plan,
+    open: Open<S>,
+    is_controlled: bool,
+    check_command: CommandCheck,
+    check_snapshot: SnapshotCheck,
+    routes: Vec<WithNode<S, Router>>,
+    endpoints: Vec<WithNode<S, Vec<Endpoint>>>,
+    /// The first invalid argument, which [`Builder::start`] reports.
+    invalid: Option<ConfigError>,
+}
+
+fn enveloped(machine: impl StateMachine, check: SnapshotCheck) -> Machine {
+    let (envelope, store) = Envelope::new(Box::new(machine), check);
+    Machine { machine: Box::new(envelope), store: Arc::new(store), extensions: Bytes::from_static(MARK) }
+}
+
+impl<S: Replicated> Node<S> {
+    /// Begins a node for a state in memory. `initial` is the state before the first command, and must be the same on every
+    /// server.
+    ///
+    /// The name identifies the application and must never change: a node refuses the data directory, backups and servers of
+    /// an application with another name.
+    pub fn builder(name: &str, initial: S) -> Builder<S> {
+        let state = Arc::new(RwLock::new(initial));
+        let open = move |_: &Path, check| {
+            // Fails now, and not at the first snapshot.
+            typed::decode::<S>(&typed::encode(&*state.read())?)?;
+            Ok((enveloped(Typed(Arc::clone(&state)), check), state))
+        };
+        Builder {
+            check_command: Arc::new(|command| typed::decode::<S::Command>(command).map(drop)),
+            check_snapshot: Arc::new(|snapshot| typed::read::<S>(snapshot).map(drop)),
+            ..Builder::new(name, Box::new(open))
+        }
+    }
+}
+
+impl<R: Send + Sync + 'static> Node<Raw<R>> {
+    /// Begins a node for a byte-level state machine, which may be durable. See [`Node::builder`] for the name.
+    ///
+    /// `open` gets the data directory once it is locked, and may block. It returns the state machine and the handle that
+    /// [`Node::reader`] returns.
+    pub fn raw_builder<M: StateMachine>(
+        name: &str,
+        open: impl FnOnce(&Path) -> io::Result<(M, R)> + Send + 'static,
+    ) -> Builder<Raw<R>> {
+        let open = |data_dir: &Path, check| {
+            let (machine, reader) = open(data_dir)?;
+            Ok((enveloped(machine, check), Arc::new(RwLock::new(Raw(reader)))))
+        };
+        Builder::new(name, Box::new(open))
+    }
+}
+
+impl<R: ControlStore + Clone> Node<Controlled<R>> {
+    /// Begins a node for a state machine that applies [`ControlCommand`](crate::control::ControlCommand)s itself and so
+    /// keeps its own log and snapshot format, as the agent does. It has no sessions: propose with [`Node::raft`] in an
+    /// [`Endpoint`] that is served on the leader.
+    pub fn controlled_builder(name: &str, machine: impl StateMachine, reader: R) -> Builder<Controlled<R>> {
+        let machine =
+            Machine { machine: Box::new(machine), store: Arc::new(reader.clone()), extensions: Bytes::new() };
+        let open = |_: &Path, _| Ok((machine, Arc::new(RwLock::new(Controlled(reader)))));
+        Builder { is_controlled: true, ..Builder::new(name, Box::new(open)) }
+    }
+}
+
+impl<R> Builder<Raw<R>> {
+    /// Sets a check that the proposing server and the leader run before a command enters the log.
+    pub fn check_command(self, check: impl Fn(&[u8]) -> io::Result<()> + Send + Sync + 'static) -> Self {
+        Self { check_command: Arc::new(check), ..self }
+    }
+
+    /// Sets a check that the leader runs on the snapshot in a backup before any server restores it.
+    pub fn check_snapshot(
+        self,
+        check: impl Fn(&mut dyn Read) -> io::Result<()> + Send + Sync + 'static,
+    ) -> Self {
+        Self { check_snapshot: Arc::new(check), ..self }
+    }
+}
+
+impl<S: Send + Sync + 'static> Builder<S> {
+    fn new(name: &str, open: Open<S>) -> Self {
+        Self {
+            plan: Plan {
+                application: Application::new(name),
+                setup: AgentConfig::default().into(),
+                promoter: None,
+                logger: None,
+            },
+            open,
+            is_controlled: false,
+            check_command: Arc::new(|_| Ok(())),
+            check_snapshot: Arc::new(|_| Ok(())),
+            routes: Vec::new(),
+            endpoints: Vec::new(),
+            invalid: None,
+        }
+    }
+
+    /// Replaces all settings, including TLS and tokens. Call it before the methods that change single settings.
+    pub fn setup(mut self, setup: impl Into<Setup>) -> Self {
+        self.plan.setup = setup.into();
+        self
+    }
+
+    /// Changes any setting of [`AgentConfig`], such as the zone, the ports or the timeouts.
+    pub fn configure(mut self, change: impl FnOnce(&mut AgentConfig)) -> Self {
+        change(&mut self.plan.setup.config);
+        self
+    }
+
+    /// Sets the directory for the log, the snapshots and the server's identity.
+    pub fn data_dir(self, path: impl Into<PathBuf>) -> Self {
+        self.configure(|config| config.data_dir = path.into())
+    }
+
+    /// Sets the IP address on which the Raft, HTTP and gossip ports listen.
+    pub fn bind(mut self, ip: impl fmt::Display) -> Self {
+        let text = ip.to_string();
+        let Ok(ip) = text.parse() else {
+            self.invalid.get_or_insert(ConfigError::Value {
+                key: "bind",
+                message: format!("{text:?} is not an IP address"),
+            });
+            return self;
+        };
+        self.configure(|config| {
+            [&mut config.raft_addr, &mut config.http_addr, &mut config.gossip_addr]
+                .into_iter()
+                .for_each(|it| it.set_ip(ip));
+        })
+    }
+
+    /// Adds the gossip addresses of servers to join, each as `HOST` or `HOST:PORT`.
+    pub fn join(self, addresses: impl IntoIterator<Item = impl fmt::Display>) -> Self {
+        self.configure(|config| config.join.extend(addresses.into_iter().map(|address| address.to_string())))
+    }
+
+    /// Bootstraps a new cluster once this many servers with the same number see each other.
+    pub fn bootstrap_expect(self, servers: u32) -> Self {
+        self.configure(|config| config.bootstrap_expect = servers)
+    }
+
+    /// Sets the application's version, which the upgrade policies compare. The default is this library's.
+    pub fn version(mut self, version: impl Into<String>) -> Self {
+        self.plan.application.version = version.into();
+        self
+    }
+
+    /// Sets the promoter, in place of the policies that operators configure.
+    pub fn promoter(mut self, promoter: impl Promoter + 'static) -> Self {
+        self.plan.promoter = Some(Arc::new(promoter));
+        self
+    }
+
+    /// Adds routes to the HTTP port, behind the same TLS and tokens. They get the paths that the node does not serve.
+    ///
+    /// `GET` and `HEAD` need a token with a `read` or `write` prefix of the path without its leading slash. Other methods need
+    /// a `write` prefix.
+    pub fn routes(mut self, routes: impl FnOnce(Node<S>) -> Router + Send + 'static) -> Self {
+        self.routes.push(Box::new(routes));
+        self
+    }
+
+    /// Adds endpoints that choose their own permissions, and that the node can forward to the leader.
+    pub fn endpoints(mut self, endpoints: impl FnOnce(Node<S>) -> Vec<Endpoint> + Send + 'static) -> Self {
+        self.endpoints.push(Box::new(endpoints));
+        self
+    }
+
+    /// Starts the server. Its ports are then open, but it may not be in a cluster yet: see [`Node::ready`].
+    ///
+    /// # Errors
+    /// See [`StartError`].
+    ///
+    /// # Panics
+    /// If two routes or endpoints have the same method and path.
+    pub async fn start(self) -> Result<Node<S>, StartError> {
+        let Self { plan, open, is_controlled, check_command, check_snapshot, routes, endpoints, invalid } =
+            self;
+        invalid.map_or_else(|| plan.application.validate(is_controlled), Err)?;
+        let metrics = Metrics::new();
+        let starting =
+            Box::pin(server::start(plan, metrics.clone(), |data_dir| open(data_dir, check_snapshot)));
+        let (server, listener, state) = metrics.scope(starting).await?;
+        let (proposer, mut all) = Proposer::start(&server, check_command);
+        if is_controlled {
+            // Its state machine has no sessions, and no check for foreign commands.
+            all.clear();
+        }
+        let node = Node { server: Arc::new(server), proposer, state };
+        all.extend(endpoints.into_iter().flat_map(|endpoints| endpoints(node.clone())));
+        node.server.launch(
+            listener,
+            all,
+            routes.into_iter().map(|routes| routes(node.clone())).reduce(Router::merge),
+        );
+        Ok(node)
+    }
+}
+
+impl<S> fmt::Debug for Builder<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Builder").field("application", &self.plan.application).finish_non_exhaustive()
+    }
+}

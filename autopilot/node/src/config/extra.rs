@@ -1,0 +1,85 @@
+//! What a server is told beside [`AgentConfig`](super::AgentConfig) and [`Settings`](super::Settings), which have no room: programs may
+//! name every field of them.
+
+use serde::Deserialize;
+use toml::Spanned;
+use toml::de::{DeTable, DeValue};
+
+use super::error::ConfigError;
+use super::gossip::GossipSection;
+use super::security::{SecurityConfig, SecuritySections, TlsArgs};
+use crate::gossip::Keyring;
+use autopilot_operator::settings::Policy;
+
+/// The checked result.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ExtraConfig {
+    /// What a cluster that this server forms begins with.
+    pub(crate) policy: Policy,
+    /// The keys of gossip.
+    pub(crate) gossip: Keyring,
+    /// Certificates, tokens and limits.
+    pub(crate) security: SecurityConfig,
+}
+
+/// The arguments of `autopilot agent` that [`AgentArgs`](super::AgentArgs) does not have.
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "cli", derive(clap::Args))]
+pub(crate) struct ExtraArgs {
+    /// `[gossip]`
+    #[cfg_attr(feature = "cli", command(flatten))]
+    pub(super) gossip: GossipSection,
+    /// `[tls]`
+    #[cfg_attr(feature = "cli", command(flatten))]
+    pub(super) security: TlsArgs,
+}
+
+/// What else can stand in the file.
+#[derive(Debug, Default)]
+pub(super) struct ExtraFile {
+    pub(super) policy: PolicySection,
+    gossip: GossipSection,
+    pub(super) security: SecuritySections,
+}
+
+impl ExtraFile {
+    /// Takes its keys out of a file.
+    pub(super) fn take_out_of(file: &mut Spanned<DeTable<'_>>) -> Result<Self, toml::de::Error> {
+        let policy = PolicySection::take_out_of(file)?;
+        let gossip = GossipSection::take_out_of(file)?;
+        let security = SecuritySections::take_out_of(file)?;
+        Ok(Self { policy, gossip, security })
+    }
+
+    /// With the arguments over it, checked.
+    pub(super) fn with(self, args: &ExtraArgs) -> Result<ExtraConfig, ConfigError> {
+        Ok(ExtraConfig {
+            policy: self.policy.policy,
+            gossip: self.gossip.with(&args.gossip).keyring()?,
+            security: self.security.with(&args.security)?,
+        })
+    }
+}
+
+/// What `[autopilot]` can hold beside [`AutopilotSection`](super::AutopilotSection).
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct PolicySection {
+    pub(super) redundancy_zone_tag: Option<String>,
+    pub(super) disable_upgrade_migration: Option<bool>,
+    pub(super) upgrade_version_tag: Option<String>,
+    pub(super) policy: Policy,
+}
+
+impl PolicySection {
+    const KEYS: [&str; 4] =
+        ["redundancy_zone_tag", "disable_upgrade_migration", "upgrade_version_tag", "policy"];
+
+    fn take_out_of(file: &mut Spanned<DeTable<'_>>) -> Result<Self, toml::de::Error> {
+        let mut taken = DeTable::new();
+        if let Some(DeValue::Table(section)) = file.get_mut().get_mut("autopilot").map(Spanned::get_mut) {
+            taken.extend(Self::KEYS.iter().filter_map(|key| section.remove_entry(*key)));
+        }
+        Self::deserialize(toml::Deserializer::from(Spanned::new(file.span(), taken)))
+    }
+}

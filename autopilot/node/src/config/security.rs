@@ -1,0 +1,252 @@
+//! `[tls]`, `[[token]]` and `[limits]`: who gets in, and what he may do there.
+
+use std::path::{Path, PathBuf};
+
+use raft::transport::tls::rustls::pki_types::ServerName;
+use serde::Deserialize;
+use toml::Spanned;
+use toml::de::DeTable;
+
+use super::error::ConfigError;
+use crate::security::certificates::{SERVER_NAME, Section, TlsConfig, Unfit, refuse_public};
+use crate::security::limits::LimitsConfig;
+use crate::security::tokens::{ANONYMOUS, Hash, Rights, Secret, Token, Tokens};
+
+/// The longest name of a token, in bytes: each change carries it.
+const NAME_BYTES_MAX: usize = 64;
+
+/// The checked result. By default everything is open.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SecurityConfig {
+    pub(crate) tls: Option<TlsConfig>,
+    pub(crate) tokens: Tokens,
+    pub(crate) limits: LimitsConfig,
+}
+
+impl SecurityConfig {
+    /// Checks that a server that requires tokens can authenticate itself to its peers.
+    pub(crate) fn check_server_identity(&self, has_peers: bool) -> Result<(), ConfigError> {
+        if has_peers && self.tokens.is_enabled() && self.tls.is_none() && self.tokens.own.is_none() {
+            let message = "servers with tokens must authenticate each other, or they cannot bootstrap or leave; configure [tls], or add a server token with: autopilot token new servers --servers";
+            return wrong("token", message.to_owned());
+        }
+        Ok(())
+    }
+}
+
+/// The arguments for `[tls]`. Tokens are none: every user of a machine can read those.
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "cli", derive(clap::Args))]
+pub(crate) struct TlsArgs {
+    /// Certificate of this server, a PEM file from "autopilot tls init", for TLS at all TCP ports [default: plain TCP]
+    #[cfg_attr(feature = "cli", arg(long, value_name = "FILE"))]
+    tls_cert: Option<PathBuf>,
+    /// Private key of that certificate, a PEM file
+    #[cfg_attr(feature = "cli", arg(long, value_name = "FILE"))]
+    tls_key: Option<PathBuf>,
+    /// Authority that signed the certificates of all servers, a PEM file
+    #[cfg_attr(feature = "cli", arg(long, value_name = "FILE"))]
+    tls_ca: Option<PathBuf>,
+    /// Name that the certificates of all servers carry, and no others [default: autopilot.internal]
+    #[cfg_attr(feature = "cli", arg(long, value_name = "NAME"))]
+    tls_name: Option<String>,
+    /// Take connections without TLS too, and go on without where another server has none; only while a running cluster
+    /// is locked [default: false]
+    #[cfg_attr(feature = "cli", arg(long, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL"))]
+    tls_optional: Option<bool>,
+    /// Ask clients for a certificate too [default: false]
+    #[cfg_attr(feature = "cli", arg(long, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL"))]
+    tls_verify_clients: Option<bool>,
+}
+
+/// As they stand in the file.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct SecuritySections {
+    tls: TlsSection,
+    token: Vec<TokenEntry>,
+    limits: LimitsSection,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+struct TlsSection {
+    cert: Option<PathBuf>,
+    key: Option<PathBuf>,
+    ca: Option<PathBuf>,
+    name: Option<String>,
+    optional: Option<bool>,
+    verify_clients: Option<bool>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+struct TokenEntry {
+    name: String,
+    hash: Option<String>,
+    file: Option<PathBuf>,
+    read: Vec<String>,
+    write: Vec<String>,
+    operate: bool,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+struct LimitsSection {
+    requests_per_second: Option<u32>,
+    connections: Option<u32>,
+}
+
+impl From<Unfit> for ConfigError {
+    fn from(Unfit { key, message }: Unfit) -> Self {
+        Self::Value { key, message }
+    }
+}
+
+fn wrong<T>(key: &'static str, message: String) -> Result<T, ConfigError> {
+    Err(ConfigError::Value { key, message })
+}
+
+impl SecuritySections {
+    const KEYS: [&str; 3] = ["tls", "token", "limits"];
+
+    /// Takes its keys out of a file.
+    pub(super) fn take_out_of(file: &mut Spanned<DeTable<'_>>) -> Result<Self, toml::de::Error> {
+        let taken: DeTable<'_> =
+            Self::KEYS.iter().filter_map(|key| file.get_mut().remove_entry(*key)).collect();
+        Self::deserialize(toml::Deserializer::from(Spanned::new(file.span(), taken)))
+    }
+
+    /// With the arguments over them, checked.
+    pub(super) fn with(self, args: &TlsArgs) -> Result<SecurityConfig, ConfigError> {
+        let default = LimitsConfig::default();
+        let limits = LimitsConfig {
+            requests_per_second: self.limits.requests_per_second.unwrap_or(default.requests_per_second),
+            connections: self.limits.connections.unwrap_or(default.connections),
+        };
+        Ok(SecurityConfig { tls: self.tls.with(args)?, tokens: tokens(self.token)?, limits })
+    }
+}
+
+impl TlsSection {
+    fn with(self, args: &TlsArgs) -> Result<Option<TlsConfig>, ConfigError> {
+        let over = |flag: &Option<PathBuf>, file: Option<PathBuf>| flag.clone().or(file);
+        let cert = over(&args.tls_cert, self.cert);
+        let key = over(&args.tls_key, self.key);
+        let ca = over(&args.tls_ca, self.ca);
+        let name = args.tls_name.clone().or(self.name);
+        let optional = args.tls_optional.or(self.optional);
+        let verify_clients = args.tls_verify_clients.or(self.verify_clients);
+        let (cert, key, ca) = match (cert, key, ca) {
+            (Some(cert), Some(key), Some(ca)) => (cert, key, ca),
+            (None, None, None) if name.is_none() && optional.is_none() && verify_clients.is_none() => {
+                return Ok(None);
+            }
+            (cert, key, _) => {
+                let missing = match (cert, key) {
+                    (None, _) => "tls.cert",
+                    (_, None) => "tls.key",
+                    _ => "tls.ca",
+                };
+                return wrong(missing, "is missing; TLS needs cert, key and ca, on every server; make them with: autopilot tls init".to_owned());
+            }
+        };
+        let name = name.unwrap_or_else(|| SERVER_NAME.to_owned());
+        let Ok(name) = ServerName::try_from(name.clone()) else {
+            return wrong("tls.name", format!("{name:?} is neither a DNS name nor an IP address"));
+        };
+        let (optional, verify_clients) = (optional.unwrap_or(false), verify_clients.unwrap_or(false));
+        if optional && verify_clients {
+            return wrong(
+                "tls.verify_clients",
+                "cannot hold while tls.optional lets clients in without TLS; leave one of the two out"
+                    .to_owned(),
+            );
+        }
+        Ok(Some(TlsConfig { section: Section::Tls, cert, key, ca, name, optional, verify_clients }))
+    }
+}
+
+/// What all entries come to.
+fn tokens(entries: Vec<TokenEntry>) -> Result<Tokens, ConfigError> {
+    let mut tokens = Tokens::default();
+    for entry in entries {
+        let TokenEntry { name, hash, file, read, write, operate } = entry;
+        let rights = Rights { read, write, operate, server: file.is_some() };
+        if name.is_empty() || name.len() > NAME_BYTES_MAX || name.chars().any(char::is_control) {
+            return wrong(
+                "token.name",
+                format!("{name:?} must have 1 to {NAME_BYTES_MAX} bytes and no control characters"),
+            );
+        }
+        if tokens.known.iter().any(|token| token.name == name)
+            || (name == ANONYMOUS && tokens.anonymous.is_some())
+        {
+            return wrong("token.name", format!("two are named {name:?}; call one of them differently"));
+        }
+        if name == ANONYMOUS {
+            if hash.is_some() || file.is_some() {
+                return wrong(
+                    "token.hash",
+                    format!(
+                        "{name:?} is for those who bring no token; give the one with a hash another name"
+                    ),
+                );
+            }
+            tokens.anonymous = Some(rights);
+            continue;
+        }
+        let hash = match (hash, file) {
+            (Some(hash), None) => known_hash(&name, &hash)?,
+            (None, Some(file)) if tokens.own.is_none() => tokens.own.insert(read_token(&file)?).hash(),
+            (None, None) => {
+                return wrong(
+                    "token.hash",
+                    format!("is missing for {name:?}; make token and hash with: autopilot token new"),
+                );
+            }
+            (_, Some(_)) => {
+                return wrong(
+                    "token.file",
+                    format!(
+                        "{name:?} needs a hash and no file; only one entry, without a hash, is for what all servers send"
+                    ),
+                );
+            }
+        };
+        if tokens.known.iter().any(|token| token.hash == hash) {
+            return wrong(
+                "token.hash",
+                format!("{name:?} has that of another token; leave one of the two out"),
+            );
+        }
+        tokens.known.push(Token { name, hash, rights });
+    }
+    Ok(tokens)
+}
+
+fn known_hash(name: &str, text: &str) -> Result<Hash, ConfigError> {
+    Hash::parse(text.trim()).ok_or_else(|| ConfigError::Value {
+        key: "token.hash",
+        message: format!(
+            "that of {name:?} is no SHA-256 in 64 hexadecimal digits; make token and hash with: autopilot token new"
+        ),
+    })
+}
+
+/// The token that servers without certificates show each other.
+fn read_token(file: &Path) -> Result<Secret, ConfigError> {
+    refuse_public("token.file", file)?;
+    let text = std::fs::read_to_string(file);
+    let text = match &text {
+        Ok(text) => text.trim_start_matches('\u{feff}').trim(),
+        Err(error) => return wrong("token.file", format!("cannot read {}: {error}", file.display())),
+    };
+    if text.len() < 32 || !text.chars().all(|c| c.is_ascii_graphic()) {
+        return wrong(
+            "token.file",
+            format!("{} holds no token; make one with: autopilot token new", file.display()),
+        );
+    }
+    Ok(Secret::new(text))
+}

@@ -1,0 +1,397 @@
+//! What can stand in the configuration file and on the command line, as it is written there.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use autopilot::{ChangePolicy, HealthPolicy, RemovalPolicy};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use toml::de::DeTable;
+
+use super::PromoterKind;
+use super::error::{ConfigError, FILE_BYTES_MAX};
+use super::extra::ExtraFile;
+use crate::address::{self, GOSSIP_PORT, HTTP_PORT, RAFT_PORT};
+use autopilot_operator::duration::Span;
+use autopilot_operator::settings::AutopilotSettings;
+
+/// How much is logged.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[cfg_attr(feature = "cli", derive(clap::ValueEnum))]
+#[serde(rename_all = "lowercase")]
+pub enum LogLevel {
+    /// Only what needs a person.
+    Error,
+    /// Also what may need one soon.
+    Warn,
+    /// Also what changed.
+    #[default]
+    Info,
+    /// Also why.
+    Debug,
+    /// Everything.
+    Trace,
+}
+
+/// The arguments of `autopilot agent`.
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "cli", derive(clap::Args))]
+pub struct AgentArgs {
+    /// Read settings from this TOML file; flags override it
+    #[cfg_attr(feature = "cli", arg(long, value_name = "FILE"))]
+    pub config: Option<PathBuf>,
+    /// Everything that can stand in the file too.
+    #[cfg_attr(feature = "cli", command(flatten))]
+    pub settings: Settings,
+}
+
+/// What can stand in the file and on the command line. Absent means: the other source, else the default.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[cfg_attr(feature = "cli", derive(clap::Args))]
+#[serde(deny_unknown_fields, default)]
+pub struct Settings {
+    /// Name shown to people [default: the host name]
+    #[cfg_attr(feature = "cli", arg(long, value_name = "NAME"))]
+    pub node_name: Option<String>,
+    /// Identity for life [default: made once and kept in the data directory]
+    #[cfg_attr(feature = "cli", arg(long, value_name = "ID"))]
+    pub node_id: Option<String>,
+    /// Where the log, snapshots and identity are kept [default: autopilot-data]
+    #[cfg_attr(feature = "cli", arg(long, value_name = "DIR"))]
+    pub data_dir: Option<PathBuf>,
+    /// Address that the three ports are opened on when they name none [default: 127.0.0.1]
+    #[cfg_attr(feature = "cli", arg(long, value_name = "IP", value_parser = ip))]
+    #[serde(deserialize_with = "ip_text")]
+    pub bind: Option<IpAddr>,
+    /// Address that the other servers are told; needed when binding to all interfaces
+    #[cfg_attr(feature = "cli", arg(long, value_name = "IP", value_parser = ip))]
+    #[serde(deserialize_with = "ip_text")]
+    pub advertise: Option<IpAddr>,
+    /// Raft over TCP; port 0 picks a free one [default: BIND:8300]
+    #[cfg_attr(feature = "cli", arg(long, value_name = "IP:PORT", value_parser = raft_addr))]
+    #[serde(deserialize_with = "raft_addr_text")]
+    pub raft_addr: Option<SocketAddr>,
+    /// HTTP [default: BIND:8500]
+    #[cfg_attr(feature = "cli", arg(long, value_name = "IP:PORT", value_parser = http_addr))]
+    #[serde(deserialize_with = "http_addr_text")]
+    pub http_addr: Option<SocketAddr>,
+    /// Gossip over UDP [default: BIND:8301]
+    #[cfg_attr(feature = "cli", arg(long, value_name = "IP:PORT", value_parser = gossip_addr))]
+    #[serde(deserialize_with = "gossip_addr_text")]
+    pub gossip_addr: Option<SocketAddr>,
+    /// Form a new cluster once this many servers with the same number see each other [default: 0, join only]
+    #[cfg_attr(feature = "cli", arg(long, value_name = "N"))]
+    pub bootstrap_expect: Option<u32>,
+    /// Gossip addresses of servers to join, with commas between them; may be repeated
+    #[cfg_attr(feature = "cli", arg(long, value_name = "HOST:PORT"))]
+    #[serde(deserialize_with = "one_or_many")]
+    pub join: Option<Vec<String>>,
+    /// Failure domain of this server
+    #[cfg_attr(feature = "cli", arg(long, value_name = "ZONE"))]
+    pub zone: Option<String>,
+    /// Never vote, if ReadReplicas is set in the policy of the cluster, or with the promoter read-replicas
+    #[cfg_attr(feature = "cli", arg(long, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL"))]
+    pub read_replica: Option<bool>,
+    /// Metadata of this server; may be repeated
+    #[cfg_attr(feature = "cli", arg(long, value_name = "KEY=VALUE", value_parser = parse_pair))]
+    #[serde(deserialize_with = "pairs_of_table")]
+    pub meta: Option<Vec<(String, String)>>,
+    /// Name of the datacenter; servers of different ones do not form a cluster [default: dc1]
+    #[cfg_attr(feature = "cli", arg(long, value_name = "NAME"))]
+    pub datacenter: Option<String>,
+    /// Policy that proposes promotions [default: stable]
+    #[cfg_attr(feature = "cli", arg(long, value_enum))]
+    pub promoter: Option<PromoterKind>,
+    /// How much is logged [default: info]
+    #[cfg_attr(feature = "cli", arg(long, value_enum))]
+    pub log_level: Option<LogLevel>,
+    /// `[autopilot]`
+    #[cfg_attr(feature = "cli", command(flatten))]
+    pub autopilot: AutopilotSection,
+    /// `[raft]`
+    #[cfg_attr(feature = "cli", command(flatten))]
+    pub raft: RaftSection,
+}
+
+/// `[autopilot]`: seeds the replicated configuration when the cluster is formed; later changes go through the API.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[cfg_attr(feature = "cli", derive(clap::Args))]
+#[serde(deny_unknown_fields, default)]
+pub struct AutopilotSection {
+    /// Remove servers that failed [default: true]
+    #[cfg_attr(
+        feature = "cli",
+        arg(
+            long = "autopilot-cleanup-dead-servers",
+            value_name = "BOOL",
+            id = "autopilot_cleanup_dead_servers"
+        )
+    )]
+    pub cleanup_dead_servers: Option<bool>,
+    /// Unhealthy without contact for this long [default: 200ms]
+    #[cfg_attr(
+        feature = "cli",
+        arg(
+            long = "autopilot-last-contact-threshold",
+            value_name = "DURATION",
+            id = "autopilot_last_contact_threshold"
+        )
+    )]
+    pub last_contact_threshold: Option<Span>,
+    /// Unhealthy when this many entries behind [default: 250]
+    #[cfg_attr(
+        feature = "cli",
+        arg(long = "autopilot-max-trailing-logs", value_name = "N", id = "autopilot_max_trailing_logs")
+    )]
+    pub max_trailing_logs: Option<u64>,
+    /// Never remove servers below this number [default: 0]
+    #[cfg_attr(
+        feature = "cli",
+        arg(long = "autopilot-min-quorum", value_name = "N", id = "autopilot_min_quorum")
+    )]
+    pub min_quorum: Option<u64>,
+    /// Healthy for this long before a server may vote [default: 10s]
+    #[cfg_attr(
+        feature = "cli",
+        arg(
+            long = "autopilot-server-stabilization-time",
+            value_name = "DURATION",
+            id = "autopilot_server_stabilization_time"
+        )
+    )]
+    pub server_stabilization_time: Option<Span>,
+    /// What makes health steady, as a table; a key left out takes its default
+    #[cfg_attr(feature = "cli", arg(skip))]
+    #[serde(deserialize_with = "health_table")]
+    pub health: Option<HealthPolicy>,
+    /// What keeps removals from surprising, as a table; a key left out takes its default
+    #[cfg_attr(feature = "cli", arg(skip))]
+    #[serde(deserialize_with = "removal_table")]
+    pub removal: Option<RemovalPolicy>,
+    /// How fast members may be changed, as a table; a key left out takes its default
+    #[cfg_attr(feature = "cli", arg(skip))]
+    #[serde(deserialize_with = "changes_table")]
+    pub changes: Option<ChangePolicy>,
+    /// How often health is assessed [default: 2s]
+    #[cfg_attr(
+        feature = "cli",
+        arg(long = "autopilot-update-interval", value_name = "DURATION", id = "autopilot_update_interval")
+    )]
+    pub update_interval: Option<Span>,
+    /// How often members are changed [default: 10s]
+    #[cfg_attr(
+        feature = "cli",
+        arg(
+            long = "autopilot-reconcile-interval",
+            value_name = "DURATION",
+            id = "autopilot_reconcile_interval"
+        )
+    )]
+    pub reconcile_interval: Option<Span>,
+}
+
+/// `[raft]`: consensus tunables; the same on every server.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[cfg_attr(feature = "cli", derive(clap::Args))]
+#[serde(deny_unknown_fields, default)]
+pub struct RaftSection {
+    /// How often a leader says that it lives [default: 50ms]
+    #[cfg_attr(
+        feature = "cli",
+        arg(long = "raft-heartbeat-interval", value_name = "DURATION", id = "raft_heartbeat_interval")
+    )]
+    pub heartbeat_interval: Option<Span>,
+    /// Silence after which a follower campaigns [default: 400ms]
+    #[cfg_attr(
+        feature = "cli",
+        arg(long = "raft-election-timeout", value_name = "DURATION", id = "raft_election_timeout")
+    )]
+    pub election_timeout: Option<Span>,
+    /// Let the leader answer default reads by its lease; needs clocks that run evenly [default: true]
+    #[cfg_attr(
+        feature = "cli",
+        arg(long = "raft-lease-reads", value_name = "BOOL", id = "raft_lease_reads")
+    )]
+    pub lease_reads: Option<bool>,
+    /// Entries between snapshots [default: 16384, or more where there are many keys]
+    #[cfg_attr(
+        feature = "cli",
+        arg(long = "raft-snapshot-threshold", value_name = "N", id = "raft_snapshot_threshold")
+    )]
+    pub snapshot_threshold: Option<u64>,
+    /// Entries kept behind a snapshot [default: 10240]
+    #[cfg_attr(
+        feature = "cli",
+        arg(long = "raft-trailing-logs", value_name = "N", id = "raft_trailing_logs")
+    )]
+    pub trailing_logs: Option<u64>,
+    /// Certificate of this server, a PEM file, for Raft over TLS; with raft-tls-key and raft-tls-ca [default: plain TCP]
+    #[cfg_attr(feature = "cli", arg(long = "raft-tls-cert", value_name = "FILE", id = "raft_tls_cert"))]
+    pub tls_cert: Option<PathBuf>,
+    /// Private key of that certificate, a PEM file
+    #[cfg_attr(feature = "cli", arg(long = "raft-tls-key", value_name = "FILE", id = "raft_tls_key"))]
+    pub tls_key: Option<PathBuf>,
+    /// Authority that signs the servers' certificates and no others, a PEM file
+    #[cfg_attr(feature = "cli", arg(long = "raft-tls-ca", value_name = "FILE", id = "raft_tls_ca"))]
+    pub tls_ca: Option<PathBuf>,
+    /// Name that every server's certificate carries [default: the IP address of the server]
+    #[cfg_attr(feature = "cli", arg(long = "raft-tls-name", value_name = "NAME", id = "raft_tls_name"))]
+    pub tls_name: Option<String>,
+    /// Every server's certificate carries its node id too, as a DNS name or as the URI raft:ID [default: false]
+    #[cfg_attr(feature = "cli", arg(long = "raft-tls-ids", value_name = "BOOL", id = "raft_tls_ids"))]
+    pub tls_ids: Option<bool>,
+}
+
+pub(super) fn read_file(path: &Path) -> Result<(Settings, ExtraFile), ConfigError> {
+    let unreadable = |cause| ConfigError::Unreadable { path: path.to_owned(), cause };
+    if std::fs::metadata(path).map_err(unreadable)?.len() > FILE_BYTES_MAX {
+        return Err(ConfigError::TooLarge { path: path.to_owned() });
+    }
+    let text = std::fs::read_to_string(path).map_err(unreadable)?;
+    parse_file(path, &text)
+}
+
+/// The same from a value of a program, by way of the text that the file would have.
+pub(super) fn read_value(settings: &impl Serialize) -> Result<(Settings, ExtraFile), ConfigError> {
+    let wrong = |message| ConfigError::Value { key: "settings", message };
+    let text = toml::to_string(settings).map_err(|error| wrong(error.to_string()))?;
+    parse_file(Path::new(""), &text).map_err(|error| match error {
+        ConfigError::File { message, .. } => wrong(message),
+        error => error,
+    })
+}
+
+/// Turns the parser's several lines into one that names the file, the line and the key.
+fn parse_file(path: &Path, text: &str) -> Result<(Settings, ExtraFile), ConfigError> {
+    let read = DeTable::parse(text).and_then(|mut file| {
+        let extra = ExtraFile::take_out_of(&mut file)?;
+        Ok((Settings::deserialize(toml::Deserializer::from(file))?, extra))
+    });
+    read.map_err(|error| {
+        let start = error.span().map_or(0, |span| span.start).min(text.len());
+        let line = text[..start].matches('\n').count();
+        let key = text.lines().nth(line).and_then(|l| l.split_once('=')).map(|(key, _)| key.trim());
+        // Secrets have that character, too.
+        let key = key.filter(|key| !key.contains(['"', '\'']));
+        let message = error.message().replace('\n', " ");
+        let message = match key {
+            Some(key) if !message.contains(key) => format!("{key}: {message}"),
+            _ => message,
+        };
+        ConfigError::File { path: path.to_owned(), line: line + 1, message }
+    })
+}
+
+fn ip(text: &str) -> Result<IpAddr, String> {
+    address::ip(text).map_err(|error| format!("{error}; write an IP address, such as 10.0.0.1"))
+}
+
+fn listen(text: &str, usual: u16) -> Result<SocketAddr, String> {
+    let wrong = |error| format!("{error}; write IP:PORT, such as 127.0.0.1:{usual}");
+    address::listen(text, usual).map_err(wrong)
+}
+
+fn raft_addr(text: &str) -> Result<SocketAddr, String> {
+    listen(text, RAFT_PORT)
+}
+
+fn http_addr(text: &str) -> Result<SocketAddr, String> {
+    listen(text, HTTP_PORT)
+}
+
+fn gossip_addr(text: &str) -> Result<SocketAddr, String> {
+    listen(text, GOSSIP_PORT)
+}
+
+/// Reads a text of the file as the flag of the same name is read.
+fn as_flag<'de, T, D>(text: D, read: fn(&str) -> Result<T, String>) -> Result<Option<T>, D::Error>
+where
+    D: serde::Deserializer<'de>,
+{
+    let text = String::deserialize(text)?;
+    let wrong = |error| serde::de::Error::custom(format_args!("{text:?}: {error}"));
+    read(&text).map(Some).map_err(wrong)
+}
+
+fn ip_text<'de, D: serde::Deserializer<'de>>(text: D) -> Result<Option<IpAddr>, D::Error> {
+    as_flag(text, ip)
+}
+
+fn raft_addr_text<'de, D: serde::Deserializer<'de>>(text: D) -> Result<Option<SocketAddr>, D::Error> {
+    as_flag(text, raft_addr)
+}
+
+fn http_addr_text<'de, D: serde::Deserializer<'de>>(text: D) -> Result<Option<SocketAddr>, D::Error> {
+    as_flag(text, http_addr)
+}
+
+fn gossip_addr_text<'de, D: serde::Deserializer<'de>>(text: D) -> Result<Option<SocketAddr>, D::Error> {
+    as_flag(text, gossip_addr)
+}
+
+/// One text, or a list of them.
+fn one_or_many<'de, D: serde::Deserializer<'de>>(texts: D) -> Result<Option<Vec<String>>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged, expecting = "expected a list of addresses such as [\"10.0.0.1:8301\"]")]
+    enum Texts {
+        One(String),
+        Many(Vec<String>),
+    }
+    Ok(Some(match Texts::deserialize(texts)? {
+        Texts::One(text) => vec![text],
+        Texts::Many(texts) => texts,
+    }))
+}
+
+fn parse_pair(text: &str) -> Result<(String, String), String> {
+    text.split_once('=')
+        .filter(|(key, _)| !key.is_empty())
+        .map(|(key, value)| (key.to_owned(), value.to_owned()))
+        .ok_or_else(|| format!("{text:?} is not KEY=VALUE"))
+}
+
+fn pairs_of_table<'de, D>(deserializer: D) -> Result<Option<Vec<(String, String)>>, D::Error>
+where
+    D: serde::Deserializer<'de>,
+{
+    let table = BTreeMap::<String, String>::deserialize(deserializer)?;
+    Ok(Some(table.into_iter().collect()))
+}
+
+fn health_table<'de, D: serde::Deserializer<'de>>(table: D) -> Result<Option<HealthPolicy>, D::Error> {
+    laid_over(AutopilotSettings::default().health, table).map(Some)
+}
+
+fn removal_table<'de, D: serde::Deserializer<'de>>(table: D) -> Result<Option<RemovalPolicy>, D::Error> {
+    laid_over(AutopilotSettings::default().removal, table).map(Some)
+}
+
+fn changes_table<'de, D: serde::Deserializer<'de>>(table: D) -> Result<Option<ChangePolicy>, D::Error> {
+    laid_over(AutopilotSettings::default().changes, table).map(Some)
+}
+
+/// A group of settings in which the keys of a table take the place of the defaults.
+fn laid_over<'de, T, D>(base: T, table: D) -> Result<T, D::Error>
+where
+    T: Serialize + serde::de::DeserializeOwned,
+    D: serde::Deserializer<'de>,
+{
+    use serde::de::Error;
+    let Ok(Value::Object(mut keys)) = serde_json::to_value(base) else {
+        unreachable!("a group of settings is an object in JSON")
+    };
+    for (key, value) in serde_json::Map::deserialize(table)? {
+        // What is a text in these groups, or may be absent, is a duration.
+        let value = match keys.get(&key) {
+            Some(Value::String(_) | Value::Null) => {
+                let Span(duration) =
+                    Span::deserialize(value).map_err(|error| D::Error::custom(format!("{key}: {error}")))?;
+                Value::String(format!("{}ns", duration.as_nanos()))
+            }
+            _ => value,
+        };
+        keys.insert(key, value);
+    }
+    serde_json::from_value(Value::Object(keys)).map_err(D::Error::custom)
+}

@@ -1,0 +1,167 @@
+//! Everything that one server is told at its start, for the program `autopilot` and for programs that run servers themselves.
+
+use raft::storage::DataDirectory;
+use serde::Serialize;
+
+use crate::config::{AgentArgs, AgentConfig, ConfigError, ExtraArgs, ExtraConfig};
+use crate::security::certificates;
+
+/// All settings of a server: an [`AgentConfig`], plus certificates, tokens, limits, gossip keys and the initial policy.
+///
+/// It is made from flags, from a value with the keys of the configuration file, or from an [`AgentConfig`] alone.
+#[derive(Clone, Debug)]
+pub struct Setup {
+    /// The part that programs may change; checked again at the start.
+    pub config: AgentConfig,
+    pub(crate) extra: ExtraConfig,
+    /// The arguments that it was loaded from, for a reload.
+    pub(crate) source: Option<SetupArgs>,
+}
+
+impl Setup {
+    /// As `autopilot agent` with these arguments, among them `--config` with a file. Files of keys and tokens are read, those of
+    /// certificates at the start. `PUT /v1/agent/reload` reads the same arguments and files again.
+    ///
+    /// # Errors
+    /// [`ConfigError::Arguments`], also where they ask for `--help`; and whatever [`AgentConfig::load`] refuses.
+    #[cfg(feature = "cli")]
+    pub fn from_args<T: Into<std::ffi::OsString> + Clone>(
+        args: impl IntoIterator<Item = T>,
+    ) -> Result<Self, ConfigError> {
+        use clap::{Args, Command, FromArgMatches};
+
+        let command = SetupArgs::augment_args(Command::new("agent").no_binary_name(true));
+        let matches = command.try_get_matches_from(args)?;
+        SetupArgs::from_arg_matches(&matches)?.load()
+    }
+
+    /// What a file with these settings says: a map, or a struct of your own, with the names and values of the file.
+    ///
+    /// # Errors
+    /// As [`Setup::from_args`].
+    pub fn from_settings(settings: &impl Serialize) -> Result<Self, ConfigError> {
+        let (config, extra) = AgentConfig::of_settings(settings)?;
+        Ok(Self { config, extra, source: None })
+    }
+
+    /// Reads a configuration file. A reload reads it again.
+    ///
+    /// # Errors
+    /// As [`AgentConfig::load`].
+    pub fn from_file(path: impl Into<std::path::PathBuf>) -> Result<Self, ConfigError> {
+        let agent = AgentArgs { config: Some(path.into()), ..AgentArgs::default() };
+        SetupArgs { agent, ..SetupArgs::default() }.load()
+    }
+
+    /// Checks tokens and certificates as a start does. Returns `false` if the server's id is not known yet, so that the
+    /// certificate could not be checked against it.
+    ///
+    /// # Errors
+    /// The first problem.
+    pub fn check_security(&self) -> Result<bool, ConfigError> {
+        let Self { config, extra, .. } = self;
+        extra.security.check_server_identity(config.expects_peers())?;
+        let id = match &config.node_id {
+            Some(id) => Ok(Some(id.as_str().into())),
+            None => DataDirectory::owner(&config.data_dir),
+        };
+        let lacks_id = matches!(id, Ok(None)) && extra.security.tls.is_some();
+        // A user who may not read the data directory can still check the rest.
+        let id = id.ok().flatten();
+        for tls in config.raft_tls_config()?.into_iter().chain(extra.security.tls.clone()) {
+            certificates::read(tls, id.as_ref())?;
+        }
+        Ok(!lacks_id)
+    }
+}
+
+impl From<AgentConfig> for Setup {
+    fn from(config: AgentConfig) -> Self {
+        Self { config, extra: ExtraConfig::default(), source: None }
+    }
+}
+
+/// The arguments of `autopilot agent` that are settings.
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "cli", derive(clap::Args))]
+pub(crate) struct SetupArgs {
+    #[cfg_attr(feature = "cli", command(flatten))]
+    pub(crate) agent: AgentArgs,
+    #[cfg_attr(feature = "cli", command(flatten))]
+    pub(crate) extra: ExtraArgs,
+}
+
+impl SetupArgs {
+    /// Reads the file that they name, and lays them over it.
+    pub(crate) fn load(&self) -> Result<Setup, ConfigError> {
+        let (config, extra) = AgentConfig::load_with_extra(&self.agent, &self.extra)?;
+        Ok(Setup { config, extra, source: Some(self.clone()) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_program_says_all_that_a_file_and_arguments_say() {
+        let file = r#"
+            node_id = "n1"
+            join = ["127.0.0.1:8401"]
+            [meta]
+            rack = "a \\ b"
+            [autopilot]
+            min_quorum = 3
+            policy = { target = 5, leader = { settle = "1h" } }
+            [gossip]
+            keys = ["BwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwc="]
+            [tls]
+            cert = "n1.pem"
+            key = "n1-key.pem"
+            ca = "ca.pem"
+            [limits]
+            connections = 7
+            [[token]]
+            name = "anonymous"
+            read = ["public/"]
+        "#;
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let path = dir.path().join("agent.toml");
+        std::fs::write(&path, file).expect("written");
+        let path = path.to_str().expect("a UTF-8 path");
+        let loaded = Setup::from_args(["--config", path, "--tls-name", "raft.example"]).expect("valid");
+        let said = Setup::from_settings(&json!({
+            "node_id": "n1",
+            "join": ["127.0.0.1:8401"],
+            "autopilot": { "min_quorum": 3, "policy": { "target": 5, "leader": { "settle": "1h" } } },
+            "gossip": { "keys": ["BwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwc="] },
+            "tls": { "cert": "n1.pem", "key": "n1-key.pem", "ca": "ca.pem", "name": "raft.example" },
+            "limits": { "connections": 7 },
+            "token": [{ "name": "anonymous", "read": ["public/"] }],
+            "meta": { "rack": "a \\ b" },
+        }));
+        let said = said.expect("valid");
+        assert_eq!(format!("{said:?}"), format!("{:?}", Setup { source: None, ..loaded }));
+        assert!(
+            said.extra.gossip.is_enabled()
+                && said.extra.security.tls.is_some()
+                && said.extra.security.tokens.is_enabled()
+        );
+        assert_eq!((said.extra.policy.target, said.extra.security.limits.connections), (Some(5), 7));
+    }
+
+    #[test]
+    fn what_is_wrong_is_named_wherever_it_was_said() {
+        let text = |error: ConfigError| error.to_string();
+        let wrong = text(Setup::from_args(["--nod-id", "n1"]).expect_err("no such argument"));
+        assert!(wrong.contains("--nod-id"), "{wrong}");
+        let wrong = text(Setup::from_settings(&json!({ "tls": { "certt": 1 } })).expect_err("no such key"));
+        assert!(wrong.contains("settings: ") && wrong.contains("certt"), "{wrong}");
+        let wrong =
+            text(Setup::from_settings(&json!({ "bootstrap_expect": "three" })).expect_err("no number"));
+        assert!(wrong.contains("bootstrap_expect"), "{wrong}");
+        assert!(Setup::from_settings(&json!("node_id = 'n1'")).is_err());
+    }
+}

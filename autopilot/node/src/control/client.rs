@@ -1,0 +1,71 @@
+//! Reads and changes the control state of a running server.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use autopilot_operator::settings::{AutopilotSettings, Policy, PromoterKind, Rules};
+use bytes::Bytes;
+use raft::{ProposeError, Raft};
+
+use super::codec::Outcome;
+use super::command::ControlCommand;
+use super::state::ControlState;
+use super::store::ControlStore;
+
+/// The extensions of a log entry that is a control command, unless the state machine is a controlled one.
+pub(crate) const MARK: &[u8] = b"APc1";
+/// After this time the outcome of a proposal counts as unknown.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Clone)]
+pub(crate) struct Control {
+    pub(crate) raft: Raft,
+    pub(crate) store: Arc<dyn ControlStore>,
+    /// The extensions that the state machine expects of a control command.
+    pub(crate) extensions: Bytes,
+    /// The promoter that applies while the cluster has no policy.
+    pub(crate) promoter: PromoterKind,
+}
+
+impl Control {
+    pub(crate) fn state(&self) -> ControlState {
+        self.store.control()
+    }
+
+    pub(crate) fn rules(&self) -> Rules {
+        let state = self.state();
+        let settings = state.autopilot.map(|stored| stored.value.clone()).unwrap_or_default();
+        Rules::new(settings, state.policy.as_deref().cloned().unwrap_or_default(), self.promoter)
+    }
+
+    /// Replicates a command. Only the leader can.
+    pub(crate) async fn propose(&self, command: &ControlCommand) -> Result<Outcome, ProposeError> {
+        let bytes = command.encode();
+        // In the log it would stop every server.
+        if let Err(error) = ControlCommand::decode(&bytes) {
+            tracing::error!(%error, "a command that cannot be decoded is not replicated");
+            return Ok(Outcome::Unknown);
+        }
+        let applied =
+            tokio::time::timeout(PROPOSE_TIMEOUT, self.raft.propose_with(bytes, self.extensions.clone()))
+                .await;
+        Ok(Outcome::decode(&applied.map_err(|_| ProposeError::OutcomeUnknown)??.response))
+    }
+
+    /// Stores a configuration if the current one has this modify index, and returns whether it had.
+    pub(crate) async fn configure(
+        &self,
+        settings: AutopilotSettings,
+        policy: Policy,
+        index: u64,
+    ) -> Result<bool, ProposeError> {
+        let command =
+            ControlCommand::Configure { settings: settings.into(), policy: policy.into(), cas: Some(index) };
+        Ok(self.propose(&command).await? == Outcome::Applied)
+    }
+
+    /// Keeps this incarnation of a server out of the cluster; 0 lets the server in again. Idempotent.
+    pub(crate) async fn keep_out(&self, id: &str, life: u64) -> Result<(), ProposeError> {
+        self.propose(&ControlCommand::KeepOut { id: id.to_owned(), life }).await.map(drop)
+    }
+}

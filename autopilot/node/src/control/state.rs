@@ -1,0 +1,142 @@
+//! The control state, its transitions and its snapshot records.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use autopilot_operator::settings::{AutopilotSettings, Policy, Versioned};
+use bytes::{BufMut, Bytes};
+
+use super::codec::{DecodeError, Outcome, Reader, put_bytes};
+use super::command::{ControlCommand, ID_BYTES_MAX, KeptLedger, Made, put_ledger, put_policy, put_settings};
+
+/// How many removed servers are remembered. Beyond that, the one with the oldest incarnation is forgotten.
+pub const KEPT_OUT_MAX: usize = 256;
+
+/// Settings without groups; only read.
+const RECORD_SETTINGS_PLAIN: u8 = 2;
+const RECORD_KEPT_OUT: u8 = 4;
+const RECORD_SETTINGS: u8 = 5;
+/// A ledger without [`Made`]; only read.
+const RECORD_LEDGER_PLAIN: u8 = 6;
+const RECORD_LEDGER: u8 = 7;
+const RECORD_POLICY: u8 = 8;
+
+/// The replicated state of autopilot and membership. Cheap to clone.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ControlState {
+    /// The configuration; `None` until the first leader stores it.
+    pub autopilot: Option<Arc<Versioned<AutopilotSettings>>>,
+    /// The policy; `None` until one is set. From then on the first release can read neither log nor snapshots.
+    pub policy: Option<Arc<Policy>>,
+    /// The ledger of the last leader.
+    pub ledger: Option<KeptLedger>,
+    /// The servers that an operator removed, each with its incarnation at that time.
+    pub kept_out: Arc<BTreeMap<String, u64>>,
+}
+
+impl ControlState {
+    /// Applies the command at a log index.
+    pub fn apply(&mut self, index: u64, command: ControlCommand) -> Outcome {
+        match command {
+            ControlCommand::Configure { settings, policy, cas } => {
+                let known = self.autopilot.as_ref();
+                if cas.is_some_and(|wanted| wanted != known.map_or(0, |config| config.modify_index)) {
+                    return Outcome::Refused;
+                }
+                let create_index = known.map_or(index, |config| config.create_index);
+                if self.policy.is_some() || !policy.is_default() {
+                    self.policy = Some(policy.into());
+                }
+                self.autopilot =
+                    Some(Arc::new(Versioned { value: *settings, create_index, modify_index: index }));
+            }
+            ControlCommand::KeepOut { id, life: 0 } => drop(Arc::make_mut(&mut self.kept_out).remove(&id)),
+            ControlCommand::KeepOut { id, life } => {
+                let kept_out = Arc::make_mut(&mut self.kept_out);
+                kept_out.insert(id, life);
+                while kept_out.len() > KEPT_OUT_MAX
+                    && let Some(oldest) =
+                        kept_out.iter().min_by_key(|(_, life)| **life).map(|(id, _)| id.clone())
+                {
+                    kept_out.remove(&oldest);
+                }
+            }
+            ControlCommand::KeepLedger(ledger) => {
+                // An earlier ledger that arrives late may lack acknowledged orders.
+                if ledger.made != Made::default()
+                    && self.ledger.as_ref().is_some_and(|kept| ledger.made < kept.made)
+                {
+                    return Outcome::Refused;
+                }
+                self.ledger = Some(ledger);
+            }
+        }
+        Outcome::Applied
+    }
+
+    /// Returns the state as snapshot records. Each begins with a tag that is neither 1 nor 3.
+    #[must_use]
+    pub fn records(&self) -> Vec<Vec<u8>> {
+        let mut records = Vec::new();
+        let mut record = |tag: u8, fill: &dyn Fn(&mut Vec<u8>)| {
+            let mut out = vec![tag];
+            fill(&mut out);
+            records.push(out);
+        };
+        if let Some(autopilot) = &self.autopilot {
+            record(RECORD_SETTINGS, &|out| {
+                put_settings(out, &autopilot.value);
+                out.put_u64_le(autopilot.create_index);
+                out.put_u64_le(autopilot.modify_index);
+            });
+        }
+        if let Some(policy) = &self.policy {
+            record(RECORD_POLICY, &|out| put_policy(out, policy));
+        }
+        if let Some(kept) = &self.ledger {
+            record(RECORD_LEDGER, &|out| put_ledger(out, kept));
+        }
+        for (id, life) in self.kept_out.iter() {
+            record(RECORD_KEPT_OUT, &|out| {
+                put_bytes(out, id.as_bytes());
+                out.put_u64_le(*life);
+            });
+        }
+        records
+    }
+
+    /// Adds one of [`ControlState::records`] to the state.
+    ///
+    /// # Errors
+    /// The bytes are not such a record.
+    pub fn restore_record(&mut self, record: &[u8]) -> Result<(), DecodeError> {
+        let mut reader = Reader::new(Bytes::copy_from_slice(record));
+        match reader.u8()? {
+            tag @ (RECORD_SETTINGS | RECORD_SETTINGS_PLAIN) => {
+                let value =
+                    if tag == RECORD_SETTINGS { reader.settings()? } else { reader.plain_settings()? };
+                let (create_index, modify_index) = (reader.u64()?, reader.u64()?);
+                self.autopilot = Some(Arc::new(Versioned { value, create_index, modify_index }));
+            }
+            RECORD_POLICY => self.policy = Some(Arc::new(reader.policy()?)),
+            tag @ (RECORD_LEDGER | RECORD_LEDGER_PLAIN) => {
+                self.ledger = Some(reader.ledger(tag == RECORD_LEDGER)?);
+            }
+            RECORD_KEPT_OUT => {
+                let id = reader.text("id", ID_BYTES_MAX)?;
+                Arc::make_mut(&mut self.kept_out).insert(id, reader.u64()?);
+            }
+            value => return Err(DecodeError::Unknown { what: "record", value }),
+        }
+        reader.finish()
+    }
+
+    /// Returns this state after the restore of a backup: the configuration is the backup's, if it has one. The ledger
+    /// and the removed servers stay, because those of the backup are about other machines or another time.
+    #[must_use]
+    pub fn restored_from(&self, backup: &Self) -> Self {
+        let source = if backup.autopilot.is_some() { backup } else { self };
+        Self { autopilot: source.autopilot.clone(), policy: source.policy.clone(), ..self.clone() }
+    }
+}

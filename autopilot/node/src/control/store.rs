@@ -1,0 +1,65 @@
+//! How a node reads the control state from the state machine that holds it.
+
+use std::fmt;
+use std::io::{self, Read, Write};
+
+use super::state::ControlState;
+
+/// The reader of a state machine that holds a [`ControlState`].
+pub trait ControlStore: Send + Sync + 'static {
+    /// Returns the control state as this server has applied it.
+    fn control(&self) -> ControlState;
+
+    /// Checks the snapshot in a backup and copies everything but the control state to `out`. Blocks.
+    ///
+    /// # Errors
+    /// A server of this version could not restore the snapshot, or `out` fails. Nothing is restored.
+    fn stage_backup(&self, snapshot: &mut dyn Read, out: &mut dyn Write) -> Result<StagedBackup, StateError>;
+}
+
+/// Why the snapshot in a backup was not accepted.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum StateError {
+    /// It cannot be read or decoded.
+    Read(io::Error),
+    /// The copy cannot be written.
+    Write(io::Error),
+}
+
+impl From<io::Error> for StateError {
+    fn from(error: io::Error) -> Self {
+        Self::Read(error)
+    }
+}
+
+/// The bytes before and after the staged ones.
+type Frame = io::Result<(Vec<u8>, Vec<u8>)>;
+
+/// A backup that has been checked and copied.
+pub struct StagedBackup {
+    pub(crate) control: ControlState,
+    frame: Box<dyn FnOnce(&ControlState) -> Frame + Send>,
+}
+
+impl StagedBackup {
+    /// Takes the backup's control state, and a function that returns the prefix and suffix that turn the staged bytes
+    /// into a snapshot with a given control state.
+    pub fn new(control: ControlState, frame: impl FnOnce(&ControlState) -> Frame + Send + 'static) -> Self {
+        Self { control, frame: Box::new(frame) }
+    }
+
+    /// Returns the prefix and suffix for a cluster whose control state is `present`.
+    ///
+    /// # Errors
+    /// Those of the function.
+    pub fn frame(self, present: &ControlState) -> Frame {
+        (self.frame)(&present.restored_from(&self.control))
+    }
+}
+
+impl fmt::Debug for StagedBackup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("StagedBackup").field("control", &self.control).finish_non_exhaustive()
+    }
+}

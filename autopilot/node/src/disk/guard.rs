@@ -1,0 +1,115 @@
+//! What a server does about the room on its disk while it runs.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use autopilot_operator::http::params::encode;
+use axum::http::Method;
+use raft::ServerId;
+use raft::core::Role;
+
+use super::DiskGuard;
+use super::usage::look;
+
+/// How often the disk is looked at, and the leader told of one without room.
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a snapshot is taken to make the log shorter, or leadership is handed to a server with room.
+const TIDY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Runs for as long as the server does.
+pub(crate) async fn run(guard: Arc<DiskGuard>) {
+    tokio::join!(watch(&guard), tell(&guard), tidy(&guard));
+}
+
+async fn watch(guard: &DiskGuard) {
+    let mut unkept = false;
+    loop {
+        let (data_dir, was) = (guard.config.data_dir.clone(), guard.own().is_some());
+        let logged = guard.raft.metrics().borrow().bytes_since_snapshot as u64;
+        let looked = tokio::task::spawn_blocking(move || look(&data_dir, logged, was)).await;
+        match looked.expect("looking at a disk does not panic") {
+            Ok((look, short, kept)) => {
+                if let Err(error) = kept
+                    && !std::mem::replace(&mut unkept, true)
+                {
+                    tracing::warn!(%error, "no room can be kept on this disk for the day on which it is full");
+                }
+                *guard.own.lock() = short.then(|| {
+                    let (name, left) = (&guard.config.node_name, (look.free + look.kept) >> 20);
+                    format!("{name} has {left} MiB left for {}", guard.config.data_dir.display())
+                });
+                if short != was {
+                    tell_of(guard, short);
+                }
+            }
+            Err(error) => tracing::debug!(%error, "cannot see how much room the disk has"),
+        }
+        tokio::time::sleep(LOOK_INTERVAL).await;
+    }
+}
+
+fn tell_of(guard: &DiskGuard, short: bool) {
+    match guard.own() {
+        Some(why) if short => tracing::warn!(
+            "short of room: {why}; what adds data is refused once a quorum is, reads and deletions go on"
+        ),
+        _ => tracing::info!("there is room on the disk again"),
+    }
+}
+
+/// Lets the leader know while this server is short of room.
+async fn tell(guard: &DiskGuard) {
+    let id = encode(guard.raft.id().as_str(), "");
+    loop {
+        tokio::time::sleep(LOOK_INTERVAL).await;
+        let leads = guard.raft.metrics().borrow().role == Role::Leader;
+        if let Some(why) = guard.own().filter(|_| !leads)
+            && let Err(error) = guard
+                .leader
+                .expect(Method::PUT, super::PATH, &format!("id={id}&why={}", encode(&why, "")))
+                .await
+        {
+            tracing::debug!(%error, "cannot tell the leader that this disk is short of room");
+        }
+    }
+}
+
+/// Makes the log shorter while there is little room, and leads only where there is some.
+async fn tidy(guard: &DiskGuard) {
+    loop {
+        tokio::time::sleep(TIDY_INTERVAL).await;
+        let short = guard.short();
+        if short.is_empty() {
+            continue;
+        }
+        if guard.raft.metrics().borrow().role == Role::Leader {
+            // Older snapshots go when newer ones come, and those take news.
+            let _ = guard.raft.barrier().await;
+            if short.contains_key(guard.raft.id()) && guard.refusal().is_none() {
+                hand_over(guard, &short).await;
+            }
+        }
+        if short.contains_key(guard.raft.id())
+            && let Err(error) = guard.raft.snapshot().await
+        {
+            tracing::debug!(%error, "no snapshot to make the log shorter");
+        }
+    }
+}
+
+async fn hand_over(guard: &DiskGuard, short: &BTreeMap<ServerId, String>) {
+    let heir = {
+        let metrics = guard.raft.metrics();
+        let metrics = metrics.borrow();
+        let voters = metrics.configuration.voters().filter(|voter| !short.contains_key(&voter.id));
+        let match_of = |id: &ServerId| metrics.peers.get(id).map(|peer| peer.match_id);
+        voters.map(|voter| voter.id.clone()).max_by_key(match_of)
+    };
+    if let Some(heir) = heir {
+        match guard.raft.transfer_leadership(Some(heir.clone())).await {
+            Ok(()) => tracing::info!(%heir, "handed leadership to a server with room on its disk"),
+            Err(error) => tracing::warn!(%heir, %error, "cannot hand leadership to a server with room"),
+        }
+    }
+}

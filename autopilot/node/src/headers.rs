@@ -1,0 +1,12 @@
+//! The HTTP headers of requests to a server.
+
+/// Consul's header for a client's token.
+pub const TOKEN: &str = "x-consul-token";
+/// The cluster id of the server that sends the request.
+pub(crate) const CLUSTER: &str = "x-autopilot-cluster";
+/// Authenticates a server that has no certificate.
+pub(crate) const SERVER_TOKEN: &str = "x-autopilot-server-token";
+/// Marks a request that a server makes on its own behalf, not for a client.
+pub(crate) const OWN: &str = "x-autopilot-own";
+/// How many servers have forwarded the request, which prevents loops.
+pub(crate) const HOPS: &str = "x-autopilot-hops";

@@ -1,0 +1,120 @@
+//! Who may ask for what. Each endpoint says what it needs, and a request is answered only if whoever sent it has that.
+//!
+//! A server hands on the token of its client, and whoever answers checks it again: nobody has to trust the server in between. What a
+//! server asks on its own behalf it marks so, and proves who it is by its certificate, or where there is none by a token for servers.
+
+use std::time::Instant;
+
+use autopilot_operator::http::{Access, ApiError, Call, NOT_APPLIED, Permission, Reply};
+use axum::http::{HeaderMap, StatusCode};
+
+use crate::headers::{CLUSTER, HOPS, SERVER_TOKEN};
+use crate::security::Security;
+use crate::security::caller::{Caller, Visitor, knows_server};
+use crate::security::tokens::{ANONYMOUS, Secret, Who};
+
+/// Lets a request in, and notes by whom.
+///
+/// # Errors
+/// What is missing. Nothing was looked at or changed.
+pub(super) fn admit(security: &Security, call: &mut Call, need: Permission) -> Result<(), ApiError> {
+    // Handed on, the word of a client would be that of this server.
+    let mut caller = Caller::read(call);
+    caller.own &= caller.is_server(security);
+    call.extensions.insert(caller.clone());
+    let tokens = security.tokens();
+    if !tokens.is_enabled() || matches!(need, Permission::None) {
+        return Ok(());
+    }
+    if caller.own {
+        return match need {
+            Permission::View | Permission::Server | Permission::OperateOrServer => Ok(()),
+            _ => Err(denied("no server asks for that by itself")),
+        };
+    }
+    let (name, rights) = match tokens.who(caller.token.as_ref()) {
+        Who::Anybody => return Ok(()),
+        Who::Known { name, rights } => (name, rights),
+        Who::Unknown => {
+            return Err(denied("this server does not know the token; each needs its [[token]]"));
+        }
+        Who::Nobody => {
+            return Err(denied(
+                "a token is needed: send one in the header X-Consul-Token, or with --token-file",
+            ));
+        }
+    };
+    let missing = match need {
+        Permission::None | Permission::View => None,
+        Permission::Resources(touched) => {
+            touched(call)?.into_iter().find(|touch| !rights.allow(touch)).map(|touch| {
+                let right = if touch.writes { "write" } else { "read" };
+                format!("{right} for a beginning of the key {:?}", touch.key)
+            })
+        }
+        Permission::Operate | Permission::OperateOrServer => (!rights.operate).then(|| "operate".to_owned()),
+        Permission::Everything => {
+            let all = rights.allow(&Access::new(true, String::new()));
+            (!rights.operate || !all).then(|| "operate, and write for every key".to_owned())
+        }
+        _ => Some("to be the one of a server".to_owned()),
+    };
+    if let Some(missing) = missing {
+        return Err(denied(&format!("the token {name:?} lacks {missing}")));
+    }
+    call.principal = Some(name).filter(|name| name != ANONYMOUS);
+    Ok(())
+}
+
+/// Waits for the response to a blocking query, and ends the query as soon as its token no longer permits it.
+pub(super) async fn while_permitted(
+    security: &Security,
+    call: &Call,
+    need: Permission,
+    response: impl Future<Output = Result<Reply, ApiError>>,
+) -> Result<Reply, ApiError> {
+    let mut tokens = security.token_changes();
+    let mut response = std::pin::pin!(response);
+    let check = || admit(security, &mut call.clone(), need);
+    loop {
+        check()?;
+        tokio::select! {
+            response = &mut response => return check().and(response),
+            _ = tokens.changed() => {}
+        }
+    }
+}
+
+/// Clients know these words from Consul.
+fn denied(why: &str) -> ApiError {
+    ApiError::Forbidden(format!("Permission denied: {why}"))
+}
+
+/// Counts a request of a client. Gives the answer to one too many.
+pub(super) fn count(
+    security: &Security,
+    visitor: Visitor,
+    headers: &HeaderMap,
+    crowded: bool,
+) -> Option<Reply> {
+    let has = |name: &str| headers.contains_key(name);
+    let server = match headers.get(SERVER_TOKEN).and_then(|value| value.to_str().ok()) {
+        _ if visitor.server => true,
+        Some(token) => knows_server(security, &Secret::new(token)),
+        // Where nobody has to prove anything, the word of a server is as good as its other words.
+        None => !security.tokens().is_enabled() && (has(HOPS) || has(CLUSTER)),
+    };
+    if server {
+        return None;
+    }
+    let wait = match security.limits.request(visitor.from, Instant::now()) {
+        Ok(()) if !crowded => return None,
+        Ok(()) => 1,
+        Err(wait) => wait.as_secs() + 1,
+    };
+    let what = if crowded { "has too many connections" } else { "asks too much" };
+    let text = format!("your address {} {what}; retry after a pause, or see [limits]", visitor.from);
+    let reply = Reply::new(StatusCode::TOO_MANY_REQUESTS, "text/plain; charset=utf-8", text);
+    let reply = reply.with_header(NOT_APPLIED, 1).with_header("retry-after", wait);
+    Some(if crowded { reply.with_header("connection", "close") } else { reply })
+}

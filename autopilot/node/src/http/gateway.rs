@@ -1,0 +1,109 @@
+//! Authorizes each request and serves it where its endpoint says.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use autopilot_operator::http::params::Consistency;
+use autopilot_operator::http::{
+    self, Access, ApiError, Call, Endpoint, Gateway, Permission, Place, Reply, ResponseBudget,
+};
+use axum::Router;
+use axum::extract::Request;
+use axum::http::Method;
+use axum::response::IntoResponse;
+use tower_service::Service;
+
+use super::access::{admit, while_permitted};
+use crate::membership::Membership;
+use crate::peer_client::hops;
+use crate::read::staleness;
+use crate::security::Security;
+
+/// The memory for large responses that clients have not read yet.
+const RESPONSES_KIB_MAX: u32 = 512 << 10;
+
+pub(crate) struct NodeGateway {
+    security: Arc<Security>,
+    membership: Arc<Membership>,
+    budget: ResponseBudget,
+}
+
+impl NodeGateway {
+    pub(crate) fn new(security: Arc<Security>, membership: Arc<Membership>) -> Self {
+        Self { security, membership, budget: ResponseBudget::new(RESPONSES_KIB_MAX) }
+    }
+
+    /// Builds the router. The application's own routes get every path that no endpoint has.
+    pub(crate) fn router(self, endpoints: Vec<Endpoint>, own: Option<Router>) -> Router {
+        let security = Arc::clone(&self.security);
+        let router = http::router(endpoints, &Arc::new(self)).merge(autopilot_operator::web_ui());
+        let Some(mut own) = own else { return router.fallback(http::not_found) };
+        router.fallback(async move |request: Request| {
+            match Call::of_head(&request)
+                .and_then(|mut call| admit(&security, &mut call, Permission::Resources(path_access)))
+            {
+                Ok(()) => own.call(request).await.into_response(),
+                Err(error) => error.into_response(),
+            }
+        })
+    }
+
+    async fn dispatch(&self, call: &Arc<Call>, endpoint: &Endpoint) -> Result<Reply, ApiError> {
+        let Membership { leader, raft, config, .. } = &*self.membership;
+        leader.refuse_other_clusters(call)?;
+        if let Some(wanted) = call.params.get("dc").filter(|dc| !dc.is_empty() && *dc != config.datacenter) {
+            return Err(ApiError::Failed(format!(
+                "No path to datacenter: {wanted:?}; this is {:?}",
+                config.datacenter
+            )));
+        }
+        let local = match endpoint.place {
+            Place::Local => true,
+            Place::LeaderUnlessStale | Place::Anywhere => {
+                call.params.consistency()? == Consistency::Stale
+                    && call.params.max_stale()?.is_none_or(|limit| staleness(raft) <= limit)
+            }
+            _ => false,
+        };
+        // A blocking query goes to the leader: after a long wait here it might have to wait again there.
+        if endpoint.place == Place::Anywhere
+            && call.params.flag("consistent")
+            && call.params.blocking()?.is_none()
+        {
+            match endpoint.handle(Arc::clone(call)).await {
+                Err(error) if error.may_be_retried() => {}
+                response => return response,
+            }
+        }
+        if local { endpoint.handle(Arc::clone(call)).await } else { leader.at_leader(call, endpoint).await }
+    }
+}
+
+#[async_trait]
+impl Gateway for NodeGateway {
+    async fn serve(&self, mut call: Call, endpoint: &Endpoint) -> Result<Reply, ApiError> {
+        admit(&self.security, &mut call, endpoint.permission)?;
+        let call = Arc::new(call);
+        let reply = self.dispatch(&call, endpoint);
+        let reply = match call.is_read() && call.wait().is_ok_and(|wait| !wait.is_zero()) {
+            true => while_permitted(&self.security, &call, endpoint.permission, reply).await,
+            false => reply.await,
+        };
+        match reply {
+            // A forwarding server recognizes the bare message, so only the first server explains it.
+            Err(ApiError::NoLeader) if hops(&call) == 0 => Err(self.membership.no_leader()),
+            Err(ApiError::OutcomeUnknown(text)) if call.method == Method::GET => {
+                Err(ApiError::Unavailable(text))
+            }
+            // The response to a write is always sent.
+            Ok(reply) if call.method == Method::GET => reply.counted(&self.budget),
+            reply => reply,
+        }
+    }
+}
+
+/// A token's `read` and `write` prefixes apply to the path without its leading slash.
+#[allow(clippy::unnecessary_wraps, reason = "the signature of `Permission::Resources`")]
+fn path_access(call: &Call) -> Result<Vec<Access>, ApiError> {
+    Ok(vec![Access::new(!call.is_read(), call.path.strip_prefix('/').unwrap_or(&call.path).to_owned())])
+}

@@ -1,0 +1,10 @@
+//! The HTTP server: connections, TLS, authorization and forwarding. Each folder defines its own endpoints.
+
+mod accept;
+mod access;
+mod connection_limit;
+mod gateway;
+mod server;
+
+pub(crate) use gateway::NodeGateway;
+pub(crate) use server::serve;

@@ -1,0 +1,194 @@
+//! Wraps an application's state machine with the control state and with sessions.
+//!
+//! ```text
+//! log entry    extensions "APc1": a control command; anything else goes to the sessions
+//! snapshot     "APNSNAP1" length:u32le control; then the sessions; then the application's state
+//! checkpoint   the record "APc1": control
+//! control      its records, each behind its length:u32le
+//! ```
+
+use std::io::{self, Read, Write};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::RwLock;
+use raft::core::Entry;
+use raft::sessions::SessionStateMachine;
+use raft::{Checkpoint, Configuration, LogIndex, SnapshotWriter, StateMachine};
+
+use super::SnapshotCheck;
+use crate::control::codec::{DecodeError, Reader, put_bytes};
+use crate::control::{ControlCommand, ControlState, ControlStore, MARK, StagedBackup, StateError};
+
+const MAGIC: &[u8; 8] = b"APNSNAP1";
+/// More than the largest control state.
+const CONTROL_BYTES_MAX: usize = 4 << 20;
+
+pub(crate) struct Envelope {
+    inner: SessionStateMachine<Box<dyn StateMachine>>,
+    control: Arc<RwLock<ControlState>>,
+    /// Whether the control state changed since the last checkpoint.
+    changed: bool,
+}
+
+pub(crate) struct EnvelopeStore {
+    control: Arc<RwLock<ControlState>>,
+    check: SnapshotCheck,
+}
+
+impl Envelope {
+    pub(crate) fn new(inner: Box<dyn StateMachine>, check: SnapshotCheck) -> (Self, EnvelopeStore) {
+        let control = Arc::default();
+        let store = EnvelopeStore { control: Arc::clone(&control), check };
+        (Self { inner: SessionStateMachine::new(inner), control, changed: false }, store)
+    }
+
+    fn apply_control(&mut self, entry: &Entry) -> io::Result<Bytes> {
+        let index = entry.id.index;
+        let command = ControlCommand::decode(&entry.data).map_err(|error| {
+            io::Error::other(format!(
+                "this version cannot decode the control command at index {index} ({error}); start a newer one"
+            ))
+        })?;
+        self.changed = true;
+        Ok(self.control.write().apply(index.0, command).encode())
+    }
+}
+
+impl StateMachine for Envelope {
+    fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
+        self.try_apply(commands).expect("the state machine failed")
+    }
+
+    fn try_apply(&mut self, commands: &[Entry]) -> io::Result<Vec<Bytes>> {
+        let mut responses = Vec::with_capacity(commands.len());
+        for run in commands.chunk_by(|one, next| one.extensions != MARK && next.extensions != MARK) {
+            match run {
+                [entry] if entry.extensions == MARK => responses.push(self.apply_control(entry)?),
+                _ => responses.append(&mut self.inner.try_apply(run)?),
+            }
+        }
+        Ok(responses)
+    }
+
+    fn load_checkpoint(&mut self) -> io::Result<Option<Checkpoint>> {
+        let Some(mut checkpoint) = self.inner.load_checkpoint()? else { return Ok(None) };
+        if let Some(record) = checkpoint.records.remove(MARK).flatten() {
+            *self.control.write() = decode(record).map_err(io::Error::other)?;
+        }
+        Ok(Some(checkpoint))
+    }
+
+    fn commit_checkpoint(&mut self, checkpoint: &Checkpoint) -> io::Result<()> {
+        let mut checkpoint = checkpoint.clone();
+        if std::mem::take(&mut self.changed) {
+            checkpoint.records.insert(Bytes::from_static(MARK), Some(encode(&self.control.read()).into()));
+        }
+        self.inner.commit_checkpoint(&checkpoint)
+    }
+
+    fn snapshot(&self) -> SnapshotWriter {
+        let (control, inner) = (self.control.read().clone(), self.inner.snapshot());
+        Box::new(move |out| {
+            out.write_all(&prefix(&control))?;
+            inner(out)
+        })
+    }
+
+    fn restore(&mut self, snapshot: &mut dyn Read) -> io::Result<()> {
+        let control = read_prefix(snapshot)?;
+        self.inner.restore(snapshot)?;
+        (*self.control.write(), self.changed) = (control, true);
+        Ok(())
+    }
+
+    fn needs_restore(&self) -> bool {
+        true
+    }
+
+    fn configuration_committed(&mut self, index: LogIndex, configuration: &Configuration) {
+        self.inner.configuration_committed(index, configuration);
+    }
+}
+
+impl ControlStore for EnvelopeStore {
+    fn control(&self) -> ControlState {
+        self.control.read().clone()
+    }
+
+    fn stage_backup(&self, snapshot: &mut dyn Read, out: &mut dyn Write) -> Result<StagedBackup, StateError> {
+        let control = read_prefix(snapshot)?;
+        let mut tee = Tee { from: snapshot, to: out, failure: None };
+        let checked = SessionStateMachine::new(Checking(Arc::clone(&self.check))).restore(&mut tee);
+        let copied = checked.and_then(|()| io::copy(&mut tee, &mut io::sink()));
+        tee.failure.map_or(Ok(()), |error| Err(StateError::Write(error)))?;
+        copied?;
+        Ok(StagedBackup::new(control, |control| Ok((prefix(control), Vec::new()))))
+    }
+}
+
+fn encode(control: &ControlState) -> Vec<u8> {
+    let mut out = Vec::new();
+    control.records().iter().for_each(|record| put_bytes(&mut out, record));
+    out
+}
+
+fn decode(bytes: Bytes) -> Result<ControlState, DecodeError> {
+    let (mut reader, mut control) = (Reader::new(bytes), ControlState::default());
+    while !reader.is_empty() {
+        control.restore_record(&reader.bytes("record", CONTROL_BYTES_MAX)?)?;
+    }
+    Ok(control)
+}
+
+fn prefix(control: &ControlState) -> Vec<u8> {
+    let mut out = MAGIC.to_vec();
+    put_bytes(&mut out, &encode(control));
+    out
+}
+
+fn read_prefix(snapshot: &mut dyn Read) -> io::Result<ControlState> {
+    let (mut magic, mut length) = ([0; MAGIC.len()], [0; 4]);
+    snapshot.read_exact(&mut magic)?;
+    snapshot.read_exact(&mut length)?;
+    let length = u32::from_le_bytes(length) as usize;
+    if magic != *MAGIC || length > CONTROL_BYTES_MAX {
+        return Err(io::Error::other("the snapshot has an unknown format"));
+    }
+    let mut control = vec![0; length];
+    snapshot.read_exact(&mut control)?;
+    decode(control.into()).map_err(io::Error::other)
+}
+
+/// Stands in for the application while a backup is checked.
+struct Checking(SnapshotCheck);
+
+impl StateMachine for Checking {
+    fn apply(&mut self, _: &[Entry]) -> Vec<Bytes> {
+        unreachable!("it is only restored")
+    }
+
+    fn snapshot(&self) -> SnapshotWriter {
+        unreachable!("it is only restored")
+    }
+
+    fn restore(&mut self, snapshot: &mut dyn Read) -> io::Result<()> {
+        (self.0)(snapshot)
+    }
+}
+
+/// Copies what is read through it.
+struct Tee<'a> {
+    from: &'a mut dyn Read,
+    to: &'a mut dyn Write,
+    /// The error of a failed write, which is not the backup's fault.
+    failure: Option<io::Error>,
+}
+
+impl Read for Tee<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.from.read(buffer)?;
+        self.to.write_all(&buffer[..count]).map_err(|error| self.failure.insert(error).kind())?;
+        Ok(count)
+    }
+}

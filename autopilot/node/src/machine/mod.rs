@@ -1,0 +1,22 @@
+//! The three kinds of state machine that a node runs.
+
+pub(crate) mod envelope;
+pub(crate) mod typed;
+
+use std::io::{self, Read};
+use std::sync::Arc;
+
+pub use typed::Replicated;
+
+/// Marks a [`Node`](crate::Node) with a byte-level state machine, which the application reads through an `R`.
+#[derive(Debug)]
+pub struct Raw<R = ()>(pub(crate) R);
+
+/// Marks a [`Node`](crate::Node) whose state machine holds the control state itself, and is read through an `R`.
+#[derive(Debug)]
+pub struct Controlled<R>(pub(crate) R);
+
+/// Fails for a command that this version cannot apply.
+pub(crate) type CommandCheck = Arc<dyn Fn(&[u8]) -> io::Result<()> + Send + Sync>;
+/// Fails for a snapshot that this version cannot restore.
+pub(crate) type SnapshotCheck = Arc<dyn Fn(&mut dyn Read) -> io::Result<()> + Send + Sync>;

@@ -1,0 +1,259 @@
+//! Who becomes a member of those that gossip shows: everybody who lives, but for whom a person sent away.
+//!
+//! A server that autopilot removed because nobody heard from it is taken back in as soon as it is heard again, without a vote
+//! until it has proven stable. One that a person removed stays out until it starts again.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use autopilot::{AddServerError, AddServerOutcome, Autopilot, Reason, Tombstone};
+use raft::{ServerAddress, ServerId};
+
+use super::addresses::seen_at;
+use super::{Membership, earlier_version};
+use crate::gossip::MemberView;
+use autopilot_operator::api::autopilot::LockedOut;
+
+/// A server that could not be added is left alone for this long, and for twice as long whenever the reason is the same again.
+const PAUSE_AFTER_ERROR: Duration = Duration::from_secs(2);
+/// It is tried again after this long at the latest: somebody may have mended what was wrong.
+const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// After this long gossip has brought the newest life of a server, if it brings anything of it.
+const NEWS_SETTLE: Duration = Duration::from_secs(10);
+
+/// In whose name a leader changes the members by itself.
+pub(super) const ACTOR: &str = "agent";
+
+/// Whether a person wanted a removal, or the server itself.
+pub(super) fn is_ordered(code: &str, by: &str) -> bool {
+    code == Reason::Requested.code() && by != ACTOR
+}
+
+/// What a leader remembers of those who come.
+#[derive(Debug, Default)]
+pub(crate) struct Newcomers {
+    failures: BTreeMap<String, Failure>,
+    /// In which life each of them was seen last, and since when.
+    lives: BTreeMap<String, (u64, Instant)>,
+    /// Whose exclusion was told, in which life.
+    told: BTreeMap<String, u64>,
+}
+
+/// Why a server could not be added, and when it is tried again.
+#[derive(Debug)]
+struct Failure {
+    why: String,
+    life: u64,
+    pause: Duration,
+    until: Instant,
+}
+
+/// What became of somebody who came.
+enum Entry {
+    Member,
+    /// It stays out, for this reason.
+    KeptOut(String),
+}
+
+impl Newcomers {
+    /// Adds whom it may, and tells of the others.
+    pub(crate) async fn look(&mut self, membership: &Membership, autopilot: &Autopilot) {
+        let list = membership.members.list();
+        self.failures.retain(|id, _| list.iter().any(|member| member.profile.id == *id));
+        self.lives.retain(|id, _| list.iter().any(|member| member.profile.id == *id));
+        self.told.retain(|id, _| self.lives.contains_key(id));
+        let mut outside = Vec::new();
+        for member in list.iter() {
+            let (id, name) = (&member.profile.id, &member.profile.name);
+            let Some(address) = seen_at(member) else { continue };
+            let shown = self.shown(member);
+            let server = ServerId::from(id.as_str());
+            if membership.raft.configuration().configuration.server(&server).is_some() {
+                continue;
+            }
+            let why = if let Some(failure) = self.pausing(id, member.life) {
+                failure.why.clone()
+            } else {
+                match enter(membership, autopilot, server, address, shown).await {
+                    Ok(Entry::Member) => {
+                        self.failures.remove(id);
+                        continue;
+                    }
+                    Ok(Entry::KeptOut(why)) => {
+                        if self.told.insert(id.clone(), member.life) != Some(member.life) {
+                            tracing::warn!(%id, %name, "{why}");
+                        }
+                        why
+                    }
+                    Err(error) => {
+                        let why = format!("cannot be added yet: {error}");
+                        if self.failed(id, member.life, &why) {
+                            tracing::warn!(%id, %name, %error, "cannot add a server; will try again");
+                        }
+                        why
+                    }
+                }
+            };
+            let mut refused = LockedOut::default();
+            (refused.id, refused.name, refused.reason) = (id.clone(), name.clone(), why);
+            outside.push(refused);
+        }
+        *membership.found.outside.lock() = outside;
+    }
+
+    /// Why a server could not be added, if it is too early to try again. One that has started again need not wait.
+    fn pausing(&self, id: &str, life: u64) -> Option<&Failure> {
+        self.failures.get(id).filter(|failure| failure.life == life && failure.until > Instant::now())
+    }
+
+    /// Notes that a server could not be added. Tells whether that is news.
+    fn failed(&mut self, id: &str, life: u64, why: &str) -> bool {
+        let before = self.failures.get(id).filter(|failure| failure.life == life && failure.why == why);
+        let pause = before.map_or(PAUSE_AFTER_ERROR, |failure| (failure.pause * 2).min(PAUSE_MAX));
+        let is_news = before.is_none();
+        let failure = Failure { why: why.to_owned(), life, pause, until: Instant::now() + pause };
+        self.failures.insert(id.to_owned(), failure);
+        is_news
+    }
+
+    /// In which life a server shows, and for how long it has.
+    fn shown(&mut self, member: &MemberView) -> Shown {
+        let now = Instant::now();
+        let seen = self.lives.entry(member.profile.id.clone()).or_insert((member.life, now));
+        if seen.0 != member.life {
+            *seen = (member.life, now);
+        }
+        Shown { life: member.life, lasts: now - seen.1 }
+    }
+}
+
+/// The life in which gossip shows a server.
+#[derive(Clone, Copy, Debug)]
+struct Shown {
+    life: u64,
+    lasts: Duration,
+}
+
+impl Shown {
+    /// Whether it may be the life that was removed.
+    ///
+    /// A later one is another. An earlier one is old news at first; where it stays, the server has started again, with a new
+    /// disk and by another clock than the one that numbered the removed life.
+    fn may_be(self, removed: u64) -> bool {
+        self.life == removed || (self.life < removed && self.lasts < NEWS_SETTLE)
+    }
+
+    /// Whether a removal still stands against it. Those that nobody ordered were for silence, or for an address that another
+    /// had, and neither is so any more.
+    fn is_held_by(self, stone: &Tombstone) -> bool {
+        is_ordered(stone.why.code(), stone.by.as_str())
+            && stone.incarnation.is_none_or(|removed| self.may_be(removed))
+    }
+}
+
+async fn enter(
+    membership: &Membership,
+    autopilot: &Autopilot,
+    id: ServerId,
+    address: ServerAddress,
+    shown: Shown,
+) -> Result<Entry, String> {
+    if let Some(refusal) = earlier_version::refusal(membership, &id) {
+        return Ok(Entry::KeptOut(refusal.to_owned()));
+    }
+    let note = membership.control.state().kept_out.get(id.as_str()).copied();
+    if note.is_some_and(|removed| shown.may_be(removed)) {
+        let stones = autopilot.tombstones().await.unwrap_or_default();
+        return Ok(Entry::KeptOut(kept_out(&id, stones.iter().find(|stone| stone.id == id))));
+    }
+    let added = match autopilot.admit(id.clone(), address.clone(), Some(shown.life)).await {
+        Err(AddServerError::Removed { tombstone }) if shown.is_held_by(&tombstone) => {
+            return Ok(Entry::KeptOut(kept_out(&id, Some(&tombstone))));
+        }
+        Err(AddServerError::Removed { tombstone }) => {
+            // Nobody wants it more than whoever has its address.
+            if let Some(other) = membership.raft.configuration().configuration.server_at(&address) {
+                return Err(format!("server {} has its address", other.id));
+            }
+            tracing::info!(%id, removed = %tombstone.why, "a server that was removed is heard again");
+            autopilot.add_server(id.clone(), address.clone()).await
+        }
+        added => added,
+    };
+    if added.map_err(|error| error.to_string())? != AddServerOutcome::Unchanged {
+        tracing::info!(%id, %address, "added a server");
+    }
+    if note.is_some_and(|removed| removed > shown.life) {
+        // Its later lives are not to wait again.
+        membership.control.keep_out(id.as_str(), 0).await.map_err(|error| error.to_string())?;
+    }
+    Ok(Entry::Member)
+}
+
+/// Why a server stays out that a person removed, and the way back.
+fn kept_out(id: &ServerId, stone: Option<&Tombstone>) -> String {
+    let by = stone.map_or_else(String::new, |stone| format!(" by {}", stone.by));
+    format!(
+        "it was removed{by} on request, and stays out until it starts again or is let in with: autopilot operator autopilot readmit {id}"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use autopilot::{Actor, NodeStatus, Term, Time};
+
+    use super::*;
+
+    fn stone(by: &'static str, why: Reason, incarnation: Option<u64>) -> Tombstone {
+        let (id, by) = (ServerId::from("n3"), Actor::named(by));
+        Tombstone { id, incarnation, by, why, at: Time::ZERO, term: Term(1), index: None }
+    }
+
+    fn shown(life: u64, seconds: u64) -> Shown {
+        Shown { life, lasts: Duration::from_secs(seconds) }
+    }
+
+    #[test]
+    fn who_cannot_be_added_is_told_of_once_and_tried_ever_less_often() {
+        let mut newcomers = Newcomers::default();
+        let other_cluster = "it belongs to another cluster";
+        assert!(newcomers.failed("n4", 1, other_cluster));
+        for seconds in [4, 8, 10, 10] {
+            assert!(!newcomers.failed("n4", 1, other_cluster), "told again");
+            let failure = newcomers.pausing("n4", 1).expect("it waits");
+            assert_eq!((failure.pause, failure.why.as_str()), (Duration::from_secs(seconds), other_cluster));
+        }
+        assert!(newcomers.pausing("n4", 2).is_none(), "it has started again, with another disk perhaps");
+        assert!(newcomers.failed("n4", 1, "the leader is not ready"), "another reason");
+        assert_eq!(newcomers.failures["n4"].pause, PAUSE_AFTER_ERROR);
+    }
+
+    #[test]
+    fn who_was_removed_for_silence_is_let_in_once_it_is_heard() {
+        let silent = Reason::Failed { status: NodeStatus::Failed };
+        for stone in [
+            stone("autopilot", silent.clone(), Some(7)),
+            stone("autopilot", Reason::Stale, None),
+            stone("night shift", silent, Some(7)),
+            stone(ACTOR, Reason::Requested, Some(7)),
+        ] {
+            assert!(!shown(7, 0).is_held_by(&stone), "{stone:?}");
+        }
+    }
+
+    #[test]
+    fn whom_a_person_removed_stays_out_until_it_starts_again() {
+        let stone = stone("night shift", Reason::Requested, Some(7));
+        assert!(shown(7, 999).is_held_by(&stone));
+        assert!(!shown(8, 0).is_held_by(&stone), "a later life");
+        let unnumbered = Tombstone { incarnation: None, ..stone };
+        assert!(shown(8, 999).is_held_by(&unnumbered), "nobody can tell");
+    }
+
+    #[test]
+    fn a_new_start_by_an_earlier_clock_is_told_from_old_news() {
+        let stone = stone("night shift", Reason::Requested, Some(7));
+        assert!(shown(6, 0).is_held_by(&stone), "the news of the removed life may not be here yet");
+        assert!(!shown(6, 999).is_held_by(&stone));
+    }
+}

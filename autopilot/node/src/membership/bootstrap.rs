@@ -1,0 +1,382 @@
+//! Forms a new cluster once the expected number of servers see each other.
+//!
+//! Of those who wait for one, the server with the smallest id writes the first configuration, once all agree (see `founding`).
+//! It names as many servers as are expected, those with the smallest ids; the others receive it as a log, and whoever is not in
+//! it is added like any newcomer. A server that has Raft state, or sees one that is part of a cluster, never forms another.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use axum::http::Method;
+use raft::{Configuration, Server};
+use tokio::task::JoinSet;
+
+use super::Membership;
+use super::founding::{Question, candidates};
+use super::founding_rpc::{Opinion, agree, ask_about_founding};
+use crate::gossip::{JoinError, Liveness, MemberView};
+
+/// How long the same candidates must be seen, so that a late one is not left out.
+const SETTLE: Duration = Duration::from_secs(1);
+/// The same while some of those to join have not answered: others who start just now may know only them, and so each other only,
+/// and form a cluster of their own. And for a server that would form a cluster alone. Its disk may have been lost, and the cluster that it once formed
+/// go on without it: whoever remembers it and asks every two seconds whether it is back has to get the chance to say so.
+/// Where it is told whom to join, one of them has to answer first, however long that takes.
+const SETTLE_IN_DOUBT: Duration = Duration::from_secs(5);
+/// How often to look.
+const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+/// Pause after somebody did not agree.
+const ASK_PAUSE: Duration = Duration::from_millis(500);
+/// How long one of those to join may take to answer, and how often all of them are greeted.
+const GREET_INTERVAL: Duration = Duration::from_millis(500);
+/// How often the log says what is missing.
+const SAY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// What the members mean for forming a cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Outlook {
+    /// This one is part of a cluster already.
+    ClusterExists { name: String },
+    /// Enough are there. Their ids, sorted: the first of them form the cluster.
+    Ready(Vec<String>),
+    /// Fewer are there than expected: these, by name, and these that were not told how many to expect.
+    Waiting { here: Vec<String>, untold: Vec<String> },
+    /// It would be alone, and none of those that it is to join has answered yet.
+    Unanswered,
+    /// Some expect another number.
+    Disagree { name: String, expect: u32 },
+}
+
+pub(crate) fn outlook(members: &[MemberView], own_id: &str, expect: u32, joined: bool) -> Outlook {
+    let others = || members.iter().filter(|m| m.liveness == Liveness::Alive && m.profile.id != own_id);
+    if let Some(member) = others().find(|member| member.profile.bootstrapped) {
+        return Outlook::ClusterExists { name: member.profile.name.clone() };
+    }
+    if let Some(other) = candidates(members).find(|member| member.profile.expect != expect) {
+        return Outlook::Disagree { name: other.profile.name.clone(), expect: other.profile.expect };
+    }
+    let mut ids: Vec<String> = candidates(members).map(|member| member.profile.id.clone()).collect();
+    ids.sort();
+    if ids.len() < expect as usize {
+        let name = |member: &MemberView| member.profile.name.clone();
+        let alive = members.iter().filter(|member| member.liveness == Liveness::Alive);
+        let untold = alive.filter(|member| member.profile.expect == 0 && !member.profile.read_replica);
+        return Outlook::Waiting {
+            here: candidates(members).map(name).collect(),
+            untold: untold.map(name).collect(),
+        };
+    }
+    if ids.len() == 1 && !joined { Outlook::Unanswered } else { Outlook::Ready(ids) }
+}
+
+impl Outlook {
+    /// What is missing, and what to do about it.
+    pub(crate) fn text(&self, expect: u32) -> String {
+        match self {
+            Self::ClusterExists { name } => {
+                format!("{name} is part of a cluster; this server waits to be added to it")
+            }
+            Self::Ready(ids) => format!("{} servers are here to form a cluster: {}", ids.len(), ids.join(", ")),
+            Self::Waiting { here, untold } => {
+                let so_far = format!(
+                    "a new cluster takes {expect} servers started with --bootstrap-expect {expect}, and only {} here",
+                    several(here, "is", "are")
+                );
+                let missing = (expect as usize).saturating_sub(here.len());
+                let again = missing.min(untold.len());
+                let more = match missing - again {
+                    0 => String::new(),
+                    more if again == 0 => format!("; start {more} more with --bootstrap-expect {expect}, and --join with the gossip address of one of them"),
+                    more => format!(", and {more} more"),
+                };
+                match again {
+                    0 => format!("{so_far}{more}"),
+                    _ => format!("{so_far}; {} started without it: start {again} of them again with --bootstrap-expect {expect}{more}", several(untold, "was", "were")),
+                }
+            }
+            Self::Unanswered => "no cluster is formed before one of the servers to join answers, for they may be in one; to form the first one alone, start without --join".to_owned(),
+            Self::Disagree { name, expect: other } => format!(
+                "this server was started with --bootstrap-expect {expect} and {name} with {other}; none forms a cluster until that is the same everywhere"
+            ),
+        }
+    }
+}
+
+/// `n1 is`, or `n1, n2 are`.
+fn several(names: &[String], one: &str, more: &str) -> String {
+    format!("{} {}", names.join(", "), if names.len() == 1 { one } else { more })
+}
+
+/// What keeps a server out of a cluster that was not told how many to expect.
+pub(crate) fn why_alone(members: &[MemberView], own_id: &str) -> String {
+    const ONLY_JOINS: &str = "this server was started without --bootstrap-expect, so it only joins";
+    let waiting = candidates(members).find(|member| member.profile.id != own_id);
+    match (outlook(members, own_id, 0, true), waiting) {
+        (exists @ Outlook::ClusterExists { .. }, _) => exists.text(0),
+        (_, Some(member)) => {
+            let expect = member.profile.expect;
+            format!("{ONLY_JOINS}; {}", outlook(members, own_id, expect, true).text(expect))
+        }
+        _ => format!(
+            "{ONLY_JOINS}, and it sees no server that is part of a cluster: join one with: autopilot join ADDRESS; to form a new cluster of N servers, start each of them with --bootstrap-expect N and --join"
+        ),
+    }
+}
+
+/// Calls on everybody that is to be joined, and tells whether all have answered.
+///
+/// Gossip by itself stops once anybody is there. Servers that start at once, each told to join another one, would so fall into
+/// groups that never hear of each other.
+async fn greet(membership: &Membership, greeted: &AtomicBool) {
+    loop {
+        let mut answers = JoinSet::new();
+        let mut resolved = true;
+        for name in &membership.config.join {
+            let found = tokio::net::lookup_host(name).await;
+            resolved &= found.is_ok();
+            for address in
+                found.into_iter().flatten().filter(|at| at.is_ipv4() == membership.addresses.gossip.is_ipv4())
+            {
+                let members = membership.members.clone();
+                answers.spawn(async move {
+                    let address = address.to_string();
+                    let joined = members.join(&address);
+                    matches!(
+                        tokio::time::timeout(GREET_INTERVAL, joined).await,
+                        Ok(Ok(_) | Err(JoinError::Own { .. }))
+                    )
+                });
+            }
+        }
+        let all = answers.join_all().await.into_iter().all(|answered| answered);
+        greeted.store(resolved && all, Ordering::Relaxed);
+        tokio::time::sleep(GREET_INTERVAL).await;
+    }
+}
+
+/// Says in the log what is missing, for as long as it is.
+async fn wait_for_a_cluster(membership: &Membership) {
+    let mut said: Option<(String, Instant)> = None;
+    loop {
+        tokio::time::sleep(SETTLE).await;
+        let now = why_alone(&membership.members.list(), membership.id.as_str());
+        if said.as_ref().is_none_or(|(before, at)| *before != now || at.elapsed() >= SAY_INTERVAL) {
+            tracing::info!("{now}");
+            said = Some((now, Instant::now()));
+        }
+    }
+}
+
+/// Runs until this server is part of a cluster, whoever formed it.
+pub(crate) async fn run(membership: Arc<Membership>) {
+    let expect = membership.config.bootstrap_expect;
+    if !membership.raft.has_state() {
+        let greeted = AtomicBool::new(membership.config.join.is_empty());
+        let founders = tokio::select! {
+            founders = founders(&membership, expect, &greeted), if expect > 0 => founders,
+            () = greet(&membership, &greeted), if !membership.config.join.is_empty() => None,
+            () = wait_for_a_cluster(&membership), if expect == 0 => None,
+            () = member_of_a_cluster(&membership) => None,
+            () = membership.stopping.cancelled() => return,
+        };
+        if let Some(ids) = founders {
+            write_first_configuration(&membership, &ids).await;
+        }
+    }
+    tokio::select! {
+        () = member_of_a_cluster(&membership) => {}
+        () = membership.stopping.cancelled() => return,
+    }
+    // The flag may be lost when too much is asked of gossip at once; it is set until it shows.
+    while !membership.stopping.is_cancelled()
+        && membership.members.member(membership.id.as_str()).is_some_and(|own| !own.profile.bootstrapped)
+    {
+        membership.members.set_bootstrapped();
+        tokio::time::sleep(LOOK_INTERVAL).await;
+    }
+}
+
+async fn member_of_a_cluster(membership: &Membership) {
+    let mut metrics = membership.raft.metrics();
+    // An error means that Raft has stopped; the caller is about to be told.
+    if metrics.wait_for(|metrics| !metrics.configuration.is_empty()).await.is_err() {
+        std::future::pending::<()>().await;
+    }
+}
+
+/// Waits until this server has to form a cluster of these ids, or knows that there is one.
+async fn founders(membership: &Membership, expect: u32, greeted: &AtomicBool) -> Option<Vec<String>> {
+    let mut seen: Option<(Outlook, Instant)> = None;
+    let mut said: Option<(Outlook, Instant)> = None;
+    loop {
+        let now = outlook(
+            &membership.members.list(),
+            membership.id.as_str(),
+            expect,
+            membership.members.is_joined(),
+        );
+        let since = match &seen {
+            Some((before, since)) if *before == now => *since,
+            _ => Instant::now(),
+        };
+        seen = Some((now.clone(), since));
+        if said.as_ref().is_none_or(|(before, at)| *before != now || at.elapsed() >= SAY_INTERVAL) {
+            match now {
+                Outlook::Disagree { .. } => tracing::error!("{}", now.text(expect)),
+                Outlook::Unanswered => tracing::warn!("{}", now.text(expect)),
+                _ => tracing::info!("{}", now.text(expect)),
+            }
+            said = Some((now.clone(), Instant::now()));
+        }
+        let in_doubt = expect == 1 || !greeted.load(Ordering::Relaxed);
+        let settle = if in_doubt { SETTLE_IN_DOUBT } else { SETTLE };
+        let is_first = |ids: &[String]| ids.first().is_some_and(|id| id == membership.id.as_str());
+        match now {
+            Outlook::ClusterExists { .. } => return None,
+            Outlook::Ready(mut ids) if since.elapsed() >= settle && is_first(&ids) => {
+                let agreed = all_agree(membership, expect, &ids).await;
+                ids.truncate(expect as usize);
+                if agreed {
+                    return Some(ids);
+                }
+            }
+            _ => {}
+        }
+        tokio::time::sleep(LOOK_INTERVAL).await;
+    }
+}
+
+/// Asks everybody who waits for a cluster whether this server may form it. Where not all agree, the question is taken back.
+async fn all_agree(membership: &Membership, expect: u32, seen: &[String]) -> bool {
+    let list = membership.members.list();
+    let Some(own) = list.iter().find(|member| member.profile.id == membership.id.as_str()) else {
+        return false;
+    };
+    let question =
+        Question { founder: membership.id.to_string(), life: own.life, expect, seen: seen.to_vec() };
+    if let Err(objection) = agree(membership, &question) {
+        tracing::warn!("this server does not form a cluster: {objection}");
+        return false;
+    }
+    let others: Vec<MemberView> =
+        candidates(&list).filter(|member| member.profile.id != own.profile.id).cloned().collect();
+    let mut agreed = true;
+    let opinions = ask_about_founding(&membership.peers, Method::PUT, &question, &others).await;
+    for other in &others {
+        let objection = match opinions.get(&other.profile.id).cloned() {
+            Some(Opinion::Agrees) => continue,
+            // Earlier versions form a cluster of exactly the expected servers, without a question.
+            Some(Opinion::Unasked) if seen.len() == expect as usize => continue,
+            Some(Opinion::Unasked) => {
+                "its version forms no cluster of fewer servers than are there".to_owned()
+            }
+            Some(Opinion::Objects(why)) => why,
+            None => "it does not answer over HTTP".to_owned(),
+        };
+        tracing::warn!("no cluster is formed yet, for {} does not agree: {objection}", other.profile.name);
+        agreed = false;
+    }
+    // Who did not hear that it was taken back stays bound, so that is told until all have heard.
+    let mut bound = if agreed { Vec::new() } else { others };
+    while !bound.is_empty() {
+        let told = ask_about_founding(&membership.peers, Method::DELETE, &question, &bound).await;
+        bound.retain(|other| {
+            let alive =
+                membership.members.member(&other.profile.id).is_some_and(|m| m.liveness == Liveness::Alive);
+            alive && !told.contains_key(&other.profile.id)
+        });
+        tokio::time::sleep(ASK_PAUSE).await;
+    }
+    if !agreed {
+        membership.found.promise.lock().release(&question.founder, question.life);
+    }
+    agreed
+}
+
+async fn write_first_configuration(membership: &Membership, ids: &[String]) {
+    let list = membership.members.list();
+    let servers = ids.iter().filter_map(|id| {
+        let member = list.iter().find(|member| member.profile.id == *id)?;
+        Some(Server::voter(id.as_str(), member.profile.raft?.to_string()))
+    });
+    let configuration = Configuration::new(servers.collect());
+    match membership.raft.bootstrap(configuration).await {
+        Ok(()) => tracing::info!(servers = ?ids, "formed a new cluster"),
+        Err(error) => tracing::error!(%error, "cannot form a cluster"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::gossip::Profile;
+
+    fn member(id: &str, expect: u32) -> MemberView {
+        MemberView {
+            gossip: "127.0.0.1:1".parse().expect("address"),
+            life: 1,
+            liveness: Liveness::Alive,
+            since: Instant::now(),
+            profile: Profile {
+                id: id.into(),
+                name: id.into(),
+                expect,
+                raft: "127.0.0.1:2".parse().ok(),
+                ..Profile::default()
+            },
+        }
+    }
+
+    #[test]
+    fn a_cluster_is_formed_once_enough_servers_are_there() {
+        let (a, b, c) = (member("a", 3), member("b", 3), member("c", 3));
+        let look = |members: &[MemberView]| outlook(members, "a", 3, true);
+        let ready = |ids: &[&str]| Outlook::Ready(ids.iter().map(|id| (*id).to_owned()).collect());
+        let waiting = Outlook::Waiting { here: vec!["a".into(), "b".into()], untold: vec![] };
+        assert_eq!(look(&[a.clone(), b.clone()]), waiting);
+        let three = [c.clone(), a.clone(), b.clone()];
+        assert_eq!(look(&three), ready(&["a", "b", "c"]));
+        let more = [three.as_slice(), &[member("d", 3)]].concat();
+        assert_eq!(look(&more), ready(&["a", "b", "c", "d"]), "all of them have to agree");
+        let joiner = [three.as_slice(), &[member("d", 0)]].concat();
+        assert_eq!(look(&joiner), ready(&["a", "b", "c"]), "a joiner does not count");
+        let other = Outlook::Disagree { name: "d".into(), expect: 5 };
+        assert_eq!(look(&[three.as_slice(), &[member("d", 5)]].concat()), other);
+        let mut failed = c;
+        failed.liveness = Liveness::Failed;
+        assert_eq!(look(&[a, b, failed]), waiting);
+    }
+
+    #[test]
+    fn everybody_says_what_is_missing_and_where() {
+        let members = [member("a", 3), member("b", 0), member("c", 0)];
+        let missing = "b, c were started without it: start 2 of them again with --bootstrap-expect 3";
+        let founder = outlook(&members, "a", 3, true).text(3);
+        assert!(founder.contains("and only a is here; ") && founder.ends_with(missing), "{founder}");
+        let joiner = why_alone(&members, "b");
+        assert!(
+            joiner.starts_with("this server was started without") && joiner.ends_with(missing),
+            "{joiner}"
+        );
+        let alone = why_alone(&members[1..2], "b");
+        assert!(alone.contains("autopilot join ADDRESS"), "{alone}");
+        let few = outlook(&members[..1], "a", 3, true).text(3);
+        assert!(few.contains("start 2 more with --bootstrap-expect 3"), "{few}");
+    }
+
+    #[test]
+    fn no_second_cluster_is_formed_beside_one_that_exists() {
+        let mut old = member("z", 0);
+        old.profile.bootstrapped = true;
+        let members = [member("a", 1), old];
+        assert_eq!(outlook(&members, "a", 1, true), Outlook::ClusterExists { name: "z".into() });
+    }
+
+    #[test]
+    fn nobody_forms_a_cluster_alone_before_those_to_join_were_heard() {
+        let alone = [member("a", 1)];
+        assert_eq!(outlook(&alone, "a", 1, false), Outlook::Unanswered);
+        assert_eq!(outlook(&alone, "a", 1, true), Outlook::Ready(vec!["a".into()]));
+    }
+}

@@ -1,0 +1,35 @@
+//! Servers of earlier versions cannot read a policy in the log: they would stop taking part. So none is set while a member may be
+//! one of them, and none becomes a member once one was set.
+
+use raft::ServerId;
+
+use super::Membership;
+
+/// What to do before a policy can be set; `None` where every member can read it.
+pub(crate) fn in_the_way(membership: &Membership) -> Option<String> {
+    let configuration = membership.raft.configuration().configuration;
+    let others = configuration.servers().iter().filter(|server| server.id != membership.id);
+    let (mut old, mut unknown) = (Vec::new(), Vec::new());
+    for server in others {
+        match membership.members.runs_earlier_version(server.id.as_str()) {
+            Some(false) => {}
+            Some(true) => old.push(membership.members.name(server.id.as_str()).unwrap_or_default()),
+            None => unknown.push(server.id.to_string()),
+        }
+    }
+    let advice = match (old.is_empty(), unknown.is_empty()) {
+        (true, true) => return None,
+        (false, _) => format!("upgrade {} first", old.join(", ")),
+        (true, false) => format!("start or remove {} first, which nobody has heard of", unknown.join(", ")),
+    };
+    Some(format!("a policy is set only once every server can read it, and nothing was changed: {advice}"))
+}
+
+/// Why this server cannot become a member, if it cannot read what is in the log.
+pub(crate) fn refusal(membership: &Membership, id: &ServerId) -> Option<&'static str> {
+    let cannot_read = membership.control.state().policy.is_some()
+        && membership.members.runs_earlier_version(id.as_str()) == Some(true);
+    cannot_read.then_some(
+        "its version cannot read the policy of this cluster; start a newer one with the same settings and data",
+    )
+}

@@ -1,0 +1,169 @@
+//! `/v1/agent`: this server, and whom it sees.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::sync::Arc;
+
+use autopilot::AddServerError;
+use autopilot_operator::Operator;
+use autopilot_operator::api::Member;
+use autopilot_operator::http::{ApiError, Call, Reply};
+use axum::http::StatusCode;
+
+use crate::address;
+use crate::gossip::{Liveness, MemberView};
+use crate::membership::departure::{LeaveError, Stage};
+use crate::membership::{Membership, earlier_version, leave};
+
+/// Everyone that gossip knows.
+pub(super) async fn members(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    // There is no second, wide-area gossip.
+    let list = if call.params.flag("wan") { [].into() } else { membership.members.list() };
+    let members: Vec<Member> = list.iter().map(|member| wire(&membership, member)).collect();
+    Ok(Reply::json(&call, &members))
+}
+
+pub(crate) fn wire(membership: &Membership, member: &MemberView) -> Member {
+    let profile = &member.profile;
+    let mut tags = BTreeMap::from([
+        ("role", "consul".to_owned()),
+        ("id", profile.id.clone()),
+        ("dc", membership.config.datacenter.clone()),
+        ("build", format!("{}:", profile.version)),
+        ("vsn", "2".to_owned()),
+        ("vsn_min", "2".to_owned()),
+        ("vsn_max", "3".to_owned()),
+        ("raft_vsn", "3".to_owned()),
+        ("expect", profile.expect.to_string()),
+        ("zone", profile.zone.clone()),
+        ("read_replica", profile.read_replica.to_string()),
+    ]);
+    if let Some(cluster) = membership.members.cluster_of(&profile.id) {
+        tags.insert("cluster", cluster.to_string());
+    }
+    if profile.bootstrapped {
+        tags.insert("bootstrap", "1".to_owned());
+    }
+    if let Some(raft) = profile.raft {
+        tags.insert("port", raft.port().to_string());
+        tags.insert("raft_addr", raft.to_string());
+    }
+    if let Some(http) = profile.http {
+        tags.insert("http_addr", http.to_string());
+    }
+    let tags = tags.into_iter().filter(|(_, value)| !value.is_empty());
+    let leaving = profile.id == membership.id.as_str() && membership.departure.stage() != Stage::Stays;
+    let mut shown = Member::default();
+    (shown.name, shown.addr, shown.port) =
+        (profile.name.clone(), member.gossip.ip().to_string(), member.gossip.port());
+    shown.tags = tags.map(|(name, value)| (name.to_owned(), value)).collect();
+    shown.status = match member.liveness {
+        Liveness::Alive if leaving => 2,
+        Liveness::Alive => 1,
+        Liveness::Left => 3,
+        Liveness::Failed => 4,
+    };
+    (shown.protocol_min, shown.protocol_max, shown.protocol_cur) = (1, 5, 2);
+    (shown.delegate_min, shown.delegate_max, shown.delegate_cur) = (2, 5, 4);
+    shown
+}
+
+/// Joins the cluster of the server at this gossip address.
+pub(super) async fn join(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let text = call.path_after("/v1/agent/join/")?;
+    let wrong = |problem: &dyn Display| {
+        let usual = address::GOSSIP_PORT;
+        ApiError::BadRequest(format!(
+            "Error joining {text}: {problem}; write HOST:PORT, such as 10.0.0.1:{usual}"
+        ))
+    };
+    let targets = address::gossip(&text).map_err(|(_, error)| wrong(&error))?;
+    let [target] = targets.as_slice() else { return Err(wrong(&"one server in each request")) };
+    let failed = |error| ApiError::Failed(format!("Error joining {target}: {error}"));
+    membership.members.join(target).await.map_err(failed)?;
+    Ok(Reply::empty())
+}
+
+/// `PUT /v1/agent/leave`: leaves, and answers when that is done. The caller of this process's server then ends it.
+pub(super) async fn leave_cluster(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let force = call.params.flag("force");
+    // A client that goes away does not take its word back.
+    let leaving = tokio::spawn(async move {
+        let left = membership.stopping.run_until_cancelled(leave::leave(&membership, force)).await;
+        left.unwrap_or(Err(LeaveError::Stopped))
+    });
+    match leaving.await.map_err(|error| ApiError::OutcomeUnknown(error.to_string()))? {
+        Ok(()) => Ok(Reply::empty()),
+        Err(LeaveError::Needed { answer, .. }) => {
+            Ok(Reply::new(StatusCode::CONFLICT, "application/json", answer))
+        }
+        Err(error @ LeaveError::Stopped) => {
+            Err(ApiError::Failed(format!("this server has not left: {error}; the others take it out")))
+        }
+        Err(error @ LeaveError::Unknown { .. }) => Err(ApiError::OutcomeUnknown(format!(
+            "this server has not left: {error}; try again, or let it go whatever that costs with ?force"
+        ))),
+        Err(error) => Err(ApiError::Failed(format!(
+            "this server has not left: {error}; it is a member as before: try again, or let it go whatever that costs with ?force"
+        ))),
+    }
+}
+
+/// Declares a failed member, named by name or id, gone for good; with `prune` it is forgotten, too.
+pub(super) async fn force_leave(
+    context: Arc<(Arc<Membership>, Arc<Operator>)>,
+    call: Arc<Call>,
+) -> Result<Reply, ApiError> {
+    let (membership, operator) = &*context;
+    let node = call.path_after("/v1/agent/force-leave/")?;
+    let unknown = || ApiError::Failed(format!("agent: No node found with name '{node}'"));
+    let id = match operator.find_server(&node) {
+        Err(ApiError::NotFound(_)) => return Err(unknown()),
+        found => found?,
+    };
+    let member = membership.members.member(id.as_str()).ok_or_else(unknown)?;
+    let prune = call.params.flag("prune");
+    match member.liveness {
+        Liveness::Left if !prune => Ok(Reply::empty()),
+        Liveness::Alive => Err(ApiError::Failed(format!(
+            "{node} is alive; stop it first, or let it leave with PUT /v1/agent/leave"
+        ))),
+        _ if membership.members.send_away(&member.profile.id, prune) => Ok(Reply::empty()),
+        _ => Err(ApiError::Unavailable("too many requests are waiting; retry after a pause".to_owned())),
+    }
+}
+
+/// Adds a removed server again, although it has not restarted.
+pub(super) async fn readmit(
+    context: Arc<(Arc<Membership>, Arc<Operator>)>,
+    call: Arc<Call>,
+) -> Result<Reply, ApiError> {
+    let (membership, operator) = &*context;
+    let autopilot = membership.acting_for(&call)?;
+    let asked = call.params.get("server").filter(|server| !server.is_empty());
+    let asked = asked.ok_or_else(|| {
+        ApiError::BadRequest("Missing server: name one, by id or name, with ?server=".to_owned())
+    })?;
+    let id = match operator.find_server(asked) {
+        // Gossip may have forgotten a server that still has a tombstone.
+        Err(ApiError::NotFound(text)) => {
+            let mut removed = autopilot.tombstones().await?.into_iter().map(|stone| stone.id);
+            removed.find(|id| id.as_str() == asked).ok_or(ApiError::NotFound(text))?
+        }
+        found => found?,
+    };
+    let member = membership.members.member(id.as_str()).filter(|member| member.liveness == Liveness::Alive);
+    let address = member.and_then(|member| member.profile.raft).ok_or_else(|| {
+        ApiError::Conflict(format!("{id} is not alive; start it: a server that starts again is let in"))
+    })?;
+    if let Some(refusal) = earlier_version::refusal(membership, &id) {
+        return Err(ApiError::Conflict(refusal.to_owned()));
+    }
+    membership.control.keep_out(id.as_str(), 0).await?;
+    autopilot.add_server(id, address.to_string()).await.map_err(|error| match error {
+        AddServerError::Request(error) => error.into(),
+        error @ AddServerError::PartlyDone { .. } => ApiError::OutcomeUnknown(error.to_string()),
+        error => ApiError::Failed(error.to_string()),
+    })?;
+    Ok(Reply::json(&call, &true))
+}

@@ -1,0 +1,33 @@
+//! The HTTP endpoints for members and the Raft configuration.
+
+pub(crate) mod agent;
+mod leave;
+mod raft;
+
+use std::sync::Arc;
+
+use autopilot_operator::Operator;
+use autopilot_operator::http::{Endpoint, Permission, Place, Routes};
+use axum::http::Method;
+
+use super::{Membership, founding_rpc};
+
+pub(crate) fn all(membership: &Arc<Membership>, operator: &Arc<Operator>) -> Vec<Endpoint> {
+    use Permission::{Operate, OperateOrServer, Server, View};
+    use Place::{Leader, LeaderUnlessStale, Local};
+    let own = Routes::new(Arc::clone(membership))
+        .route(Method::GET, "/v1/status/leader", Local, View, raft::leader)
+        .route(Method::GET, "/v1/status/peers", Local, View, raft::peers)
+        .route(Method::GET, "/v1/operator/raft/configuration", LeaderUnlessStale, View, raft::configuration)
+        .route(Method::DELETE, "/v1/operator/raft/peer", Leader, OperateOrServer, raft::remove_peer)
+        .route(Method::POST, "/v1/operator/raft/transfer-leader", Leader, Operate, raft::transfer_leader)
+        .route(Method::GET, "/v1/agent/members", Local, View, agent::members)
+        .route(Method::PUT, "/v1/agent/join/{address}", Local, Operate, agent::join)
+        .route(Method::PUT, "/v1/agent/leave", Local, Operate, agent::leave_cluster)
+        .route(Method::PUT, "/v1/agent/founding", Local, Server, founding_rpc::founding)
+        .route(Method::DELETE, "/v1/agent/founding", Local, Server, founding_rpc::founding);
+    let by_name = Routes::new(Arc::new((Arc::clone(membership), Arc::clone(operator))))
+        .route(Method::PUT, "/v1/agent/force-leave/{node}", Local, Operate, agent::force_leave)
+        .route(Method::DELETE, "/v1/operator/autopilot/tombstones", Leader, Operate, agent::readmit);
+    [own.finish(), by_name.finish()].concat()
+}

@@ -1,0 +1,158 @@
+//! `/v1/operator/raft`: the members of the Raft configuration, and changes of them by hand.
+
+use std::sync::Arc;
+
+use autopilot::RemoveServerError;
+use autopilot_operator::api::{RaftConfiguration, RaftServer, Transferred};
+use autopilot_operator::http::params::Consistency;
+use autopilot_operator::http::{ApiError, Call, Reply};
+use raft::core::Role;
+use raft::{Server, ServerId, Suffrage};
+
+use super::leave::let_go;
+use crate::membership::{Membership, transfer};
+use crate::read::with_freshness;
+
+/// The version of the hashicorp/raft protocol that is spoken.
+const PROTOCOL: &str = "3";
+
+/// The configuration in force.
+pub(super) async fn configuration(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    if call.params.consistency()? != Consistency::Stale {
+        membership.raft.linearizable_read().await?;
+    }
+    let metrics = membership.raft.metrics().borrow().clone();
+    let leads = metrics.role == Role::Leader;
+    let servers = metrics.configuration.servers().iter().map(|server| {
+        let member = membership.members.member(server.id.as_str());
+        let peer = metrics.peers.get(&server.id).filter(|_| leads);
+        let last_index = if server.id == membership.id {
+            Some(metrics.last.index.0)
+        } else {
+            peer.map(|peer| peer.match_id.index.0)
+        };
+        let mut shown = RaftServer::default();
+        (shown.id, shown.address) = (server.id.to_string(), server.address.to_string());
+        shown.node = membership.members.name(server.id.as_str()).unwrap_or_else(|| "(unknown)".to_owned());
+        shown.leader = metrics.leader.as_ref().is_some_and(|leader| leader.id == server.id);
+        shown.protocol_version = String::from(if member.is_some() { PROTOCOL } else { "unknown" });
+        shown.voter = server.suffrage == Suffrage::Voter;
+        (shown.last_index, shown.last_failure) =
+            (last_index, peer.and_then(|peer| peer.last_failure.clone()));
+        shown
+    });
+    let mut body = RaftConfiguration::default();
+    (body.servers, body.index) = (servers.collect(), metrics.configuration_index.0);
+    Ok(with_freshness(&membership.raft, Reply::json(&call, &body)))
+}
+
+/// Returns the leader's Raft address, or an empty one.
+pub(super) async fn leader(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let address = membership
+        .raft
+        .metrics()
+        .borrow()
+        .leader
+        .as_ref()
+        .map_or_else(String::new, |peer| peer.address.to_string());
+    Ok(Reply::json(&call, &address))
+}
+
+/// Returns the Raft addresses of all members.
+pub(super) async fn peers(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let state = membership.raft.configuration();
+    let addresses: Vec<&str> =
+        state.configuration.servers().iter().map(|server| server.address.as_str()).collect();
+    Ok(Reply::json(&call, &addresses))
+}
+
+/// Removes one member, named by `id` or `address`.
+///
+/// The server stays out until it starts again: while it lives on, it is not taken back in. A leader hands leadership over
+/// first and is removed by the next one.
+pub(super) async fn remove_peer(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let given = |name| call.params.get(name).filter(|value| !value.is_empty());
+    if let Some(id) = given("id").filter(|_| call.params.flag("leave")) {
+        return let_go(&membership, &call, id.into()).await;
+    }
+    let state = membership.raft.configuration();
+    let servers = state.configuration.servers();
+    let not_found = |what: &str, value: &str| {
+        ApiError::Failed(format!("{what} {value:?} was not found in the Raft configuration"))
+    };
+    let server: &Server = match (given("id"), given("address")) {
+        (Some(id), None) => match servers.iter().find(|server| server.id.as_str() == id) {
+            Some(server) => server,
+            // Autopilot may have removed it already.
+            None => {
+                let dismissed = membership.acting_for(&call)?.remove_server(id).await;
+                return dismissed.map(|_| Reply::empty()).map_err(|error| match error {
+                    RemoveServerError::Request(error) => error.into(),
+                    _ => not_found("id", id),
+                });
+            }
+        },
+        (None, Some(address)) => servers
+            .iter()
+            .find(|server| server.address.as_str() == address)
+            .ok_or_else(|| not_found("address", address))?,
+        (None, None) => {
+            return Err(ApiError::BadRequest(
+                "Must specify either ?id with the server's ID or ?address with IP:port of peer to remove"
+                    .to_owned(),
+            ));
+        }
+        (Some(_), Some(_)) => {
+            return Err(ApiError::BadRequest("Must specify only one of ?id or ?address".to_owned()));
+        }
+    };
+    // By way of autopilot, which remembers who was removed, by whom and why.
+    let autopilot = membership.acting_for(&call)?;
+    if server.id == membership.id && state.configuration.voters().any(|voter| voter.id != membership.id) {
+        // Removed here, this leader would end before anybody else knew by whom and why.
+        transfer::to_the_fittest(&membership.raft, Some(&autopilot)).await.map_err(|error| {
+            ApiError::Failed(format!("it was not removed: it leads and cannot hand leadership over: {error}"))
+        })?;
+        return Err(ApiError::Unavailable(format!(
+            "server {} led and has handed leadership over; it is not removed yet: try again",
+            server.id
+        )));
+    }
+    membership.keep_out(&server.id).await?;
+    autopilot.remove_server(server.id.clone()).await.map_err(|error| match error {
+        RemoveServerError::Request(error) => error.into(),
+        error => ApiError::Failed(error.to_string()),
+    })?;
+    tracing::info!(id = %server.id, address = %server.address, "removed a Raft peer on request");
+    Ok(Reply::empty())
+}
+
+/// Hands leadership to `id`, or to whomever fits best.
+pub(super) async fn transfer_leader(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let autopilot = membership.acting_for(&call)?;
+    let target = call.params.get("id").filter(|id| !id.is_empty());
+    if let Some(id) = target {
+        let state = membership.raft.configuration();
+        let server = state.configuration.server(&ServerId::from(id)).ok_or_else(|| {
+            ApiError::NotFound(format!("id {id:?} was not found in the Raft configuration"))
+        })?;
+        if server.suffrage != Suffrage::Voter {
+            return Err(ApiError::Failed(format!(
+                "server {id:?} does not vote and cannot lead; wait until it is promoted"
+            )));
+        }
+        if server.id == membership.id {
+            return Err(ApiError::Failed(format!("server {id:?} leads already; name another voter")));
+        }
+        if let Some(reason) = autopilot.hand().held_back(&server.id, autopilot.now()) {
+            return Err(ApiError::Conflict(format!(
+                "server {id:?} must not lead: {reason}; it may once that is lifted or over"
+            )));
+        }
+    }
+    // By way of autopilot, which tells who did it.
+    autopilot.transfer_leadership(target.map(ServerId::from)).await?;
+    let mut body = Transferred::default();
+    body.success = true;
+    Ok(Reply::json(&call, &body))
+}

@@ -1,0 +1,122 @@
+//! What a server does for the members while it leads: it adds those that gossip shows, follows those that moved, tells
+//! when fewer vote than did, and seeds the shared configuration.
+//!
+//! Members that failed or left are autopilot's affair: its rules hold for each removal that nobody ordered.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use autopilot::{Actor, Autopilot};
+use raft::{ServerAddress, ServerId};
+
+use super::addresses::seen_at;
+use super::admission::{ACTOR, Newcomers};
+use super::departure::Stage;
+use super::many_voters::ManyVoters;
+use super::moves::{self, Move};
+use super::{Membership, earlier_version, shrunk};
+use autopilot_operator::settings::Policy;
+
+/// How often members are compared with the configuration when gossip reports no change.
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Runs for as long as this server does, and works while it leads.
+pub(crate) async fn run(membership: Arc<Membership>) {
+    let mut changes = membership.supervisor.changes();
+    loop {
+        let current = changes.borrow_and_update().clone();
+        let work = async {
+            match &current {
+                Some(autopilot) => lead(&membership, autopilot).await,
+                None => {
+                    membership.found.outside.lock().clear();
+                    *membership.found.shrunk.lock() = None;
+                    std::future::pending::<()>().await;
+                }
+            }
+        };
+        tokio::select! {
+            () = work => {}
+            changed = changes.changed() => if changed.is_err() { return },
+            () = membership.stopping.cancelled() => return,
+        }
+    }
+}
+
+async fn lead(membership: &Membership, autopilot: &Autopilot) {
+    let mut list = membership.members.watch();
+    let mut newcomers = Newcomers::default();
+    let mut voters = ManyVoters::default();
+    let mut shrunk = shrunk::Watch::default();
+    let autopilot = &autopilot.acting_as(Actor::named(ACTOR));
+    loop {
+        if membership.departure.stage() == Stage::Left {
+            // Gossip has ended, and with it all news.
+            return std::future::pending().await;
+        }
+        seed_configuration(membership).await;
+        list.borrow_and_update();
+        follow_moves(membership, autopilot).await;
+        newcomers.look(membership, autopilot).await;
+        voters.look(membership.raft.configuration().configuration.voters_count());
+        shrunk.look(membership, autopilot).await;
+        let _ = tokio::time::timeout(LOOK_INTERVAL, list.changed()).await;
+    }
+}
+
+/// Brings the addresses in the configuration up to date, as far as that goes now.
+async fn follow_moves(membership: &Membership, autopilot: &Autopilot) {
+    let seen = membership.members.list();
+    let seen =
+        seen.iter().filter_map(|member| Some((ServerId::from(member.profile.id.as_str()), seen_at(member)?)));
+    let seen: BTreeMap<ServerId, ServerAddress> = seen.collect();
+    loop {
+        let state = membership.raft.configuration();
+        let moves = moves::next(&state.configuration, &seen);
+        let made = match moves.as_slice() {
+            [] => return,
+            [one] => {
+                let made = autopilot.admit(one.id.clone(), one.to.clone(), None).await;
+                made.map(drop).map_err(|error| error.to_string())
+            }
+            ring => {
+                let changes = ring.iter().map(Move::change).collect();
+                let made = membership.raft.change_membership(changes, Some(state.index)).await;
+                made.map(drop).map_err(|error| error.to_string())
+            }
+        };
+        for Move { id, from, to, .. } in &moves {
+            match &made {
+                Ok(()) => tracing::info!(%id, %from, %to, "a member has another address"),
+                Err(error) => {
+                    tracing::warn!(%id, %from, %to, %error, "cannot note the new address of a member yet");
+                }
+            }
+        }
+        // The members are reached all the same, so the next look is early enough.
+        if made.is_err() {
+            return;
+        }
+        let mut metrics = membership.raft.metrics();
+        let shown = metrics.wait_for(|metrics| metrics.configuration_index > state.index);
+        let _ = tokio::time::timeout(LOOK_INTERVAL, shown).await;
+    }
+}
+
+/// The first leader of a cluster stores its own settings as everyone's.
+async fn seed_configuration(membership: &Membership) {
+    if membership.control.state().autopilot.is_some() {
+        return;
+    }
+    let policy = match earlier_version::in_the_way(membership).filter(|_| !membership.policy.is_default()) {
+        Some(obstacle) => {
+            tracing::warn!("the cluster begins without the policy of the configuration file: {obstacle}");
+            Policy::default()
+        }
+        None => membership.policy.clone(),
+    };
+    if let Err(error) = membership.control.configure(membership.config.autopilot.clone(), policy, 0).await {
+        tracing::debug!(%error, "the autopilot configuration is not stored yet");
+    }
+}

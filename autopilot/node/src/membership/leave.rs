@@ -1,0 +1,100 @@
+//! A server leaves its cluster: whether it may is decided by the leader, and it is gone when that is said.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::departure::{Departure, LeaveError, Stage};
+use super::{Membership, requests};
+
+/// How long the leader may wait until the others can do without this server. A client waits for 30 s.
+const LEAVE_WAIT: Duration = Duration::from_secs(15);
+/// How long the whole may take until it is given up.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(25);
+/// How long the cluster may take to remove a server that goes whatever the others say.
+const FORCED_TIMEOUT: Duration = Duration::from_secs(10);
+/// Pause between two tries.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Leaves: once this returns `Ok` the server is out of the configuration, and gossip was told. With `force` it goes also where
+/// the others need it.
+pub(crate) async fn leave(membership: &Arc<Membership>, force: bool) -> Result<(), LeaveError> {
+    let Departure { stage, turn, forced } = &membership.departure;
+    if force {
+        forced.cancel();
+    }
+    let _turn = turn.lock().await;
+    if membership.departure.stage() == Stage::Left {
+        return Ok(());
+    }
+    stage.send_replace(Stage::Leaves);
+    let gone = match force {
+        true => {
+            go_by_force(membership).await;
+            Ok(())
+        }
+        false => {
+            let forced_now = || Err(LeaveError::Unknown { why: "it is let go by force".to_owned() });
+            forced.run_until_cancelled(go(membership)).await.unwrap_or_else(forced_now)
+        }
+    };
+    if let Err(error) = gone {
+        tracing::warn!("this server does not leave: {error}");
+        stage.send_replace(Stage::Stays);
+        return Err(error);
+    }
+    membership.members.leave().await;
+    stage.send_replace(Stage::Left);
+    tracing::info!("left the cluster");
+    Ok(())
+}
+
+/// Asks the leader to be taken out, until it is, or is told that it must stay.
+async fn go(membership: &Arc<Membership>) -> Result<(), LeaveError> {
+    let configuration = membership.raft.configuration().configuration;
+    if configuration.is_empty() {
+        // It waits for a cluster, and nobody counts on it.
+        return Ok(());
+    }
+    let begun = Instant::now();
+    let until_answered = async {
+        loop {
+            let wait = LEAVE_WAIT.saturating_sub(begun.elapsed());
+            match requests::to_let_go(membership, wait).await {
+                Err(LeaveError::Unknown { why }) if !wait.is_zero() => {
+                    tracing::debug!(%why, "the leader did not let this server go; asking again");
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                }
+                answer => return answer,
+            }
+        }
+    };
+    let answer = tokio::time::timeout(LEAVE_TIMEOUT, until_answered).await;
+    let answer = answer.unwrap_or_else(|_| Err(LeaveError::Unknown { why: "no answer in time".to_owned() }));
+    match answer {
+        // As far as it knows it is no member, and no leader says otherwise.
+        Err(LeaveError::Unknown { .. } | LeaveError::NoLeader { .. })
+            if configuration.server(&membership.id).is_none() =>
+        {
+            Ok(())
+        }
+        answer => answer,
+    }
+}
+
+/// Goes whatever that costs the others: they take it out now, or once they see that it left.
+async fn go_by_force(membership: &Arc<Membership>) {
+    let state = membership.raft.configuration().configuration;
+    let others_vote = state.voters().any(|voter| voter.id != membership.id);
+    if state.server(&membership.id).is_none() || !others_vote {
+        return;
+    }
+    match tokio::time::timeout(FORCED_TIMEOUT, requests::to_remove(membership)).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => {
+            tracing::warn!(%error, "the leader did not remove this server; it will once it sees it left");
+        }
+        Err(_) => {
+            tracing::warn!("the leader did not remove this server in time; it will once it sees it left");
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Why nobody leads, in words for whoever asked for something in vain.
+
+use autopilot_operator::http::ApiError;
+use raft::{Configuration, ServerId};
+
+use super::Membership;
+use super::bootstrap::{outlook, why_alone};
+use crate::gossip::{Liveness, MemberView};
+
+impl Membership {
+    /// Returns the error for a missing leader, with the cause and the remedy if they are known.
+    pub(crate) fn no_leader(&self) -> ApiError {
+        let bare = ApiError::NoLeader;
+        ApiError::Unavailable(why(self).map_or_else(|| bare.to_string(), |why| format!("{bare}: {why}")))
+    }
+}
+
+/// What this server lacks and what to do about it; `None` where waiting is all there is to do.
+pub(crate) fn why(membership: &Membership) -> Option<String> {
+    let (members, expect) = (membership.members.list(), membership.config.bootstrap_expect);
+    let configuration = membership.raft.configuration().configuration;
+    if configuration.is_empty() {
+        return Some(match expect {
+            0 => why_alone(&members, membership.id.as_str()),
+            _ => {
+                outlook(&members, membership.id.as_str(), expect, membership.members.is_joined()).text(expect)
+            }
+        });
+    }
+    let removed = membership.found.removed.lock().clone();
+    match removed {
+        Some(text) => Some(format!("this server is not part of its cluster any more: {text}")),
+        None => voters_lost(&configuration, &members, &membership.id),
+    }
+}
+
+/// Says who is down, where those who live are no quorum, and what there is to be done if they stay away.
+fn voters_lost(configuration: &Configuration, members: &[MemberView], own: &ServerId) -> Option<String> {
+    let member = |id: &ServerId| members.iter().find(|member| member.profile.id == id.as_str());
+    let lives =
+        |id: &ServerId| id == own || member(id).is_some_and(|member| member.liveness == Liveness::Alive);
+    let down: Vec<_> = configuration.voters().filter(|voter| !lives(&voter.id)).collect();
+    let (voters, quorum) = (configuration.voters_count(), configuration.quorum());
+    if voters - down.len() >= quorum {
+        return None;
+    }
+    let names = down.iter().map(|voter| {
+        let name = member(&voter.id).map_or(voter.id.as_str(), |member| &member.profile.name);
+        format!("{name} ({})", voter.address)
+    });
+    let names = names.collect::<Vec<_>>().join(", ");
+    Some(format!(
+        "{quorum} of the {voters} voters are needed, and {names} cannot be reached: start what is down. Only if so many are lost for good, disks included, recover the cluster with a peers.json, as told in docs/operations.md under \"Quorum lost for good\""
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use raft::Server;
+
+    use super::*;
+
+    #[test]
+    fn a_quorum_that_is_lost_is_named_with_the_way_back() {
+        let servers = ["n1", "n2", "n3"].map(|id| Server::voter(id, format!("{id}:8300")));
+        let three = Configuration::new(servers.to_vec());
+        let lost = voters_lost(&three, &[], &"n1".into()).expect("one of three lives");
+        assert!(lost.starts_with("2 of the 3 voters are needed, and n2 (n2:8300), n3 (n3:8300)"), "{lost}");
+        assert!(lost.contains("peers.json") && lost.contains("docs/operations.md"), "{lost}");
+        let one = Configuration::new(servers[..1].to_vec());
+        assert_eq!(voters_lost(&one, &[], &"n1".into()), None);
+    }
+}

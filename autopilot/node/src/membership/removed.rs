@@ -1,0 +1,48 @@
+//! A server that was removed from its cluster is told: Raft itself simply stops talking to it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::admission::is_ordered;
+use super::{Membership, requests};
+
+/// How often a server that sees no leader, or is no member as far as it knows, asks whether it was removed.
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Runs for as long as the server does.
+pub(crate) async fn watch(membership: Arc<Membership>) {
+    while membership.stopping.run_until_cancelled(tokio::time::sleep(LOOK_INTERVAL)).await.is_some() {
+        let metrics = membership.raft.metrics().borrow().clone();
+        let member = metrics.configuration.server(&membership.id).is_some();
+        if member && metrics.leader.is_some() {
+            *membership.found.removed.lock() = None;
+            continue;
+        }
+        let Some(Ok(found)) =
+            membership.stopping.run_until_cancelled(requests::about_removal(&membership)).await
+        else {
+            continue;
+        };
+        let own = membership.members.member(membership.id.as_str()).map(|member| member.life);
+        // Any other life than the one that was removed is let in.
+        let found = found.filter(|removal| removal.incarnation.is_none() || own == removal.incarnation);
+        let ordered = found.as_ref().is_some_and(|removal| is_ordered(&removal.reason.code, &removal.by));
+        let text = found.map(|removal| {
+            format!("removed by {} at {}: {}", removal.by, removal.since, removal.reason.text)
+        });
+        let mut known = membership.found.removed.lock();
+        if let Some(text) = text.as_ref().filter(|text| known.as_ref() != Some(text)) {
+            if ordered {
+                tracing::error!(
+                    "this server is not part of its cluster any more: {text}; it stays out until it is started again, or let in with: autopilot operator autopilot readmit {}",
+                    membership.id
+                );
+            } else {
+                tracing::warn!(
+                    "this server is not part of its cluster now: {text}; the leader takes it back in once it hears it"
+                );
+            }
+        }
+        *known = text;
+    }
+}

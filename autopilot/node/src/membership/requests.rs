@@ -1,0 +1,58 @@
+//! The membership requests that a server sends to the leader on its own behalf.
+
+use std::time::Duration;
+
+use autopilot_operator::api::autopilot::{Removed, Stop};
+use autopilot_operator::http::ApiError;
+use autopilot_operator::http::params::encode;
+use axum::http::{Method, StatusCode};
+
+use super::departure::LeaveError;
+use super::{Membership, no_leader};
+
+const PEER: &str = "/v1/operator/raft/peer";
+
+/// The query that names this server as both target and actor.
+fn me(membership: &Membership) -> String {
+    format!("id={}&by={}", encode(membership.id.as_str(), ""), encode(&membership.config.node_name, ""))
+}
+
+/// Asks for this server's removal.
+pub(super) async fn to_remove(membership: &Membership) -> Result<(), ApiError> {
+    membership.leader.expect(Method::DELETE, PEER, &me(membership)).await.map(drop)
+}
+
+/// Asks for this server's removal as soon as that is safe, within `wait`.
+pub(super) async fn to_let_go(membership: &Membership, wait: Duration) -> Result<(), LeaveError> {
+    // A leader of the first release ignores `leave` and removes the server at once.
+    let query = format!("{}&leave&wait={}ms", me(membership), wait.as_millis());
+    let reply = membership.leader.call(Method::DELETE, PEER, &query).await.map_err(|error| match error {
+        ApiError::NoLeader => LeaveError::NoLeader {
+            why: no_leader::why(membership).map_or_else(String::new, |why| format!(": {why}")),
+        },
+        error => LeaveError::Unknown { why: error.to_string() },
+    })?;
+    let text = String::from_utf8_lossy(&reply.body).into_owned();
+    match reply.status {
+        StatusCode::OK => Ok(()),
+        StatusCode::CONFLICT => Err(LeaveError::Needed { reasons: reasons(&text), answer: text }),
+        _ => Err(LeaveError::Unknown { why: text }),
+    }
+}
+
+/// Joins the reasons in the leader's refusal.
+fn reasons(response: &str) -> String {
+    serde_json::from_str::<Stop>(response).map_or_else(
+        |_| response.to_owned(),
+        |stop| stop.reasons.into_iter().map(|reason| reason.text).collect::<Vec<_>>().join("; "),
+    )
+}
+
+/// Asks whether this server was removed.
+pub(super) async fn about_removal(membership: &Membership) -> Result<Option<Removed>, ApiError> {
+    let query = format!("server={}", encode(membership.id.as_str(), ""));
+    let body = membership.leader.expect(Method::GET, "/v1/operator/autopilot/tombstones", &query).await?;
+    let removals: Vec<Removed> =
+        serde_json::from_slice(&body).map_err(|error| ApiError::Failed(error.to_string()))?;
+    Ok(removals.into_iter().next())
+}

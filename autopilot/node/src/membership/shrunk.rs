@@ -1,0 +1,121 @@
+//! That fewer servers vote than did when all were well, and what brings the missing votes back.
+
+use autopilot::{Autopilot, NodeType, State, Tombstone};
+use raft::LogIndex;
+
+use super::Membership;
+
+/// A cluster that has lost voters which nobody wanted to go.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Shrunk {
+    /// How many vote.
+    voters: usize,
+    /// How many did when all were well.
+    before: usize,
+    /// Both, and what brings the others back.
+    text: String,
+}
+
+impl Shrunk {
+    /// `name` tells what people call the server with this id.
+    fn of(state: &State, mut removed: Vec<Tombstone>, name: impl Fn(&str) -> String) -> Option<Self> {
+        let (voters, before) = (state.voters.len(), state.stable_size?);
+        if voters == 0 || voters >= before {
+            return None;
+        }
+        let waiting = state.servers.values();
+        let waiting =
+            waiting.filter(|server| !server.is_voter() && server.node_type != NodeType::READ_REPLICA);
+        let waiting: Vec<String> = waiting.map(|server| name(server.id.as_str())).collect();
+        removed.retain(Tombstone::is_for_silence);
+        removed.sort_by_key(|stone| std::cmp::Reverse(stone.at));
+        let missing = removed.iter().take((before - voters).saturating_sub(waiting.len()));
+        let missing: Vec<String> = missing.map(|stone| name(stone.id.as_str())).collect();
+
+        let vote = if voters == 1 { "1 server votes".to_owned() } else { format!("{voters} servers vote") };
+        let mut text = format!("{vote}, and {before} did when all were well");
+        if !waiting.is_empty() {
+            text += &format!("; {} will vote once stable", waiting.join(", "));
+        }
+        match missing.as_slice() {
+            [] if waiting.is_empty() => text += "; add a server",
+            [] => {}
+            missing => text += &format!("; start {} again, or add a server", missing.join(", ")),
+        }
+        Some(Self { voters, before, text })
+    }
+}
+
+/// What a leader has seen and told of it.
+#[derive(Debug, Default)]
+pub(crate) struct Watch {
+    seen: Option<(LogIndex, Option<usize>)>,
+    told: Option<(usize, usize)>,
+}
+
+impl Watch {
+    /// Notes how it stands, and logs it once for each number of voters.
+    pub(crate) async fn look(&mut self, membership: &Membership, autopilot: &Autopilot) {
+        let state = autopilot.state();
+        let seen = Some((state.configuration_index, state.stable_size));
+        if state.is_empty() || seen == self.seen {
+            return;
+        }
+        let short = state.stable_size.is_some_and(|size| state.voters.len() < size);
+        let removed = if short { autopilot.tombstones().await.unwrap_or_default() } else { Vec::new() };
+        let name = |id: &str| membership.members.name(id).unwrap_or_else(|| id.to_owned());
+        let shrunk = Shrunk::of(&state, removed, name);
+        let numbers = shrunk.as_ref().map(|shrunk| (shrunk.voters, shrunk.before));
+        match &shrunk {
+            Some(shrunk) if numbers != self.told => tracing::warn!("{}", shrunk.text),
+            None if self.told.is_some() => tracing::info!("as many servers vote as when all were well"),
+            _ => {}
+        }
+        (self.seen, self.told) = (seen, numbers);
+        *membership.found.shrunk.lock() = shrunk.map(|shrunk| shrunk.text);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use autopilot::testing::Situation;
+    use autopilot::{Actor, NodeStatus, Reason, ServerId, StablePromoter, Term, Time};
+
+    use super::*;
+
+    fn removed(id: &str, seconds: u64, by: Actor) -> Tombstone {
+        let (id, why) = (ServerId::from(id), Reason::Failed { status: NodeStatus::Failed });
+        let at = Time::from_millis(seconds * 1_000);
+        Tombstone { id, incarnation: None, by, why, at, term: Term(1), index: None }
+    }
+
+    fn told(cluster: &Situation, removed: Vec<Tombstone>) -> Option<String> {
+        let mut state = cluster.state(&StablePromoter);
+        state.stable_size = Some(5);
+        Shrunk::of(&state, removed, str::to_uppercase).map(|shrunk| shrunk.text)
+    }
+
+    #[test]
+    fn a_cluster_that_shrank_says_by_how_much_and_what_brings_it_back() {
+        let three = Situation::new("n1").voter("n2").voter("n3");
+        let stones = || {
+            let by_hand = Actor::named("night shift");
+            vec![
+                removed("old", 1, Actor::AUTOPILOT),
+                removed("n4", 2, Actor::AUTOPILOT),
+                removed("n5", 3, Actor::AUTOPILOT),
+                removed("n9", 4, by_hand),
+            ]
+        };
+        let text = "3 servers vote, and 5 did when all were well; start N5, N4 again, or add a server";
+        assert_eq!(told(&three, stones()).as_deref(), Some(text));
+        let text = "3 servers vote, and 5 did when all were well; N4 will vote once stable; start N5 again, or add a server";
+        assert_eq!(
+            told(&three.clone().nonvoter("n4"), vec![removed("n5", 3, Actor::AUTOPILOT)]).as_deref(),
+            Some(text)
+        );
+        let text = "1 server votes, and 5 did when all were well; add a server";
+        assert_eq!(told(&Situation::new("n1"), Vec::new()).as_deref(), Some(text));
+        assert_eq!(told(&three.voter("n4").voter("n5"), stones()), None);
+    }
+}

@@ -1,0 +1,397 @@
+//! The handle of a running server.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::pin::pin;
+use std::sync::Arc;
+
+use autopilot::Autopilot;
+use autopilot_operator::api::autopilot::{Health, Pruned};
+use autopilot_operator::http::ApiError;
+use autopilot_operator::http::params::encode;
+use autopilot_operator::{Metrics, Operator};
+use axum::http::{Method, StatusCode};
+use bytes::Bytes;
+use parking_lot::RwLock;
+use raft::{LeadershipWatch, Raft, ReloadError, Role, ServerId};
+use serde::de::DeserializeOwned;
+use tokio::sync::mpsc;
+
+use crate::address::Addresses;
+use crate::application::Application;
+use crate::config::{AgentConfig, Setup};
+use crate::gossip::Members;
+use crate::machine::typed::{self, Replicated};
+use crate::machine::{Controlled, Raw};
+use crate::membership::departure::Stage;
+use crate::membership::duplicate_id;
+use crate::proposer::{DEADLINE, Proposer, RETRY_PAUSE, stopped};
+use crate::server::Server;
+use crate::server::reload::log_refusal;
+
+/// One running server. Cheap to clone. Dropping it does not stop the server: call [`Node::stop`] or [`Node::leave`].
+pub struct Node<S> {
+    pub(crate) server: Arc<Server>,
+    pub(crate) proposer: Arc<Proposer>,
+    pub(crate) state: Arc<RwLock<S>>,
+}
+
+/// Why a server stopped by itself. It must be started again.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RunError {
+    /// The log, a snapshot or the state machine failed in this data directory.
+    #[error("the storage in {} failed; see the log, free or repair the disk, and start this server again", .0.display())]
+    StorageFailed(PathBuf),
+    /// Another running server has the same id and was there first.
+    #[error("{0}")]
+    DuplicateId(String),
+}
+
+impl<S: Replicated> Node<S> {
+    /// Replicates a command and returns the response. It works on any server, retries across a failover for up to 15 s, and
+    /// applies the command at most once. Dropping the future leaves the outcome unknown.
+    ///
+    /// On a follower the command may not be applied locally yet; [`Node::read`] waits for it.
+    ///
+    /// # Errors
+    /// After [`OutcomeUnknown`](ApiError::OutcomeUnknown) the command may still be applied, and the text of
+    /// [`Failed`](ApiError::Failed) says if it was. After any other error it was not and will not be.
+    pub async fn propose(&self, command: &S::Command) -> Result<S::Response, ApiError> {
+        let command = typed::encode(command)
+            .map_err(|error| ApiError::BadRequest(format!("the command cannot be encoded: {error}")))?;
+        typed::decode(&self.propose_bytes(command).await?).map_err(|error| {
+            ApiError::Failed(format!(
+                "the command was applied once, but its response cannot be decoded: {error}"
+            ))
+        })
+    }
+
+    /// Reads the state once it includes every command that was acknowledged before this call, on any server. No command is
+    /// applied while `look` runs.
+    ///
+    /// # Errors
+    /// As [`Node::linearizable_read`].
+    pub async fn read<T>(&self, look: impl FnOnce(&S) -> T) -> Result<T, ApiError> {
+        self.linearizable_read().await?;
+        Ok(self.read_stale(look))
+    }
+
+    /// Reads the state as this server has it, which may be out of date.
+    pub fn read_stale<T>(&self, look: impl FnOnce(&S) -> T) -> T {
+        look(&self.state.read())
+    }
+}
+
+impl<R> Node<Raw<R>> {
+    /// Replicates a command and returns the state machine's response, with the guarantees of the typed `propose`.
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn propose(&self, command: impl Into<Bytes>) -> Result<Bytes, ApiError> {
+        self.propose_bytes(command.into()).await
+    }
+
+    /// Returns the handle that reads the state machine. Call [`Node::linearizable_read`] before a read that must be current.
+    #[must_use]
+    pub fn reader(&self) -> R
+    where
+        R: Clone,
+    {
+        self.state.read().0.clone()
+    }
+}
+
+impl<R: Clone> Node<Controlled<R>> {
+    /// Returns the handle that reads the state machine.
+    #[must_use]
+    pub fn store(&self) -> R {
+        self.state.read().0.clone()
+    }
+}
+
+/// The cluster.
+impl<S> Node<S> {
+    async fn propose_bytes(&self, command: Bytes) -> Result<Bytes, ApiError> {
+        self.proposer.propose(command).await.map_err(|error| self.explained(error))
+    }
+
+    fn explained(&self, error: ApiError) -> ApiError {
+        if error == ApiError::NoLeader { self.server.membership.no_leader() } else { error }
+    }
+
+    /// Waits, without a time limit, until this server is a member of a cluster that has a leader and has caught up with it.
+    ///
+    /// # Errors
+    /// The server was stopped.
+    pub async fn ready(&self) -> Result<(), ApiError> {
+        let is_member = || self.raft().configuration().configuration.server(self.id()).is_some();
+        let is_configured = || self.server.membership.control.state().autopilot.is_some();
+        let wait = async {
+            while !(is_member() && is_configured() && self.raft().linearizable_read().await.is_ok()) {
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+        };
+        self.server.membership.stopping.run_until_cancelled(wait).await.ok_or_else(stopped)
+    }
+
+    /// Waits until the local state includes every command that was acknowledged before this call. It works on any server,
+    /// and retries across a failover for up to 15 s.
+    ///
+    /// # Errors
+    /// No leader confirmed the read in time, or the server was stopped. A retry is safe.
+    pub async fn linearizable_read(&self) -> Result<(), ApiError> {
+        let mut last_error = ApiError::NoLeader;
+        let wait = tokio::time::timeout(DEADLINE, async {
+            while let Err(error) = self.raft().linearizable_read().await {
+                last_error = error.into();
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+        });
+        let waited = self.server.membership.stopping.run_until_cancelled(wait).await.ok_or_else(stopped)?;
+        waited.map_err(|_| self.explained(last_error))
+    }
+
+    /// Returns the health of the cluster and of each server, as the leader sees it. It works on any server.
+    ///
+    /// # Errors
+    /// No leader responded. A retry is safe.
+    pub async fn health(&self) -> Result<Health, ApiError> {
+        self.ask(Method::GET, "/v1/operator/autopilot/health", "").await
+    }
+
+    /// Has the leader remove the dead servers that it may remove, and returns the reason for each that stays. It works on any
+    /// server.
+    ///
+    /// # Errors
+    /// No leader responded, or a removal failed. A retry is safe.
+    pub async fn remove_dead_servers(&self) -> Result<Pruned, ApiError> {
+        let query = format!("by={}", encode(&self.config().node_name, ""));
+        self.ask(Method::PUT, "/v1/operator/autopilot/prune", &query).await
+    }
+
+    async fn ask<T: DeserializeOwned>(&self, method: Method, path: &str, query: &str) -> Result<T, ApiError> {
+        let reply = self
+            .server
+            .membership
+            .leader
+            .call(method, path, query)
+            .await
+            .map_err(|error| self.explained(error))?;
+        // Health is 429 while a server is unhealthy.
+        let body = [StatusCode::OK, StatusCode::TOO_MANY_REQUESTS]
+            .contains(&reply.status)
+            .then(|| serde_json::from_slice(&reply.body).ok());
+        body.flatten().ok_or_else(|| ApiError::Failed(String::from_utf8_lossy(&reply.body).into_owned()))
+    }
+
+    /// Follows whether this server leads, for work that only the leader does.
+    #[must_use]
+    pub fn leadership(&self) -> LeadershipWatch {
+        self.raft().leadership()
+    }
+
+    /// Returns whether this server leads at the moment.
+    #[must_use]
+    pub fn is_leader(&self) -> bool {
+        self.raft().metrics().borrow().role == Role::Leader
+    }
+
+    /// Checks on the leader that the cluster has disk space for more data. `propose` does this by itself.
+    ///
+    /// # Errors
+    /// [`ApiError::DiskFull`].
+    pub fn check_disk_space(&self) -> Result<(), ApiError> {
+        self.server.disk.check()
+    }
+}
+
+/// The parts of this server.
+impl<S> Node<S> {
+    /// Returns the server id.
+    #[must_use]
+    pub fn id(&self) -> &ServerId {
+        &self.server.membership.id
+    }
+
+    /// Returns the advertised addresses.
+    #[must_use]
+    pub fn addresses(&self) -> Addresses {
+        self.server.membership.addresses
+    }
+
+    /// Returns the application's name and version.
+    #[must_use]
+    pub fn application(&self) -> &Application {
+        &self.server.application
+    }
+
+    /// Returns the configuration that the server started with.
+    #[must_use]
+    pub fn config(&self) -> &AgentConfig {
+        &self.server.membership.config
+    }
+
+    /// Returns the Raft handle. Commands that are proposed through it are neither checked nor deduplicated.
+    #[must_use]
+    pub fn raft(&self) -> &Raft {
+        &self.server.membership.raft
+    }
+
+    /// Returns the running autopilot; `None` unless this server leads.
+    #[must_use]
+    pub fn autopilot(&self) -> Option<Autopilot> {
+        self.server.membership.supervisor.current()
+    }
+
+    /// Returns the gossip handle.
+    #[must_use]
+    pub fn members(&self) -> &Members {
+        &self.server.membership.members
+    }
+
+    /// Returns the operator API.
+    #[must_use]
+    pub fn operator(&self) -> &Operator {
+        &self.server.operator
+    }
+
+    /// Returns the registry behind `/v1/agent/metrics`, to which the application may add its own metrics.
+    #[must_use]
+    pub fn metrics(&self) -> &Metrics {
+        &self.server.metrics
+    }
+}
+
+/// Reloading and stopping.
+impl<S> Node<S> {
+    /// Applies the settings that can change while the server runs, and logs those that need a restart.
+    ///
+    /// # Errors
+    /// A setting is invalid, a certificate is unusable, or security would be weaker. Nothing was changed.
+    pub async fn reload(&self, setup: Setup) -> Result<(), ReloadError> {
+        self.server.reloader.apply(&setup.config, Some(setup.extra)).await
+    }
+
+    /// Like [`Node::reload`], but leaves tokens, limits, gossip keys and certificates as they are.
+    ///
+    /// # Errors
+    /// A setting is invalid. Nothing was changed.
+    pub async fn reload_config(&self, config: &AgentConfig) -> Result<(), ReloadError> {
+        self.server.reloader.apply(config, None).await
+    }
+
+    /// Stops the server; a leader transfers leadership first. The server stays a member of its cluster.
+    pub async fn stop(&self) {
+        self.server.stop().await;
+    }
+
+    /// Leaves the cluster and stops. If the others cannot do without this server yet, they remove it as soon as that is safe.
+    pub async fn leave(&self) {
+        self.leave_until(std::future::pending()).await;
+    }
+
+    /// Like [`Node::leave`], but stops waiting for the removal once `hurry` resolves.
+    pub async fn leave_until(&self, hurry: impl Future<Output = ()>) {
+        self.server.leave(hurry).await;
+    }
+
+    /// Returns whether the server is leaving or has left.
+    #[must_use]
+    pub fn is_leaving(&self) -> bool {
+        self.server.membership.departure.stage() != Stage::Stays
+    }
+
+    /// Resolves once the server begins to stop. Cancel safe.
+    pub async fn stopping(&self) {
+        self.server.membership.stopping.cancelled().await;
+    }
+
+    /// Resolves once the server has left at an operator's request. Call [`Node::leave`] then. Cancel safe.
+    pub async fn leave_requested(&self) {
+        self.server.membership.departure.left().await;
+    }
+
+    /// Resolves once the storage or the state machine has failed. The server then takes no part until a restart. Cancel safe.
+    pub async fn storage_failed(&self) {
+        if self.raft().metrics().wait_for(|metrics| metrics.storage_failed).await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// Resolves with advice once an older running server turns out to have the same id. Call [`Node::stop`] then. Cancel safe.
+    pub async fn duplicate_id(&self) -> String {
+        duplicate_id::found(&self.server.membership).await
+    }
+
+    /// Runs until `shutdown` resolves, the server has left at an operator's request, or it must stop. Then stops it.
+    ///
+    /// # Errors
+    /// See [`RunError`].
+    pub async fn run_until(&self, shutdown: impl Future<Output = ()>) -> Result<(), RunError> {
+        self.run_with_reloads(shutdown, mpsc::channel(1).1).await
+    }
+
+    /// Like [`Node::run_until`], and reloads each setup that arrives.
+    ///
+    /// # Errors
+    /// See [`RunError`].
+    pub async fn run_with_reloads(
+        &self,
+        shutdown: impl Future<Output = ()>,
+        mut reloads: mpsc::Receiver<Setup>,
+    ) -> Result<(), RunError> {
+        let mut shutdown = pin!(shutdown);
+        loop {
+            tokio::select! {
+                () = &mut shutdown => {
+                    if self.is_leaving() { self.leave_until(async {}).await } else { self.stop().await }
+                    return Ok(());
+                }
+                () = self.stopping() => {
+                    self.stop().await;
+                    return Ok(());
+                }
+                () = self.leave_requested() => {
+                    self.leave_until(shutdown).await;
+                    return Ok(());
+                }
+                () = self.storage_failed() => break,
+                advice = self.duplicate_id() => {
+                    self.stop().await;
+                    return Err(RunError::DuplicateId(advice));
+                }
+                Some(setup) = reloads.recv() => {
+                    if let Err(error) = self.reload(setup).await {
+                        log_refusal(&error);
+                    }
+                }
+            }
+        }
+        // Nothing remains to be written, so a signal need not wait.
+        tokio::select! {
+            () = self.stop() => {}
+            () = shutdown => {}
+        }
+        Err(RunError::StorageFailed(self.config().data_dir.clone()))
+    }
+}
+
+impl<S> Clone for Node<S> {
+    fn clone(&self) -> Self {
+        Self {
+            server: Arc::clone(&self.server),
+            proposer: Arc::clone(&self.proposer),
+            state: Arc::clone(&self.state),
+        }
+    }
+}
+
+impl<S> fmt::Debug for Node<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Node")
+            .field("id", self.id())
+            .field("addresses", &self.addresses())
+            .finish_non_exhaustive()
+    }
+}

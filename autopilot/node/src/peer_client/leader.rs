@@ -1,0 +1,372 @@
+//! Serves a request on the leader: locally if this server leads, and otherwise by forwarding it.
+//!
+//! A server that knows no leader keeps looking for a while. A request is repeated only after an error that says that
+//! nothing was changed. A blocking query waits at the next leader for the rest of its time.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use autopilot_operator::http::{ApiError, Call, Endpoint, NOT_APPLIED, OUTCOME, Reply};
+use axum::body::Body;
+use axum::http::{Method, StatusCode, header};
+use bytes::{Bytes, BytesMut};
+use http_body_util::BodyExt;
+use hyper::body::{Body as _, Incoming};
+use parking_lot::RwLock;
+use raft::{ClusterId, Raft, Role};
+
+use super::{Peer, PeerClient, cluster_of, of_cluster};
+use crate::gossip::{Apart, Liveness, MemberView, Members};
+use crate::headers::{CLUSTER, HOPS, OWN, TOKEN};
+use crate::read::{EFFECTIVE_CONSISTENCY, READ_BY};
+use crate::security::caller::Caller;
+
+/// How long a request waits for a leader to be elected.
+const LEADER_WAIT: Duration = Duration::from_secs(5);
+/// Pause between two looks.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// Looks without a leader after which another server is asked: this one may have been removed, or not added yet.
+const LOOKS_ALONE: usize = 10;
+/// A request passes at most this many servers after the first.
+const HOPS_MAX: u32 = 2;
+/// How long the leader may take to answer, beyond what a blocking query asked for.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
+/// How much of an answer must be here before the client gets any of it: until then another server can be asked.
+const BEGINNING_BYTES: usize = 64 << 10;
+
+/// The headers of an answer that are handed through, under the names that handlers use.
+const HANDED_ON: [&str; 8] = [
+    "x-consul-index",
+    "x-consul-knownleader",
+    "x-consul-lastcontact",
+    EFFECTIVE_CONSISTENCY,
+    READ_BY,
+    NOT_APPLIED,
+    "x-content-type-options",
+    "content-security-policy",
+];
+
+/// How a leader of an earlier release, which sends no [`OUTCOME`] header, describes an unknown outcome.
+const EARLIER_UNKNOWN: [&str; 6] = [
+    "the change may have been made",
+    "it may be applied yet",
+    "was restored while the command waited",
+    "the outcome is not known",
+    "was stopped while the request was under way",
+    "before you restore it again",
+];
+
+/// Where the leader is, as this server sees it.
+enum Leader {
+    Here,
+    At(Peer),
+    Unknown,
+}
+
+/// Returns how many servers have forwarded a request.
+pub(crate) fn hops(call: &Call) -> u32 {
+    call.header(HOPS).and_then(|value| value.parse().ok()).unwrap_or(0)
+}
+
+/// Reaches the leader, which may be this server. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct LeaderClient {
+    raft: Raft,
+    members: Members,
+    peers: PeerClient,
+    own_http: SocketAddr,
+    /// The endpoints of this server, for its own requests while it leads.
+    local: Arc<RwLock<Vec<Endpoint>>>,
+}
+
+impl LeaderClient {
+    pub(crate) fn new(raft: Raft, members: Members, peers: PeerClient, own_http: SocketAddr) -> Self {
+        Self { raft, members, peers, own_http, local: Arc::default() }
+    }
+
+    /// Sets this server's endpoints. They hold this client, so the server clears them when it stops.
+    pub(crate) fn set_local(&self, endpoints: Vec<Endpoint>) {
+        *self.local.write() = endpoints;
+    }
+
+    /// Makes a request on this server's own behalf.
+    pub(crate) async fn call(&self, method: Method, path: &str, query: &str) -> Result<Reply, ApiError> {
+        let endpoint = self.local.read().iter().find(|it| it.method == method && it.path == path).cloned();
+        let endpoint = endpoint.ok_or_else(|| ApiError::Unavailable("this server has stopped".to_owned()))?;
+        self.at_leader(&Arc::new(own_call(method, path, query)?), &endpoint).await
+    }
+
+    /// Like [`LeaderClient::call`], and any status but 200 is an error.
+    pub(crate) async fn expect(&self, method: Method, path: &str, query: &str) -> Result<Bytes, ApiError> {
+        body_of(self.call(method, path, query).await?)
+    }
+
+    /// Sends a body to another server that leads, once, on this server's own behalf.
+    pub(crate) async fn post(&self, path: &str, body: Bytes) -> Result<Bytes, ApiError> {
+        let Leader::At(peer) = self.leader() else { return Err(ApiError::NoLeader) };
+        body_of(self.forward(&peer, &own_call(Method::POST, path, "")?, body.into(), ANSWER_TIMEOUT).await?)
+    }
+
+    /// Where the HTTP of a server is reached; `None` if that is the address of this one, and it is another.
+    pub(crate) fn http_of(&self, member: &MemberView) -> Option<Peer> {
+        let own = member.profile.id == self.raft.id().as_str();
+        let http = member.profile.http.filter(|address| own || *address != self.own_http)?;
+        Some(Peer { id: Some(member.profile.id.clone()), http })
+    }
+
+    fn leader(&self) -> Leader {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow();
+        if metrics.role == Role::Leader {
+            return Leader::Here;
+        }
+        let Some(peer) = &metrics.leader else { return Leader::Unknown };
+        let shown = self.members.member(peer.id.as_str()).and_then(|member| self.http_of(&member));
+        // Raft follows it, whatever gossip shows.
+        let once = || {
+            let http = self.members.http_once_of(peer.id.as_str(), peer.address.as_str())?;
+            Some(Peer { id: Some(peer.id.to_string()), http }).filter(|_| http != self.own_http)
+        };
+        let known = shown.or_else(once);
+        if known.is_none() {
+            self.members.find(peer.id.as_str());
+        }
+        known.map_or(Leader::Unknown, Leader::At)
+    }
+
+    /// Answers no request that a server of another cluster hands on: it was meant for somebody who had this address before.
+    ///
+    /// # Errors
+    /// The request is such a one. Nothing was changed.
+    pub(crate) fn refuse_other_clusters(&self, call: &Call) -> Result<(), ApiError> {
+        match Apart::between(cluster_of(&self.raft), call.header(CLUSTER).and_then(ClusterId::parse)) {
+            Some(apart) => Err(ApiError::Unavailable(format!(
+                "the server at {} refuses a request that a server of another cluster hands on: {apart}",
+                self.own_http
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// The leader, once there is one; `None` if it is this server.
+    pub(crate) async fn find_leader(&self) -> Result<Option<Peer>, ApiError> {
+        let started = Instant::now();
+        loop {
+            match self.leader() {
+                Leader::Here => return Ok(None),
+                Leader::At(peer) => return Ok(Some(peer)),
+                Leader::Unknown if started.elapsed() >= LEADER_WAIT => return Err(ApiError::NoLeader),
+                Leader::Unknown => tokio::time::sleep(RETRY_PAUSE).await,
+            }
+        }
+    }
+
+    /// Answers `call` at the leader, wherever that is.
+    pub(crate) async fn at_leader(&self, call: &Arc<Call>, endpoint: &Endpoint) -> Result<Reply, ApiError> {
+        let started = Instant::now();
+        let mut search = Search::new(started, call.wait()?);
+        let mut call = Arc::clone(call);
+        let mut look = 0_usize;
+        loop {
+            look += 1;
+            let asked = Instant::now();
+            let found = match self.leader() {
+                Leader::Unknown if look.is_multiple_of(LOOKS_ALONE) => self.another(look / LOOKS_ALONE),
+                found => found,
+            };
+            let failed = match found {
+                Leader::Here => match endpoint.handle(Arc::clone(&call)).await {
+                    Err(error) if error.may_be_retried() => error,
+                    answer => return answer,
+                },
+                Leader::At(peer) if hops(&call) < HOPS_MAX => {
+                    let wait = call.wait()?;
+                    let within = wait + wait / 16 + ANSWER_TIMEOUT;
+                    match self.forward(&peer, &call, Body::from(call.body.clone()), within).await {
+                        Err(error) if error.may_be_retried() => error,
+                        answer => return answer,
+                    }
+                }
+                Leader::At(_) | Leader::Unknown => ApiError::NoLeader,
+            };
+            // The first server waits; the others answer at once, so that waits do not add up.
+            if hops(&call) > 0 || search.is_over(asked, Instant::now()) {
+                return Err(failed);
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+            // Without one some do not wait at all.
+            if call.params.wait()?.is_some() {
+                call = Arc::new(call.waiting(search.wait.saturating_sub(started.elapsed()))?);
+            }
+        }
+    }
+
+    /// Any other live server, a different one each time: it may know the leader.
+    fn another(&self, turn: usize) -> Leader {
+        let list = self.members.list();
+        let others: Vec<Peer> = list
+            .iter()
+            .filter(|member| {
+                member.liveness == Liveness::Alive && member.profile.id != self.raft.id().as_str()
+            })
+            .filter_map(|member| self.http_of(member))
+            .collect();
+        others.get(turn % others.len().max(1)).map_or(Leader::Unknown, |peer| Leader::At(peer.clone()))
+    }
+
+    /// Has another server answer, which must begin to within a time.
+    pub(crate) async fn forward(
+        &self,
+        peer: &Peer,
+        call: &Call,
+        body: Body,
+        within: Duration,
+    ) -> Result<Reply, ApiError> {
+        let to = peer.http;
+        let query = if call.query.is_empty() { String::new() } else { format!("?{}", call.query) };
+        let request = self.peers.request(call.method.clone(), peer, &format!("{}{query}", call.path));
+        let request = request.header(HOPS, hops(call) + 1);
+        let caller = call.extensions.get::<Caller>();
+        let own = caller.is_some_and(|caller| caller.own);
+        let request = if own { request.header(OWN, 1) } else { request };
+        let request = match caller.and_then(|caller| caller.token.as_ref()) {
+            Some(token) => request.header(TOKEN, token.reveal()),
+            None => request,
+        };
+        let request = of_cluster(request, cluster_of(&self.raft)).body(body).map_err(|error| {
+            ApiError::BadRequest(format!("the request cannot be handed to the leader: {error}"))
+        })?;
+        let exchange = async {
+            let response = self.peers.send(request).await.map_err(|error| {
+                if error.is_connect() {
+                    ApiError::Unavailable(format!("the leader at {to} cannot be reached"))
+                } else {
+                    lost(call, to, &error.to_string())
+                }
+            })?;
+            let (parts, body) = response.into_parts();
+            let (beginning, rest) = begin(body, if own { usize::MAX } else { BEGINNING_BYTES })
+                .await
+                .map_err(|error| lost(call, to, &error.to_string()))?;
+            Ok::<_, ApiError>((parts, beginning, rest))
+        };
+        let (parts, body, rest) = tokio::time::timeout(within, exchange)
+            .await
+            .map_err(|_| lost(call, to, "no answer in time"))??;
+        if parts.headers.contains_key(NOT_APPLIED) {
+            let text = String::from_utf8_lossy(&body).into_owned();
+            return Err(
+                if parts.status == StatusCode::INTERNAL_SERVER_ERROR && text == "No cluster leader" {
+                    ApiError::NoLeader
+                } else {
+                    ApiError::Unavailable(text)
+                },
+            );
+        }
+        if parts.status == StatusCode::INTERNAL_SERVER_ERROR && call.method != Method::GET {
+            let text = String::from_utf8_lossy(&body);
+            if parts.headers.contains_key(OUTCOME)
+                || EARLIER_UNKNOWN.iter().any(|phrase| text.contains(phrase))
+            {
+                return Err(ApiError::OutcomeUnknown(text.into_owned()));
+            }
+        }
+        let mut reply = Reply::empty().with_status(parts.status);
+        for name in HANDED_ON {
+            if let Some(value) = parts.headers.get(name).and_then(|value| value.to_str().ok()) {
+                reply = reply.with_header(name, value);
+            }
+        }
+        (reply.content_type, reply.body) = (parts.headers.get(header::CONTENT_TYPE).cloned(), body);
+        Ok(match rest {
+            Some(rest) => reply.followed_by(rest, ANSWER_TIMEOUT),
+            None => reply,
+        })
+    }
+}
+
+fn own_call(method: Method, path: &str, query: &str) -> Result<Call, ApiError> {
+    let mut call = Call::new(method, path, query)?;
+    call.extensions.insert(Caller::own());
+    Ok(call)
+}
+
+fn body_of(reply: Reply) -> Result<Bytes, ApiError> {
+    let text = || String::from_utf8_lossy(&reply.body).into_owned();
+    match reply.status {
+        StatusCode::OK => Ok(reply.body),
+        StatusCode::FORBIDDEN => Err(ApiError::Forbidden(text())),
+        _ => Err(ApiError::Failed(text())),
+    }
+}
+
+/// How long to look for a leader that answers.
+struct Search {
+    started: Instant,
+    /// How long the request may wait at a leader.
+    wait: Duration,
+    /// When the first one failed.
+    since: Option<Instant>,
+}
+
+impl Search {
+    fn new(started: Instant, wait: Duration) -> Self {
+        Self { started, wait, since: wait.is_zero().then_some(started) }
+    }
+
+    /// Whether to give up, after an attempt from `asked` until `now` that failed.
+    fn is_over(&mut self, asked: Instant, now: Instant) -> bool {
+        // What took so long was the wait at a leader that died.
+        if now - asked >= LEADER_WAIT && now - self.started < self.wait {
+            self.since = None;
+        }
+        now - *self.since.get_or_insert(now) >= LEADER_WAIT
+    }
+}
+
+/// Reads all of a short answer, or the beginning of a long one.
+async fn begin(mut body: Incoming, enough: usize) -> Result<(Bytes, Option<Incoming>), hyper::Error> {
+    let mut beginning = BytesMut::new();
+    while let Some(frame) = body.frame().await {
+        if let Ok(data) = frame?.into_data() {
+            beginning.extend_from_slice(&data);
+        }
+        if beginning.len() >= enough {
+            let rest = (!body.is_end_stream()).then_some(body);
+            return Ok((beginning.freeze(), rest));
+        }
+    }
+    Ok((beginning.freeze(), None))
+}
+
+/// The exchange broke after it had begun: a read may be repeated, of a write nobody knows.
+fn lost(call: &Call, to: SocketAddr, reason: &str) -> ApiError {
+    if call.method == Method::GET {
+        ApiError::Unavailable(format!("the leader at {to} did not answer: {reason}"))
+    } else {
+        ApiError::OutcomeUnknown(format!("the leader at {to} did not answer: {reason}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leader_that_dies_while_a_query_waits_there_leaves_time_to_find_the_next() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let mut search = Search::new(start, Duration::from_secs(300));
+        assert!(!search.is_over(at(0), at(10)), "the first one died after 10 s");
+        assert!(!search.is_over(at(11), at(11)));
+        assert!(!search.is_over(at(12), at(60)), "and the next one later");
+        assert!(!search.is_over(at(64), at(64)));
+        assert!(search.is_over(at(65), at(65)), "then there was none for 5 s");
+        assert!(search.is_over(at(66), at(301)), "its wait is over");
+
+        let mut search = Search::new(start, Duration::ZERO);
+        assert!(!search.is_over(at(0), at(4)));
+        assert!(search.is_over(at(4), at(6)), "a request that does not wait is answered in time");
+    }
+}

@@ -1,0 +1,45 @@
+//! Records a failed canary in the shared configuration, so that the upgrade stays halted after the canary restarts or is
+//! removed, and under the next leader.
+
+use std::time::Duration;
+
+use autopilot::Autopilot;
+use tokio::sync::watch;
+
+use crate::control::Control;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Checks the canary while this server leads. The next check retries a failed write.
+pub(crate) async fn run(control: Control, runs: watch::Receiver<Option<Autopilot>>) {
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let current = runs.borrow().clone();
+        if let Some(autopilot) = current {
+            record_failure(&control, &autopilot).await;
+        }
+    }
+}
+
+/// Sets `Policy.Upgrade.HaltedVersion` if a canary has failed.
+async fn record_failure(control: &Control, autopilot: &Autopilot) {
+    // Read before the rules, so that the compare-and-set covers them too.
+    let Some(stored) = control.state().autopilot else { return };
+    let mut rules = control.rules();
+    if rules.policy.upgrade.canary.is_none() {
+        return;
+    }
+    let Some(info) = rules.policies().upgrade(&autopilot.state()) else { return };
+    let (Some(canary), Some(version)) = (info.failed_canary, info.target_version) else { return };
+    rules.policy.upgrade.halted_version = Some(version.clone());
+    let stopped_on_purpose = autopilot.hand().holds_back(&canary, autopilot.now());
+    if stopped_on_purpose || rules.policy.validate().is_err() {
+        return;
+    }
+    match control.configure(stored.value.clone(), rules.policy, stored.modify_index).await {
+        Ok(true) => {
+            tracing::warn!(%canary, %version, "the canary failed, so the upgrade is halted");
+        }
+        result => tracing::debug!(?result, "the failed canary is not recorded yet"),
+    }
+}

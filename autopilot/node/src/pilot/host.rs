@@ -1,0 +1,175 @@
+//! What the operator API shows of this node.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use autopilot::{Autopilot, Severity, State};
+use autopilot_operator::api::Reason;
+use autopilot_operator::api::autopilot::LockedOut;
+use autopilot_operator::http::{ApiError, Reply};
+use autopilot_operator::settings::{AutopilotSettings, Policy, Rules, Versioned};
+use autopilot_operator::{Host, LogProgress, ServerName};
+use raft::Role;
+use tokio::sync::watch;
+
+use super::reachability::Reachability;
+use crate::disk::DiskGuard;
+use crate::gossip::Liveness;
+use crate::log::Logger;
+use crate::membership::{Membership, earlier_version, many_voters};
+use crate::monitor::{self, SecurityMonitor};
+use crate::read;
+use crate::security::certificates::left;
+
+pub(crate) struct NodeHost {
+    pub(crate) membership: Arc<Membership>,
+    pub(crate) disk: Arc<DiskGuard>,
+    pub(crate) monitor: Arc<SecurityMonitor>,
+    pub(crate) reachability: Arc<Reachability>,
+    pub(crate) logger: Option<Arc<dyn Logger>>,
+    pub(crate) has_own_promoter: bool,
+}
+
+#[async_trait]
+impl Host for NodeHost {
+    fn runs(&self) -> watch::Receiver<Option<Autopilot>> {
+        self.membership.supervisor.changes()
+    }
+
+    async fn configuration(
+        &self,
+        stale: bool,
+    ) -> Result<Option<(Versioned<AutopilotSettings>, Policy)>, ApiError> {
+        if !stale {
+            self.membership.raft.linearizable_read().await?;
+        }
+        let state = self.membership.control.state();
+        let policy = state.policy.as_deref().cloned().unwrap_or_default();
+        Ok(state.autopilot.map(|stored| ((*stored).clone(), policy)))
+    }
+
+    async fn store_configuration(
+        &self,
+        settings: AutopilotSettings,
+        policy: Policy,
+        index: u64,
+    ) -> Result<bool, ApiError> {
+        let control = &self.membership.control;
+        if !policy.is_default()
+            && control.state().policy.is_none()
+            && let Some(obstacle) = earlier_version::in_the_way(&self.membership)
+        {
+            return Err(ApiError::Conflict(obstacle));
+        }
+        Ok(control.configure(settings, policy, index).await?)
+    }
+
+    fn rules(&self) -> Rules {
+        if self.has_own_promoter { Rules::default() } else { self.membership.control.rules() }
+    }
+
+    /// Full disks are not an engine alarm, because an alarm would also block the replacement of those servers.
+    fn state(&self, autopilot: &Autopilot) -> Arc<State> {
+        let mut state = autopilot.state();
+        if self.disk.refusal().is_some() {
+            let state = Arc::make_mut(&mut state);
+            (state.healthy, state.severity) = (false, Severity::QuorumAtRisk);
+        }
+        state
+    }
+
+    fn notes(&self, state: &State) -> Vec<Reason> {
+        let mut notes = Vec::new();
+        let mut note =
+            |code: &str, text: Option<String>| notes.extend(text.map(|text| Reason::new(code, &text)));
+        note("out-of-space", self.disk.refusal());
+        if let Some(finding) = self.reachability.finding() {
+            note(&finding.code, Some(finding.text.clone()));
+        }
+        self.monitor.weaker.lock().iter().for_each(|text| note("less-secured", Some(text.clone())));
+        note("many-voters", many_voters::note(state.voters.len()));
+        note("fewer-voters", self.membership.found.shrunk.lock().clone());
+        if self.has_own_promoter && self.membership.control.rules() != Rules::default() {
+            note(
+                "policy-ignored",
+                Some(
+                    "this application has its own promoter, so the configured policies have no effect"
+                        .to_owned(),
+                ),
+            );
+        }
+        monitor::certificates::notes(&self.monitor)
+            .into_iter()
+            .for_each(|text| note("certificate-ends", Some(text)));
+        notes
+    }
+
+    fn names(&self) -> Vec<ServerName> {
+        let (members, configuration) =
+            (&self.membership.members, self.membership.raft.configuration().configuration);
+        let mut names = Vec::new();
+        for member in members.list().iter() {
+            let id = member.profile.id.as_str().into();
+            let gone = member.liveness == Liveness::Left && configuration.server(&id).is_none();
+            names.push(ServerName::new(id, member.profile.name.clone(), gone));
+        }
+        let name = |id: &str| members.name(id).unwrap_or_default();
+        names.extend(
+            configuration
+                .servers()
+                .iter()
+                .map(|it| ServerName::new(it.id.clone(), name(it.id.as_str()), false)),
+        );
+        names
+    }
+
+    fn locked_out(&self) -> Vec<LockedOut> {
+        self.membership.found.outside.lock().clone()
+    }
+
+    fn progress(&self) -> LogProgress {
+        let raft = &self.membership.raft;
+        let (metrics, mut progress) = (raft.metrics().borrow().clone(), LogProgress::default());
+        progress.commit_index = metrics.commit_index.0;
+        progress.leader_contact = metrics
+            .last_leader_contact
+            .filter(|_| metrics.role != Role::Leader)
+            .map(|at| raft.now().since(at));
+        progress
+    }
+
+    fn with_freshness(&self, reply: Reply) -> Reply {
+        read::with_freshness(&self.membership.raft, reply)
+    }
+
+    #[allow(clippy::cast_precision_loss, reason = "gauges are floating-point numbers")]
+    fn report_metrics(&self) {
+        let set = |name: &'static str, help: &'static str, value: f64| {
+            metrics::describe_gauge!(name, help);
+            metrics::gauge!(name).set(value);
+        };
+        let raft = self.membership.raft.metrics().borrow().clone();
+        set(
+            "consul_server_isLeader",
+            "1 if this server is the leader, else 0",
+            (raft.role == Role::Leader).into(),
+        );
+        set("consul_raft_applied_index", "index of the last applied entry", raft.applied_index.0 as f64);
+        set("consul_raft_last_index", "index of the last entry in the log", raft.last.index.0 as f64);
+        set(
+            "autopilot_short_of_room",
+            "1 if this server is low on disk space, else 0",
+            self.disk.own().is_some().into(),
+        );
+        if let Some(expiry) = self.monitor.security.expires() {
+            let help = "seconds until the first certificate in this server's chain expires";
+            set("consul_agent_tls_cert_expiry", help, left(expiry).as_secs_f64());
+        }
+        let dropped = self.logger.as_ref().map_or(0, |logger| logger.dropped_lines());
+        metrics::describe_counter!(
+            "autopilot_log_lines_dropped",
+            "log lines dropped because standard error was not read"
+        );
+        metrics::counter!("autopilot_log_lines_dropped").absolute(dropped as u64);
+    }
+}

@@ -1,0 +1,7 @@
+//! Connects autopilot and the operator API to gossip, the control state and the node's own findings.
+
+pub(crate) mod canary;
+pub(crate) mod host;
+pub(crate) mod integration;
+pub(crate) mod reachability;
+pub(crate) mod witnesses;

@@ -1,0 +1,131 @@
+//! Consul's flag spelling.
+//!
+//! Consul's command line uses Go's flag package, where a long flag may have one dash, and a switch a value: `-format=json`,
+//! `-recurse=true`. Scripts written for it keep working because such an argument is rewritten before it is parsed. Only what names
+//! a flag of the command that is run is touched, so a value such as `-x` and every argument after `--` stay as they are.
+
+use std::any::TypeId;
+use std::ffi::OsString;
+
+use clap::{Arg, Command};
+
+/// Writes the flags of the command that is run as clap wants them. The first argument (the program) is never changed.
+pub fn go_flags<I>(args: I, program: &mut Command) -> Vec<OsString>
+where
+    I: IntoIterator<Item = OsString>,
+{
+    // Building adds the flags clap makes itself: help and version.
+    program.build();
+    let args: Vec<OsString> = args.into_iter().collect();
+    let command = command_of(&args, program);
+    let mut only_values_follow = false;
+    let rewrite = |(position, arg): (usize, OsString)| {
+        only_values_follow |= arg == "--";
+        if position == 0 || only_values_follow { Some(arg) } else { go_flag(arg, command) }
+    };
+    args.into_iter().enumerate().filter_map(rewrite).collect()
+}
+
+/// The command that the first words name.
+fn command_of<'a>(args: &[OsString], program: &'a Command) -> &'a Command {
+    let mut command = program;
+    let is_flag = |arg: &&OsString| arg.as_encoded_bytes().starts_with(b"-");
+    for word in args.iter().skip(1).filter(|arg| !is_flag(arg)) {
+        match command.find_subcommand(word) {
+            Some(below) => command = below,
+            None => break,
+        }
+    }
+    command
+}
+
+/// One argument; `None` for a switch that is said to be off.
+fn go_flag(arg: OsString, command: &Command) -> Option<OsString> {
+    let Some(flag) = arg.to_str().and_then(|text| text.strip_prefix('-')) else { return Some(arg) };
+    let flag = flag.strip_prefix('-').unwrap_or(flag);
+    let (name, value) = flag.split_once('=').map_or((flag, None), |(name, value)| (name, Some(value)));
+    let Some(known) = command.get_arguments().find(|known| known.get_long() == Some(name)) else {
+        return Some(arg);
+    };
+    // A switch, or a flag whose value may be left out.
+    let may_be_alone = known.get_num_args().is_some_and(|count| count.min_values() == 0);
+    match value.and_then(go_bool) {
+        Some(value) if known.get_action().takes_values() && is_bool(known) => {
+            Some(format!("--{name}={value}").into())
+        }
+        Some(value) if may_be_alone => value.then(|| format!("--{name}").into()),
+        _ => Some(format!("--{flag}").into()),
+    }
+}
+
+fn is_bool(arg: &Arg) -> bool {
+    arg.get_value_parser().type_id() == TypeId::of::<bool>()
+}
+
+/// What Go takes for true and false.
+fn go_bool(text: &str) -> Option<bool> {
+    match text {
+        "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
+        "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::ArgAction;
+
+    use super::*;
+
+    fn check(given: &[&str], expected: &[&str]) {
+        let switch = |name: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue);
+        let get = Command::new("get")
+            .arg(Arg::new("id").long("id"))
+            .arg(switch("recurse"))
+            .arg(Arg::new("story").long("story").num_args(0..=1))
+            .arg(Arg::new("swap").long("swap").num_args(0..=1).value_parser(clap::value_parser!(bool)));
+        let put = Command::new("put").arg(Arg::new("value"));
+        let kv = Command::new("kv").subcommand(get).subcommand(put);
+        let given = given.iter().map(OsString::from);
+        let expected: Vec<OsString> = expected.iter().map(OsString::from).collect();
+        assert_eq!(go_flags(given, &mut Command::new("autopilot").subcommand(kv)), expected);
+    }
+
+    #[test]
+    fn known_long_flags_gain_a_dash() {
+        check(
+            &["autopilot", "kv", "get", "-id=1", "-id", "n1"],
+            &["autopilot", "kv", "get", "--id=1", "--id", "n1"],
+        );
+        check(&["autopilot", "-version"], &["autopilot", "-version"]);
+        check(&["autopilot", "-help"], &["autopilot", "--help"]);
+    }
+
+    #[test]
+    fn switches_may_have_a_value() {
+        let given =
+            ["autopilot", "kv", "get", "-recurse=true", "--recurse=F", "-recurse=1", "-recurse=maybe"];
+        check(&given, &["autopilot", "kv", "get", "--recurse", "--recurse", "--recurse=maybe"]);
+        check(
+            &["autopilot", "kv", "get", "-swap=0", "-swap"],
+            &["autopilot", "kv", "get", "--swap=false", "--swap"],
+        );
+    }
+
+    #[test]
+    fn flags_that_may_stand_alone_are_switches_too() {
+        let given = ["autopilot", "kv", "get", "-story=true", "-story=false", "-story=zones", "--story"];
+        check(&given, &["autopilot", "kv", "get", "--story", "--story=zones", "--story"]);
+    }
+
+    #[test]
+    fn other_arguments_stay() {
+        for same in [
+            &["-id", "kv", "get", "-", "-x", "-idle", "-=", "-5", "--"][..],
+            &["autopilot", "kv", "put", "key", "-id=1", "-recurse=true"],
+            &["autopilot", "kv", "get", "--", "-id=1", "-recurse=true"],
+        ] {
+            check(same, same);
+        }
+    }
+}

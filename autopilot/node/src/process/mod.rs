@@ -1,0 +1,174 @@
+//! A node as a whole process: the flags of `autopilot agent`, signals and logging.
+
+mod go_flags;
+mod logging;
+
+use std::error::Error;
+use std::io::{self, Read};
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::{Args as _, Command, FromArgMatches};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::{mpsc, oneshot};
+
+pub use self::go_flags::go_flags;
+pub use self::logging::Log;
+use crate::builder::Builder;
+use crate::config::{ConfigError, Setup, SetupArgs};
+use crate::node::Node;
+use crate::server::reload;
+
+/// How long work that cannot be cancelled may go on after the server has stopped.
+const LINGER: Duration = Duration::from_secs(5);
+
+/// Exit code when a second signal ends the process before the server has stopped in order.
+const IMPATIENT: i32 = 130;
+
+/// The flags of `autopilot agent`. Flatten them into the program's own with `#[command(flatten)]`.
+#[derive(Debug, Clone, clap::Args)]
+#[group(id = "autopilot_node")]
+#[command(about = None, long_about = None)]
+pub struct Args {
+    #[command(flatten)]
+    setup: SetupArgs,
+    /// Stop, in order, when standard input is closed, so that no server outlives the process that started it
+    #[arg(long)]
+    exit_on_stdin_close: bool,
+}
+
+impl Args {
+    /// Parses the command line of a program that has no flags of its own. Exits after `--help` or an error.
+    #[must_use]
+    pub fn from_command_line() -> Self {
+        let mut command = Self::augment_args(Command::new("node")).about("Run a server");
+        let args = go_flags(std::env::args_os(), &mut command.clone());
+        let matches = command.try_get_matches_from_mut(args);
+        matches.and_then(|matches| Self::from_arg_matches(&matches)).unwrap_or_else(|error| error.exit())
+    }
+
+    /// Reads the configuration file that the flags name, and lays the flags over it.
+    ///
+    /// # Errors
+    /// A file is unreadable or a setting is invalid.
+    pub fn setup(&self) -> Result<Setup, ConfigError> {
+        self.setup.load()
+    }
+}
+
+impl<S: Send + Sync + 'static> Builder<S> {
+    /// Lets the node set the level of this log at a reload, report its dropped lines and flush it at a stop.
+    pub fn log(mut self, log: Log) -> Self {
+        self.plan.logger = Some(Arc::new(log));
+        self
+    }
+
+    /// Runs the node as `autopilot agent` does, on a new runtime, and returns the exit code. The flags replace the settings of
+    /// this builder.
+    ///
+    /// It logs to standard error unless a subscriber is installed, stops at SIGINT or SIGTERM and reloads at SIGHUP.
+    ///
+    /// # Panics
+    /// Inside an async runtime. Use [`Args::setup`], [`Builder::start`] and [`Node::run_until`] there.
+    #[must_use]
+    pub fn run(mut self, args: &Args) -> ExitCode {
+        let setup = args.setup();
+        if let Some(log) = setup.as_ref().ok().and_then(|setup| Log::to_stderr(setup.config.log_level)) {
+            self = self.log(log);
+        }
+        let logger = self.plan.logger.clone();
+        let result = setup.map_err(Box::from).and_then(|setup| self.setup(setup).serve(args));
+        let message = result
+            .as_ref()
+            .err()
+            .map_or_else(String::new, |error| format!("Error: {}\n", with_sources(&**error)));
+        logging::write_or_give_up(logger.as_deref(), io::stderr(), message);
+        if result.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    }
+
+    fn serve(self, args: &Args) -> Result<(), Box<dyn Error>> {
+        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+        let result = runtime.block_on(async {
+            let (interrupts, terminations) =
+                (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+            let closed = args.exit_on_stdin_close.then(stdin_closed);
+            let (reload, reloads) = mpsc::channel(1);
+            tokio::spawn(read_again(signal(SignalKind::hangup())?, args.setup.clone(), reload));
+            let node = self.start().await?;
+            announce(&node).await;
+            Ok(node.run_with_reloads(shutdown(interrupts, terminations, closed), reloads).await?)
+        });
+        runtime.shutdown_timeout(LINGER);
+        result
+    }
+}
+
+fn with_sources(error: &dyn Error) -> String {
+    error.source().map_or_else(|| error.to_string(), |source| format!("{error}: {}", with_sources(source)))
+}
+
+/// Prints `agent ready: http=ADDRESS raft=ADDRESS gossip=ADDRESS id=ID` on standard output, unless that is closed or full.
+pub async fn announce<S>(node: &Node<S>) {
+    let (addresses, logger) = (node.addresses(), node.server.reloader.logger.clone());
+    let line = format!(
+        "agent ready: http={} raft={} gossip={} id={}\n",
+        addresses.http,
+        addresses.raft,
+        addresses.gossip,
+        node.id()
+    );
+    let write = move || logging::write_or_give_up(logger.as_deref(), io::stdout(), line);
+    let _ = tokio::task::spawn_blocking(write).await;
+}
+
+/// Resolves at the first SIGINT or SIGTERM, or when standard input is closed. From then on a signal ends the process
+/// at once: whoever sends a second one does not want to wait.
+async fn shutdown(mut interrupts: Signal, mut terminations: Signal, closed: Option<oneshot::Receiver<()>>) {
+    let closed = async {
+        match closed {
+            // The sender is dropped in one way only: by the end of the input.
+            Some(closed) => drop(closed.await),
+            None => std::future::pending().await,
+        }
+    };
+    tokio::select! {
+        _ = interrupts.recv() => {}
+        _ = terminations.recv() => {}
+        () = closed => {}
+    }
+    tokio::spawn(async move {
+        tokio::select! {
+            _ = interrupts.recv() => {}
+            _ = terminations.recv() => {}
+        }
+        std::process::exit(IMPATIENT);
+    });
+}
+
+/// Reads the configuration again at each SIGHUP, which is what `systemctl reload` and logrotate send, and a terminal that
+/// closes. An invalid one changes nothing.
+async fn read_again(mut hangups: Signal, args: SetupArgs, reloads: mpsc::Sender<Setup>) {
+    while hangups.recv().await.is_some() {
+        let args = args.clone();
+        match tokio::task::spawn_blocking(move || args.load()).await {
+            // The send fails only while the server stops.
+            Ok(Ok(setup)) => drop(reloads.send(setup).await),
+            Ok(Err(error)) => reload::log_refusal(&error),
+            Err(error) => reload::log_refusal(&error),
+        }
+    }
+}
+
+/// Reads standard input to its end on a thread of its own: a read from a pipe cannot be cancelled, and this one ends
+/// with the process.
+fn stdin_closed() -> oneshot::Receiver<()> {
+    let (open, closed) = oneshot::channel();
+    std::thread::spawn(move || {
+        let mut ignored = [0; 256];
+        // An error means as well that nothing will be heard from the parent any more.
+        while io::stdin().read(&mut ignored).is_ok_and(|read| read > 0) {}
+        drop(open);
+    });
+    closed
+}

@@ -1,0 +1,135 @@
+//! Forwards proposals to the leader in batches.
+//!
+//! ```text
+//! request    for each entry: extensions, data
+//! response   for each entry: status:u8, then the response or the error's text
+//! ```
+//! Each byte string follows its length:u32le.
+
+use std::sync::Arc;
+
+use autopilot_operator::http::{ApiError, Call, Reply};
+use axum::http::StatusCode;
+use bytes::Bytes;
+use futures_util::future::join_all;
+use raft::Metrics;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::JoinSet;
+
+use crate::control::codec::{DecodeError, Reader, put_bytes};
+use crate::peer_client::LeaderClient;
+
+const PATH: &str = "/v1/agent/propose";
+/// A batch takes no further entry once it has this size or length.
+const BATCH_BYTES: usize = 1 << 20;
+const BATCH_ENTRIES: usize = 1024;
+pub(super) const BODY_BYTES_MAX: usize = 4 * BATCH_BYTES;
+/// Batches in flight. While that many are, the next one grows.
+const IN_FLIGHT_MAX: usize = 2;
+
+const APPLIED: u8 = 0;
+const RETRY: u8 = 1;
+const INVALID: u8 = 2;
+const DISK_FULL: u8 = 3;
+const UNKNOWN: u8 = 4;
+
+type Outcome = Result<Bytes, ApiError>;
+
+pub(super) struct Forwarded {
+    pub(super) data: Bytes,
+    pub(super) extensions: Bytes,
+    pub(super) reply: oneshot::Sender<Outcome>,
+}
+
+/// Sends what the queue brings.
+pub(super) async fn run(
+    mut queue: mpsc::Receiver<Forwarded>,
+    metrics: watch::Receiver<Arc<Metrics>>,
+    leader: LeaderClient,
+) {
+    let mut in_flight = JoinSet::new();
+    while let Some(first) = queue.recv().await {
+        if in_flight.len() >= IN_FLIGHT_MAX {
+            in_flight.join_next().await;
+        }
+        let (mut body, mut replies, mut next) = (Vec::new(), Vec::new(), Some(first));
+        while let Some(entry) = next.take() {
+            if !entry.reply.is_closed() {
+                put_bytes(&mut body, &entry.extensions);
+                put_bytes(&mut body, &entry.data);
+                replies.push(entry.reply);
+            }
+            if body.len() < BATCH_BYTES && replies.len() < BATCH_ENTRIES {
+                next = queue.try_recv().ok();
+            }
+        }
+        in_flight.spawn(send(leader.clone(), metrics.clone(), body.into(), replies));
+    }
+}
+
+async fn send(
+    leader: LeaderClient,
+    mut metrics: watch::Receiver<Arc<Metrics>>,
+    body: Bytes,
+    replies: Vec<oneshot::Sender<Outcome>>,
+) {
+    let before = metrics.borrow().leader.clone();
+    let response = tokio::select! {
+        biased;
+        response = leader.post(PATH, body) => response,
+        // A leader that was cut off neither responds nor closes the connection.
+        _ = metrics.wait_for(|metrics| metrics.leader != before) => Err(ApiError::OutcomeUnknown("the leader changed".to_owned())),
+    };
+    let mut reader = response.map(Reader::new);
+    for reply in replies {
+        let outcome = reader.as_mut().map_err(|error| error.clone()).and_then(|reader| {
+            read_outcome(reader).unwrap_or_else(|error| {
+                Err(ApiError::OutcomeUnknown(format!("the leader's response is malformed: {error}")))
+            })
+        });
+        let _ = reply.send(outcome);
+    }
+}
+
+fn read_outcome(reader: &mut Reader) -> Result<Outcome, DecodeError> {
+    let (status, bytes) = (reader.u8()?, reader.bytes("response", usize::MAX)?);
+    let text = || String::from_utf8_lossy(&bytes).into_owned();
+    Ok(match status {
+        APPLIED => Ok(bytes),
+        RETRY => Err(ApiError::Unavailable(text())),
+        INVALID => Err(ApiError::BadRequest(text())),
+        DISK_FULL => Err(ApiError::DiskFull(text())),
+        _ => Err(ApiError::OutcomeUnknown(text())),
+    })
+}
+
+/// Proposes each entry of a batch with `propose(data, extensions)`.
+pub(super) async fn serve<F: Future<Output = Outcome>>(
+    call: Arc<Call>,
+    propose: impl Fn(Bytes, Bytes) -> F,
+) -> Result<Reply, ApiError> {
+    let entries = read_batch(call.body.clone())
+        .map_err(|error| ApiError::BadRequest(format!("malformed batch: {error}")))?;
+    let mut body = Vec::new();
+    for outcome in join_all(entries.into_iter().map(|(data, extensions)| propose(data, extensions))).await {
+        body.push(match &outcome {
+            Ok(_) => APPLIED,
+            Err(error) if error.may_be_retried() => RETRY,
+            Err(ApiError::BadRequest(_) | ApiError::TooLarge { .. }) => INVALID,
+            Err(ApiError::DiskFull(_)) => DISK_FULL,
+            Err(_) => UNKNOWN,
+        });
+        put_bytes(&mut body, &outcome.unwrap_or_else(|error| error.to_string().into()));
+    }
+    Ok(Reply::new(StatusCode::OK, "application/octet-stream", body))
+}
+
+fn read_batch(body: Bytes) -> Result<Vec<(Bytes, Bytes)>, DecodeError> {
+    let (mut reader, mut entries) = (Reader::new(body), Vec::new());
+    while !reader.is_empty() && entries.len() < BATCH_ENTRIES {
+        // Copies, because a slice in the log would keep the whole batch alive.
+        let extensions = Bytes::copy_from_slice(&reader.bytes("extensions", 256)?);
+        entries.push((Bytes::copy_from_slice(&reader.bytes("command", BODY_BYTES_MAX)?), extensions));
+    }
+    reader.finish().map(|()| entries)
+}

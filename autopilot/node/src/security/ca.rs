@@ -1,0 +1,248 @@
+//! Makes an authority, and certificates that it signs: what `autopilot tls init` writes.
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::net::IpAddr;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use raft::transport::tls::{read_authorities, read_certificates, read_key};
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, PublicKeyData, SanType, date_time_ymd,
+};
+use ring::digest::{SHA256, digest};
+
+use super::certificates::{LOCALHOST, SERVER_NAME};
+use super::chain::{self, Usage};
+
+/// The authority's own certificate, and its key.
+const AUTHORITY: [&str; 2] = ["ca.pem", "ca-key.pem"];
+/// How long an authority lasts: longer than anything that it signs.
+const AUTHORITY_DAYS: u32 = 10 * 365;
+/// Clocks differ, and a certificate is used the moment it is made.
+const SLACK: Duration = Duration::from_secs(24 * 3600);
+
+/// A server that gets a certificate, as `ID` or `ID=ADDRESS,ADDRESS`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Bearer {
+    /// The server id, or the name of a client.
+    pub id: String,
+    /// Where clients find it, beside this machine: IP addresses and host names.
+    addresses: Vec<String>,
+}
+
+impl FromStr for Bearer {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (id, addresses) = text.split_once('=').unwrap_or((text, ""));
+        let usable = |c: char| c.is_ascii_graphic() && !"/\\,'\"".contains(c);
+        if id.is_empty() || id.starts_with(['.', '-']) || !id.chars().all(usable) {
+            return Err(format!(
+                "{id:?} cannot name a file and a server; use letters, digits, dots and hyphens"
+            ));
+        }
+        if ["ca", "ca-key", LOCALHOST, SERVER_NAME].contains(&id) {
+            return Err(format!("{id:?} means something else here; a server needs another id"));
+        }
+        let addresses = addresses.split(',').filter(|address| !address.is_empty());
+        Ok(Self { id: id.to_owned(), addresses: addresses.map(str::to_owned).collect() })
+    }
+}
+
+/// Why there is no certificate. What had been written before stays, and is used by the next attempt.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "the messages explain the fields")]
+pub enum MakeError {
+    /// Nothing was written at all.
+    #[error("{} is there already, and nothing is overwritten; move it away, or make the others without this one", .0.display())]
+    Exists(PathBuf),
+    /// One half of an authority cannot sign.
+    #[error("{} is there and {} is not; both make an authority: bring the other one, or choose another --dir", .there.display(), .missing.display())]
+    HalfAnAuthority { there: PathBuf, missing: PathBuf },
+    /// The existing CA cannot sign. Nothing was written.
+    #[error("cannot sign with the CA in {}: {problem}", .path.display())]
+    UnusableCa { path: PathBuf, problem: String },
+    #[error("{}: {cause}", .path.display())]
+    File { path: PathBuf, cause: io::Error },
+    #[error("{what}: {cause}")]
+    Certificate { what: String, cause: rcgen::Error },
+}
+
+/// The files that [`make`] wrote or used.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Made {
+    /// The certificate of the CA.
+    pub authority: PathBuf,
+    /// The key of the CA.
+    pub authority_key: PathBuf,
+    /// Whether the CA existed before.
+    pub known: bool,
+    /// The certificate and key of each server, then of each client.
+    pub files: Vec<[PathBuf; 2]>,
+}
+
+/// Writes a certificate for each server and client, and a CA unless the folder has one.
+///
+/// # Errors
+/// See [`MakeError`].
+pub fn make(folder: &Path, servers: &[Bearer], clients: &[Bearer], days: u32) -> Result<Made, MakeError> {
+    let names = |bearer: &Bearer| ["", "-key"].map(|what| folder.join(format!("{}{what}.pem", bearer.id)));
+    let files: Vec<_> = servers.iter().chain(clients).map(names).collect();
+    if let Some(there) = files.iter().flatten().find(|path| path.exists()) {
+        return Err(MakeError::Exists(there.clone()));
+    }
+    std::fs::create_dir_all(folder).map_err(|cause| MakeError::File { path: folder.to_owned(), cause })?;
+    let [authority, authority_key] = AUTHORITY.map(|name| folder.join(name));
+    let known = authority.exists();
+    let issuer = if known || authority_key.exists() {
+        known_authority(&authority, &authority_key)?
+    } else {
+        new_authority(&authority, &authority_key)?
+    };
+    let servers = servers.iter().map(|server| (server, of_server(server)));
+    let clients = clients.iter().map(|client| (client, Ok(of_client(client))));
+    let unusable = |problem: String| MakeError::UnusableCa { path: authority.clone(), problem };
+    let roots = Arc::new(read_authorities(&authority).map_err(|error| unusable(error.to_string()))?);
+    let mut issued = Vec::new();
+    for (bearer, params) in servers.chain(clients) {
+        let wrong = |cause| MakeError::Certificate { what: bearer.id.clone(), cause };
+        let (mut params, key) = (params.map_err(wrong)?, KeyPair::generate().map_err(wrong)?);
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.use_authority_key_identifier_extension = true;
+        lasting(&mut params, days);
+        let signed = params.signed_by(&key, &issuer).map_err(wrong)?;
+        chain::verify(std::slice::from_ref(signed.der()), &roots, Usage::Client).map_err(|error| {
+            unusable(format!(
+                "its certificate for {} would be refused ({error}); use the CA's own tool",
+                bearer.id
+            ))
+        })?;
+        issued.push((signed, key));
+    }
+    for ((signed, key), [certificate, key_file]) in issued.iter().zip(&files) {
+        write(key_file, &key.serialize_pem())?;
+        write(certificate, &signed.pem())?;
+    }
+    Ok(Made { authority, authority_key, known, files })
+}
+
+fn new_authority(certificate: &Path, key_file: &Path) -> Result<Issuer<'static, KeyPair>, MakeError> {
+    let wrong = |cause| MakeError::Certificate { what: certificate.display().to_string(), cause };
+    let key = KeyPair::generate().map_err(wrong)?;
+    let params = of_authority(&key);
+    let own = params.self_signed(&key).map_err(wrong)?;
+    write(key_file, &key.serialize_pem())?;
+    write(certificate, &own.pem())?;
+    Ok(Issuer::new(params, key))
+}
+
+fn known_authority(certificate: &Path, key_file: &Path) -> Result<Issuer<'static, KeyPair>, MakeError> {
+    for (there, missing) in [(certificate, key_file), (key_file, certificate)] {
+        if !missing.exists() {
+            return Err(MakeError::HalfAnAuthority { there: there.to_owned(), missing: missing.to_owned() });
+        }
+    }
+    let unusable = |problem: String| MakeError::UnusableCa { path: certificate.to_owned(), problem };
+    let key = read_key(key_file).map_err(|error| unusable(error.to_string()))?;
+    let key = KeyPair::try_from(&key).map_err(|_| {
+        let file = key_file.display();
+        unusable(format!(
+            "the key is not in PKCS #8 format; convert it with: openssl pkey -in {file} -out pkcs8.pem"
+        ))
+    })?;
+    // During a rotation the file holds several CAs.
+    let bundle = read_certificates(certificate).map_err(|error| unusable(error.to_string()))?;
+    let mut usable = Err(format!("{} is not the key of any certificate in it", key_file.display()));
+    for der in &bundle {
+        let Some(ca) = chain::parse(std::slice::from_ref(der)).pop() else { continue };
+        if *ca.public_key().subject_public_key.data != *key.der_bytes() {
+            continue;
+        }
+        let signs = ca.key_usage().ok().flatten().is_none_or(|usage| usage.value.key_cert_sign());
+        usable = match (ca.is_ca() && signs, ca.validity().is_valid()) {
+            (true, true) => {
+                return Issuer::from_ca_cert_der(der, key).map_err(|error| unusable(error.to_string()));
+            }
+            (false, _) => {
+                Err("it lacks CA:TRUE or the key usage keyCertSign; choose another --dir".to_owned())
+            }
+            (_, false) => Err("it has expired or is not valid yet; choose another --dir".to_owned()),
+        };
+    }
+    usable.map_err(unusable)
+}
+
+fn named(name: &str) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params
+}
+
+/// Different keys get different names, so that two CAs can share a file during a rotation.
+fn of_authority(key: &KeyPair) -> CertificateParams {
+    let mark = digest(&SHA256, key.der_bytes());
+    let mark = hex::encode(&mark.as_ref()[..4]);
+    let mut params = named(&format!("autopilot authority {mark}"));
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params.use_authority_key_identifier_extension = true;
+    lasting(&mut params, AUTHORITY_DAYS);
+    params
+}
+
+fn of_client(client: &Bearer) -> CertificateParams {
+    let mut params = named(&client.id);
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    params
+}
+
+fn of_server(server: &Bearer) -> Result<CertificateParams, rcgen::Error> {
+    let mut params = named(&server.id);
+    params.extended_key_usages =
+        vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+    params.subject_alt_names = vec![
+        SanType::URI(format!("raft:{}", server.id).as_str().try_into()?),
+        SanType::DnsName(SERVER_NAME.try_into()?),
+        SanType::DnsName(LOCALHOST.try_into()?),
+        SanType::IpAddress(IpAddr::from([127, 0, 0, 1])),
+        SanType::IpAddress(IpAddr::from([0, 0, 0, 0, 0, 0, 0, 1])),
+    ];
+    for name in std::iter::once(&server.id).chain(&server.addresses) {
+        params.subject_alt_names.push(match name.parse() {
+            Ok(address) => SanType::IpAddress(address),
+            Err(_) => SanType::DnsName(name.as_str().try_into()?),
+        });
+    }
+    Ok(params)
+}
+
+fn lasting(params: &mut CertificateParams, days: u32) {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let start = date_time_ymd(1970, 1, 1) + now;
+    params.not_before = start - SLACK;
+    params.not_after = start + Duration::from_secs(u64::from(days) * 24 * 3600);
+}
+
+/// Writes a new file that its owner alone can read.
+///
+/// # Errors
+/// The file exists or cannot be written.
+pub fn write(path: &Path, text: &str) -> Result<(), MakeError> {
+    let mut options = File::options();
+    options.write(true).create_new(true).mode(0o600);
+    let written = options.open(path).and_then(|mut file| {
+        file.write_all(text.as_bytes())?;
+        file.sync_all()
+    });
+    written.map_err(|cause| match cause.kind() {
+        io::ErrorKind::AlreadyExists => MakeError::Exists(path.to_owned()),
+        _ => MakeError::File { path: path.to_owned(), cause },
+    })
+}

@@ -1,0 +1,70 @@
+//! Certificates, tokens and rate limits. A server without any of them is open to every client.
+
+pub mod ca;
+
+pub(crate) mod caller;
+pub(crate) mod certificates;
+pub(crate) mod chain;
+pub(crate) mod limits;
+pub(crate) mod posture;
+pub(crate) mod tokens;
+
+use std::sync::Arc;
+
+use tokio::sync::watch::{Receiver, Sender};
+
+use certificates::Certificates;
+use limits::{Limits, LimitsConfig};
+use tokens::Tokens;
+pub use tokens::{ANONYMOUS, Hash, Secret};
+
+/// The security settings in force on one server.
+#[derive(Debug, Default)]
+pub(crate) struct Security {
+    /// For HTTP, and for Raft unless that has certificates of its own.
+    pub(crate) certificates: Option<Arc<Certificates>>,
+    /// For Raft alone, as `[raft]` names them.
+    pub(crate) of_raft: Option<Arc<Certificates>>,
+    tokens: Sender<Arc<Tokens>>,
+    pub(crate) limits: Limits,
+    /// Held during a reload, so that two never interleave.
+    pub(crate) reloading: tokio::sync::Mutex<()>,
+}
+
+impl Security {
+    pub(crate) fn new(
+        certificates: Option<Arc<Certificates>>,
+        of_raft: Option<Arc<Certificates>>,
+        tokens: Tokens,
+        limits: LimitsConfig,
+    ) -> Self {
+        let limits = Limits::new(limits);
+        Self { certificates, of_raft, tokens: Sender::new(Arc::new(tokens)), limits, ..Self::default() }
+    }
+
+    pub(crate) fn all_certificates(&self) -> impl Iterator<Item = &Arc<Certificates>> {
+        self.certificates.iter().chain(&self.of_raft)
+    }
+
+    /// Returns the earliest expiry of this server's certificates, in seconds since 1970.
+    pub(crate) fn expires(&self) -> Option<u64> {
+        self.all_certificates().map(|certificates| certificates.current().expires).min()
+    }
+
+    pub(crate) fn tokens(&self) -> Arc<Tokens> {
+        Arc::clone(&self.tokens.borrow())
+    }
+
+    pub(crate) fn token_changes(&self) -> Receiver<Arc<Tokens>> {
+        self.tokens.subscribe()
+    }
+
+    /// Replaces the tokens and returns whether they differ.
+    pub(crate) fn renew_tokens(&self, tokens: Tokens) -> bool {
+        self.tokens.send_if_modified(|current| {
+            let different = **current != tokens;
+            *current = Arc::new(tokens);
+            different
+        })
+    }
+}

@@ -1,0 +1,113 @@
+//! Which security features a server has on, for comparison across reloads, restarts and servers.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use super::Security;
+use super::certificates::TlsConfig;
+use super::tokens::Tokens;
+use crate::gossip::{Keyring, Plain};
+
+/// The file in the data directory that holds the posture of the previous run.
+const FILE: &str = "security.json";
+
+/// Each feature with its key and its name in messages.
+const FEATURES: [(&str, &str); 5] = [
+    ("tls", "TLS"),
+    ("raft_tls", "TLS for Raft"),
+    ("verify_clients", "client certificate verification"),
+    ("tokens", "token authentication"),
+    ("gossip_encryption", "gossip encryption"),
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Level {
+    Off,
+    /// In use, but a peer or client can do without it.
+    Optional,
+    Required,
+}
+
+/// The level of each feature. A feature that is missing is unknown.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Posture(BTreeMap<String, Level>);
+
+impl Posture {
+    pub(crate) fn new(tls: Option<&TlsConfig>, raft_tls: bool, tokens: &Tokens, gossip: &Keyring) -> Self {
+        let level = |on: bool, optional: bool| match (on, optional) {
+            (false, _) => Level::Off,
+            (true, true) => Level::Optional,
+            (true, false) => Level::Required,
+        };
+        let of_tls = level(tls.is_some(), tls.is_some_and(|tls| tls.optional));
+        let all_keys = autopilot_operator::http::Access::new(true, String::new());
+        let open = tokens.anonymous.as_ref().is_some_and(|rights| rights.operate && rights.allow(&all_keys));
+        let levels = [
+            of_tls,
+            of_tls.max(level(raft_tls, false)),
+            level(tls.is_some_and(|tls| tls.verify_clients), false),
+            level(tokens.is_enabled(), open),
+            level(
+                gossip.plain().is_some_and(|plain| plain != Plain::Send),
+                gossip.plain() == Some(Plain::Accept),
+            ),
+        ];
+        Self::of(FEATURES.map(|(key, _)| key).into_iter().zip(levels))
+    }
+
+    pub(crate) fn of<'a>(levels: impl IntoIterator<Item = (&'a str, Level)>) -> Self {
+        Self(levels.into_iter().map(|(key, level)| (key.to_owned(), level)).collect())
+    }
+
+    /// Returns the posture of a running server.
+    pub(crate) fn running(security: &Security, gossip: &Keyring) -> Self {
+        let tls = security.certificates.as_ref().map(|certificates| certificates.current());
+        Self::new(tls.as_ref().map(|tls| &tls.config), security.of_raft.is_some(), &security.tokens(), gossip)
+    }
+
+    /// Returns the levels as `/v1/agent/self` shows them.
+    pub(crate) fn stats(&self) -> BTreeMap<&'static str, String> {
+        let known = FEATURES.iter().filter_map(|(key, _)| Some((*key, self.0.get(*key)?)));
+        known.map(|(key, level)| (key, format!("{level:?}").to_lowercase())).collect()
+    }
+
+    /// Raises each feature to its level in `other`.
+    pub(crate) fn raise_to(&mut self, other: &Self) {
+        for (key, level) in &other.0 {
+            self.0.entry(key.clone()).and_modify(|own| *own = (*own).max(*level)).or_insert(*level);
+        }
+    }
+
+    /// Describes the features that are weaker than in `other`, as in "TLS is off".
+    pub(crate) fn weaker_than(&self, other: &Self) -> Option<String> {
+        let weaker = FEATURES.iter().filter_map(|(key, name)| {
+            let own = self.0.get(*key)?;
+            (own < other.0.get(*key)?)
+                .then(|| format!("{name} is {}", if *own == Level::Off { "off" } else { "optional" }))
+        });
+        Some(weaker.collect::<Vec<_>>().join(", ")).filter(|text| !text.is_empty())
+    }
+
+    /// Stores this posture for the next start, and logs a warning if the stored one was stronger. Blocks.
+    pub(crate) fn record(&self, data_dir: &Path) {
+        let path = data_dir.join(FILE);
+        let stored = std::fs::read(&path).ok().and_then(|json| serde_json::from_slice::<Self>(&json).ok());
+        if let Some(weaker) = stored.as_ref().and_then(|stored| self.weaker_than(stored)) {
+            tracing::warn!(
+                "this server is less secured than in its previous run: {weaker}; check its configuration"
+            );
+        }
+        if stored.as_ref() != Some(self) {
+            let (json, temporary) =
+                (serde_json::to_vec(self).expect("a map of texts"), path.with_extension("tmp"));
+            if let Err(error) =
+                std::fs::write(&temporary, json).and_then(|()| std::fs::rename(&temporary, &path))
+            {
+                tracing::warn!(%error, "cannot write {}", path.display());
+            }
+        }
+    }
+}

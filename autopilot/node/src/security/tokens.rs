@@ -1,0 +1,209 @@
+//! Tokens: what somebody may do who knows one, and what everybody else may.
+//!
+//! A token is 32 random bytes, and a server knows its hash only. A plain SHA-256 is right for that: nobody guesses a random token, from
+//! its hash neither. The slow hashes for passwords are there for what can be guessed, and would make every request slow.
+
+use std::fmt;
+
+use autopilot_operator::http::Access;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use ring::digest::{SHA256, digest};
+use subtle::ConstantTimeEq;
+
+/// The name of the entry for those who bring no token.
+pub const ANONYMOUS: &str = "anonymous";
+
+/// A token itself, which no log and no error shows.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Secret(String);
+
+impl Secret {
+    /// Wraps the text of a token.
+    pub fn new(text: impl Into<String>) -> Self {
+        Self(text.into())
+    }
+
+    /// Creates a token from random bytes.
+    #[must_use]
+    pub fn from_random(bytes: [u8; 32]) -> Self {
+        Self(URL_SAFE_NO_PAD.encode(bytes))
+    }
+
+    /// Returns the text, to be sent or stored.
+    #[must_use]
+    pub fn reveal(&self) -> &str {
+        &self.0
+    }
+
+    /// Returns the hash that the configuration file holds.
+    #[must_use]
+    #[allow(clippy::missing_panics_doc, reason = "the length is fixed")]
+    pub fn hash(&self) -> Hash {
+        Hash(digest(&SHA256, self.0.as_bytes()).as_ref().try_into().expect("SHA-256 has 32 bytes"))
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Secret")
+    }
+}
+
+/// The SHA-256 of a token.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Hash([u8; 32]);
+
+impl Hash {
+    /// From 64 hexadecimal digits.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        hex::FromHex::from_hex(text).ok().map(Self)
+    }
+}
+
+impl fmt::Display for Hash {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&hex::encode(self.0))
+    }
+}
+
+impl fmt::Debug for Hash {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{self}")
+    }
+}
+
+/// What somebody may do. Whoever has any of it, or nothing of it but a token, may look at the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Rights {
+    /// The beginnings of keys that may be read.
+    pub(crate) read: Vec<String>,
+    /// The beginnings of keys that may be written, and read.
+    pub(crate) write: Vec<String>,
+    /// Whether the cluster may be changed.
+    pub(crate) operate: bool,
+    /// Whether it is one of the servers.
+    pub(crate) server: bool,
+}
+
+impl Rights {
+    /// Whether all of these keys are below one that is allowed. All that begin with a text do so where the text itself does.
+    pub(crate) fn allow(&self, touch: &Access) -> bool {
+        let begins = |allowed: &[String]| allowed.iter().any(|prefix| touch.key.starts_with(prefix.as_str()));
+        begins(&self.write) || (!touch.writes && begins(&self.read))
+    }
+}
+
+/// One that is known.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Token {
+    /// For people, and for the audit.
+    pub(crate) name: String,
+    pub(crate) hash: Hash,
+    pub(crate) rights: Rights,
+}
+
+/// All that are known. With none, everybody may do everything.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Tokens {
+    pub(crate) known: Vec<Token>,
+    /// What those may do who bring none.
+    pub(crate) anonymous: Option<Rights>,
+    /// What this server sends to the others, where its certificate does not speak for it.
+    pub(crate) own: Option<Secret>,
+}
+
+/// Who asks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Who {
+    /// Nobody is asked who he is.
+    Anybody,
+    /// He has a token of this name, and may do this.
+    Known { name: String, rights: Rights },
+    /// He has a token that nobody knows.
+    Unknown,
+    /// He has none, and there is nothing for such.
+    Nobody,
+}
+
+impl Tokens {
+    pub(crate) const fn is_enabled(&self) -> bool {
+        !self.known.is_empty() || self.anonymous.is_some()
+    }
+
+    /// Whose token this is. That takes the same time whatever is sent: what is compared are hashes, all of each and each of them.
+    pub(crate) fn who(&self, sent: Option<&Secret>) -> Who {
+        if !self.is_enabled() {
+            return Who::Anybody;
+        }
+        let known =
+            |name: &str, rights: &Rights| Who::Known { name: name.to_owned(), rights: rights.clone() };
+        let Some(sent) = sent else {
+            return self.anonymous.as_ref().map_or(Who::Nobody, |rights| known(ANONYMOUS, rights));
+        };
+        let hash = sent.hash();
+        let mut found = None;
+        for token in &self.known {
+            if bool::from(token.hash.0.ct_eq(&hash.0)) {
+                found = Some(token);
+            }
+        }
+        found.map_or(Who::Unknown, |token| known(&token.name, &token.rights))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn token(name: &str, secret: &Secret, read: &[&str], write: &[&str]) -> Token {
+        let texts = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect();
+        let rights = Rights { read: texts(read), write: texts(write), ..Rights::default() };
+        Token { name: name.to_owned(), hash: secret.hash(), rights }
+    }
+
+    #[test]
+    fn a_token_is_known_by_its_hash() {
+        let (one, other) = (Secret::from_random([1; 32]), Secret::from_random([2; 32]));
+        let known = vec![token("one", &one, &[], &[]), token("other", &other, &["a/"], &[])];
+        let mut tokens = Tokens { known, ..Tokens::default() };
+        let name = |who| if let Who::Known { name, .. } = who { name } else { format!("{who:?}") };
+        assert_eq!(name(tokens.who(Some(&one))), "one");
+        assert_eq!(name(tokens.who(Some(&other))), "other");
+        assert_eq!(tokens.who(Some(&Secret::new("guessed"))), Who::Unknown);
+        assert_eq!(tokens.who(None), Who::Nobody);
+        tokens.anonymous = Some(Rights::default());
+        assert_eq!(name(tokens.who(None)), ANONYMOUS);
+        assert_eq!(tokens.who(Some(&Secret::new(""))), Who::Unknown, "what is wrong is not nothing");
+        assert_eq!(Tokens::default().who(Some(&one)), Who::Anybody);
+    }
+
+    #[test]
+    fn hashes_are_those_of_others_and_survive_being_written() {
+        let hash = Secret::new("abc").hash();
+        let known = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
+        assert_eq!((hash.to_string().as_str(), Hash::parse(known)), (known, Some(hash)));
+        for wrong in ["", "ba78", &known[1..], &known.replace('b', "g"), "abc"] {
+            assert_eq!(Hash::parse(wrong), None, "{wrong:?}");
+        }
+    }
+
+    #[test]
+    fn keys_are_allowed_below_a_beginning_and_whoever_writes_may_read() {
+        let Token { rights, .. } = token("t", &Secret::new("s"), &["a/"], &["b/", "c"]);
+        let may = |writes, key: &str| rights.allow(&Access::new(writes, key.to_owned()));
+        assert!(may(false, "a/") && may(false, "a/1") && !may(true, "a/1"));
+        assert!(may(false, "b/1") && may(true, "b/1") && may(true, "cd"));
+        for key in ["", "a", "b", "d", "/a/"] {
+            assert!(!may(false, key) && !may(true, key), "{key:?}");
+        }
+        let all = Rights { write: vec![String::new()], ..Rights::default() };
+        assert!(all.allow(&Access::new(true, String::new())));
+    }
+
+    #[test]
+    fn no_secret_is_shown() {
+        let secret = Secret::new("hidden");
+        assert!(!format!("{:?}", Tokens { own: Some(secret), ..Tokens::default() }).contains("hidden"));
+    }
+}

@@ -1,0 +1,90 @@
+//! Opens the data directory and starts Raft on it.
+
+use std::sync::Arc;
+
+use autopilot_operator::Metrics;
+use raft::storage::{DataDirectory, LogOptions};
+use raft::transport::TcpTransport;
+use raft::transport::tls::MutualTls;
+use raft::{Executor, Raft, ServerId, StateMachine, recovery};
+
+use super::StartError;
+use super::raft_port::SharedTransport;
+use crate::application::Application;
+use crate::config::{AgentConfig, SecurityConfig};
+use crate::disk::usage;
+use crate::security::Security;
+use crate::security::certificates::Certificates;
+
+/// Opens the data directory and binds it to the application and the server id, once the certificate matches that id.
+pub(super) fn open(
+    config: &AgentConfig,
+    application: &Application,
+    security: SecurityConfig,
+) -> Result<(DataDirectory, ServerId, Arc<Security>), StartError> {
+    let failed = |cause| StartError::DataDir { path: config.data_dir.clone(), cause };
+    usage::make_room_to_start(&config.data_dir);
+    let mut directory = DataDirectory::open(&config.data_dir).map_err(failed)?;
+    let unusable = |cause| StartError::State { path: config.data_dir.clone(), cause };
+    let owner = Application::owner(&config.data_dir, directory.server_id().is_some()).map_err(unusable)?;
+    if let Some(owner) = owner.clone().filter(|owner| *owner != application.name) {
+        return Err(StartError::OtherApplication {
+            path: config.data_dir.clone(),
+            owner,
+            own: application.name.clone(),
+        });
+    }
+    let id = match (&config.node_id, directory.server_id()) {
+        (Some(wanted), _) => ServerId::from(wanted.as_str()),
+        (None, Some(known)) => known,
+        (None, None) => {
+            ServerId::from(uuid::Builder::from_random_bytes(rand::random()).into_uuid().to_string())
+        }
+    };
+    match security.check_server_identity(config.expects_peers()) {
+        // Earlier releases accepted this, and an upgrade must not stop a member.
+        Err(error) if directory.server_id().is_some() => tracing::error!("{error}"),
+        checked => checked?,
+    }
+    if let Some([cert, key, ca]) = config.raft_tls.files() {
+        MutualTls::from_pem_files(cert, key, ca).map_err(StartError::Tls)?;
+    }
+    let of_raft = config.raft_tls_config()?.map(|tls| Certificates::load(tls, id.clone())).transpose()?;
+    let certificates = security.tls.map(|tls| Certificates::load(tls, id.clone())).transpose()?;
+    if owner.is_none() {
+        application.claim(&config.data_dir).map_err(unusable)?;
+    }
+    directory.bind_id(&id).map_err(failed)?;
+    Ok((directory, id, Arc::new(Security::new(certificates, of_raft, security.tokens, security.limits))))
+}
+
+/// Starts Raft, after it has applied and removed the `peers.json` that an operator may have left.
+pub(super) async fn start_raft(
+    config: Arc<AgentConfig>,
+    (mut directory, id): (DataDirectory, ServerId),
+    mut machine: Box<dyn StateMachine>,
+    transport: Arc<TcpTransport>,
+    metrics: Metrics,
+) -> Result<Raft, StartError> {
+    let (retained, own) = (config.raft.snapshots_retained, id.clone());
+    let recover = move || {
+        let recovery =
+            recovery::recover_from_file(&mut directory, &own, LogOptions::default(), retained, &mut machine);
+        (directory, machine, recovery)
+    };
+    let (mut directory, machine, recovery) =
+        tokio::task::spawn_blocking(recover).await.expect("reading the disk does not panic");
+    if let Some(recovery) =
+        recovery.map_err(|cause| StartError::Recovery { path: config.data_dir.clone(), cause })?
+    {
+        tracing::warn!(index = %recovery.snapshot.last.index, "applied and removed {}: {recovery}", recovery::PEERS_FILE);
+    }
+    let failed = |cause| StartError::DataDir { path: config.data_dir.clone(), cause };
+    let builder = Raft::builder(id, machine)
+        .config(config.raft.clone())
+        .log_store(directory.log(LogOptions::default()).map_err(failed)?)
+        .snapshots(directory.snapshots(retained).map_err(failed)?)
+        .transport(SharedTransport(transport))
+        .executor(Executor::threads().with_recorder(metrics));
+    Ok(builder.start().await?)
+}

@@ -1,0 +1,129 @@
+//! The table of all endpoints, and those that describe or reload the server as a whole.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use autopilot_operator::api::AgentSelf;
+use autopilot_operator::duration;
+use autopilot_operator::http::{ApiError, Call, Endpoint, Permission, Place, Reply, Routes};
+use axum::http::{Method, StatusCode};
+use tokio::sync::Semaphore;
+
+use super::Server;
+use super::reload::log_refusal;
+use crate::backup::endpoints::Backups;
+use crate::membership::endpoints::agent::wire;
+use crate::membership::{self, Membership};
+use crate::monitor::certificates;
+use crate::peer_client::cluster_of;
+use crate::pilot::witnesses;
+
+impl Server {
+    pub(super) fn endpoints(self: &Arc<Self>, with_index: bool) -> Vec<Endpoint> {
+        let mut own = Routes::new(Arc::clone(self))
+            .route(Method::GET, "/v1/agent/self", Place::Local, Permission::View, describe)
+            .route(Method::PUT, "/v1/agent/reload", Place::Local, Permission::Operate, reload);
+        if with_index {
+            own = own.route(Method::GET, "/", Place::Local, Permission::None, index);
+        }
+        let backups = Backups {
+            application: self.application.clone(),
+            membership: Arc::clone(&self.membership),
+            disk: Arc::clone(&self.disk),
+            operator: Arc::clone(&self.operator),
+            restoring: Arc::new(Semaphore::new(1)),
+        };
+        [
+            own.finish(),
+            self.operator.endpoints(),
+            membership::endpoints::all(&self.membership, &self.operator),
+            witnesses::endpoints(&self.membership),
+            certificates::endpoints(&self.monitor),
+            self.disk.endpoints(),
+            backups.endpoints(),
+        ]
+        .concat()
+    }
+}
+
+/// For a browser, and for load balancers that check the root path.
+async fn index(server: Arc<Server>, _: Arc<Call>) -> Result<Reply, ApiError> {
+    let version = &server.application.version;
+    Ok(Reply::text(
+        StatusCode::OK,
+        format!("This is the HTTP API of an autopilot server, version {version}.\n"),
+    ))
+}
+
+async fn reload(server: Arc<Server>, _: Arc<Call>) -> Result<Reply, ApiError> {
+    // On its own task, so that a client that disconnects leaves no partial reload.
+    let reloaded = tokio::spawn(async move { server.reloader.reread().await }).await;
+    reloaded.map_err(|error| ApiError::OutcomeUnknown(error.to_string()))?.map_err(|error| {
+        log_refusal(&error);
+        ApiError::Failed(format!("nothing was changed: {error}"))
+    })?;
+    Ok(Reply::empty())
+}
+
+async fn describe(server: Arc<Server>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let Membership { config, addresses, id, members, .. } = &*server.membership;
+    let mut body = AgentSelf::default();
+    body.debug_config = BTreeMap::from([
+        ("Application", server.application.name.clone()),
+        ("DataDir", config.data_dir.display().to_string()),
+        ("RaftAddr", addresses.raft.to_string()),
+        ("HTTPAddr", addresses.http.to_string()),
+        ("GossipAddr", addresses.gossip.to_string()),
+        ("BootstrapExpect", config.bootstrap_expect.to_string()),
+        ("Join", config.join.join(",")),
+        ("Promoter", format!("{:?}", config.promoter)),
+    ]);
+    (body.config.datacenter, body.config.node_name) = (config.datacenter.clone(), config.node_name.clone());
+    (body.config.node_id, body.config.server, body.config.version) =
+        (id.to_string(), true, server.application.version.clone());
+    body.member = members.member(id.as_str()).map(|member| wire(&server.membership, &member));
+    (body.stats, body.meta) = (stats(&server), config.meta.clone());
+    Ok(Reply::json(&call, &body))
+}
+
+/// Returns statistics in groups, under the names that hashicorp/raft uses.
+fn stats(server: &Server) -> BTreeMap<&'static str, BTreeMap<&'static str, String>> {
+    let membership = &server.membership;
+    let metrics = membership.raft.metrics().borrow().clone();
+    let leads = metrics.role == raft::core::Role::Leader;
+    let contact = match metrics.last_leader_contact {
+        _ if leads => "0".to_owned(),
+        None => "never".to_owned(),
+        Some(at) => duration::format(membership.raft.now().since(at)),
+    };
+    let raft = BTreeMap::from([
+        ("state", format!("{:?}", metrics.role)),
+        ("term", metrics.term.to_string()),
+        ("last_log_index", metrics.last.index.to_string()),
+        ("last_log_term", metrics.last.term.to_string()),
+        ("commit_index", metrics.commit_index.to_string()),
+        ("applied_index", metrics.applied_index.to_string()),
+        ("last_snapshot_index", metrics.snapshot_index.to_string()),
+        ("latest_configuration_index", metrics.configuration_index.to_string()),
+        ("num_peers", metrics.configuration.voters_count().saturating_sub(1).to_string()),
+        ("last_contact", contact),
+        ("storage_failed", metrics.storage_failed.to_string()),
+    ]);
+    let leader = metrics.leader.as_ref().map_or_else(String::new, |peer| peer.address.to_string());
+    let consul = BTreeMap::from([
+        ("leader", leads.to_string()),
+        ("leader_addr", leader),
+        ("bootstrap", (membership.config.bootstrap_expect == 1).to_string()),
+        ("cluster", cluster_of(&membership.raft).map_or_else(String::new, |cluster| cluster.to_string())),
+        ("removed", membership.found.removed.lock().clone().unwrap_or_default()),
+        ("uptime", duration::format(Duration::from_secs(server.started.elapsed().as_secs()))),
+    ]);
+    let disk = BTreeMap::from([("short_of_room", server.disk.own().unwrap_or_default())]);
+    BTreeMap::from([
+        ("raft", raft),
+        ("consul", consul),
+        ("disk", disk),
+        ("security", server.monitor.posture().stats()),
+    ])
+}

@@ -1,0 +1,107 @@
+//! Why a server did not start.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use raft::recovery;
+use raft::storage::StorageError;
+use raft::transport::tls::TlsError;
+use thiserror::Error;
+
+use crate::config::ConfigError;
+use crate::gossip::GossipError;
+use crate::security::certificates::Unfit;
+
+/// Why a server did not start. What was opened is closed again, and no data was changed.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum StartError {
+    /// A setting is out of bounds.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// The data directory cannot be used.
+    #[error("data_dir {}: {cause}{}", .path.display(), advice(.cause))]
+    DataDir {
+        /// The directory.
+        path: PathBuf,
+        /// Why. Part of the text, so not a source that would repeat it.
+        cause: StorageError,
+    },
+    /// The operator's `peers.json` cannot be applied. It is still there.
+    #[error("data_dir {}: {cause}", .path.display())]
+    Recovery {
+        /// The directory.
+        path: PathBuf,
+        /// Why. Part of the text, as above.
+        cause: recovery::RecoverError,
+    },
+    /// A TCP port cannot be opened.
+    #[error(
+        "cannot open the {what} port {address} (TCP): {cause}; stop the other process or choose another {key}"
+    )]
+    Port {
+        /// What for.
+        what: &'static str,
+        /// The setting.
+        key: &'static str,
+        /// The address.
+        address: SocketAddr,
+        /// What the system said. Part of the text, as above.
+        cause: io::Error,
+    },
+    /// Raft over TLS cannot be had with these files.
+    #[error("raft.tls: {0}")]
+    Tls(TlsError),
+    /// Gossip did not start.
+    #[error(transparent)]
+    Gossip(#[from] GossipError),
+    /// The system has no more threads, or files, for Raft.
+    #[error("cannot start the threads of Raft: {0}; raise the limits of this process or machine")]
+    Threads(io::Error),
+    /// Raft did not start.
+    #[error(transparent)]
+    Raft(#[from] raft::StartError),
+    /// The data directory belongs to another application.
+    #[error("data_dir {}: it holds the data of the application {owner:?}, and this is {own:?}; nothing was changed, choose another data_dir", .path.display())]
+    OtherApplication {
+        /// The directory.
+        path: PathBuf,
+        /// The application that made it.
+        owner: String,
+        /// This application.
+        own: String,
+    },
+    /// The application's state machine, or the file that names the application, cannot be opened.
+    #[error("data_dir {}: cannot open the application's state: {cause}", .path.display())]
+    State {
+        /// The directory.
+        path: PathBuf,
+        /// The cause, which is part of the message.
+        cause: io::Error,
+    },
+}
+
+/// The error for a port that cannot be opened.
+pub(super) fn closed(
+    what: &'static str,
+    key: &'static str,
+    address: SocketAddr,
+) -> impl FnOnce(io::Error) -> StartError {
+    move |cause| StartError::Port { what, key, address, cause }
+}
+
+fn advice(error: &StorageError) -> &'static str {
+    match error {
+        StorageError::Locked { .. } => "; stop that process or choose another data_dir",
+        StorageError::Foreign { .. } => "; choose an empty or new data_dir",
+        StorageError::Io { .. } => "; check the path and its permissions",
+        _ => "",
+    }
+}
+
+impl From<Unfit> for StartError {
+    fn from(unfit: Unfit) -> Self {
+        Self::Config(unfit.into())
+    }
+}

@@ -1,0 +1,15 @@
+//! Starts the parts of one server in order, and stops them together.
+
+pub(crate) mod reload;
+
+mod data_dir;
+mod endpoints;
+mod error;
+mod raft_port;
+mod raft_runtime;
+mod running;
+mod start;
+
+pub use error::StartError;
+pub(crate) use running::Server;
+pub(crate) use start::{Machine, Plan, start};

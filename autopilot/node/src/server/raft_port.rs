@@ -1,0 +1,87 @@
+//! The port of Raft: plain TCP, or TLS with the certificates of this server.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use raft::transport::tls::{MutualTls, TlsLayer};
+use raft::transport::{TcpLayer, TcpOptions, TcpTransport, Transport};
+use raft::{ServerAddress, ServerId};
+
+use crate::config::AgentConfig;
+use crate::security::Security;
+use crate::security::certificates::{Certificates, TlsConfig};
+
+pub(super) async fn bind_raft(config: AgentConfig, security: Arc<Security>) -> io::Result<TcpTransport> {
+    let advertise = config
+        .advertise
+        .map(|ip| ServerAddress::from(SocketAddr::new(ip, config.raft_addr.port()).to_string()));
+    let options = TcpOptions { advertise, ..TcpOptions::default() };
+    let layer = TcpLayer::bind(config.raft_addr).await?;
+    if let Some(certificates) = security.of_raft.clone() {
+        let layer = secured(layer, certificates);
+        let layer = match config.raft_tls.server_name().map_err(io::Error::other)? {
+            Some(name) => layer.with_name(name),
+            None => layer,
+        };
+        let layer = if config.raft_tls.ids { layer.with_server_ids() } else { layer };
+        TcpTransport::over(layer, options)
+    } else if let Some(certificates) = security.certificates.clone() {
+        let TlsConfig { name, optional, .. } = certificates.current().config.clone();
+        let layer = secured(layer, certificates).with_name(name).with_server_ids();
+        TcpTransport::over(if optional { layer.or_plain() } else { layer }, options)
+    } else {
+        TcpTransport::over(layer, options)
+    }
+}
+
+fn secured(layer: TcpLayer, certificates: Arc<Certificates>) -> TlsLayer {
+    let MutualTls { server, client } = certificates.current().mutual.clone();
+    let renewed = Arc::clone(&certificates);
+    TlsLayer::new(layer, server, client)
+        .renewed_by(move || renewed.current().mutual.clone())
+        .revoked_by(move |peer| certificates.revocation(peer))
+}
+
+/// Lets the server keep the transport that Raft uses, to wait until its port is free.
+pub(super) struct SharedTransport(pub(super) Arc<TcpTransport>);
+
+impl Transport for SharedTransport {
+    fn start(&self, local: raft::core::Peer, inbox: raft::transport::Inbox) {
+        self.0.start(local, inbox);
+    }
+
+    fn local_address(&self) -> ServerAddress {
+        self.0.local_address()
+    }
+
+    fn send(
+        &self,
+        to: &raft::core::Peer,
+        sequence: raft::core::Sequence,
+        request: raft::core::Request,
+        regard: raft::core::Regard,
+    ) {
+        self.0.send(to, sequence, request, regard);
+    }
+
+    fn send_snapshot(
+        &self,
+        to: &raft::core::Peer,
+        sequence: raft::core::Sequence,
+        request: raft::core::Request,
+        regard: raft::core::Regard,
+        state: raft::transport::SnapshotState,
+        checksum: Option<u64>,
+    ) {
+        self.0.send_snapshot(to, sequence, request, regard, state, checksum);
+    }
+
+    fn retain(&self, members: &[ServerId]) {
+        self.0.retain(members);
+    }
+
+    fn shutdown(&self) {
+        self.0.shutdown();
+    }
+}

@@ -1,0 +1,229 @@
+//! Reloads settings while the server runs. A reload applies all of them or none, and never weakens security.
+
+use std::fmt::{Debug, Display};
+use std::sync::Arc;
+
+use raft::{ReloadError, ReloadableConfig};
+
+use crate::config::{AgentConfig, ExtraConfig, RaftTls, Setup, SetupArgs};
+use crate::log::Logger;
+use crate::monitor::SecurityMonitor;
+use crate::security::certificates::{Certificates, Loaded, TlsConfig};
+use crate::security::chain::date;
+use crate::security::posture::Posture;
+
+fn refused(reason: impl Display) -> ReloadError {
+    ReloadError::Refused { reason: reason.to_string() }
+}
+
+pub(crate) fn log_refusal(error: &dyn Display) {
+    tracing::error!("the settings were read again, and nothing is changed: {error}");
+}
+
+#[derive(Debug)]
+pub(crate) struct Reloader {
+    /// The configuration that the server started with.
+    pub(super) config: Arc<AgentConfig>,
+    /// The arguments that a reload reads again.
+    pub(super) source: Option<SetupArgs>,
+    pub(super) monitor: Arc<SecurityMonitor>,
+    pub(crate) logger: Option<Arc<dyn Logger>>,
+}
+
+impl Reloader {
+    /// Reads the arguments and files that the server was started from, and applies them.
+    pub(crate) async fn reread(&self) -> Result<(), ReloadError> {
+        let source = self.source.clone();
+        let source = source
+            .ok_or_else(|| refused("this server was not started from arguments or a configuration file"))?;
+        let loaded = tokio::task::spawn_blocking(move || source.load()).await.map_err(refused)?;
+        let Setup { config, extra, .. } = loaded.map_err(refused)?;
+        self.apply(&config, Some(extra)).await
+    }
+
+    /// Checks everything, then applies it. Without `extra`, tokens, keys and certificates stay as they are.
+    pub(crate) async fn apply(
+        &self,
+        config: &AgentConfig,
+        extra: Option<ExtraConfig>,
+    ) -> Result<(), ReloadError> {
+        let monitor = &self.monitor;
+        let _reloading = monitor.security.reloading.lock().await;
+        let mut waits = wait_for_restart(&self.config, config);
+        let mut certificates = Vec::new();
+        if let Some(extra) = &extra {
+            let identity = |tls: &TlsConfig| (tls.name.clone(), tls.optional);
+            let running =
+                monitor.security.certificates.as_ref().map(|running| identity(&running.current().config));
+            if running != extra.security.tls.as_ref().map(identity) {
+                waits.push("tls");
+            }
+            let (monitor, config, extra) = (Arc::clone(monitor), config.clone(), extra.clone());
+            let checked = tokio::task::spawn_blocking(move || check_security(&monitor, &config, &extra));
+            certificates = checked.await.map_err(refused)??;
+        }
+        let before = monitor.raft.reloadable_config();
+        let mut wanted = ReloadableConfig::from(&config.raft);
+        if self.config.raft.lease_reads && wanted.election_timeout != before.election_timeout {
+            // Leases rest on all servers having the same one.
+            wanted.election_timeout = before.election_timeout;
+            waits.push("raft.election_timeout, on all servers at once");
+        }
+        let mut changed = changes(&before, &wanted);
+        if !changed.is_empty() {
+            // The last step that can fail.
+            monitor.raft.reload_config(wanted).await?;
+        }
+        for (running, loaded) in certificates {
+            changed.push(format!("the certificate lasts until {}", date(loaded.expires)));
+            running.replace(loaded);
+        }
+        if let Some(ExtraConfig { security, gossip, .. }) = extra {
+            let replaced = [
+                (monitor.security.renew_tokens(security.tokens), "there are other tokens"),
+                (monitor.security.limits.renew(security.limits), "there are other limits"),
+                (monitor.members.set_keyring(gossip), "gossip has other keys"),
+            ];
+            changed.extend(
+                replaced.into_iter().filter(|(differs, _)| *differs).map(|(_, text)| text.to_owned()),
+            );
+            let (posture, data_dir) = (monitor.posture(), self.config.data_dir.clone());
+            tokio::task::spawn_blocking(move || posture.record(&data_dir));
+        }
+        if self.logger.as_ref().is_some_and(|logger| logger.set_level(config.log_level)) {
+            changed.push(format!("log_level is {:?}", config.log_level).to_lowercase());
+        }
+        let (changed, waits) = (changed.join(", "), waits.join(", "));
+        match (changed.is_empty(), waits.is_empty()) {
+            (true, true) => tracing::info!("read the configuration again: nothing is different"),
+            (false, true) => tracing::info!("read the configuration again: {changed}"),
+            (true, false) => {
+                tracing::warn!("read the configuration again; this waits for a restart: {waits}");
+            }
+            (false, false) => {
+                tracing::warn!("read the configuration again: {changed}; this waits for a restart: {waits}");
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Refuses weaker security, and loads the certificates that have changed. Blocks.
+fn check_security(
+    monitor: &SecurityMonitor,
+    config: &AgentConfig,
+    ExtraConfig { security, gossip, .. }: &ExtraConfig,
+) -> Result<Vec<(Arc<Certificates>, Loaded)>, ReloadError> {
+    let raft_tls = config.raft_tls_config().map_err(refused)?;
+    let wanted = Posture::new(security.tls.as_ref(), raft_tls.is_some(), &security.tokens, gossip);
+    if let Some(weaker) = wanted.weaker_than(&monitor.posture()) {
+        return Err(refused(format!(
+            "a reload never weakens security, and in the new settings {weaker}; restart the server if that is intended. To revoke the last token, replace it with a new one"
+        )));
+    }
+    // TLS that is only configured does not identify this server before its restart.
+    let mut effective = security.clone();
+    effective.tls = effective.tls.filter(|_| monitor.security.certificates.is_some());
+    let tokens = monitor.security.tokens();
+    if !tokens.is_enabled() || tokens.own.is_some() {
+        effective.check_server_identity(monitor.has_peers() || config.expects_peers()).map_err(refused)?;
+    }
+    let mut changed = Vec::new();
+    for (running, wanted) in
+        [(&monitor.security.certificates, security.tls.clone()), (&monitor.security.of_raft, raft_tls)]
+    {
+        match (running, wanted) {
+            (Some(running), Some(wanted)) => {
+                let loaded = running.prepare(wanted, monitor.has_peers()).map_err(refused)?;
+                changed.extend(loaded.map(|loaded| (Arc::clone(running), loaded)));
+            }
+            (None, Some(wanted)) => {
+                drop(Certificates::load(wanted, monitor.raft.id().clone()).map_err(refused)?);
+            }
+            (_, None) => {}
+        }
+    }
+    Ok(changed)
+}
+
+fn changes(before: &ReloadableConfig, now: &ReloadableConfig) -> Vec<String> {
+    let mut changed = Vec::new();
+    let mut compare = |name: &str, before: &dyn Debug, now: &dyn Debug| {
+        let (before, now) = (format!("{before:?}"), format!("{now:?}"));
+        if before != now {
+            changed.push(format!("raft.{name} is {now} and was {before}"));
+        }
+    };
+    let ReloadableConfig {
+        heartbeat_interval,
+        election_timeout,
+        snapshot_threshold,
+        snapshot_interval,
+        snapshot_threshold_bytes,
+        trailing_logs,
+    } = before;
+    compare("heartbeat_interval", heartbeat_interval, &now.heartbeat_interval);
+    compare("election_timeout", election_timeout, &now.election_timeout);
+    compare("snapshot_threshold", snapshot_threshold, &now.snapshot_threshold);
+    compare("snapshot_interval", snapshot_interval, &now.snapshot_interval);
+    compare("snapshot_threshold_bytes", snapshot_threshold_bytes, &now.snapshot_threshold_bytes);
+    compare("trailing_logs", trailing_logs, &now.trailing_logs);
+    changed
+}
+
+/// The settings that are different from those that the server started with, and that it does not look at again.
+fn wait_for_restart(started: &AgentConfig, now: &AgentConfig) -> Vec<&'static str> {
+    // Each is named, so that one that is new has to be put somewhere.
+    let AgentConfig {
+        node_name,
+        node_id,
+        data_dir,
+        advertise,
+        raft_addr,
+        http_addr,
+        gossip_addr,
+        bootstrap_expect,
+        join,
+        zone,
+        read_replica,
+        meta,
+        datacenter,
+        promoter,
+        log_level: _,
+        autopilot,
+        update_interval,
+        reconcile_interval,
+        raft,
+        raft_tls,
+    } = started;
+    // What can be reloaded is left out of the comparison.
+    let raft_now = ReloadableConfig::from(raft).applied_to(&now.raft);
+    let different = |before: &dyn Debug, now: &dyn Debug| format!("{before:?}") != format!("{now:?}");
+    let raft_identity = |tls: &RaftTls| (tls.files().is_some(), tls.name.clone(), tls.ids);
+    let all = [
+        ("node_name", different(node_name, &now.node_name)),
+        ("node_id", different(node_id, &now.node_id)),
+        ("data_dir", different(data_dir, &now.data_dir)),
+        ("advertise", different(advertise, &now.advertise)),
+        ("raft_addr", different(raft_addr, &now.raft_addr)),
+        ("http_addr", different(http_addr, &now.http_addr)),
+        ("gossip_addr", different(gossip_addr, &now.gossip_addr)),
+        ("bootstrap_expect", different(bootstrap_expect, &now.bootstrap_expect)),
+        ("join", different(join, &now.join)),
+        ("zone", different(zone, &now.zone)),
+        ("read_replica", different(read_replica, &now.read_replica)),
+        ("meta", different(meta, &now.meta)),
+        ("datacenter", different(datacenter, &now.datacenter)),
+        ("promoter", different(promoter, &now.promoter)),
+        ("autopilot.update_interval", different(update_interval, &now.update_interval)),
+        ("autopilot.reconcile_interval", different(reconcile_interval, &now.reconcile_interval)),
+        ("raft.lease_reads", different(raft, &raft_now)),
+        ("raft.tls", different(&raft_identity(raft_tls), &raft_identity(&now.raft_tls))),
+    ];
+    if different(autopilot, &now.autopilot) {
+        tracing::warn!(
+            "what [autopilot] says of the cluster counts when that is formed; change it with: autopilot operator autopilot set-config"
+        );
+    }
+    all.into_iter().filter(|(_, different)| *different).map(|(key, _)| key).collect()
+}

@@ -1,0 +1,149 @@
+//! A running server: its tasks, and how it stops.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use autopilot::Actor;
+use autopilot_operator::http::Endpoint;
+use autopilot_operator::{Metrics, Operator};
+use axum::Router;
+use raft::Role;
+use raft::transport::TcpTransport;
+use tokio::net::TcpListener;
+use tokio_util::task::TaskTracker;
+
+use super::raft_runtime::RaftRuntime;
+use super::reload::Reloader;
+use crate::application::Application;
+use crate::disk::{self, DiskGuard};
+use crate::http::{self, NodeGateway};
+use crate::membership::{Membership, bootstrap, follow, leader, leave, removed, transfer};
+use crate::monitor::{SecurityMonitor, certificates, posture};
+use crate::pilot::canary;
+
+/// How long a leadership transfer may delay a stop.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(crate) struct Server {
+    pub(crate) application: Application,
+    pub(crate) membership: Arc<Membership>,
+    pub(crate) operator: Arc<Operator>,
+    pub(crate) metrics: Metrics,
+    pub(crate) disk: Arc<DiskGuard>,
+    pub(crate) reloader: Arc<Reloader>,
+    pub(super) monitor: Arc<SecurityMonitor>,
+    pub(super) started: Instant,
+    pub(super) transport: Arc<TcpTransport>,
+    pub(super) tasks: TaskTracker,
+    pub(super) _runtime: RaftRuntime,
+}
+
+impl Server {
+    /// Serves HTTP, with the application's endpoints and routes, and starts the background tasks.
+    pub(crate) fn launch(
+        self: &Arc<Self>,
+        listener: TcpListener,
+        mut endpoints: Vec<Endpoint>,
+        routes: Option<Router>,
+    ) {
+        let Self { membership, monitor, tasks, .. } = &**self;
+        monitor.posture().record(&membership.config.data_dir);
+        self.warn_if_exposed();
+        endpoints.extend(self.endpoints(routes.is_none()));
+        membership.leader.set_local(endpoints.clone());
+        let router =
+            NodeGateway::new(Arc::clone(&monitor.security), Arc::clone(membership)).router(endpoints, routes);
+        tasks.spawn(http::serve(
+            listener,
+            router,
+            Arc::clone(&monitor.security),
+            membership.stopping.clone(),
+        ));
+        tasks.spawn(Arc::clone(&self.operator).run());
+        tasks.spawn(bootstrap::run(Arc::clone(membership)));
+        tasks.spawn(leader::run(Arc::clone(membership)));
+        tasks.spawn(follow::run(Arc::clone(membership)));
+        tasks.spawn(removed::watch(Arc::clone(membership)));
+        self.spawn(canary::run(membership.control.clone(), membership.supervisor.changes()));
+        self.spawn(disk::guard::run(Arc::clone(&self.disk)));
+        self.spawn(certificates::run(Arc::clone(monitor)));
+        self.spawn(posture::run(Arc::clone(monitor)));
+        for files in monitor.security.all_certificates() {
+            self.spawn(certificates::reload_changed_files(Arc::clone(monitor), Arc::clone(files)));
+        }
+        tasks.close();
+        let (name, addresses) = (&membership.config.node_name, membership.addresses);
+        tracing::info!(id = %membership.id, %name, http = %addresses.http, raft = %addresses.raft, gossip = %addresses.gossip, version = self.application.version, "started");
+    }
+
+    /// Runs a task that is cancelled when the server stops.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn(self.membership.stopping.clone().run_until_cancelled_owned(task));
+    }
+
+    fn warn_if_exposed(&self) {
+        let (addresses, security) = (self.membership.addresses, &self.monitor.security);
+        let tls = security
+            .certificates
+            .as_ref()
+            .is_some_and(|certificates| !certificates.current().config.optional);
+        for (what, address, safe) in [
+            ("HTTP", addresses.http, tls && security.tokens().is_enabled()),
+            ("Raft", addresses.raft, tls || security.of_raft.is_some()),
+            ("gossip", addresses.gossip, self.membership.members.keyring().is_enabled()),
+        ] {
+            if !address.ip().is_loopback() && !safe {
+                tracing::warn!(what, %address, "this port is neither authenticated nor encrypted; keep it inside a trusted network");
+            }
+        }
+    }
+
+    pub(crate) async fn stop(&self) {
+        self.transfer_leadership().await;
+        self.membership.members.stop().await;
+        self.end().await;
+    }
+
+    pub(crate) async fn leave(&self, hurry: impl Future<Output = ()>) {
+        tokio::select! {
+            // A failure has been logged.
+            _ = leave::leave(&self.membership, false) => {}
+            () = hurry => tracing::warn!("told to stop; the leader removes this server once it sees it left"),
+        }
+        // It still leads if it is the last server, or was not allowed to leave.
+        self.transfer_leadership().await;
+        self.membership.members.leave().await;
+        self.end().await;
+    }
+
+    async fn transfer_leadership(&self) {
+        let Membership { raft, config, supervisor, stopping, .. } = &*self.membership;
+        let metrics = raft.metrics().borrow().clone();
+        if metrics.role != Role::Leader || metrics.configuration.voters_count() < 2 || stopping.is_cancelled()
+        {
+            return;
+        }
+        let autopilot =
+            supervisor.current().map(|autopilot| autopilot.acting_as(Actor::named(config.node_name.clone())));
+        match tokio::time::timeout(TRANSFER_TIMEOUT, transfer::to_the_fittest(raft, autopilot.as_ref())).await
+        {
+            Ok(Ok(())) => tracing::info!("handed leadership over"),
+            Ok(Err(error)) => tracing::warn!(%error, "could not hand leadership over"),
+            Err(_) => tracing::warn!("could not hand leadership over in time"),
+        }
+    }
+
+    async fn end(&self) {
+        let Membership { raft, supervisor, stopping, leader, .. } = &*self.membership;
+        stopping.cancel();
+        supervisor.stop().await;
+        self.operator.stop();
+        self.tasks.wait().await;
+        leader.set_local(Vec::new());
+        raft.shutdown().await;
+        self.transport.stopped().await;
+        if let Some(logger) = self.reloader.logger.clone() {
+            let _ = tokio::task::spawn_blocking(move || logger.flush()).await;
+        }
+    }
+}

@@ -1,0 +1,235 @@
+//! Opens the storage and the ports, then starts Raft, gossip and autopilot.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Instant;
+
+use autopilot::{Autopilot, Intervals, Promoter, Supervisor};
+use autopilot_operator::{Metrics, Operator};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use raft::transport::TcpTransport;
+use raft::{Raft, StateMachine};
+use tokio::net::TcpListener;
+use tokio_util::task::TaskTracker;
+
+use super::error::{StartError, closed};
+use super::raft_port::bind_raft;
+use super::raft_runtime::RaftRuntime;
+use super::reload::Reloader;
+use super::{Server, data_dir};
+use crate::address::Addresses;
+use crate::application::Application;
+use crate::config::{AgentConfig, Setup};
+use crate::control::{Control, ControlStore};
+use crate::disk::DiskGuard;
+use crate::gossip::{GossipSocket, Keyring, Members, Past, Profile};
+use crate::log::Logger;
+use crate::membership::Membership;
+use crate::membership::addresses::GossipAddresses;
+use crate::monitor::SecurityMonitor;
+use crate::peer_client::{PeerClient, cluster_of};
+use crate::pilot::host::NodeHost;
+use crate::pilot::integration::Integration;
+use crate::pilot::reachability::Reachability;
+use crate::security::Security;
+
+/// The files in the data directory that hold this server's gossip incarnation and the addresses of the others.
+const INCARNATION_FILE: &str = "generation";
+const PLACES_FILE: &str = "known-servers.json";
+
+/// Everything about a server except its state machine.
+pub(crate) struct Plan {
+    pub(crate) application: Application,
+    pub(crate) setup: Setup,
+    pub(crate) promoter: Option<Arc<dyn Promoter>>,
+    pub(crate) logger: Option<Arc<dyn Logger>>,
+}
+
+/// A state machine that holds the control state.
+pub(crate) struct Machine {
+    pub(crate) machine: Box<dyn StateMachine>,
+    pub(crate) store: Arc<dyn ControlStore>,
+    /// The extensions of a control command.
+    pub(crate) extensions: Bytes,
+}
+
+struct Ports {
+    raft: Arc<TcpTransport>,
+    http: TcpListener,
+    gossip: GossipSocket,
+    addresses: Addresses,
+}
+
+/// Starts everything but the tasks of [`Server::launch`]. `open` runs once the data directory is locked, and may block.
+pub(crate) async fn start<T: Send + 'static>(
+    plan: Plan,
+    metrics: Metrics,
+    open: impl FnOnce(&Path) -> io::Result<(Machine, T)> + Send + 'static,
+) -> Result<(Server, TcpListener, T), StartError> {
+    let Plan { application, setup: Setup { config, extra, source }, promoter, logger } = plan;
+    config.validate()?;
+    let config = Arc::new(AgentConfig { join: config.targets()?, ..config });
+    let (directory, id, security) = data_dir::open(&config, &application, extra.security)?;
+    let (runtime, provider) =
+        (RaftRuntime::start().map_err(StartError::Threads)?, GossipAddresses::default());
+    let Ports { raft: transport, http, gossip, addresses } =
+        bind(&config, &security, extra.gossip, &runtime, &provider).await?;
+
+    let path = config.data_dir.clone();
+    let opened =
+        tokio::task::spawn_blocking(move || open(&path)).await.unwrap_or_else(|panic| Err(panic.into()));
+    let (Machine { machine, store, extensions }, state) =
+        opened.map_err(|cause| StartError::State { path: config.data_dir.clone(), cause })?;
+    let starting = data_dir::start_raft(
+        Arc::clone(&config),
+        (directory, id),
+        machine,
+        Arc::clone(&transport),
+        metrics.clone(),
+    );
+    let raft = runtime.run(starting).await?;
+    let members = start_gossip(&config, &application, &raft, gossip, addresses).await?;
+    provider.follow(&members);
+
+    let control = Control { raft, store, extensions, promoter: config.promoter };
+    let peers = PeerClient::new(Arc::clone(&security));
+    let has_own_promoter = promoter.is_some();
+    let (supervisor, reachability) = start_autopilot(&config, &control, &members, &peers, promoter);
+    let membership =
+        Arc::new(Membership::new(config, extra.policy, addresses, control, members, supervisor, peers));
+    let Membership { config, raft, leader, .. } = &*membership;
+    let disk = Arc::new(DiskGuard::new(Arc::clone(config), raft.clone(), leader.clone()));
+    let monitor = Arc::new(monitor(&membership, security));
+    let reloader = Arc::new(Reloader {
+        config: Arc::clone(config),
+        source,
+        monitor: Arc::clone(&monitor),
+        logger: logger.clone(),
+    });
+    let host = NodeHost {
+        membership: Arc::clone(&membership),
+        disk: Arc::clone(&disk),
+        monitor: Arc::clone(&monitor),
+        reachability,
+        logger,
+        has_own_promoter,
+    };
+    let operator = Arc::new(Operator::with(Arc::new(host), metrics.clone(), Some(config.data_dir.clone())));
+    let (started, tasks) = (Instant::now(), TaskTracker::new());
+    let server = Server {
+        application,
+        membership,
+        operator,
+        metrics,
+        disk,
+        monitor,
+        reloader,
+        started,
+        transport,
+        tasks,
+        _runtime: runtime,
+    };
+    Ok((server, http, state))
+}
+
+fn monitor(membership: &Membership, security: Arc<Security>) -> SecurityMonitor {
+    SecurityMonitor {
+        node_name: membership.config.node_name.clone(),
+        raft: membership.raft.clone(),
+        members: membership.members.clone(),
+        security,
+        peers: membership.peers.clone(),
+        leader: membership.leader.clone(),
+        expiring: Mutex::default(),
+        weaker: Mutex::default(),
+    }
+}
+
+async fn bind(
+    config: &AgentConfig,
+    security: &Arc<Security>,
+    keyring: Keyring,
+    runtime: &RaftRuntime,
+    provider: &GossipAddresses,
+) -> Result<Ports, StartError> {
+    let raft = runtime.run(bind_raft(config.clone(), Arc::clone(security))).await;
+    let raft =
+        raft.map_err(closed("Raft", "raft_addr", config.raft_addr))?.with_address_provider(provider.clone());
+    let http =
+        TcpListener::bind(config.http_addr).await.and_then(|listener| Ok((listener.local_addr()?, listener)));
+    let (http_address, http) = http.map_err(closed("HTTP", "http_addr", config.http_addr))?;
+    let gossip = GossipSocket::bind(config.gossip_addr, config.advertise).await?.with_keyring(keyring);
+    let advertised =
+        |bound: SocketAddr| SocketAddr::new(config.advertise.unwrap_or(bound.ip()), bound.port());
+    let addresses = Addresses {
+        http: advertised(http_address),
+        raft: advertised(raft.bound_address()),
+        gossip: gossip.address(),
+    };
+    Ok(Ports { raft: Arc::new(raft), http, gossip, addresses })
+}
+
+/// Shuts Raft down if gossip does not start.
+async fn start_gossip(
+    config: &AgentConfig,
+    application: &Application,
+    raft: &Raft,
+    socket: GossipSocket,
+    addresses: Addresses,
+) -> Result<Members, StartError> {
+    let profile = Profile {
+        id: raft.id().to_string(),
+        name: config.node_name.clone(),
+        datacenter: application.gossip_datacenter(&config.datacenter),
+        version: application.version.clone(),
+        zone: config.zone.clone(),
+        read_replica: config.read_replica,
+        expect: config.bootstrap_expect,
+        bootstrapped: raft.has_state(),
+        raft: Some(addresses.raft),
+        http: Some(addresses.http),
+        meta: config.meta.clone(),
+    };
+    let [life_file, places_file] = [INCARNATION_FILE, PLACES_FILE].map(|name| config.data_dir.join(name));
+    let past = Past { cluster: cluster_of(raft), life_file: &life_file, places_file: Some(&places_file) };
+    let started = Members::start_again(socket, profile, &config.join, past).await;
+    if started.is_err() {
+        raft.shutdown().await;
+    }
+    Ok(started?)
+}
+
+fn start_autopilot(
+    config: &AgentConfig,
+    control: &Control,
+    members: &Members,
+    peers: &PeerClient,
+    promoter: Option<Arc<dyn Promoter>>,
+) -> (Supervisor, Arc<Reachability>) {
+    let (raft, reachability) = (&control.raft, Arc::default());
+    let query = config.update_interval / 2;
+    let integration = Integration {
+        control: control.clone(),
+        members: members.clone(),
+        raft: raft.clone(),
+        started: Instant::now(),
+        data_dir: config.data_dir.clone(),
+        promoter,
+        ledgers: AtomicU64::new(0),
+        peers: peers.clone(),
+        witness_within: query * 3 / 4,
+        reachability: Arc::clone(&reachability),
+    };
+    let intervals = Intervals {
+        update: config.update_interval,
+        reconcile: config.reconcile_interval,
+        query,
+        ..Intervals::default()
+    };
+    let builder = Autopilot::builder(raft.clone(), integration).intervals(intervals);
+    (autopilot::supervise(raft.leadership(), builder), reachability)
+}

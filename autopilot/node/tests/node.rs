@@ -1,0 +1,239 @@
+//! The public API, on nodes in one process.
+
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "these tests wait on a real clock")]
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use autopilot_node::testing::TestCluster;
+use autopilot_node::{Builder, COMMAND_BYTES_MAX, Error, Node, Replicated, StartError};
+use serde::{Deserialize, Serialize};
+use tokio::task::JoinSet;
+
+#[derive(Default, Serialize, Deserialize)]
+struct Counter(u64);
+
+#[derive(Serialize, Deserialize)]
+enum Command {
+    Add,
+    Note(String),
+}
+
+impl Replicated for Counter {
+    type Command = Command;
+    type Response = u64;
+
+    fn apply(&mut self, command: Command) -> u64 {
+        self.0 += u64::from(matches!(command, Command::Add));
+        self.0
+    }
+}
+
+/// The next version of [`Counter`].
+#[derive(Default, Serialize, Deserialize)]
+struct Resettable(u64);
+
+#[derive(Serialize, Deserialize)]
+enum NewCommand {
+    Add,
+    Reset,
+}
+
+impl Replicated for Resettable {
+    type Command = NewCommand;
+    type Response = u64;
+
+    fn apply(&mut self, command: NewCommand) -> u64 {
+        self.0 = if matches!(command, NewCommand::Add) { self.0 + 1 } else { 0 };
+        self.0
+    }
+}
+
+fn counter() -> Builder<Counter> {
+    Node::builder("counter", Counter::default())
+}
+
+fn placed<S: Send + Sync + 'static>(builder: Builder<S>, data_dir: &Path) -> Builder<S> {
+    let free = SocketAddr::from(([127, 0, 0, 1], 0));
+    builder
+        .data_dir(data_dir)
+        .configure(|config| (config.raft_addr, config.http_addr, config.gossip_addr) = (free, free, free))
+}
+
+async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+    let wait = async {
+        while !holds().await {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), wait)
+        .await
+        .unwrap_or_else(|_| panic!("waited in vain until {what}"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_command_is_applied_once_across_five_leader_crashes() {
+    let mut cluster = TestCluster::start(3, counter).await;
+    let mut seen = Vec::new();
+    for _ in 0..5 {
+        let leader = cluster.leader().await;
+        let mut clients = JoinSet::new();
+        for client in 0..16 {
+            let node = cluster.node((leader + 1 + client % 2) % 3).clone();
+            clients.spawn(async move {
+                let mut values = Vec::new();
+                for _ in 0..40 {
+                    values.push(node.propose(&Command::Add).await.expect("retried across the failover"));
+                }
+                values
+            });
+        }
+        while cluster.node(leader).read_stale(|counter| counter.0) < seen.len() as u64 + 50 {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        cluster.crash(leader).await;
+        seen.extend(clients.join_all().await.concat());
+        cluster.restart(leader).await;
+        cluster.ready().await;
+    }
+    assert_eq!(seen.into_iter().collect::<BTreeSet<_>>(), (1..=5 * 16 * 40).collect());
+    for node in cluster.running() {
+        assert_eq!(node.read(|counter| counter.0).await, Ok(5 * 16 * 40));
+    }
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn more_clients_than_sessions_wait_and_a_new_node_starts_from_a_snapshot() {
+    let mut cluster =
+        TestCluster::start(1, || counter().configure(|config| config.raft.trailing_logs = 1)).await;
+    let clients: JoinSet<_> = (0..5000)
+        .map(|_| cluster.node(0).clone())
+        .map(async |node| node.propose(&Command::Add).await)
+        .collect();
+    assert!(clients.join_all().await.iter().all(Result::is_ok));
+    let snapshot = cluster.node(0).raft().snapshot().await.expect("a snapshot");
+    assert!(snapshot.size < 32 << 10, "the sessions are bounded: {} bytes", snapshot.size);
+    let added = cluster.add().await;
+    cluster.ready().await;
+    assert_eq!(cluster.node(added).propose(&Command::Add).await, Ok(5001));
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_queries_health_and_triggers_dead_server_removal() {
+    let mut cluster = TestCluster::start(4, counter).await;
+    let leader = cluster.leader().await;
+    let (asked, dead) = (cluster.node((leader + 1) % 4).clone(), (leader + 2) % 4);
+    until("it is healthy", async || asked.health().await.is_ok_and(|it| it.healthy && it.servers.len() == 4))
+        .await;
+    assert_eq!(asked.remove_dead_servers().await.map(|report| report.removed), Ok(Vec::new()));
+    cluster.crash(dead).await;
+    until("it is unhealthy", async || asked.health().await.is_ok_and(|it| !it.healthy)).await;
+    let name = format!("n{dead}");
+    until("the report names the dead server", async || {
+        asked
+            .remove_dead_servers()
+            .await
+            .is_ok_and(|it| it.kept.contains_key(&name) || it.removed.contains(&name))
+    })
+    .await;
+    let leads = |node: &Node<Counter>| !node.metrics().render().contains("\nconsul_raft_apply 0\n");
+    assert!(leads(cluster.node(leader)) && !leads(&asked), "each node has its own metrics");
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_oversized_command_is_refused_and_the_largest_one_is_forwarded() {
+    let cluster = TestCluster::start(2, counter).await;
+    let follower = cluster.node(1 - cluster.leader().await);
+    let note = |bytes| Command::Note("x".repeat(bytes));
+    assert_eq!(
+        follower.propose(&note(COMMAND_BYTES_MAX)).await,
+        Err(Error::TooLarge { limit: COMMAND_BYTES_MAX })
+    );
+    let clients: JoinSet<_> = (0..6)
+        .map(|_| follower.clone())
+        .map(|node| async move { node.propose(&note(COMMAND_BYTES_MAX - 16)).await })
+        .collect();
+    assert_eq!(clients.join_all().await, vec![Ok(0); 6]);
+    let stopped = follower.clone();
+    cluster.shutdown().await;
+    assert!(matches!(stopped.propose(&Command::Add).await, Err(Error::Unavailable(_))));
+    assert!(stopped.ready().await.is_err() && stopped.linearizable_read().await.is_err());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_leader_refuses_a_new_command_and_an_old_follower_stops_at_it() {
+    let (old, folder) = (TestCluster::start(1, counter).await, tempfile::tempdir().expect("a directory"));
+    let upgraded = || Node::builder("counter", Resettable::default());
+    let new = placed(upgraded(), &folder.path().join("new"))
+        .join([old.node(0).addresses().gossip])
+        .start()
+        .await
+        .expect("it starts");
+    assert_eq!(new.propose(&NewCommand::Add).await, Ok(1));
+    let refused = new.propose(&NewCommand::Reset).await;
+    assert!(
+        matches!(&refused, Err(Error::BadRequest(text)) if text.contains("server n0 cannot decode")),
+        "{refused:?}"
+    );
+    assert_eq!(old.node(0).propose(&Command::Add).await, Ok(2));
+    new.stop().await;
+    old.shutdown().await;
+
+    let new = TestCluster::start(1, upgraded).await;
+    let (data_dir, leader) = (folder.path().join("old"), new.node(0));
+    let old = placed(counter(), &data_dir)
+        .configure(|config| config.read_replica = true)
+        .join([leader.addresses().gossip])
+        .start()
+        .await
+        .expect("it starts");
+    old.ready().await.expect("it joins");
+    for command in [NewCommand::Add, NewCommand::Add, NewCommand::Reset] {
+        leader.propose(&command).await.expect("committed");
+    }
+    let ended = old.run_until(tokio::time::sleep(Duration::from_secs(60))).await;
+    assert!(ended.is_err(), "it does not skip the command");
+    let again =
+        placed(upgraded(), &data_dir).join([leader.addresses().gossip]).start().await.expect("it starts");
+    again.ready().await.expect("it catches up");
+    assert_eq!(again.propose(&NewCommand::Add).await, Ok(1));
+    again.stop().await;
+    new.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn another_application_gets_neither_the_data_directory_nor_the_cluster() {
+    let (cluster, folder) = (TestCluster::start(1, counter).await, tempfile::tempdir().expect("a directory"));
+    let other =
+        placed(Node::builder("other", Counter::default()), folder.path()).start().await.expect("it starts");
+    let refused =
+        other.members().join(&cluster.node(0).addresses().gossip.to_string()).await.expect_err("no response");
+    assert!(refused.to_string().contains("of the same application"), "{refused}");
+    assert_eq!(cluster.node(0).members().list().len(), 1);
+    other.stop().await;
+    let refused = placed(counter(), folder.path()).start().await;
+    assert!(
+        matches!(&refused, Err(StartError::OtherApplication { owner, .. }) if owner == "other"),
+        "{refused:?}"
+    );
+    placed(Node::builder("other", Counter::default()), folder.path())
+        .start()
+        .await
+        .expect("unchanged")
+        .stop()
+        .await;
+    for invalid in [
+        Node::builder("autopilot", Counter::default()),
+        Node::builder("a/b", Counter::default()),
+        counter().bind("host"),
+        counter().version(""),
+    ] {
+        assert!(matches!(placed(invalid, folder.path()).start().await, Err(StartError::Config(_))));
+    }
+    cluster.shutdown().await;
+}

@@ -1,0 +1,136 @@
+//! What goes over HTTP: the only types with external names, for the server that writes them and for the command line that
+//! reads them. The shapes are Consul's; keys beyond them are ours.
+//!
+//! Every field has a default: a server of another version that leaves one out is still shown.
+#![allow(missing_docs, reason = "the fields are the JSON keys that docs/http-api.md describes")]
+
+pub mod autopilot;
+pub mod configuration;
+mod state;
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Deserializer, Serialize};
+
+/// Why something is so: a stable code and a sentence.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+#[non_exhaustive]
+pub struct Reason {
+    pub code: String,
+    pub text: String,
+}
+
+impl Reason {
+    pub fn new(code: &str, text: &impl ToString) -> Self {
+        Self { code: code.to_owned(), text: text.to_string() }
+    }
+
+    /// The sentence, or the code when there is none.
+    pub fn sentence(&self) -> &str {
+        if self.text.is_empty() { &self.code } else { &self.text }
+    }
+}
+
+/// Go writes an empty list or map as `null`.
+fn none_is_default<'de, D, T>(deserializer: D) -> Result<T, D::Error>
+where
+    D: Deserializer<'de>,
+    T: Deserialize<'de> + Default,
+{
+    Ok(Option::deserialize(deserializer)?.unwrap_or_default())
+}
+
+/// Answer of `operator/raft/configuration`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+#[non_exhaustive]
+pub struct RaftConfiguration {
+    #[serde(deserialize_with = "none_is_default")]
+    pub servers: Vec<RaftServer>,
+    pub index: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+#[non_exhaustive]
+pub struct RaftServer {
+    #[serde(rename = "ID")]
+    pub id: String,
+    pub node: String,
+    pub address: String,
+    pub leader: bool,
+    pub protocol_version: String,
+    pub voter: bool,
+    /// Absent where it is not known, as on a follower that answers `stale`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_index: Option<u64>,
+    /// Why it does not answer the leader. Absent while it does, and where that is not known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_failure: Option<String>,
+}
+
+/// Answer of `operator/raft/transfer-leader`.
+#[derive(Clone, Debug, Default, Serialize)]
+#[serde(rename_all = "PascalCase")]
+#[non_exhaustive]
+pub struct Transferred {
+    pub success: bool,
+}
+
+/// One entry of `agent/members`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+#[non_exhaustive]
+pub struct Member {
+    pub name: String,
+    pub addr: String,
+    pub port: u16,
+    #[serde(deserialize_with = "none_is_default")]
+    pub tags: BTreeMap<String, String>,
+    pub status: u8,
+    pub protocol_min: u8,
+    pub protocol_max: u8,
+    pub protocol_cur: u8,
+    pub delegate_min: u8,
+    pub delegate_max: u8,
+    pub delegate_cur: u8,
+}
+
+impl Member {
+    /// The gossip state by its name.
+    pub fn status_name(&self) -> &'static str {
+        match self.status {
+            1 => "alive",
+            2 => "leaving",
+            3 => "left",
+            4 => "failed",
+            _ => "none",
+        }
+    }
+}
+
+/// Answer of `agent/self`.
+#[derive(Clone, Debug, Default, Serialize)]
+#[serde(rename_all = "PascalCase")]
+#[non_exhaustive]
+pub struct AgentSelf {
+    pub config: SelfConfig,
+    pub debug_config: BTreeMap<&'static str, String>,
+    pub member: Option<Member>,
+    pub stats: BTreeMap<&'static str, BTreeMap<&'static str, String>>,
+    pub meta: BTreeMap<String, String>,
+}
+
+#[derive(Clone, Debug, Default, Serialize)]
+#[serde(rename_all = "PascalCase")]
+#[non_exhaustive]
+pub struct SelfConfig {
+    pub datacenter: String,
+    pub node_name: String,
+    #[serde(rename = "NodeID")]
+    pub node_id: String,
+    pub server: bool,
+    pub revision: &'static str,
+    pub version: String,
+}

@@ -1,0 +1,37 @@
+//! `GET /v1/agent/autopilot/events`.
+
+use std::sync::Arc;
+
+use super::Context;
+use crate::http::{ApiError, Call, Reply};
+
+/// What autopilot did lately: events of the leader after `index`, with `wait` as soon as there are any, with `audit`
+/// only what was changed, tried or ordered.
+pub(crate) async fn events(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let after = call.params.number("index")?.unwrap_or(0);
+    let audit = call.params.flag("audit");
+    let look = || context.events.after(after, audit);
+    let Some(wait) = call.params.wait()? else {
+        return Ok(Reply::json(&call, &look()));
+    };
+    let _place = context.waiting.try_acquire().map_err(|_| {
+        ApiError::Busy("too many queries are waiting here; retry later or ask another server".to_owned())
+    })?;
+    let mut news = context.events.watch();
+    let mut leaders = context.host.runs();
+    // Only a change from here on is news.
+    leaders.mark_unchanged();
+    let come = async {
+        while look().is_empty() {
+            tokio::select! {
+                changed = news.changed() => if changed.is_err() { return },
+                // Another server leads: the client finds it with the next request.
+                _ = leaders.changed() => return,
+                () = context.stopping.cancelled() => return,
+            }
+        }
+    };
+    // No news in time is an answer too.
+    let _ = tokio::time::timeout(wait, come).await;
+    Ok(Reply::json(&call, &look()))
+}

@@ -1,0 +1,54 @@
+//! `GET /v1/agent/metrics`.
+
+use std::sync::Arc;
+
+use axum::http::StatusCode;
+
+use super::Context;
+use crate::http::{ApiError, Call, Reply};
+
+/// Returns the metrics as JSON, or in the Prometheus text format.
+pub(crate) async fn metrics(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    context.metrics.record(|| {
+        crate::metrics::report_health(context.state().as_deref());
+        crate::metrics::report_memory();
+        context.host.report_metrics();
+    });
+    let wanted = call.params.get("format").map(|format| format == "prometheus");
+    if wanted.unwrap_or_else(|| is_prometheus(call.header("accept").unwrap_or_default())) {
+        return Ok(Reply::new(StatusCode::OK, crate::Metrics::CONTENT_TYPE, context.metrics.render()));
+    }
+    Ok(Reply::json(&call, &context.metrics.json()))
+}
+
+/// Whether this `Accept` names the text format of Prometheus. As in Consul, plain text without a version is no more than what many
+/// programs say that read JSON.
+fn is_prometheus(accept: &str) -> bool {
+    accept.to_ascii_lowercase().split(',').any(|kind| {
+        let mut parts = kind.split(';').map(str::trim);
+        match parts.next() {
+            Some("application/openmetrics-text") => true,
+            Some("text/plain") => parts.any(|part| part.starts_with("version=")),
+            _ => false,
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_prometheus;
+
+    #[test]
+    fn prometheus_is_known_by_what_it_accepts() {
+        for accept in [
+            "application/openmetrics-text;version=1.0.0;q=0.5,text/plain;version=0.0.4;q=0.4,*/*;q=0.1",
+            "Text/Plain ; version=0.0.4;q=1,*/*;q=0.1",
+            "*/*, application/openmetrics-text",
+        ] {
+            assert!(is_prometheus(accept), "{accept}");
+        }
+        for accept in ["", ",;", "*/*", "application/json, text/plain, */*", "text/html;version=1"] {
+            assert!(!is_prometheus(accept), "{accept}");
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! The handlers of the operator API.
+
+pub(crate) mod events;
+pub(crate) mod metrics;
+pub(crate) mod overrides;
+pub(crate) mod plan;
+pub(crate) mod state;
+pub(crate) mod target;
+pub(crate) mod ui;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use autopilot::{Actor, Autopilot, State};
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+
+use crate::events::EventLog;
+use crate::history::History;
+use crate::host::Host;
+use crate::http::{ApiError, Call};
+use crate::metrics::Metrics;
+
+/// What the handlers work with.
+pub(crate) struct Context {
+    pub(crate) host: Arc<dyn Host>,
+    pub(crate) events: EventLog,
+    pub(crate) history: History,
+    pub(crate) metrics: Metrics,
+    /// Where rounds are recorded, if they are.
+    pub(crate) journal: Option<PathBuf>,
+    /// Permits for blocking queries.
+    pub(crate) waiting: Arc<Semaphore>,
+    pub(crate) stopping: CancellationToken,
+}
+
+impl Context {
+    pub(crate) fn autopilot(&self) -> Result<Autopilot, ApiError> {
+        self.host.runs().borrow().clone().ok_or(ApiError::NoLeader)
+    }
+
+    /// Returns the running autopilot, acting in the name of the caller.
+    pub(crate) fn acting_for(&self, call: &Call) -> Result<Autopilot, ApiError> {
+        Ok(self.autopilot()?.acting_as(call.actor()?))
+    }
+
+    /// Returns the state if this server leads and has one.
+    pub(crate) fn state(&self) -> Option<Arc<State>> {
+        Some(self.host.state(&self.autopilot().ok()?)).filter(|state| !state.is_empty())
+    }
+
+    pub(crate) fn audit(&self, kind: &str, by: &Actor, text: &str) {
+        let state = self.autopilot().map(|autopilot| autopilot.state()).unwrap_or_default();
+        self.events.note_change(&state, kind, by, text);
+    }
+}

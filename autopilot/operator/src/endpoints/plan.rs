@@ -1,0 +1,179 @@
+//! `/v1/operator/autopilot`: why, what next, and what was. Ours; Consul has nothing like it.
+
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+
+use autopilot::{
+    ApplyError, Explanation, Proposal, PruneError, ServerId, ServerState, Time, Tombstone, Topic,
+};
+use axum::http::StatusCode;
+
+use super::Context;
+use super::target;
+use crate::api::Reason;
+use crate::api::autopilot::{Explained, Fact, Pruned, RoundsPart};
+use crate::clock::date;
+use crate::duration::GoDuration;
+use crate::http::{ApiError, Call, Reply};
+use crate::journal::{self, Present};
+
+/// Why a server, named by id or name, or every server, is as it is.
+pub(crate) async fn explain(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let autopilot = context.autopilot()?;
+    let state = autopilot.state();
+    let asked = call.params.get("server").filter(|name| !name.is_empty());
+    let wanted = match asked.map(|asked| target::find(&context, Some(&autopilot), asked)).transpose() {
+        // It may have been a member.
+        Err(ApiError::NotFound(_)) => asked.map(ServerId::from),
+        found => found?,
+    };
+    let servers = state.servers.values().filter(|server| wanted.as_ref().is_none_or(|id| *id == server.id));
+    let plan = autopilot.last_plan();
+    let explained: Vec<Explained> = servers
+        .filter_map(|server| Some((server, autopilot::explain(&state, &plan, &server.id)?)))
+        .map(|(server, explanation)| wire(explanation, server, state.at))
+        .collect();
+    match wanted {
+        Some(id) if explained.is_empty() => {
+            let stones = autopilot.tombstones().await?;
+            let stone = stones.iter().find(|stone| stone.id == id);
+            let stone = stone.ok_or_else(|| {
+                ApiError::NotFound(format!(
+                    "no server that is or was a member has the id or name {:?}",
+                    id.as_str()
+                ))
+            })?;
+            Ok(Reply::json(&call, &[removed(stone, autopilot.now())]))
+        }
+        _ => Ok(Reply::json(&call, &explained)),
+    }
+}
+
+/// What is to be said about one that is no member any more.
+fn removed(stone: &Tombstone, now: Time) -> Explained {
+    let when = date(stone.at, now, true);
+    let fact = Fact {
+        topic: Topic::Removal.to_string(),
+        code: stone.why.code().to_owned(),
+        text: format!("It was removed by {} at {when}: {}.", stone.by, stone.why),
+        earliest_in: None,
+    };
+    Explained { id: stone.id.to_string(), name: String::new(), facts: vec![fact] }
+}
+
+fn wire(explanation: Explanation, server: &ServerState, now: Time) -> Explained {
+    let policy = server.details.get(NO_VOTE).map(|why| Fact {
+        topic: Topic::Vote.to_string(),
+        code: NO_VOTE.to_owned(),
+        text: format!("It is to have no vote by the policy {why}."),
+        earliest_in: None,
+    });
+    let facts = explanation.facts.into_iter().map(|fact| Fact {
+        topic: fact.topic.to_string(),
+        code: fact.reason.code().to_owned(),
+        text: fact.text,
+        earliest_in: fact.earliest.map(|at| GoDuration(at.since(now))),
+    });
+    Explained {
+        id: explanation.server.to_string(),
+        name: explanation.name.to_string(),
+        facts: facts.chain(policy).collect(),
+    }
+}
+
+/// The detail with which the policies say why a server is to have no vote.
+const NO_VOTE: &str = "no-vote";
+
+/// What would be done from here on.
+pub(crate) async fn plan(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let proposal = context.autopilot()?.plan().await?;
+    if call.params.get("format") == Some("text") {
+        return Ok(Reply::new(StatusCode::OK, "text/plain; charset=utf-8", proposal.to_string()));
+    }
+    Ok(Reply::json(&call, &proposal))
+}
+
+/// Performs the steps of an approved plan that need no waiting.
+pub(crate) async fn apply(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let proposal: Proposal = serde_json::from_slice(&call.body)
+        .map_err(|error| ApiError::BadRequest(format!("the body is not a plan: {error}")))?;
+    match context.acting_for(&call)?.apply(proposal).await {
+        Ok(report) => Ok(Reply::json(&call, &report)),
+        Err(ApplyError::Request(error)) => Err(error.into()),
+        // Nothing was changed, and the same plan is refused again.
+        Err(error) => Err(ApiError::Conflict(error.to_string())),
+    }
+}
+
+/// Removes dead servers now, and reports which went and which stayed.
+pub(crate) async fn prune(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let report = context.acting_for(&call)?.remove_dead_servers().await.map_err(|error| match error {
+        PruneError::Request(error) => error.into(),
+        error => ApiError::Failed(error.to_string()),
+    })?;
+    let removed = report.removed.iter().map(|server| server.id.to_string()).collect();
+    let kept = report
+        .kept
+        .iter()
+        .map(|server| (server.id.to_string(), Reason::new(server.reason.code(), &server.reason)));
+    Ok(Reply::json(&call, &Pruned { removed, kept: kept.collect() }))
+}
+
+/// The last rounds with everything that went into them, one a line, oldest first.
+pub(crate) async fn inputs(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let last = call.params.number("last")?.unwrap_or(RECORDS_DEFAULT);
+    let autopilot = context.autopilot()?;
+    let rounds = autopilot.recorded_rounds().await?;
+    let present = Present::of(&autopilot);
+    let skipped = rounds.len().saturating_sub(usize::try_from(last).unwrap_or(usize::MAX));
+    // Tens of thousands of servers in a large cluster: too much for a thread that serves others.
+    let write = move || {
+        let mut text = String::new();
+        for round in rounds.iter().skip(skipped) {
+            text.push_str(&present.line(&round.record, round.settings.as_deref()));
+            text.push('\n');
+        }
+        text
+    };
+    let text = tokio::task::spawn_blocking(write).await.expect("writing JSON does not panic");
+    Ok(Reply::new(StatusCode::OK, "application/x-ndjson", text))
+}
+
+/// The files of rounds that this server has, of all the times that it led.
+pub(crate) async fn parts(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let data_dir =
+        context.journal.clone().ok_or(ApiError::NotImplemented("this server records no rounds"))?;
+    let listed = on_disk(move || journal::list(&data_dir)).await.map_err(|error| unreadable(&error))?;
+    let parts = listed.iter().map(|part| RoundsPart {
+        name: part.begun_unix_ms.to_string(),
+        begun_unix_ms: part.begun_unix_ms,
+        written_unix_ms: part.written_unix_ms,
+        bytes: part.bytes,
+    });
+    Ok(Reply::json(&call, &parts.collect::<Vec<_>>()))
+}
+
+/// One of them: gzip, a round a line.
+pub(crate) async fn part(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let name = call.path_after("/v1/agent/autopilot/rounds/")?;
+    let unknown = || ApiError::NotFound(format!("there are no rounds {name:?}"));
+    let begun = name.parse().map_err(|_| unknown())?;
+    let data_dir =
+        context.journal.clone().ok_or(ApiError::NotImplemented("this server records no rounds"))?;
+    match on_disk(move || journal::read(&data_dir, begun)).await {
+        Ok(bytes) => Ok(Reply::new(StatusCode::OK, "application/gzip", bytes)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Err(unknown()),
+        Err(error) => Err(unreadable(&error)),
+    }
+}
+
+fn unreadable(error: &io::Error) -> ApiError {
+    ApiError::Failed(format!("the rounds kept here cannot be read: {error}"))
+}
+
+async fn on_disk<T: Send + 'static>(read: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    tokio::task::spawn_blocking(read).await.expect("reading does not panic")
+}
+
+/// Rounds that are given unless asked for more: about ten minutes.
+const RECORDS_DEFAULT: u64 = 300;

@@ -1,0 +1,187 @@
+//! `/v1/operator/autopilot`: the shared configuration, health and the whole state with its reasons.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use autopilot::{Autopilot, NodeStatus, ServerId, Severity, State};
+use axum::http::StatusCode;
+use promoter_plugins::Policies;
+use serde_json::{Map, Value, json};
+
+use super::Context;
+use crate::api::Reason;
+use crate::api::autopilot::{AutopilotState, Health, ServerHealth, Upgrade};
+use crate::api::configuration::AutopilotConfiguration;
+use crate::clock::date;
+use crate::duration::GoDuration;
+use crate::http::params::Consistency;
+use crate::http::{ApiError, Call, Reply};
+use crate::settings::{AutopilotSettings, Policy, Versioned};
+
+/// How often an unconditional update is tried when concurrent updates overtake it.
+const CONFIGURE_ATTEMPTS: usize = 16;
+
+/// The configuration that all servers share.
+pub(crate) async fn configuration(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let stale = call.params.consistency()? == Consistency::Stale;
+    let stored = context.host.configuration(stale).await?.ok_or_else(|| {
+        ApiError::Unavailable(
+            "autopilot has no configuration yet: no leader has been elected since the cluster was formed"
+                .to_owned(),
+        )
+    })?;
+    let index = stored.0.modify_index.max(1);
+    Ok(context.host.with_freshness(Reply::json(&call, &shown(stored)).with_header("x-consul-index", index)))
+}
+
+fn shown((settings, policy): (Versioned<AutopilotSettings>, Policy)) -> AutopilotConfiguration {
+    AutopilotConfiguration { policy, ..settings.into() }
+}
+
+/// Replaces the configuration. A missing key takes its default, but a missing group stays as it is.
+pub(crate) async fn configure(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let cas = call.params.number("cas")?;
+    for _ in 0..CONFIGURE_ATTEMPTS {
+        let stored = context.host.configuration(false).await?;
+        let index = stored.as_ref().map_or(0, |(settings, _)| settings.modify_index);
+        let current = stored.map(shown).unwrap_or_default();
+        let body = current
+            .updated(&call.body)
+            .map_err(|error| ApiError::BadRequest(format!("Error parsing autopilot config: {error}")))?;
+        let (changes, by) = (describe_changes(&current, &body), call.actor()?);
+        let applied = store(&context, body, cas.unwrap_or(index)).await;
+        match &applied {
+            Ok(true) => context.audit("configured", &by, &changes),
+            Err(ApiError::OutcomeUnknown(_)) => {
+                context.audit("configured", &by, &format!("outcome unknown: {changes}"));
+            }
+            _ => {}
+        }
+        let applied = applied?;
+        if applied || cas.is_some() {
+            return Ok(Reply::json(&call, &applied));
+        }
+    }
+    Err(ApiError::Unavailable(
+        "other clients keep changing the configuration; nothing was changed, retry".to_owned(),
+    ))
+}
+
+/// Lists the settings that differ, as in `MinQuorum: 0 -> 3`.
+fn describe_changes(before: &AutopilotConfiguration, after: &AutopilotConfiguration) -> String {
+    fn compare(path: &str, before: &Value, after: &Value, changes: &mut Vec<String>) {
+        let keys: BTreeSet<&String> =
+            [before, after].into_iter().filter_map(Value::as_object).flat_map(Map::keys).collect();
+        if keys.is_empty() && before != after {
+            changes.push(format!("{}: {before} -> {after}", path.trim_start_matches('.')));
+        }
+        for key in keys.into_iter().filter(|key| !["CreateIndex", "ModifyIndex"].contains(&key.as_str())) {
+            compare(&format!("{path}.{key}"), &before[key], &after[key], changes);
+        }
+    }
+    let mut changes = Vec::new();
+    compare("", &json!(before), &json!(after), &mut changes);
+    if changes.is_empty() { "no setting changed".to_owned() } else { changes.join(", ") }
+}
+
+/// Validates the configuration and stores it if the current one has this index.
+async fn store(context: &Context, body: AutopilotConfiguration, index: u64) -> Result<bool, ApiError> {
+    let policy = body.policy.clone().unpacked();
+    let settings = AutopilotSettings::from(body);
+    let valid = settings.validate().and_then(|()| policy.validate());
+    valid.map_err(|error| ApiError::BadRequest(format!("Error parsing autopilot config: {error}")))?;
+    settings
+        .config()
+        .validate()
+        .map_err(|error| ApiError::BadRequest(format!("Error parsing autopilot config: {error}")))?;
+    context.host.store_configuration(settings, policy, index).await
+}
+
+/// The newest state of the autopilot that runs here.
+fn current(context: &Context) -> Result<(Autopilot, Arc<State>), ApiError> {
+    let autopilot = context.autopilot()?;
+    let state = context.host.state(&autopilot);
+    if state.is_empty() {
+        return Err(ApiError::Unavailable("autopilot has no state yet; retry in a moment".to_owned()));
+    }
+    Ok((autopilot, state))
+}
+
+/// Health for load balancers and dashboards: 429 when anything is unhealthy, or only from the severity on that the
+/// request names.
+pub(crate) async fn health(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let alarming = alarming(&call)?;
+    let (autopilot, state) = current(&context)?;
+    let now = autopilot.now();
+    let servers = state.servers.values().map(|server| ServerHealth {
+        id: server.id.to_string(),
+        name: server.name.to_string(),
+        address: server.address.to_string(),
+        serf_status: match server.node_status {
+            NodeStatus::Unknown => "none".to_owned(),
+            known => known.as_str().to_owned(),
+        },
+        version: server.version.to_string(),
+        leader: server.is_leader(),
+        last_contact: GoDuration(server.stats.last_contact.unwrap_or_default()),
+        last_term: server.stats.last_term.0,
+        last_index: server.stats.last_index.0,
+        healthy: server.health.healthy,
+        voter: server.is_voter(),
+        stable_since: date(server.health.stable_since, now, true),
+    });
+    let body = Health {
+        healthy: state.healthy,
+        failure_tolerance: state.failure_tolerance,
+        servers: servers.collect(),
+        locked_out: context.host.locked_out(),
+        notes: notes(&context, &autopilot, &state),
+    };
+    let alarm = alarming.map_or(!state.healthy, |least| state.severity >= least);
+    let status = if alarm { StatusCode::TOO_MANY_REQUESTS } else { StatusCode::OK };
+    Ok(Reply::json(&call, &body).with_status(status))
+}
+
+/// From which severity on the status is to say that something is wrong, if the request names one.
+fn alarming(call: &Call) -> Result<Option<Severity>, ApiError> {
+    let Some(asked) = call.params.get("severity").filter(|asked| !asked.is_empty()) else { return Ok(None) };
+    let known = [Severity::Informational, Severity::Degraded, Severity::QuorumAtRisk];
+    let named = known.into_iter().find(|severity| severity.as_str() == asked);
+    named.map(Some).ok_or_else(|| {
+        let names = known.map(Severity::as_str).join(", ");
+        ApiError::BadRequest(format!("Invalid severity: {asked:?} is none of {names}"))
+    })
+}
+
+/// Everything that autopilot knows, and why it did or did not act.
+pub(crate) async fn state(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let (autopilot, state) = current(&context)?;
+    let rules = context.host.rules();
+    let policies = rules.policies();
+    let mut body = AutopilotState {
+        redundancy_zones: policies.zones(&state).into_iter().map(|(name, it)| (name, it.into())).collect(),
+        upgrade: policies.upgrade(&state).map(|info| Upgrade::new(info, |id| zone_of(&policies, &state, id))),
+        notes: notes(&context, &autopilot, &state),
+        ..AutopilotState::new(&state, &autopilot.last_plan(), autopilot.now())
+    };
+    for server in state.servers.values() {
+        if let Some(shown) = body.servers.get_mut(server.id.as_str()) {
+            shown.upgrade_version = rules.version(server).unwrap_or_default().to_owned();
+            shown.redundancy_zone = rules.zone(server).unwrap_or_default().to_owned();
+        }
+    }
+    Ok(Reply::json(&call, &body))
+}
+
+/// The zone of a member, where there are zones.
+fn zone_of(policies: &Policies, state: &State, id: &ServerId) -> Option<String> {
+    policies.zones.as_ref()?.zone(state.server(id)?).map(str::to_owned)
+}
+
+/// Returns what needs an operator's attention, most urgent first.
+fn notes(context: &Context, autopilot: &Autopilot, state: &State) -> Vec<Reason> {
+    let mut notes: Vec<_> = autopilot.findings().iter().map(|it| Reason::new(&it.code, &it.text)).collect();
+    notes.extend(context.host.notes(state));
+    notes.extend(context.host.rules().warnings(state).iter().map(|(code, text)| Reason::new(code, text)));
+    notes
+}

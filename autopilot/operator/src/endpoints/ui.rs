@@ -1,0 +1,57 @@
+//! `/ui/`: the page for people, three files that are part of the binary. It asks the endpoints that everybody else asks.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::http::header;
+use axum::response::Redirect;
+use axum::routing::{MethodRouter, get};
+
+use super::Context;
+use crate::http::{ApiError, Call, Reply};
+
+/// Nothing but these files is loaded or run, whatever gets into the page, and no other page can put this one into a frame.
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
+     base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+
+/// Returns the routes of the web UI, below `/ui/`.
+pub fn web_ui() -> Router {
+    Router::new()
+        .route("/ui", get(async || Redirect::permanent("ui/")))
+        .route("/ui/", file("text/html; charset=utf-8", include_str!("../ui/index.html")))
+        .route("/ui/page.css", file("text/css; charset=utf-8", include_str!("../ui/page.css")))
+        .route("/ui/page.js", file("text/javascript; charset=utf-8", include_str!("../ui/page.js")))
+}
+
+fn file(content_type: &'static str, text: &'static str) -> MethodRouter {
+    let headers = [
+        (header::CONTENT_TYPE, content_type),
+        (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (header::REFERRER_POLICY, "no-referrer"),
+        // After an upgrade the next visit gets the new one.
+        (header::CACHE_CONTROL, "no-cache"),
+    ];
+    get(async move || (headers, text))
+}
+
+/// What the page plots: the last hour as the leader saw it.
+pub(crate) async fn history(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    Ok(Reply::json(&call, &context.history.samples()))
+}
+
+/// Returns the leader's address, for a host without its own status endpoints.
+pub(crate) async fn leader(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let address =
+        context.state().and_then(|state| Some(state.server(state.leader.as_ref()?)?.address.to_string()));
+    Ok(Reply::json(&call, &address.unwrap_or_default()))
+}
+
+/// Returns the names of the members, for a host without gossip.
+pub(crate) async fn members(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let state = context.autopilot()?.state();
+    let named = state.servers.values().filter(|server| !server.name.is_empty());
+    let members = named
+        .map(|server| serde_json::json!({ "Name": &*server.name, "Tags": { "id": server.id.as_str() } }));
+    Ok(Reply::json(&call, &members.collect::<Vec<_>>()))
+}

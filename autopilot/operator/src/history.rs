@@ -1,0 +1,60 @@
+//! A few figures of the last hour, in memory, for the page to plot.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use autopilot::State;
+use parking_lot::Mutex;
+use serde::Serialize;
+
+use crate::clock::unix_ms;
+use crate::host::LogProgress;
+
+/// Time between two samples.
+pub(crate) const INTERVAL: Duration = Duration::from_secs(10);
+/// As many are kept as an hour has.
+const SAMPLES_MAX: usize = 360;
+
+/// What was so at one moment.
+#[derive(Clone, Copy, Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct Sample {
+    time_unix_ms: u64,
+    /// How many voters might have failed; `None` while this server did not lead.
+    failure_tolerance: Option<usize>,
+    /// Since when the leader had not heard the voter that was silent for longest; on another server, since when that had not heard
+    /// the leader.
+    last_contact_ms: Option<u64>,
+    commit_index: u64,
+}
+
+/// The samples, oldest first.
+#[derive(Debug, Default)]
+pub(crate) struct History(Mutex<VecDeque<Sample>>);
+
+impl History {
+    pub(crate) fn samples(&self) -> Vec<Sample> {
+        self.0.lock().iter().copied().collect()
+    }
+
+    /// Adds a sample. Only the leader has a state.
+    pub(crate) fn record(&self, state: Option<&State>, progress: LogProgress) {
+        let contact = state.map_or(progress.leader_contact, |state| {
+            state.voters.iter().filter_map(|id| state.server(id)?.stats.last_contact).max()
+        });
+        self.push(Sample {
+            time_unix_ms: unix_ms(),
+            failure_tolerance: state.map(|state| state.failure_tolerance),
+            last_contact_ms: contact.map(|contact| u64::try_from(contact.as_millis()).unwrap_or(u64::MAX)),
+            commit_index: progress.commit_index,
+        });
+    }
+
+    fn push(&self, sample: Sample) {
+        let mut samples = self.0.lock();
+        if samples.len() == SAMPLES_MAX {
+            samples.pop_front();
+        }
+        samples.push_back(sample);
+    }
+}

@@ -1,0 +1,117 @@
+//! What the operator API needs from the program that runs autopilot.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use autopilot::{Autopilot, ServerId, State, Supervisor};
+use tokio::sync::watch;
+
+use crate::api::Reason;
+use crate::api::autopilot::LockedOut;
+use crate::http::{ApiError, Reply};
+use crate::settings::{AutopilotSettings, Policy, Rules, Versioned};
+
+const FIXED: ApiError = ApiError::NotImplemented("this program sets the autopilot configuration itself");
+
+/// The program that runs autopilot. Only [`Host::runs`] is required.
+#[async_trait]
+pub trait Host: Send + Sync + 'static {
+    /// Follows the autopilot that runs in this process; `None` while this server does not lead.
+    fn runs(&self) -> watch::Receiver<Option<Autopilot>>;
+
+    /// Returns the stored configuration, which may be out of date if `stale` is set.
+    async fn configuration(
+        &self,
+        stale: bool,
+    ) -> Result<Option<(Versioned<AutopilotSettings>, Policy)>, ApiError> {
+        let _ = stale;
+        Err(FIXED)
+    }
+
+    /// Stores a configuration if the current one has this modify index, and returns whether it had.
+    async fn store_configuration(
+        &self,
+        settings: AutopilotSettings,
+        policy: Policy,
+        index: u64,
+    ) -> Result<bool, ApiError> {
+        let _ = (settings, policy, index);
+        Err(FIXED)
+    }
+
+    /// Returns the rules by which zones and upgrades are shown.
+    fn rules(&self) -> Rules {
+        Rules::default()
+    }
+
+    /// Returns autopilot's state, with any problem that only the host knows.
+    fn state(&self, autopilot: &Autopilot) -> Arc<State> {
+        autopilot.state()
+    }
+
+    /// Returns the host's own notes for operators, most urgent first.
+    fn notes(&self, state: &State) -> Vec<Reason> {
+        let _ = state;
+        Vec::new()
+    }
+
+    /// Returns the servers that a request may name in addition to those in autopilot's state.
+    fn names(&self) -> Vec<ServerName> {
+        Vec::new()
+    }
+
+    /// Returns the running servers that were refused membership.
+    fn locked_out(&self) -> Vec<LockedOut> {
+        Vec::new()
+    }
+
+    /// Returns this server's progress, for the history.
+    fn progress(&self) -> LogProgress {
+        LogProgress::default()
+    }
+
+    /// Adds headers that say how fresh this server's data is.
+    fn with_freshness(&self, reply: Reply) -> Reply {
+        reply
+    }
+
+    /// Sets gauges through the [`metrics`] macros. Called before each scrape.
+    fn report_metrics(&self) {}
+}
+
+impl Host for Supervisor {
+    fn runs(&self) -> watch::Receiver<Option<Autopilot>> {
+        self.changes()
+    }
+}
+
+/// A server's id and name.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ServerName {
+    /// The id.
+    pub id: ServerId,
+    /// The name; empty if unknown.
+    pub name: String,
+    /// Whether the server has left, so that another one may use its name.
+    pub gone: bool,
+}
+
+impl ServerName {
+    /// Creates an entry.
+    #[must_use]
+    pub const fn new(id: ServerId, name: String, gone: bool) -> Self {
+        Self { id, name, gone }
+    }
+}
+
+/// A server's replication progress.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct LogProgress {
+    /// The commit index.
+    pub commit_index: u64,
+    /// On a follower, the time since the last contact with the leader.
+    pub leader_contact: Option<Duration>,
+}

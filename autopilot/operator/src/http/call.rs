@@ -1,0 +1,292 @@
+//! A request that has been read.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use autopilot::{Actor, Hand};
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::{Extensions, HeaderMap, Method, header};
+use bytes::{Bytes, BytesMut};
+use http_body_util::BodyExt;
+use hyper::body::Body as _;
+use parking_lot::Mutex;
+
+use super::error::ApiError;
+use super::params::{self, Params};
+
+/// How long a body may take to arrive.
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How much of a refused body is read and discarded, so that the client sees the response and not a broken pipe.
+pub const DRAIN_BYTES_MAX: usize = 16 << 20;
+
+/// One request, with its body.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct Call {
+    /// The method.
+    pub method: Method,
+    /// The path as it was sent, without the query.
+    pub path: String,
+    /// The query as it was sent, without the token.
+    pub query: String,
+    /// The parsed query.
+    pub params: Params,
+    /// The headers.
+    pub headers: HeaderMap,
+    /// The extensions of the request.
+    pub extensions: Extensions,
+    /// The body; empty if it is streamed.
+    pub body: Bytes,
+    /// Whether the client asked for indented JSON.
+    pub pretty: bool,
+    /// The name of the token that authorized the request. The gateway sets it.
+    pub principal: Option<String>,
+    upload: Option<Arc<Mutex<Option<Body>>>>,
+}
+
+/// Leaves out headers and parameters, which may hold a token.
+impl std::fmt::Debug for Call {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} {}", self.method, self.path)
+    }
+}
+
+impl Call {
+    /// Creates a call without headers or body.
+    ///
+    /// # Errors
+    /// The query is malformed.
+    pub fn new(method: Method, path: &str, query: &str) -> Result<Self, ApiError> {
+        let params = Params::parse(query)?;
+        // Errors may show the query.
+        let others = query.split('&').filter(|part| !part.starts_with("token="));
+        Ok(Self {
+            method,
+            path: path.to_owned(),
+            query: others.collect::<Vec<_>>().join("&"),
+            pretty: params.flag("pretty"),
+            params,
+            headers: HeaderMap::new(),
+            extensions: Extensions::new(),
+            body: Bytes::new(),
+            principal: None,
+            upload: None,
+        })
+    }
+
+    pub(super) async fn read(request: Request, limit: usize) -> Result<Self, ApiError> {
+        let (call, body) = Self::begin(request)?;
+        let body = tokio::time::timeout(BODY_TIMEOUT, read_body(body, limit))
+            .await
+            .map_err(|_| ApiError::Timeout)??;
+        Ok(Self { body, ..call })
+    }
+
+    pub(super) fn read_without_body(request: Request) -> Result<Self, ApiError> {
+        let (call, body) = Self::begin(request)?;
+        Ok(Self { upload: Some(Arc::new(Mutex::new(Some(body)))), ..call })
+    }
+
+    fn begin(request: Request) -> Result<(Self, Body), ApiError> {
+        let (parts, body) = request.into_parts();
+        refuse_foreign_pages(&parts.method, &parts.headers)?;
+        let call = Self::new(parts.method, parts.uri.path(), parts.uri.query().unwrap_or_default())?;
+        Ok((Self { headers: parts.headers, extensions: parts.extensions, ..call }, body))
+    }
+
+    /// Creates a call from the head of a request that another router will handle.
+    ///
+    /// # Errors
+    /// The query is malformed, or a page of another site sent a write.
+    pub fn of_head(request: &Request) -> Result<Self, ApiError> {
+        refuse_foreign_pages(request.method(), request.headers())?;
+        let call = Self::new(
+            request.method().clone(),
+            request.uri().path(),
+            request.uri().query().unwrap_or_default(),
+        )?;
+        Ok(Self { headers: request.headers().clone(), extensions: request.extensions().clone(), ..call })
+    }
+
+    /// Takes the body of an endpoint without a body limit. Only the first call returns it.
+    #[must_use]
+    pub fn take_upload(&self) -> Option<Body> {
+        self.upload.as_ref()?.lock().take()
+    }
+
+    /// Returns a header, if it is present and is text.
+    #[must_use]
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name)?.to_str().ok()
+    }
+
+    /// Returns whether the method is `GET` or `HEAD`.
+    #[must_use]
+    pub fn is_read(&self) -> bool {
+        matches!(self.method, Method::GET | Method::HEAD)
+    }
+
+    /// Returns how long the request may block.
+    ///
+    /// # Errors
+    /// `index` or `wait` is malformed.
+    pub fn wait(&self) -> Result<Duration, ApiError> {
+        let blocking = self.params.blocking()?.map(|blocking| blocking.wait);
+        Ok(blocking.or(self.params.wait()?).unwrap_or_default())
+    }
+
+    /// Returns the same request with another `wait`.
+    ///
+    /// # Errors
+    /// The query is malformed.
+    pub fn waiting(&self, wait: Duration) -> Result<Self, ApiError> {
+        let others = self.query.split('&').filter(|part| !part.starts_with("wait="));
+        let query =
+            others.chain([format!("wait={}ms", wait.as_millis()).as_str()]).collect::<Vec<_>>().join("&");
+        Ok(Self { params: Params::parse(&query)?, query, ..self.clone() })
+    }
+
+    /// Returns the percent-decoded path after `prefix`.
+    ///
+    /// # Errors
+    /// The encoding is invalid.
+    pub fn path_after(&self, prefix: &str) -> Result<String, ApiError> {
+        params::decode(self.path.strip_prefix(prefix).unwrap_or_default(), false)
+    }
+
+    /// Returns the actor for the audit log: the parameter `by` and the name of the token.
+    ///
+    /// # Errors
+    /// `by` is too long or has control characters.
+    pub fn actor(&self) -> Result<Actor, ApiError> {
+        Ok(Actor::named(match (&self.principal, self.audited_text("by")?) {
+            (None, "") => "operator".to_owned(),
+            (None, by) => by.to_owned(),
+            (Some(token), "") => token.clone(),
+            // Only the token is verified.
+            (Some(token), by) => format!("{by} (token {token})"),
+        }))
+    }
+
+    /// Returns a parameter that is stored and logged, so it must be short and must not forge log lines.
+    pub(crate) fn audited_text(&self, name: &str) -> Result<&str, ApiError> {
+        let text = self.params.get(name).unwrap_or_default();
+        if text.len() > Hand::TEXT_BYTES_MAX {
+            let (bytes, limit) = (text.len(), Hand::TEXT_BYTES_MAX);
+            return Err(ApiError::BadRequest(format!(
+                "Invalid {name}: it has {bytes} bytes, the limit is {limit}"
+            )));
+        }
+        if text.chars().any(char::is_control) {
+            return Err(ApiError::BadRequest(format!("Invalid {name}: it has control characters")));
+        }
+        Ok(text)
+    }
+}
+
+async fn read_body(mut body: Body, limit: usize) -> Result<Bytes, ApiError> {
+    // Announced to be so large that not even throwing it away is worth the while.
+    if body.size_hint().lower() > (limit + DRAIN_BYTES_MAX) as u64 {
+        return Err(ApiError::TooLarge { limit });
+    }
+    let mut bytes = BytesMut::new();
+    let mut read = 0;
+    while let Some(frame) = body.frame().await {
+        let frame =
+            frame.map_err(|error| ApiError::BadRequest(format!("cannot read the request body: {error}")))?;
+        let Some(data) = frame.data_ref() else { continue };
+        read += data.len();
+        if read <= limit {
+            bytes.extend_from_slice(data);
+        } else if read > limit + DRAIN_BYTES_MAX {
+            break;
+        }
+    }
+    if read > limit { Err(ApiError::TooLarge { limit }) } else { Ok(bytes.freeze()) }
+}
+
+/// A browser says which page a request comes from. Pages of other sites may not change anything.
+fn refuse_foreign_pages(method: &Method, headers: &HeaderMap) -> Result<(), ApiError> {
+    if method == Method::GET || method == Method::HEAD {
+        return Ok(());
+    }
+    let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
+    let Some(origin) = headers.get(header::ORIGIN) else {
+        return Ok(());
+    };
+    let origin = origin.to_str().unwrap_or("null");
+    let page = origin.split_once("://").map(|(_, host)| host);
+    if page.is_some_and(is_own_name) && page == text(header::HOST) {
+        return Ok(());
+    }
+    Err(ApiError::Forbidden(format!("Permission denied: the page {origin} is not from this server")))
+}
+
+/// Whether only this server's own pages can name it like that. Whoever owns another name can let it stand for this server's
+/// address after a browser has loaded a page from there.
+fn is_own_name(host: &str) -> bool {
+    let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
+    host.parse::<SocketAddr>().is_ok() || name.parse::<IpAddr>().is_ok() || name == "localhost"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn read(request: Request, limit: usize) -> Result<Call, ApiError> {
+        Call::read(request, limit).await
+    }
+
+    fn request(method: &str, uri: &str) -> axum::http::request::Builder {
+        Request::builder().method(method).uri(uri)
+    }
+
+    #[tokio::test]
+    async fn bodies_are_read_up_to_their_limit() {
+        let of = |size: usize| request("PUT", "/v1/kv/a").body(Body::from(vec![7; size])).expect("valid");
+        assert_eq!(read(of(10), 10).await.expect("fits").body.len(), 10);
+        assert_eq!(read(of(11), 10).await.err(), Some(ApiError::TooLarge { limit: 10 }));
+    }
+
+    #[tokio::test]
+    async fn paths_are_decoded_and_bad_queries_refused() {
+        let of = |uri: &str| request("GET", uri).body(Body::empty()).expect("valid");
+        let call = read(of("/v1/kv/a%2Fb%20c?raw"), 0).await.expect("valid");
+        assert_eq!(call.path_after("/v1/kv/").as_deref(), Ok("a/b c"));
+        assert!(call.params.flag("raw"));
+        assert!(matches!(read(of("/v1/kv/a?x=%f"), 0).await, Err(ApiError::BadRequest(_))));
+    }
+
+    #[tokio::test]
+    async fn what_is_left_of_a_wait_takes_the_place_of_all_of_it() {
+        let of = |uri: &str| request("GET", uri).body(Body::empty()).expect("valid");
+        let call = read(of("/v1/kv/a?index=7&wait=5m&raw"), 0).await.expect("valid");
+        let left = call.waiting(Duration::from_secs(200)).expect("valid");
+        assert_eq!(
+            (left.wait(), left.query.as_str()),
+            (Ok(Duration::from_secs(200)), "index=7&raw&wait=200000ms")
+        );
+        assert!(left.params.flag("raw"));
+    }
+
+    #[tokio::test]
+    async fn pages_of_other_sites_may_not_change_anything() {
+        let at = |host: &str, method: &str, origin: &str| {
+            let request = request(method, "/v1/kv/a").header("host", host).header("origin", origin);
+            request.body(Body::empty()).expect("valid")
+        };
+        let of = |method: &str, origin: &str| at("127.0.0.1:8500", method, origin);
+        assert!(matches!(read(of("PUT", "http://evil.example"), 0).await, Err(ApiError::Forbidden(_))));
+        assert!(matches!(read(of("DELETE", "null"), 0).await, Err(ApiError::Forbidden(_))));
+        assert!(read(of("PUT", "http://127.0.0.1:8500"), 0).await.is_ok());
+        assert!(read(of("GET", "http://evil.example"), 0).await.is_ok());
+        for own in ["localhost:8500", "localhost", "[::1]:8500", "10.0.0.1"] {
+            assert!(read(at(own, "PUT", &format!("http://{own}")), 0).await.is_ok(), "{own}");
+        }
+        // Its name was made to stand for this server's address.
+        let rebound = at("evil.example:8500", "PUT", "http://evil.example:8500");
+        assert!(matches!(read(rebound, 0).await, Err(ApiError::Forbidden(_))));
+    }
+}

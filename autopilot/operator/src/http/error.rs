@@ -1,0 +1,147 @@
+//! Errors of the HTTP API, each with its status and text.
+
+use std::fmt;
+
+use autopilot::{ClusterError, RequestError};
+use axum::http::StatusCode;
+#[cfg(feature = "raft")]
+use raft::{ProposeError, ReadError};
+
+/// The documented phrase in every response whose outcome is unknown.
+pub const MAY_HAVE_BEEN_MADE: &str = "may have been made";
+
+/// Why a request failed. Nothing was changed, except after [`ApiError::OutcomeUnknown`] and where the text of
+/// [`ApiError::Failed`] says so.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ApiError {
+    /// The request is invalid (400).
+    BadRequest(String),
+    /// The token or the origin is not permitted (403).
+    Forbidden(String),
+    /// There is no such thing (404).
+    NotFound(String),
+    /// The request conflicts with the current state (409); a retry fails again.
+    Conflict(String),
+    /// The body or command is too large (413).
+    TooLarge {
+        /// The limit in bytes.
+        limit: usize,
+    },
+    /// The body did not arrive in time (408).
+    Timeout,
+    /// Too many requests are waiting (429); retry after a pause.
+    Busy(String),
+    /// A quorum of the voters is out of disk space (507).
+    DiskFull(String),
+    /// This server lacks the feature (501).
+    NotImplemented(&'static str),
+    /// No leader is known (500); a retry is safe.
+    NoLeader,
+    /// The leader cannot do it at the moment (500); a retry is safe.
+    Unavailable(String),
+    /// It failed, and the text says with which outcome (500).
+    Failed(String),
+    /// The change may or may not have been made (500); read before a retry.
+    OutcomeUnknown(String),
+}
+
+impl ApiError {
+    /// Returns whether nothing was changed and another attempt may succeed.
+    #[must_use]
+    pub const fn may_be_retried(&self) -> bool {
+        matches!(self, Self::NoLeader | Self::Unavailable(_))
+    }
+
+    /// Returns the HTTP status.
+    #[must_use]
+    pub const fn status(&self) -> StatusCode {
+        match self {
+            Self::BadRequest(_) => StatusCode::BAD_REQUEST,
+            Self::Forbidden(_) => StatusCode::FORBIDDEN,
+            Self::NotFound(_) => StatusCode::NOT_FOUND,
+            Self::Conflict(_) => StatusCode::CONFLICT,
+            Self::TooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
+            Self::Timeout => StatusCode::REQUEST_TIMEOUT,
+            Self::Busy(_) => StatusCode::TOO_MANY_REQUESTS,
+            Self::DiskFull(_) => StatusCode::INSUFFICIENT_STORAGE,
+            Self::NotImplemented(_) => StatusCode::NOT_IMPLEMENTED,
+            Self::NoLeader | Self::Unavailable(_) | Self::Failed(_) | Self::OutcomeUnknown(_) => {
+                StatusCode::INTERNAL_SERVER_ERROR
+            }
+        }
+    }
+}
+
+impl fmt::Display for ApiError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::OutcomeUnknown(text) if !text.contains(MAY_HAVE_BEEN_MADE) => {
+                write!(f, "{text}; the change {MAY_HAVE_BEEN_MADE}: read before trying again")
+            }
+            Self::BadRequest(text)
+            | Self::Forbidden(text)
+            | Self::NotFound(text)
+            | Self::Conflict(text)
+            | Self::Busy(text)
+            | Self::DiskFull(text)
+            | Self::Unavailable(text)
+            | Self::Failed(text)
+            | Self::OutcomeUnknown(text) => f.write_str(text),
+            Self::TooLarge { limit } => {
+                write!(f, "Request body too large, max size: {limit} bytes; send less")
+            }
+            Self::NotImplemented(text) => f.write_str(text),
+            Self::Timeout => f.write_str("the request body did not arrive in time"),
+            Self::NoLeader => f.write_str("No cluster leader"),
+        }
+    }
+}
+
+impl std::error::Error for ApiError {}
+
+#[cfg(feature = "raft")]
+impl From<ProposeError> for ApiError {
+    fn from(error: ProposeError) -> Self {
+        match error {
+            ProposeError::NotLeader { .. } => Self::NoLeader,
+            ProposeError::Overloaded => Self::Unavailable(error.to_string()),
+            _ if error.may_be_applied() => Self::OutcomeUnknown(error.to_string()),
+            _ => Self::Failed(error.to_string()),
+        }
+    }
+}
+
+#[cfg(feature = "raft")]
+impl From<ReadError> for ApiError {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::NotLeader { .. } => Self::NoLeader,
+            _ => Self::Unavailable(error.to_string()),
+        }
+    }
+}
+
+impl From<RequestError> for ApiError {
+    fn from(error: RequestError) -> Self {
+        match error {
+            RequestError::NotRunning | RequestError::Cluster(ClusterError::NotLeader { .. }) => {
+                Self::NoLeader
+            }
+            // Each says that certainly nothing was changed.
+            RequestError::Overloaded
+            | RequestError::LedgerUnread { .. }
+            | RequestError::Cluster(
+                ClusterError::NotReady
+                | ClusterError::ChangeInProgress { .. }
+                | ClusterError::ConfigurationMoved { .. },
+            ) => Self::Unavailable(error.to_string()),
+            RequestError::Stopped
+            | RequestError::NotStored { .. }
+            | RequestError::Cluster(ClusterError::OutcomeUnknown { .. }) => {
+                Self::OutcomeUnknown(error.to_string())
+            }
+            _ => Self::Failed(error.to_string()),
+        }
+    }
+}

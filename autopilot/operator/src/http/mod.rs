@@ -1,0 +1,17 @@
+//! Requests, responses and endpoints in the style of Consul's HTTP API.
+//!
+//! A [`Call`] holds a whole request, so a [`Gateway`] can repeat it or forward it to the leader.
+
+pub mod params;
+
+mod call;
+mod error;
+mod reply;
+mod routes;
+mod streaming;
+
+pub use call::{Call, DRAIN_BYTES_MAX};
+pub use error::{ApiError, MAY_HAVE_BEEN_MADE};
+pub use reply::{NOT_APPLIED, OUTCOME, Reply, ResponseBudget};
+pub use routes::{Access, Direct, Endpoint, Gateway, Permission, Place, Routes, not_found, router};
+pub use streaming::{PIECE_BYTES, Source};

@@ -1,0 +1,197 @@
+//! Query parameters: names with or without a value, as in `?stale&index=7`.
+
+#![allow(clippy::missing_errors_doc, reason = "every error is a malformed parameter")]
+
+use std::time::Duration;
+
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+
+use super::error::ApiError;
+use crate::duration;
+
+/// The most parameters in one request; clients send a handful.
+const PARAMS_MAX: usize = 64;
+/// How long a blocking query waits unless told, and at most.
+const WAIT_DEFAULT: Duration = Duration::from_secs(300);
+const WAIT_MAX: Duration = Duration::from_secs(600);
+
+/// The parameters of one request.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Params {
+    pairs: Vec<(String, String)>,
+}
+
+/// How fresh an answer must be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Consistency {
+    /// Sees every write acknowledged before the request, as long as clocks drift apart no further than the leader's lease
+    /// allows. What Consul calls `leader` where it names it.
+    Default,
+    /// The same whatever clocks do: a quorum confirms the leader.
+    Consistent,
+    /// Whatever this server has.
+    Stale,
+}
+
+/// A query that waits for a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Blocking {
+    /// Wait while the index is not above this one.
+    pub index: u64,
+    /// For at most this long.
+    pub wait: Duration,
+}
+
+impl Params {
+    /// Parses a query.
+    pub fn parse(query: &str) -> Result<Self, ApiError> {
+        let mut pairs = Vec::new();
+        for part in query.split('&').filter(|part| !part.is_empty()) {
+            if pairs.len() == PARAMS_MAX {
+                return Err(ApiError::BadRequest(format!("more than {PARAMS_MAX} query parameters")));
+            }
+            let (name, value) = part.split_once('=').unwrap_or((part, ""));
+            pairs.push((decode(name, true)?, decode(value, true)?));
+        }
+        Ok(Self { pairs })
+    }
+
+    /// The first value under this name.
+    pub fn get(&self, name: &str) -> Option<&str> {
+        self.pairs.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
+    }
+
+    /// Whether a flag is set: present, and not said to be false.
+    pub fn flag(&self, name: &str) -> bool {
+        self.get(name).is_some_and(|value| !matches!(value, "false" | "0"))
+    }
+
+    /// A number, when given.
+    pub fn number(&self, name: &str) -> Result<Option<u64>, ApiError> {
+        match self.get(name) {
+            None => Ok(None),
+            Some(text) => text.parse().map(Some).map_err(|_| {
+                ApiError::BadRequest(format!("Invalid {name}: {text:?} is not a number from 0 to 2^64-1"))
+            }),
+        }
+    }
+
+    /// Returns the mode that `stale` and `consistent` select.
+    pub fn consistency(&self) -> Result<Consistency, ApiError> {
+        match (self.flag("stale"), self.flag("consistent")) {
+            (true, true) => Err(ApiError::BadRequest(
+                "Cannot specify ?stale with ?consistent, conflicting semantics.".to_owned(),
+            )),
+            (true, false) => Ok(Consistency::Stale),
+            (false, true) => Ok(Consistency::Consistent),
+            (false, false) => Ok(Consistency::Default),
+        }
+    }
+
+    /// How old an answer may be at most when it need not come from the leader.
+    pub fn max_stale(&self) -> Result<Option<Duration>, ApiError> {
+        self.duration("max_stale")
+    }
+
+    /// A duration, when given.
+    pub fn duration(&self, name: &str) -> Result<Option<Duration>, ApiError> {
+        let given = self.get(name).filter(|text| !text.is_empty());
+        let parsed = given.map(duration::parse).transpose();
+        parsed.map_err(|error| ApiError::BadRequest(format!("Invalid {name}: {error}")))
+    }
+
+    /// How long to wait for a change, when that is said.
+    pub fn wait(&self) -> Result<Option<Duration>, ApiError> {
+        let given = self.get("wait").filter(|text| !text.is_empty());
+        let parsed = given.map(duration::parse).transpose();
+        let wait = parsed.map_err(|error| ApiError::BadRequest(format!("Invalid wait time: {error}")))?;
+        Ok(wait.map(|wait| wait.min(WAIT_MAX)))
+    }
+
+    /// The wait for a change, when one is asked for.
+    pub fn blocking(&self) -> Result<Option<Blocking>, ApiError> {
+        let wait = self.wait()?.unwrap_or(WAIT_DEFAULT);
+        let index = match self.get("index").filter(|text| !text.is_empty()) {
+            None => return Ok(None),
+            Some(text) => text.parse::<u64>().map_err(|_| {
+                ApiError::BadRequest(format!("Invalid index: {text:?} is not a number from 0 to 2^64-1"))
+            })?,
+        };
+        // Index 0 asks for the present, as in Consul.
+        Ok((index > 0).then_some(Blocking { index, wait }))
+    }
+}
+
+/// Decodes percent-encoding. In a query, a plus stands for a space.
+///
+/// # Errors
+/// A `%` lacks its two digits, or the result is not UTF-8.
+pub fn decode(text: &str, plus_is_space: bool) -> Result<String, ApiError> {
+    let has_digits =
+        |rest: &str| rest.as_bytes().get(..2).is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit));
+    let spaced = if plus_is_space { text.replace('+', " ") } else { text.to_owned() };
+    let decoded =
+        percent_decode_str(&spaced).decode_utf8().ok().filter(|_| text.split('%').skip(1).all(has_digits));
+    decoded
+        .map(String::from)
+        .ok_or_else(|| ApiError::BadRequest(format!("{text:?} is not percent-encoded UTF-8")))
+}
+
+/// Percent-encodes everything except letters, digits, `-._~` and the ASCII characters in `kept`.
+#[must_use]
+pub fn encode(text: &str, kept: &str) -> String {
+    let is_kept = |c: char| "-._~".contains(c) || kept.contains(c);
+    let encode = |c: char| match is_kept(c) {
+        true => c.to_string(),
+        false => utf8_percent_encode(c.encode_utf8(&mut [0; 4]), NON_ALPHANUMERIC).to_string(),
+    };
+    text.chars().map(encode).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn params(query: &str) -> Params {
+        Params::parse(query).expect("valid")
+    }
+
+    #[test]
+    fn flags_need_no_value() {
+        let params = params("stale&pretty=&recurse=false&key=a%2Fb+c");
+        assert!(params.flag("stale") && params.flag("pretty") && !params.flag("recurse"));
+        assert_eq!(params.get("key"), Some("a/b c"));
+        assert_eq!(params.consistency(), Ok(Consistency::Stale));
+        assert_eq!(self::params("consistent").consistency(), Ok(Consistency::Consistent));
+        assert_eq!(self::params("stale=false").consistency(), Ok(Consistency::Default));
+    }
+
+    #[test]
+    fn contradictions_and_nonsense_are_refused() {
+        let bad = |result: Result<_, ApiError>| matches!(result, Err(ApiError::BadRequest(_)));
+        assert!(bad(params("stale&consistent").consistency().map(drop)));
+        assert!(bad(params("index=x").blocking().map(drop)));
+        assert!(bad(params("index=1&wait=soon").blocking().map(drop)));
+        assert!(bad(params("cas=-1").number("cas").map(drop)));
+        assert!(bad(Params::parse("a=%zz").map(drop)));
+        assert!(bad(Params::parse("a=%ff").map(drop)));
+        assert!(bad(Params::parse(&"a&".repeat(65)).map(drop)));
+    }
+
+    #[test]
+    fn waits_have_a_default_and_a_cap() {
+        let wait = |query| params(query).blocking().expect("valid").map(|b| b.wait.as_secs());
+        assert_eq!(wait("wait=10s"), None, "nothing to wait for without an index");
+        assert_eq!(wait("index=0"), None);
+        assert_eq!(wait("index=5"), Some(300));
+        assert_eq!(wait("index=5&wait=10s"), Some(10));
+        assert_eq!(wait("index=5&wait=24h"), Some(600));
+    }
+
+    #[test]
+    fn encoding_survives() {
+        let text = "a/b c&d=ü%";
+        assert_eq!(decode(&encode(text, ""), true).as_deref(), Ok(text));
+    }
+}

@@ -1,0 +1,206 @@
+//! A response before it is sent.
+
+use std::fmt::Display;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use hyper::body::Incoming;
+use serde::Serialize;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::call::Call;
+use super::error::ApiError;
+use super::streaming::{HELD_KIB, Rest, Source};
+
+/// The header that says that nothing was changed and a retry is safe.
+pub const NOT_APPLIED: &str = "x-autopilot-not-applied";
+/// The header that has the value `unknown` if a write may or may not have been applied.
+pub const OUTCOME: &str = "x-autopilot-outcome";
+
+/// Responses of at least this size count against the [`ResponseBudget`].
+const LARGE_BYTES: usize = 64 * 1024;
+
+/// Bounds the memory of large responses that clients have not read yet.
+#[derive(Debug)]
+pub struct ResponseBudget {
+    kib: Arc<Semaphore>,
+    kib_max: u32,
+}
+
+impl ResponseBudget {
+    /// Creates a budget of this many KiB.
+    #[must_use]
+    pub fn new(kib_max: u32) -> Self {
+        Self { kib: Arc::new(Semaphore::new(kib_max as usize)), kib_max }
+    }
+}
+
+/// A body that holds its share of the budget until it is sent.
+struct Counted {
+    body: Bytes,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.body
+    }
+}
+
+/// A response.
+#[derive(Debug)]
+#[non_exhaustive]
+#[must_use]
+pub struct Reply {
+    /// The status.
+    pub status: StatusCode,
+    /// The content type.
+    pub content_type: Option<HeaderValue>,
+    /// The body, or its beginning if the rest is streamed.
+    pub body: Bytes,
+    headers: Vec<(&'static str, String)>,
+    rest: Option<Rest>,
+    permit: Option<OwnedSemaphorePermit>,
+}
+
+impl Reply {
+    /// Creates a response with a body.
+    pub fn new(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Self {
+        let content_type = Some(HeaderValue::from_static(content_type));
+        Self { status, content_type, body: body.into(), ..Self::empty() }
+    }
+
+    /// Creates a plain text response.
+    pub fn text(status: StatusCode, body: impl Into<Bytes>) -> Self {
+        Self::new(status, "text/plain; charset=utf-8", body)
+    }
+
+    /// Creates a 200 response without a body.
+    pub const fn empty() -> Self {
+        Self {
+            status: StatusCode::OK,
+            content_type: None,
+            headers: Vec::new(),
+            body: Bytes::new(),
+            rest: None,
+            permit: None,
+        }
+    }
+
+    /// Creates a 200 response with JSON.
+    ///
+    /// # Panics
+    /// If the value has no JSON form.
+    pub fn json(call: &Call, value: &impl Serialize) -> Self {
+        let body = if call.pretty { serde_json::to_vec_pretty(value) } else { serde_json::to_vec(value) };
+        Self::new(StatusCode::OK, "application/json", body.expect("the value has a JSON form"))
+    }
+
+    /// Creates a 200 response that is produced while it is sent.
+    ///
+    /// # Errors
+    /// The source fails on its first piece.
+    pub fn streamed(content_type: &'static str, mut source: impl Source) -> Result<Self, ApiError> {
+        let mut beginning = Vec::new();
+        let more = source.write(&mut beginning).map_err(|error| ApiError::Failed(error.to_string()))?;
+        let rest = more.then(|| Rest::of(source));
+        Ok(Self { rest, ..Self::new(StatusCode::OK, content_type, beginning) })
+    }
+
+    /// Continues the body with what another server sends, which may be silent for at most `idle_max`.
+    pub fn followed_by(self, rest: Incoming, idle_max: Duration) -> Self {
+        Self { rest: Some(Rest::handed_on(rest, idle_max)), ..self }
+    }
+
+    /// Sets the status.
+    pub fn with_status(self, status: StatusCode) -> Self {
+        Self { status, ..self }
+    }
+
+    /// Adds a header.
+    pub fn with_header(mut self, name: &'static str, value: impl Display) -> Self {
+        self.headers.push((name, value.to_string()));
+        self
+    }
+
+    /// Charges a large response to the budget until the client has read it.
+    ///
+    /// # Errors
+    /// The budget is used up.
+    pub fn counted(mut self, budget: &ResponseBudget) -> Result<Self, ApiError> {
+        let kib = match &self.rest {
+            Some(_) => HELD_KIB,
+            None if self.body.len() >= LARGE_BYTES => {
+                u32::try_from(self.body.len() >> 10).unwrap_or(u32::MAX)
+            }
+            None => return Ok(self),
+        };
+        let permit = Arc::clone(&budget.kib).try_acquire_many_owned(kib.min(budget.kib_max)).map_err(|_| {
+            ApiError::Busy(
+                "too many large answers are on their way to slow clients; retry later or ask another server".to_owned(),
+            )
+        })?;
+        self.permit = Some(permit);
+        Ok(self)
+    }
+}
+
+impl IntoResponse for Reply {
+    fn into_response(self) -> Response {
+        let body = match (self.rest, self.permit) {
+            (Some(rest), permit) => rest.after(self.body, permit),
+            (None, Some(permit)) => {
+                Body::from(Bytes::from_owner(Counted { body: self.body, _permit: permit }))
+            }
+            (None, None) => Body::from(self.body),
+        };
+        let mut response = Response::new(body);
+        *response.status_mut() = self.status;
+        let headers = response.headers_mut();
+        if let Some(content_type) = self.content_type {
+            headers.insert(header::CONTENT_TYPE, content_type);
+        }
+        for (name, value) in self.headers {
+            if let Ok(value) = HeaderValue::from_str(&value) {
+                headers.insert(name, value);
+            }
+        }
+        response
+    }
+}
+
+impl IntoResponse for ApiError {
+    fn into_response(self) -> Response {
+        let reply = Reply::text(self.status(), self.to_string());
+        match self {
+            Self::OutcomeUnknown(_) => reply.with_header(OUTCOME, "unknown"),
+            _ if self.may_be_retried() => reply.with_header(NOT_APPLIED, 1),
+            _ => reply,
+        }
+        .into_response()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_answer_counts_until_it_is_sent() {
+        let room = ResponseBudget::new(1000);
+        let answer =
+            |kib: usize| Reply::new(StatusCode::OK, "text/plain", vec![7_u8; kib << 10]).counted(&room);
+        let first = answer(600).expect("there is room");
+        assert_eq!(first.body.len(), 600 << 10);
+        assert!(matches!(answer(600), Err(ApiError::Busy(_))));
+        assert!(answer(1).is_ok(), "small ones always fit");
+        let response = first.into_response();
+        assert!(answer(600).is_err());
+        drop(response);
+        assert!(answer(600).is_ok());
+    }
+}

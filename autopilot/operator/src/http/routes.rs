@@ -1,0 +1,219 @@
+//! Endpoints, and the router that serves them through a gateway.
+
+use std::fmt;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use axum::Router;
+use axum::extract::Request;
+use axum::http::{Method, StatusCode};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{MethodFilter, on};
+
+use super::call::Call;
+use super::error::ApiError;
+use super::reply::Reply;
+
+/// The default limit of a request body.
+const BODY_BYTES_MAX: usize = 64 * 1024;
+
+/// Which server responds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Place {
+    /// The server that received the request.
+    Local,
+    /// The leader.
+    Leader,
+    /// The leader, or the local server if the client asked for `stale`.
+    LeaderUnlessStale,
+    /// Like [`Place::LeaderUnlessStale`], and also the local server for `consistent`, by a follower read.
+    Anywhere,
+}
+
+/// What a caller needs on a server that requires tokens.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub enum Permission {
+    /// Nothing: the endpoint shows no data and changes nothing.
+    None,
+    /// Any valid token.
+    View,
+    /// Read or write permission for the resources that the function finds in the request.
+    Resources(fn(&Call) -> Result<Vec<Access>, ApiError>),
+    /// Permission to change the cluster.
+    Operate,
+    /// That, and write permission for all resources.
+    Everything,
+    /// The identity of a server.
+    Server,
+    /// [`Permission::Operate`] or [`Permission::Server`].
+    OperateOrServer,
+}
+
+/// An access to a named resource, or to all with a prefix.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Access {
+    /// Whether it is a write.
+    pub writes: bool,
+    /// The name or prefix.
+    pub key: String,
+}
+
+impl Access {
+    /// Creates an access.
+    #[must_use]
+    pub const fn new(writes: bool, key: String) -> Self {
+        Self { writes, key }
+    }
+}
+
+type Responding = Pin<Box<dyn Future<Output = Result<Reply, ApiError>> + Send>>;
+
+/// A handler with its method, path and requirements.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct Endpoint {
+    /// The method. `GET` includes `HEAD`.
+    pub method: Method,
+    /// The path, in axum's syntax.
+    pub path: &'static str,
+    /// Which server responds.
+    pub place: Place,
+    /// What the caller needs.
+    pub permission: Permission,
+    /// `None` if the handler streams the body.
+    body_limit: Option<usize>,
+    handler: Arc<dyn Fn(Arc<Call>) -> Responding + Send + Sync>,
+}
+
+impl Endpoint {
+    /// Runs the handler on this server.
+    ///
+    /// # Errors
+    /// Those of the handler.
+    pub async fn handle(&self, call: Arc<Call>) -> Result<Reply, ApiError> {
+        (self.handler)(call).await
+    }
+
+    async fn respond(&self, request: Request, gateway: &dyn Gateway) -> Result<Reply, ApiError> {
+        let call = match self.body_limit {
+            Some(limit) => Call::read(request, limit).await?,
+            None => Call::read_without_body(request)?,
+        };
+        gateway.serve(call, self).await
+    }
+}
+
+impl fmt::Debug for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.method, self.path)
+    }
+}
+
+/// Builds endpoints whose handlers share one state.
+#[derive(Debug)]
+#[must_use]
+pub struct Routes<S> {
+    state: Arc<S>,
+    endpoints: Vec<Endpoint>,
+}
+
+impl<S: Send + Sync + 'static> Routes<S> {
+    /// Starts an empty list.
+    pub const fn new(state: Arc<S>) -> Self {
+        Self { state, endpoints: Vec::new() }
+    }
+
+    /// Adds an endpoint that accepts bodies of up to 64 KiB.
+    pub fn route<F>(
+        mut self,
+        method: Method,
+        path: &'static str,
+        place: Place,
+        permission: Permission,
+        handler: impl Fn(Arc<S>, Arc<Call>) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Result<Reply, ApiError>> + Send + 'static,
+    {
+        let state = Arc::clone(&self.state);
+        let handler = Arc::new(move |call| Box::pin(handler(Arc::clone(&state), call)) as Responding);
+        self.endpoints.push(Endpoint {
+            method,
+            path,
+            place,
+            permission,
+            body_limit: Some(BODY_BYTES_MAX),
+            handler,
+        });
+        self
+    }
+
+    /// Sets the body limit of the endpoint added last. With `None` its handler uses [`Call::take_upload`].
+    pub fn body_limit(mut self, limit: Option<usize>) -> Self {
+        if let Some(last) = self.endpoints.last_mut() {
+            last.body_limit = limit;
+        }
+        self
+    }
+
+    /// Returns the endpoints.
+    #[must_use]
+    pub fn finish(self) -> Vec<Endpoint> {
+        self.endpoints
+    }
+}
+
+/// Stands between a request and its handler, to authorize and forward it.
+#[async_trait]
+pub trait Gateway: Send + Sync + 'static {
+    /// Responds to a call, usually with [`Endpoint::handle`] here or on the leader.
+    async fn serve(&self, call: Call, endpoint: &Endpoint) -> Result<Reply, ApiError>;
+}
+
+/// The gateway that permits everything and handles it locally.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct Direct;
+
+#[async_trait]
+impl Gateway for Direct {
+    async fn serve(&self, call: Call, endpoint: &Endpoint) -> Result<Reply, ApiError> {
+        endpoint.handle(Arc::new(call)).await
+    }
+}
+
+/// Builds a router without a fallback.
+///
+/// # Panics
+/// If two endpoints have the same method and path, or a method is not a standard one.
+pub fn router(endpoints: impl IntoIterator<Item = Endpoint>, gateway: &Arc<impl Gateway>) -> Router {
+    let mut router = Router::new();
+    for endpoint in endpoints {
+        let (path, method) =
+            (endpoint.path, MethodFilter::try_from(endpoint.method.clone()).expect("a standard method"));
+        let served = Arc::new((endpoint, Arc::clone(gateway) as Arc<dyn Gateway>));
+        let handler = async move |request: Request| served.0.respond(request, &*served.1).await;
+        router = router.route(path, on(method, handler));
+    }
+    router.method_not_allowed_fallback(wrong_method)
+}
+
+/// The fallback for an unknown path.
+pub async fn not_found(request: Request) -> Response {
+    if request.method() == Method::OPTIONS && request.uri().path() == "*" {
+        return Reply::empty().with_header("allow", "GET,HEAD,PUT,POST,DELETE").into_response();
+    }
+    ApiError::NotFound(format!("there is no endpoint {}", request.uri().path())).into_response()
+}
+
+/// The router adds the `Allow` header.
+async fn wrong_method(method: Method) -> Reply {
+    if method == Method::OPTIONS {
+        return Reply::empty();
+    }
+    Reply::text(StatusCode::METHOD_NOT_ALLOWED, format!("method {method} not allowed"))
+}

@@ -1,0 +1,273 @@
+//! The rounds of every autopilot that ran on this server, on disk: what would have happened last night under another
+//! configuration can be asked after its leader is gone.
+//!
+//! A directory of gzip files with a round a line, each named after the millisecond in which it was begun. A round takes some
+//! hundred bytes, for most of it is what the one before was. Nothing is synced: whoever loses power misses the last seconds.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+
+use autopilot::{Autopilot, Inputs, PlannedStep, Record, Time};
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use serde::Serialize;
+use serde_json::Value;
+use tokio::sync::watch;
+
+use crate::clock::unix_ms;
+
+/// Where the files are, in the data directory.
+const DIRECTORY: &str = "autopilot-rounds";
+/// What follows the number in their names.
+const SUFFIX: &str = ".jsonl.gz";
+/// The largest file: small enough to be read as a whole.
+const FILE_BYTES_MAX: u64 = 4 << 20;
+/// All files together. The oldest go first.
+const BYTES_MAX: u64 = 64 << 20;
+/// Members of a cluster whose rounds are kept. Those of a larger one would keep disk and processor busy.
+const SERVERS_MAX: usize = 500;
+
+/// One round, as a line of JSON.
+#[derive(Serialize)]
+struct Line<'a> {
+    unix_ms: u64,
+    inputs: &'a Inputs,
+    step: &'a Option<PlannedStep>,
+    /// The [`Rules`](super::policy::Rules), where they are not the default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rules: Option<Value>,
+}
+
+/// The moment on two clocks: autopilot's, and milliseconds since 1970.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Present {
+    now: Time,
+    unix_ms: u64,
+}
+
+impl Present {
+    pub(crate) fn of(autopilot: &Autopilot) -> Self {
+        Self { now: autopilot.now(), unix_ms: unix_ms() }
+    }
+
+    /// A round, its date and the rules of its policy, without the end of the line.
+    pub(crate) fn line(self, record: &Record, rules: Option<&str>) -> String {
+        let Record { inputs, step } = record;
+        let age = u64::try_from(self.now.since(inputs.now).as_millis()).unwrap_or(u64::MAX);
+        let rules = rules.and_then(|rules| serde_json::from_str(rules).ok());
+        let line = Line { unix_ms: self.unix_ms.saturating_sub(age), inputs, step, rules };
+        serde_json::to_string(&line).expect("a record holds nothing that JSON cannot")
+    }
+}
+
+/// A file of rounds that a server has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Part {
+    /// When it was begun, in milliseconds since 1970; its name.
+    pub(crate) begun_unix_ms: u64,
+    /// When it was last written.
+    pub(crate) written_unix_ms: u64,
+    /// Its size.
+    pub(crate) bytes: u64,
+}
+
+/// What is kept in a data directory, oldest first.
+pub(crate) fn list(data_dir: &Path) -> io::Result<Vec<Part>> {
+    let entries = match fs::read_dir(data_dir.join(DIRECTORY)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+    let mut parts = Vec::new();
+    for entry in entries {
+        let entry = entry?;
+        let name = entry.file_name();
+        let number = name.to_str().and_then(|name| name.strip_suffix(SUFFIX)?.parse().ok());
+        if let Some(begun_unix_ms) = number {
+            let metadata = entry.metadata()?;
+            let written = metadata.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
+            let written_unix_ms = u64::try_from(written.as_millis()).unwrap_or(u64::MAX);
+            parts.push(Part { begun_unix_ms, written_unix_ms, bytes: metadata.len() });
+        }
+    }
+    parts.sort_by_key(|part| part.begun_unix_ms);
+    Ok(parts)
+}
+
+/// One file as it is; the newest ends in the middle, after a whole line.
+pub(crate) fn read(data_dir: &Path, begun_unix_ms: u64) -> io::Result<Vec<u8>> {
+    fs::read(path(data_dir, begun_unix_ms))
+}
+
+fn path(data_dir: &Path, begun_unix_ms: u64) -> PathBuf {
+    data_dir.join(DIRECTORY).join(format!("{begun_unix_ms}{SUFFIX}"))
+}
+
+/// Writes rounds down.
+#[derive(Debug)]
+struct Journal {
+    data_dir: PathBuf,
+    file: Option<GzEncoder<File>>,
+    /// Whether the last attempt failed, so that it is told once.
+    failed: bool,
+}
+
+impl Journal {
+    fn new(data_dir: &Path) -> Self {
+        Self { data_dir: data_dir.to_owned(), file: None, failed: false }
+    }
+
+    /// Rounds that cannot be written are missing later, and harm nothing else.
+    fn append(&mut self, unix_ms: u64, lines: impl Iterator<Item = String>) {
+        let written = self.try_append(unix_ms, lines);
+        if let Err(error) = &written {
+            // What was begun may end anywhere.
+            self.file = None;
+            if !self.failed {
+                tracing::warn!(%error, "cannot keep the rounds of autopilot for a later replay");
+            }
+        }
+        self.failed = written.is_err();
+    }
+
+    fn try_append(&mut self, unix_ms: u64, lines: impl Iterator<Item = String>) -> io::Result<()> {
+        for line in lines {
+            let full = |file: &GzEncoder<File>| Ok(file.get_ref().metadata()?.len() >= FILE_BYTES_MAX);
+            if self.file.as_ref().map_or(Ok::<_, io::Error>(true), full)? {
+                self.file = Some(self.begin(unix_ms)?);
+            }
+            let file = self.file.as_mut().expect("begun above");
+            file.write_all((line + "\n").as_bytes())?;
+            // Whatever happens next, this round can be read.
+            file.flush()?;
+        }
+        Ok(())
+    }
+
+    /// The next file, once there is room for it.
+    fn begin(&mut self, unix_ms: u64) -> io::Result<GzEncoder<File>> {
+        if let Some(full) = self.file.take() {
+            full.finish()?;
+        }
+        fs::create_dir_all(self.data_dir.join(DIRECTORY))?;
+        let mut parts = list(&self.data_dir)?;
+        let newest = parts.last().map_or(0, |part| part.begun_unix_ms);
+        let mut bytes: u64 = parts.iter().map(|part| part.bytes).sum();
+        for oldest in parts.drain(..) {
+            if bytes + FILE_BYTES_MAX <= BYTES_MAX {
+                break;
+            }
+            fs::remove_file(path(&self.data_dir, oldest.begun_unix_ms))?;
+            bytes -= oldest.bytes;
+        }
+        // A clock that was set back must not overwrite what is there.
+        let file = File::create_new(path(&self.data_dir, unix_ms.max(newest + 1)))?;
+        Ok(GzEncoder::new(file, Compression::default()))
+    }
+}
+
+/// Writes down the rounds of each autopilot that runs here, for as long as this server does.
+pub(crate) async fn record(directory: &Path, mut runs: watch::Receiver<Option<Autopilot>>) {
+    let mut journal = Journal::new(directory);
+    loop {
+        let current = runs.borrow_and_update().clone();
+        if let Some(autopilot) = current {
+            journal = follow(journal, &autopilot).await;
+        }
+        if runs.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+async fn follow(mut journal: Journal, autopilot: &Autopilot) -> Journal {
+    let mut states = autopilot.state_changes();
+    let mut last = None;
+    loop {
+        let mut rounds = autopilot.recorded_rounds().await.unwrap_or_default();
+        rounds.retain(|round| last.is_none_or(|last| round.record.inputs.now > last));
+        last = rounds.last().map(|round| round.record.inputs.now).or(last);
+        rounds.retain(|round| round.record.inputs.view.configuration.servers().len() <= SERVERS_MAX);
+        let present = Present::of(autopilot);
+        let write = move || {
+            let lines = rounds.iter().map(|round| present.line(&round.record, round.settings.as_deref()));
+            journal.append(present.unix_ms, lines);
+            journal
+        };
+        journal = tokio::task::spawn_blocking(write).await.expect("writing does not panic");
+        if states.changed().await.is_err() {
+            return journal;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead, BufReader};
+
+    use autopilot::testing::Situation;
+    use autopilot::{Round, StablePromoter};
+    use flate2::read::GzDecoder;
+
+    use super::*;
+
+    fn record() -> Record {
+        let inputs = Situation::new("n1").voter("n2").voter("n3").inputs;
+        let step = Round::run(&inputs, &StablePromoter).plan.step;
+        Record { inputs, step }
+    }
+
+    /// Writes a round down a second after it was.
+    fn append(journal: &mut Journal, record: &Record, unix_ms: u64) {
+        let present = Present { now: record.inputs.now + std::time::Duration::from_secs(1), unix_ms };
+        journal.append(unix_ms, std::iter::once(present.line(record, None)));
+    }
+
+    fn lines(bytes: &[u8]) -> Vec<String> {
+        BufReader::new(GzDecoder::new(bytes)).lines().map_while(Result::ok).collect()
+    }
+
+    #[test]
+    fn every_round_can_be_read_while_the_file_is_still_being_written() {
+        let data = tempfile::tempdir().expect("a temporary directory");
+        let record = record();
+        let mut journal = Journal::new(data.path());
+        for n in 1..=3 {
+            append(&mut journal, &record, 5_000);
+            let parts = list(data.path()).expect("a directory");
+            assert_eq!(parts.len(), 1);
+            let lines = lines(&read(data.path(), parts[0].begun_unix_ms).expect("a file"));
+            assert_eq!(lines.len(), n);
+            assert!(lines[0].starts_with(r#"{"unix_ms":4000,"inputs":{"#), "a second ago: {}", lines[0]);
+            assert_eq!(serde_json::from_str::<Record>(&lines[n - 1]).expect("a record"), record);
+        }
+    }
+
+    #[test]
+    fn a_clock_that_was_set_back_overwrites_nothing_and_the_oldest_make_room() {
+        let data = tempfile::tempdir().expect("a temporary directory");
+        fs::create_dir(data.path().join(DIRECTORY)).expect("a directory");
+        let size = 16 << 20;
+        for begun in [10, 20, 30, 40] {
+            File::create(path(data.path(), begun)).and_then(|file| file.set_len(size)).expect("a file");
+        }
+        append(&mut Journal::new(data.path()), &record(), 7);
+        let begun: Vec<u64> =
+            list(data.path()).expect("a directory").iter().map(|p| p.begun_unix_ms).collect();
+        assert_eq!(begun, [20, 30, 40, 41]);
+    }
+
+    #[test]
+    fn a_disk_that_takes_nothing_costs_the_rounds_and_nothing_else() {
+        let data = tempfile::tempdir().expect("a temporary directory");
+        let record = record();
+        let mut journal = Journal::new(data.path());
+        fs::write(data.path().join(DIRECTORY), "in the way").expect("a file");
+        append(&mut journal, &record, 1);
+        assert!(journal.failed);
+        fs::remove_file(data.path().join(DIRECTORY)).expect("removed");
+        append(&mut journal, &record, 1);
+        assert!(!journal.failed && list(data.path()).expect("a directory").len() == 1);
+    }
+}

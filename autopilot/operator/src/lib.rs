@@ -1,0 +1,44 @@
+//! The operator HTTP API, events, metrics and web UI of autopilot, for any Raft engine.
+//!
+//! An [`Operator`] serves them for a [`Host`], which is at least a [`Supervisor`](autopilot::Supervisor):
+//!
+//! ```
+//! use std::sync::Arc;
+//!
+//! use autopilot_operator::Operator;
+//!
+//! fn router(supervisor: Arc<autopilot::Supervisor>) -> axum::Router {
+//!     let operator = Arc::new(Operator::new(supervisor));
+//!     tokio::spawn(Arc::clone(&operator).run());
+//!     operator.router()
+//! }
+//! ```
+//!
+//! That router authenticates no client and forwards no request. A server that does, such as `autopilot-node`,
+//! passes [`Operator::endpoints`] and its own [`Gateway`](http::Gateway) to [`http::router`].
+
+#![allow(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "a driver reads clocks and starts tasks"
+)]
+
+pub mod api;
+pub mod clock;
+pub mod duration;
+pub mod http;
+pub mod settings;
+pub mod typed;
+
+mod endpoints;
+mod events;
+mod history;
+mod host;
+mod journal;
+mod metrics;
+mod operator;
+
+pub use self::endpoints::ui::web_ui;
+pub use self::host::{Host, LogProgress, ServerName};
+pub use self::metrics::Metrics;
+pub use self::operator::Operator;

@@ -1,0 +1,99 @@
+//! The metrics of one server.
+
+mod json;
+mod registry;
+
+use autopilot::{Autopilot, Event, Plan, State, Time};
+use metrics::{counter, describe_counter, describe_gauge, gauge};
+use tokio::sync::watch;
+
+pub use registry::Metrics;
+
+const DECISIONS: &str = "autopilot_decisions";
+const EVENTS: &str = "autopilot_events";
+
+/// Sets a gauge that has a help text.
+fn set(name: &'static str, help: &'static str, value: f64) {
+    describe_gauge!(name, help);
+    gauge!(name).set(value);
+}
+
+/// Reports the cluster's health. Only the leader has a state; other servers report NaN, as Consul's do.
+#[allow(clippy::cast_precision_loss, reason = "a small number")]
+pub(crate) fn report_health(state: Option<&State>) {
+    let healthy = state.map_or(f64::NAN, |state| state.healthy.into());
+    set("consul_autopilot_healthy", "1 if the cluster is healthy, else 0; NaN except on the leader", healthy);
+    let tolerance = state.map_or(f64::NAN, |state| state.failure_tolerance as f64);
+    let help = "voters that may fail without losing quorum; NaN except on the leader";
+    set("consul_autopilot_failure_tolerance", help, tolerance);
+}
+
+/// Reports the memory of this process, where the system shows it.
+pub(crate) fn report_memory() {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    for (field, name, help) in [
+        ("VmRSS:", "process_resident_memory_bytes", "resident memory of this process in bytes"),
+        ("VmSize:", "process_virtual_memory_bytes", "virtual memory of this process in bytes"),
+    ] {
+        let kib = status
+            .lines()
+            .find_map(|line| line.strip_prefix(field)?.split_whitespace().next()?.parse::<f64>().ok());
+        if let Some(kib) = kib {
+            set(name, help, kib * 1024.0);
+        }
+    }
+}
+
+pub(crate) fn count_event(event: &Event) {
+    describe_counter!(EVENTS, "events of autopilot, by kind and reason");
+    let labels = [("kind", event.what.to_string()), ("reason", event.reason.code().to_owned())];
+    counter!(EVENTS, &labels).increment(1);
+}
+
+/// Counts each step that a round chose, deferred or refused.
+pub(crate) async fn count_decisions(mut runs: watch::Receiver<Option<Autopilot>>) {
+    loop {
+        let current = runs.borrow_and_update().clone();
+        if let Some(autopilot) = current {
+            let (mut states, mut counted) = (autopilot.state_changes(), Time::default());
+            while states.changed().await.is_ok() {
+                // The state is published a moment before its plan.
+                let plan = autopilot.last_plan();
+                if std::mem::replace(&mut counted, plan.at) == plan.at {
+                    continue;
+                }
+                count_plan(&plan);
+            }
+        }
+        if runs.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+fn count_plan(plan: &Plan) {
+    describe_counter!(DECISIONS, "decisions of autopilot, by action, verdict and reason");
+    for decision in &plan.decisions {
+        let labels = [
+            ("action", decision.action.to_string()),
+            ("verdict", decision.verdict.to_string()),
+            ("reason", decision.reason.code().to_owned()),
+        ];
+        counter!(DECISIONS, &labels).increment(1);
+    }
+}
+
+/// For a program that runs autopilot's rounds without an [`Operator`](crate::Operator).
+impl Metrics {
+    /// The content type of [`Metrics::render`].
+    pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+    /// Sets the health gauges and counts the events, and the decisions of a plan that was not counted yet.
+    pub fn report_round(&self, state: &State, events: &[Event], plan: Option<&Plan>) {
+        self.record(|| {
+            report_health(Some(state));
+            events.iter().for_each(count_event);
+            plan.into_iter().for_each(count_plan);
+        });
+    }
+}

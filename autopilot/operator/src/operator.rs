@@ -1,0 +1,156 @@
+//! The entry point: routes and background tasks.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use autopilot::{Actor, ServerId};
+use axum::Router;
+use axum::http::Method;
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+
+use crate::endpoints::{Context, events, metrics, overrides, plan, state, target, ui};
+use crate::events::EventLog;
+use crate::history::{self, History};
+use crate::host::Host;
+use crate::http::{self, ApiError, Direct, Endpoint, Permission, Place, Routes};
+use crate::journal;
+use crate::metrics::Metrics;
+
+/// How often histograms are drained when no scraper does it.
+const UPKEEP: Duration = Duration::from_secs(5);
+
+/// Serves the operator API for one server.
+pub struct Operator(Arc<Context>);
+
+impl Operator {
+    /// How many blocking queries may wait on one server.
+    pub const WAITING_MAX: usize = 1024;
+
+    /// Creates it with metrics of its own and without a journal.
+    pub fn new(host: Arc<impl Host>) -> Self {
+        Self::with(host, Metrics::new(), None)
+    }
+
+    /// Creates it with these metrics. With a directory, it records autopilot's rounds there for replays.
+    pub fn with(host: Arc<impl Host>, metrics: Metrics, journal: Option<PathBuf>) -> Self {
+        Self(Arc::new(Context {
+            host,
+            events: EventLog::default(),
+            history: History::default(),
+            metrics,
+            journal,
+            waiting: Arc::new(Semaphore::new(Self::WAITING_MAX)),
+            stopping: CancellationToken::new(),
+        }))
+    }
+
+    /// Records events, history, metrics and rounds until [`Operator::stop`] is called.
+    pub async fn run(self: Arc<Self>) {
+        let Context { host, events, history, metrics, journal, stopping, .. } = &*self.0;
+        let sample = async {
+            loop {
+                history.record(self.0.state().as_deref(), host.progress());
+                tokio::time::sleep(history::INTERVAL).await;
+            }
+        };
+        let upkeep = async {
+            loop {
+                tokio::time::sleep(UPKEEP).await;
+                metrics.upkeep();
+            }
+        };
+        let rounds = async {
+            if let Some(directory) = journal {
+                journal::record(directory, host.runs()).await;
+            }
+        };
+        let all = async {
+            let decisions = crate::metrics::count_decisions(host.runs());
+            tokio::join!(crate::events::record(host.runs(), events), decisions, sample, upkeep, rounds)
+        };
+        stopping.run_until_cancelled(metrics.scope(all)).await;
+    }
+
+    /// Ends [`Operator::run`] and all event streams.
+    pub fn stop(&self) {
+        self.0.stopping.cancel();
+    }
+
+    /// Returns the API and the web UI, without authentication or forwarding.
+    pub fn router(&self) -> Router {
+        let for_ui = Routes::new(Arc::clone(&self.0))
+            .route(Method::GET, "/v1/status/leader", Place::Local, Permission::View, ui::leader)
+            .route(Method::GET, "/v1/agent/members", Place::Local, Permission::View, ui::members);
+        http::router(self.endpoints().into_iter().chain(for_ui.finish()), &Arc::new(Direct))
+            .merge(ui::web_ui())
+    }
+
+    /// Returns the endpoints of the API.
+    #[must_use]
+    pub fn endpoints(&self) -> Vec<Endpoint> {
+        use Permission::{Operate, OperateOrServer, View};
+        use Place::{Leader, LeaderUnlessStale, Local};
+        let (get, put, delete) = (|| Method::GET, || Method::PUT, || Method::DELETE);
+        Routes::new(Arc::clone(&self.0))
+            .route(
+                get(),
+                "/v1/operator/autopilot/configuration",
+                LeaderUnlessStale,
+                View,
+                state::configuration,
+            )
+            .route(put(), "/v1/operator/autopilot/configuration", Leader, Operate, state::configure)
+            .route(get(), "/v1/operator/autopilot/health", Leader, View, state::health)
+            .route(get(), "/v1/operator/autopilot/state", Leader, View, state::state)
+            .route(get(), "/v1/operator/autopilot/explain", Leader, View, plan::explain)
+            .route(get(), "/v1/operator/autopilot/inputs", Leader, View, plan::inputs)
+            .route(get(), "/v1/operator/autopilot/plan", Leader, View, plan::plan)
+            .route(put(), "/v1/operator/autopilot/plan", Leader, Operate, plan::apply)
+            .route(put(), "/v1/operator/autopilot/prune", Leader, OperateOrServer, plan::prune)
+            .route(get(), "/v1/operator/autopilot/orders", Leader, View, overrides::orders)
+            .route(put(), "/v1/operator/autopilot/cordon", Leader, Operate, overrides::cordon)
+            .route(delete(), "/v1/operator/autopilot/cordon", Leader, Operate, overrides::uncordon)
+            .route(put(), "/v1/operator/autopilot/drain", Leader, Operate, overrides::drain)
+            .route(delete(), "/v1/operator/autopilot/drain", Leader, Operate, overrides::undrain)
+            .route(put(), "/v1/operator/autopilot/pause", Leader, Operate, overrides::pause)
+            .route(delete(), "/v1/operator/autopilot/pause", Leader, Operate, overrides::resume)
+            .route(put(), "/v1/operator/autopilot/maintenance", Leader, Operate, overrides::schedule)
+            .route(delete(), "/v1/operator/autopilot/maintenance", Leader, Operate, overrides::unschedule)
+            .route(put(), "/v1/operator/autopilot/safe-to-stop", Leader, Operate, overrides::safe_to_stop)
+            .route(get(), "/v1/operator/autopilot/tombstones", Leader, View, overrides::tombstones)
+            .route(get(), "/v1/agent/autopilot/events", Leader, View, events::events)
+            .route(get(), "/v1/agent/autopilot/rounds", Local, View, plan::parts)
+            .route(get(), "/v1/agent/autopilot/rounds/{name}", Local, View, plan::part)
+            .route(get(), "/v1/agent/history", Leader, View, ui::history)
+            .route(get(), "/v1/agent/metrics", Local, View, metrics::metrics)
+            .finish()
+    }
+
+    /// Returns the permits for blocking queries, which the host's own endpoints share.
+    #[must_use]
+    pub fn blocking_queries(&self) -> &Semaphore {
+        &self.0.waiting
+    }
+
+    /// Adds a change that did not pass through autopilot to the audit log.
+    pub fn audit(&self, kind: &str, by: &Actor, text: &str) {
+        self.0.audit(kind, by, text);
+    }
+
+    /// Finds a server by id, or else by name.
+    ///
+    /// # Errors
+    /// No server has that id or name, or several have the name.
+    pub fn find_server(&self, asked: &str) -> Result<ServerId, ApiError> {
+        target::find(&self.0, self.0.autopilot().ok().as_ref(), asked)
+    }
+}
+
+impl fmt::Debug for Operator {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Operator").finish_non_exhaustive()
+    }
+}

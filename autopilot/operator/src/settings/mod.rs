@@ -1,0 +1,10 @@
+//! The autopilot configuration and policy that all servers of a cluster share.
+
+pub mod policy;
+
+mod rules;
+mod stored;
+
+pub use policy::Policy;
+pub use rules::{ByRules, META_ZONE, PromoterKind, Rules};
+pub use stored::{AutopilotSettings, TAG_BYTES_MAX, Versioned};

@@ -1,0 +1,164 @@
+//! The policy that all servers share: who should vote, and who should lead. It is JSON in the log, in snapshots, in
+//! recorded rounds and over HTTP. The configuration file uses the same names in snake case.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::duration::GoDuration;
+
+/// The longest policy, in bytes of its JSON: some hundred names.
+pub const POLICY_BYTES_MAX: usize = 16 * 1024;
+
+/// Starts the entry of `Leader.Avoided` that stores the upgrade keys which earlier versions do not know. They stop at an unknown
+/// key, but keep this entry and match no server with it: a metadata name has no blank.
+const EXTENSION: &str = "upgrade settings=";
+/// The canary time that earlier versions read while [`EXTENSION`] is in use, so that their leaders do not undo a rollback.
+const FOREVER: Duration = Duration::from_secs(100 * 365 * 86_400);
+
+/// The content of the [`EXTENSION`] entry.
+#[derive(Serialize, Deserialize)]
+struct Extension {
+    target: Option<String>,
+    halted: Option<String>,
+    canary: Option<GoDuration>,
+}
+
+/// The group `Policy` of the autopilot configuration. The default is no policy.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Policy {
+    /// Whether servers that were started as read replicas never vote.
+    #[serde(alias = "read_replicas")]
+    pub read_replicas: bool,
+    /// How many servers should vote.
+    #[serde(alias = "target")]
+    pub target: Option<usize>,
+    /// The metadata that names the failure domains, the largest first.
+    #[serde(alias = "spread")]
+    pub spread: Vec<String>,
+    #[serde(alias = "leader")]
+    /// Where the leader should run.
+    pub leader: Leader,
+    #[serde(alias = "upgrade")]
+    /// How new versions replace old ones.
+    pub upgrade: Upgrade,
+}
+
+impl Policy {
+    /// Whether nothing is set.
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// # Errors
+    /// It is too long. What else may be wrong with it depends on the servers there are: the state tells it.
+    pub fn validate(&self) -> Result<(), String> {
+        let bytes = self.json().len();
+        if bytes > POLICY_BYTES_MAX {
+            return Err(format!("Policy has {bytes} bytes, the limit is {POLICY_BYTES_MAX}"));
+        }
+        Ok(())
+    }
+
+    /// The stored form, which every version with policies can read.
+    pub fn json(&self) -> Vec<u8> {
+        let mut stored = self.clone();
+        let (target, halted) = (stored.upgrade.target_version.take(), stored.upgrade.halted_version.take());
+        if target.is_some() || halted.is_some() {
+            let canary = stored.upgrade.canary.replace(GoDuration(FOREVER));
+            let extension = serde_json::json!(Extension { target, halted, canary });
+            stored.leader.avoided.push(format!("{EXTENSION}{extension}"));
+        }
+        serde_json::to_vec(&stored).expect("plain numbers and texts are always JSON")
+    }
+
+    /// Converts the stored form back.
+    pub fn unpacked(mut self) -> Self {
+        let upgrade = &mut self.upgrade;
+        self.leader.avoided.retain(|place| {
+            let extension = place.strip_prefix(EXTENSION).and_then(|json| serde_json::from_str(json).ok());
+            let Some(Extension { target, halted, canary }) = extension else { return true };
+            (upgrade.target_version, upgrade.halted_version) = (target, halted);
+            // Any other value was set through a leader of an earlier version.
+            if upgrade.canary == Some(GoDuration(FOREVER)) {
+                upgrade.canary = canary;
+            }
+            false
+        });
+        self
+    }
+}
+
+/// Who should lead: places as `KEY=VALUE`, or the id or name of a server.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Leader {
+    #[serde(alias = "preferred")]
+    /// Preferred places, each a server or `KEY=VALUE`.
+    pub preferred: Vec<String>,
+    #[serde(alias = "avoided")]
+    /// Places to avoid, in the same form.
+    pub avoided: Vec<String>,
+    /// How long a leader leads at least.
+    #[serde(alias = "settle")]
+    pub settle: GoDuration,
+}
+
+impl Default for Leader {
+    fn default() -> Self {
+        Self { preferred: Vec::new(), avoided: Vec::new(), settle: GoDuration(Duration::from_secs(600)) }
+    }
+}
+
+/// How a new version comes into the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Upgrade {
+    /// `None`: as new servers if `UpgradeVersionTag` is set, else versions decide nothing.
+    #[serde(alias = "mode")]
+    pub mode: Option<Mode>,
+    /// For how long the first new server must have been healthy before others follow.
+    #[serde(alias = "canary")]
+    pub canary: Option<GoDuration>,
+    /// How many more voters must be able to fail while one restarts.
+    #[serde(alias = "tolerance")]
+    pub tolerance: usize,
+    /// The version to move to instead of the highest one.
+    #[serde(alias = "target_version", skip_serializing_if = "Option::is_none")]
+    pub target_version: Option<String>,
+    /// The version whose canary failed. The leader sets it, and an operator clears it.
+    #[serde(alias = "halted_version", skip_serializing_if = "Option::is_none")]
+    pub halted_version: Option<String>,
+}
+
+/// How an upgrade proceeds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum Mode {
+    /// New servers join beside the old ones.
+    BlueGreen,
+    /// The same servers restart.
+    Rolling,
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn the_stored_form_has_only_keys_that_earlier_versions_know() {
+        let upgrade = json!({"Canary": "1h", "TargetVersion": "1.3", "HaltedVersion": "1.4"});
+        let policy = Policy::deserialize(json!({"Upgrade": upgrade, "Leader": {"Avoided": ["n1"]}}))
+            .expect("a policy");
+        let stored: Value = serde_json::from_slice(&policy.json()).expect("JSON");
+        assert_eq!(stored["Upgrade"], json!({"Mode": null, "Canary": "876000h0m0s", "Tolerance": 0}));
+        assert_eq!(Policy::deserialize(stored).expect("a policy").unpacked(), policy);
+    }
+}

@@ -1,0 +1,300 @@
+//! Which policy decides who votes: the one that a server was started with, or those that the cluster has set.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use autopilot::{
+    Changes, DeadServers, Description, NodeType, Promoter, PromoterInput, ServerId, ServerState,
+    StablePromoter, State,
+};
+use promoter_plugins::{
+    LeaderPreference, Place, Policies, ReadReplicas, Spread, Upgrade, UpgradeMode, Warning, Zones,
+};
+use serde::{Deserialize, Serialize};
+
+use super::policy::{Mode, Policy};
+use super::stored::AutopilotSettings;
+
+/// The metadata key that holds a server's zone.
+pub const META_ZONE: &str = "zone";
+
+/// Which policy proposes promotions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
+#[serde(rename_all = "kebab-case")]
+pub enum PromoterKind {
+    /// Every stable server becomes a voter.
+    #[default]
+    Stable,
+    /// The same, except for servers started with `read_replica`, which never vote.
+    ReadReplicas,
+}
+
+/// Everything that says which policy it is, under the names of the HTTP API.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Rules {
+    /// What this server was started with.
+    pub promoter: PromoterKind,
+    /// The metadata key that holds the zone.
+    pub redundancy_zone_tag: String,
+    /// Whether upgrades are off.
+    pub disable_upgrade_migration: bool,
+    /// The metadata key that holds the version.
+    pub upgrade_version_tag: String,
+    /// The remaining policies.
+    pub policy: Policy,
+}
+
+impl Rules {
+    /// Returns the rules of a server that was started with this promoter.
+    pub fn new(settings: AutopilotSettings, policy: Policy, promoter: PromoterKind) -> Self {
+        Self {
+            promoter,
+            redundancy_zone_tag: settings.redundancy_zone_tag,
+            disable_upgrade_migration: settings.disable_upgrade_migration,
+            upgrade_version_tag: settings.upgrade_version_tag,
+            policy,
+        }
+    }
+
+    /// The policies that are set, to be asked about zones, upgrades and what makes no sense.
+    pub fn policies(&self) -> Policies {
+        let policy = &self.policy;
+        let mut policies = Policies::default();
+        policies.read_replicas = policy.read_replicas || self.promoter == PromoterKind::ReadReplicas;
+        policies.upgrade = self.upgrade();
+        policies.target = policy.target;
+        policies.zones = given(&self.redundancy_zone_tag).map(Zones::by);
+        policies.spread = (!policy.spread.is_empty()).then(|| Spread::over(policy.spread.clone()));
+        let [preferred, avoided] =
+            [&policy.leader.preferred, &policy.leader.avoided].map(|places| places.iter());
+        let mut leader = LeaderPreference::default();
+        leader.preferred = preferred.map(|text| place(text)).collect();
+        leader.avoided = avoided.map(|text| place(text)).collect();
+        leader.settle = policy.leader.settle.0;
+        policies.leader =
+            Some(leader).filter(|leader| !leader.preferred.is_empty() || !leader.avoided.is_empty());
+        policies
+    }
+
+    fn upgrade(&self) -> Option<Upgrade> {
+        let wanted = &self.policy.upgrade;
+        let tag = given(&self.upgrade_version_tag);
+        let mode = match wanted.mode {
+            _ if self.disable_upgrade_migration => UpgradeMode::Disabled,
+            Some(Mode::Rolling) => UpgradeMode::Rolling,
+            Some(Mode::BlueGreen) => UpgradeMode::BlueGreen,
+            // As ever: versions decide nothing unless somebody says so.
+            None => {
+                tag.or(wanted.target_version.as_deref().and_then(given)).map(|_| UpgradeMode::BlueGreen)?
+            }
+        };
+        let mut upgrade = Upgrade::default();
+        upgrade.mode = mode;
+        upgrade.tag = tag.map(str::to_owned);
+        upgrade.canary = wanted.canary.map(|canary| canary.0);
+        upgrade.tolerance = wanted.tolerance;
+        upgrade.target_version.clone_from(&wanted.target_version);
+        upgrade.halted_version.clone_from(&wanted.halted_version);
+        Some(upgrade)
+    }
+
+    /// The warnings of the policies as code and text, with the command for the remedy where there is one.
+    pub fn warnings(&self, state: &State) -> Vec<(&'static str, String)> {
+        let policies = self.policies();
+        let mut warnings = Vec::new();
+        for Warning { code, text, .. } in policies.warnings(state) {
+            let flags = match code {
+                "read-replica-ignored" => r#"--json '{"Policy":{"ReadReplicas":true}}'"#,
+                "policy-limits-tolerance" if text.contains("voter target") => {
+                    r#"--json '{"Policy":{"Target":N}}'"#
+                }
+                "upgrade-halted" => "--upgrade-target-version VERSION, or --resume-upgrade",
+                "version-invalid" | "version-target-unknown" => "--upgrade-target-version VERSION",
+                "version-pinned" => "--upgrade-target-version ''",
+                _ => "",
+            };
+            warnings
+                .push((code, if flags.is_empty() { text } else { format!("{text} (set-config {flags})") }));
+        }
+        if self.policy.upgrade.canary.is_some() && policies.upgrade.is_none() {
+            let text = "Policy.Upgrade.Canary has no effect; set UpgradeVersionTag or Policy.Upgrade.Mode";
+            warnings.push(("canary-ignored", text.to_owned()));
+        }
+        warnings
+    }
+
+    /// The version by which upgrades go, where there are any.
+    pub fn version<'a>(&self, server: &'a ServerState) -> Option<&'a str> {
+        let tag = self.upgrade()?.tag;
+        tag.map_or(Some(&*server.version), |tag| server.meta.get(&tag).map(String::as_str))
+    }
+
+    /// The zone by which redundancy goes, or the failure domain where it does not go by zones.
+    pub fn zone<'a>(&self, server: &'a ServerState) -> Option<&'a str> {
+        let tag = given(&self.redundancy_zone_tag).unwrap_or(META_ZONE);
+        server.meta.get(tag).map(String::as_str)
+    }
+
+    /// Returns the promoter that these rules describe.
+    pub fn promoter(self) -> ByRules {
+        // Switching upgrades off alone is no policy: there are none.
+        let tag = given(&self.redundancy_zone_tag).or(given(&self.upgrade_version_tag));
+        let is_plain = tag.is_none() && self.policy.is_default();
+        let inner: Arc<dyn Promoter> = match self.promoter {
+            _ if !is_plain => Arc::new(self.policies()),
+            PromoterKind::Stable => Arc::new(StablePromoter),
+            PromoterKind::ReadReplicas => Arc::new(<ReadReplicas>::default()),
+        };
+        ByRules { rules: self, inner }
+    }
+}
+
+fn given(tag: &str) -> Option<&str> {
+    Some(tag.trim()).filter(|tag| !tag.is_empty())
+}
+
+/// `KEY=VALUE`, or the id or name of a server.
+fn place(text: &str) -> Place {
+    match text.split_once('=') {
+        Some((key, value)) => Place::Tagged { key: key.trim().to_owned(), value: value.trim().to_owned() },
+        None => Place::Server(text.trim().into()),
+    }
+}
+
+/// The policy by the rules, and the zone of each server (`--zone`) as its failure domain where the policy names none.
+pub struct ByRules {
+    rules: Rules,
+    inner: Arc<dyn Promoter>,
+}
+
+impl ByRules {
+    /// Wraps a program's own promoter, which takes the place of the configured policies.
+    #[must_use]
+    pub fn custom(inner: Arc<dyn Promoter>) -> Self {
+        Self { rules: Rules::default(), inner }
+    }
+}
+
+impl std::fmt::Debug for ByRules {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ByRules").field("name", &self.inner.name()).finish_non_exhaustive()
+    }
+}
+
+impl Promoter for ByRules {
+    fn name(&self) -> &str {
+        self.inner.name()
+    }
+
+    fn changes(&self, input: &PromoterInput<'_>) -> Changes {
+        self.inner.changes(input)
+    }
+
+    fn may_vote(&self, server: &ServerState) -> bool {
+        self.inner.may_vote(server)
+    }
+
+    fn node_type(&self, server: &ServerState, state: &State) -> NodeType {
+        self.inner.node_type(server, state)
+    }
+
+    fn keep_failed(&self, input: &PromoterInput<'_>, dead: &DeadServers) -> BTreeMap<ServerId, String> {
+        self.inner.keep_failed(input, dead)
+    }
+
+    fn optimistic_failure_tolerance(&self, state: &State) -> Option<usize> {
+        self.inner.optimistic_failure_tolerance(state)
+    }
+
+    fn failure_domain<'a>(&'a self, server: &'a ServerState) -> Option<&'a str> {
+        self.inner.failure_domain(server).or_else(|| server.meta.get(META_ZONE).map(String::as_str))
+    }
+
+    fn server_details(&self, server: &ServerState, state: &State) -> BTreeMap<String, String> {
+        self.inner.server_details(server, state)
+    }
+
+    fn describe(&self, state: &State, servers: &mut [Description]) {
+        self.inner.describe(state, servers);
+    }
+
+    fn state_details(&self, state: &State) -> BTreeMap<String, String> {
+        self.inner.state_details(state)
+    }
+
+    /// The rules as JSON; nothing where they are the default.
+    fn settings(&self) -> Option<String> {
+        let is_default = self.rules == Rules::default();
+        (!is_default)
+            .then(|| serde_json::to_string(&self.rules).expect("plain numbers and texts are always JSON"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use autopilot::testing::{Situation, promoter_conformance};
+
+    use super::*;
+
+    fn rules(json: &str) -> Rules {
+        serde_json::from_str(json).expect("good rules")
+    }
+
+    #[test]
+    fn it_is_a_policy_like_the_ones_inside() {
+        promoter_conformance(&rules(r#"{"RedundancyZoneTag": "zone", "Policy": {"Target": 3}}"#).promoter());
+    }
+
+    #[test]
+    fn without_a_policy_the_promoter_of_the_server_decides_under_its_old_name() {
+        for (json, name) in [
+            ("{}", "stable"),
+            (r#"{"DisableUpgradeMigration": true}"#, "stable"),
+            (r#"{"Promoter": "read-replicas"}"#, "read-replicas"),
+            (r#"{"Promoter": "read-replicas", "RedundancyZoneTag": "zone"}"#, "policies"),
+            (r#"{"UpgradeVersionTag": "version"}"#, "policies"),
+            (r#"{"Policy": {"Target": 3}}"#, "policies"),
+        ] {
+            assert_eq!(rules(json).promoter().name(), name, "{json}");
+        }
+        assert!(rules(r#"{"Promoter": "read-replicas", "Policy": {"Target": 3}}"#).policies().read_replicas);
+    }
+
+    #[test]
+    fn versions_decide_only_where_somebody_says_so() {
+        let mode = |json| rules(json).policies().upgrade.map(|upgrade| (upgrade.mode, upgrade.tag));
+        let tag = || Some("version".to_owned());
+        assert_eq!(mode(r#"{"Policy": {"Upgrade": {"Canary": "1h"}}}"#), None);
+        assert_eq!(mode(r#"{"UpgradeVersionTag": "version"}"#), Some((UpgradeMode::BlueGreen, tag())));
+        assert_eq!(
+            mode(r#"{"Policy": {"Upgrade": {"Mode": "rolling"}}}"#),
+            Some((UpgradeMode::Rolling, None))
+        );
+        let off = r#"{"UpgradeVersionTag": "version", "DisableUpgradeMigration": true}"#;
+        assert_eq!(mode(off), Some((UpgradeMode::Disabled, tag())));
+    }
+
+    #[test]
+    fn the_settings_of_a_promoter_make_the_same_one_again() {
+        assert_eq!(Rules::default().promoter().settings(), None);
+        let set = rules(r#"{"RedundancyZoneTag": "zone", "Policy": {"Upgrade": {"Mode": "blue-green"}}}"#);
+        let settings = set.clone().promoter().settings().expect("not the default");
+        assert_eq!(rules(&settings), set);
+    }
+
+    #[test]
+    fn a_lost_zone_is_counted_as_a_whole() {
+        let mut inputs = Situation::new("n1").voter("n2").voter("n3").inputs;
+        for (id, zone) in [("n1", "a"), ("n2", "a"), ("n3", "b")] {
+            let known = inputs.known.servers.get_mut(&ServerId::from(id)).expect("known");
+            known.meta = BTreeMap::from([(META_ZONE.to_owned(), zone.to_owned())]).into();
+        }
+        let state = autopilot::Round::run(&inputs, &Rules::default().promoter()).state;
+        let domains = state.domain_tolerance.expect("zones are told");
+        assert_eq!((domains.worst, domains.best), (0, 1), "two of three voters are in zone a");
+        assert!(!domains.domains["a"].expendable && domains.domains["b"].expendable);
+    }
+}
