@@ -221,6 +221,28 @@ fn m16_who_was_away_when_the_cluster_got_its_id_hears_of_it_from_a_member() {
 }
 
 #[test]
+fn m16_a_voter_that_missed_the_id_follows_a_leader_that_joined_later() {
+    let mut world = of_an_older_version(3, 1);
+    let leader = world.leader();
+    let away = other_than(&world, &[leader, 3]);
+    world.filter = Some(Box::new(move |_, to, request| to != away || !names(request)));
+    world.wait("the leader has drawn an id", |world| id(world, leader).is_some());
+    assert_eq!(id(&world, away), None);
+    world.crash(away);
+    world.filter = None;
+    commit(&mut world, leader, 3);
+    let request = world.add_voter(leader, 3);
+    world.wait("the new server gets a vote", |world| changed(world, request));
+    let request = world.transfer(leader, Some(3));
+    world.wait("it leads", |world| world.workload.outcome(request).is_some() && world.leads(3));
+    world.run_for(seconds(1));
+    world.start(away);
+    named(&mut world);
+    assert!(world.leads(3));
+    world.settles();
+}
+
+#[test]
 fn m16_members_change_while_the_cluster_gets_its_id() {
     let mut world = of_an_older_version(3, 1);
     world.hold = Some(Box::new(|_, _, request| names(request)));

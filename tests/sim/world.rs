@@ -15,6 +15,7 @@ mod operator;
 mod orders;
 mod perform;
 mod probing;
+mod refusals;
 mod report;
 mod restores;
 mod upgrades;
@@ -359,6 +360,7 @@ impl World {
                 self.answer(node, epoch, from, sequence, response);
             }
             Event::GiveUp { node, epoch, sequence } => self.give_up(node, epoch, sequence),
+            Event::Refused { node, epoch, sequence, cluster } => self.refused(node, epoch, sequence, cluster),
             Event::DiskDone { node, epoch, through, told } => self.disk_done(node, epoch, through, told),
             Event::Persisted { node, epoch, through } => self.persisted(node, epoch, through),
             Event::ApplyDone { node, epoch } => self.apply_done(node, epoch),
@@ -496,6 +498,7 @@ impl World {
         if request == Request::ReadIndex {
             self.checks.contact.read_index(reply, self.now);
         }
+        self.refuse_without_id(node, &received);
         self.servers[node].received.insert(reply, received);
         self.step(node, Input::Request { from, request, reply, regard });
         if let Some(last) = stored {

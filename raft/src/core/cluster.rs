@@ -10,7 +10,8 @@
 //!   something is committed, a founder gives up its own log for the leader's.
 //! * A cluster of an older version has none. Its leader gives it one as soon as every member understands it
 //!   and has the leader's log; a member that is away while that is committed hears of it from another one,
-//!   and a joiner from the leader.
+//!   and a joiner from the leader. If the leader joined in the meantime, the member accepts it once another
+//!   member has refused a request for a vote and reported the same id.
 //! * hashicorp/raft keeps no id. A configuration that one of its servers wrote keeps the id of the one
 //!   before. A server that got its state from one learns the id from a member that leads, or that refuses it
 //!   because it has none.
@@ -55,7 +56,8 @@ impl RaftCore {
         // A joiner reads of times at which its leader was no member.
         let joins = self.configurations.never_had(&self.me.id);
         let unnamed = own.epoch() == 0 && theirs.is_given();
-        (member && (founding || unlearned)) || (unnamed && (member || joins))
+        let reported = self.reported_cluster == Some(theirs);
+        (member && (founding || unlearned)) || (unnamed && (member || joins || reported))
     }
 
     /// Like [`RaftCore::hears`], but also checks the sender's address where its id is not enough.
@@ -87,8 +89,20 @@ impl RaftCore {
     /// Takes the id of a member that does not listen to this server, where this one got its state from a
     /// leader that keeps none: it may be the only one left with the newest entries, and then no other can be
     /// elected. Tells whether that is why it was refused.
+    ///
+    /// A candidate that missed the entry that gave its cluster an id only starts to accept requests with that
+    /// id, because it may not know the current leader as a member. It takes the id itself from the log: if
+    /// the refusal came from another cluster at a wrong address, using its id would merge the two clusters.
     pub fn learn_from_refusal(&mut self, member: &ServerId, theirs: Option<ClusterId>) -> bool {
         let own = self.configuration();
+        let missed_it = own.epoch() == 0 && own.server(member).is_some();
+        if missed_it
+            && matches!(self.role, RoleState::Candidate(_))
+            && theirs.is_some_and(ClusterId::is_given)
+        {
+            self.reported_cluster = theirs;
+            return true;
+        }
         let lacks_it = own.epoch() == ClusterId::UNLEARNED.0 && own.server(member).is_some();
         let Some(theirs) = theirs.filter(|_| lacks_it) else { return false };
         self.configurations.learn(theirs.0);

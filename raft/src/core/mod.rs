@@ -104,6 +104,8 @@ pub struct RaftCore {
     leader: Option<Peer>,
     /// When the leader of this term was last heard.
     leader_contact: Option<Time>,
+    /// The cluster id that a member reported when it refused this server for having none.
+    reported_cluster: Option<raft_types::ClusterId>,
     election_deadline: Time,
     lease: Lease,
     log: Log,
@@ -174,6 +176,7 @@ impl RaftCore {
             role: RoleState::Follower,
             leader: None,
             leader_contact: None,
+            reported_cluster: None,
             election_deadline: now,
             lease: Lease::new(),
             log,

@@ -1,7 +1,7 @@
 //! What can happen in a world, and when.
 
 use raft::core::{Input, Response, Sequence, WriteId};
-use raft::{EntryId, LogIndex, Time};
+use raft::{ClusterId, EntryId, LogIndex, Time};
 
 use crate::machine::Snapshot;
 use crate::nemesis::Strike;
@@ -49,6 +49,17 @@ pub enum Event {
         epoch: u64,
         /// For which request.
         sequence: Sequence,
+    },
+    /// A sender learns that its request was refused because it carried no cluster id.
+    Refused {
+        /// Who.
+        node: usize,
+        /// Of which incarnation.
+        epoch: u64,
+        /// For which request.
+        sequence: Sequence,
+        /// The cluster id of the server that refused.
+        cluster: ClusterId,
     },
     /// The disk says that writes are durable.
     DiskDone {
@@ -250,6 +261,7 @@ pub(super) fn node_of(event: &Event) -> Option<usize> {
         | Event::Deliver { node, .. }
         | Event::Answer { node, .. }
         | Event::GiveUp { node, .. }
+        | Event::Refused { node, .. }
         | Event::DiskDone { node, .. }
         | Event::Persisted { node, .. }
         | Event::ApplyDone { node, .. }

@@ -134,6 +134,24 @@ fn who_knows_no_id_takes_that_of_a_member_that_refuses_it() {
     }
 }
 
+/// The leader may have joined after the id was given, while this server was away.
+#[test]
+fn a_candidate_without_an_id_accepts_the_id_that_a_member_reports() {
+    let mut core = started(0, 2);
+    assert!(!core.learn_from_refusal(&"b".into(), Some(GIVEN)), "it is not a candidate");
+    core.step(Time::from_millis(60_000), Input::Tick, &mut Vec::new());
+    assert_eq!(core.role(), Role::Candidate);
+    assert!(!core.learn_from_refusal(&"unheard-of".into(), Some(GIVEN)), "not a member");
+    assert!(!core.learn_from_refusal(&"b".into(), Some(THEIRS)), "another cluster was founded with it");
+    assert!(!hears(&core, "unheard-of", GIVEN.0) && !hears(&core, "unheard-of", THEIRS.0));
+
+    assert!(core.learn_from_refusal(&"b".into(), Some(GIVEN)));
+    assert!(hears(&core, "unheard-of", GIVEN.0));
+    assert!(!hears(&core, "unheard-of", ClusterId::given(0x4444_0000).0));
+    assert_eq!(core.cluster(), None, "the id comes from the log only");
+    assert!(hears(&core, "c", 0));
+}
+
 /// The restored snapshot would make the id permanent here, although the others may never commit it.
 #[test]
 fn a_restore_waits_until_the_cluster_id_is_committed() {
