@@ -35,12 +35,16 @@ impl World {
     }
 
     /// The newest term among the members that are not broken; whoever was removed may go on asking in ever newer ones.
+    ///
+    /// While no leader is ready, for example during a transfer, the most up-to-date log says who the members are.
     fn newest_term(&self) -> Term {
-        let Some(leader) = liveness::ready_leader(&self.servers) else { return Term(0) };
-        let Some(leader) = &self.servers[leader].core else { return Term(0) };
         let whole = self.servers.iter().enumerate().filter(|(node, _)| !self.broken.contains(node));
-        let members = whole.filter_map(|(_, server)| server.core.as_ref());
-        let members = members.filter(|core| leader.configuration().server(&core.me().id).is_some());
+        let cores = whole.filter_map(|(_, server)| server.core.as_ref());
+        let leader = liveness::ready_leader(&self.servers).and_then(|node| self.servers[node].core.as_ref());
+        let Some(newest) = leader.or_else(|| cores.clone().max_by_key(|core| core.last())) else {
+            return Term(0);
+        };
+        let members = cores.filter(|core| newest.configuration().server(&core.me().id).is_some());
         members.map(raft::core::RaftCore::term).max().unwrap_or_default()
     }
 }
