@@ -153,7 +153,10 @@ impl World {
         let is_healthy = |node: &usize| {
             seen.state.server(self.servers[*node].id()).is_some_and(|server| server.health.healthy)
         };
-        let enough = as_many && (seen.can_take_over() || !living.iter().all(is_healthy));
+        // The policy compares the two sets of voters only until the takeover.
+        let old_votes = old.iter().any(|node| seen.state.voters.contains(self.servers[*node].id()));
+        let suffice = || seen.can_take_over() && (!old_votes || seen.has_successors());
+        let enough = as_many && (!living.iter().all(is_healthy) || suffice());
         let room = !self.has_faults() || self.servers.len() < SERVERS_MAX;
         if !old.is_empty() && !enough && room {
             self.spawn();

@@ -21,6 +21,22 @@ pub struct Seen<'a> {
     pub min_quorum: usize,
 }
 
+/// All ways to choose `size` of the servers, or all of them if there are fewer.
+fn subsets<'a>(servers: &[&'a ServerState], size: usize) -> Vec<Vec<&'a ServerState>> {
+    if size == 0 {
+        return vec![Vec::new()];
+    }
+    if servers.len() <= size {
+        return vec![servers.to_vec()];
+    }
+    let mut all = subsets(&servers[1..], size - 1);
+    for subset in &mut all {
+        subset.push(servers[0]);
+    }
+    all.extend(subsets(&servers[1..], size));
+    all
+}
+
 impl<'a> Seen<'a> {
     fn is_replica(&self, server: &ServerState) -> bool {
         self.policies.read_replicas && server.meta.contains_key(ReadReplicas::META_KEY)
@@ -261,18 +277,35 @@ impl<'a> Seen<'a> {
     #[must_use]
     pub fn can_take_over(&self) -> bool {
         let (new, old): (Vec<_>, Vec<_>) = self.able().partition(|server| self.is_new(server));
+        let old_votes = old.iter().any(|server| server.is_voter());
+        let voters = if old_votes { self.voters(None).count() } else { 0 };
+        // A takeover must not lower the number of voters that the cluster had, nor go below the minimum.
+        let had = self.state.stable_size.unwrap_or_default().min(voters);
+        let needed = if old.len() > 1 { old.len().max(3) } else { 1 }.max(had).max(self.min_quorum);
+        new.len() >= needed && self.is_as_spread(&new, &old)
+    }
+
+    /// Whether every set of old voters has a set of new ones in as many domains of each kind.
+    ///
+    /// [`Seen::can_take_over`] does not imply this: where zones and regions overlap, four servers can cover three of each although
+    /// no three of them do.
+    #[must_use]
+    pub fn has_successors(&self) -> bool {
+        let Some(size) = self.size() else { return true };
+        let (new, old): (Vec<_>, Vec<_>) = self.able().partition(|server| self.is_new(server));
+        let successors = subsets(&new, size);
+        subsets(&old, size).iter().all(|old| successors.iter().any(|new| self.is_as_spread(new, old)))
+    }
+
+    /// Whether `servers` lie in as many domains of each kind as `others`.
+    fn is_as_spread(&self, servers: &[&ServerState], others: &[&ServerState]) -> bool {
         let reach = |servers: &[&ServerState]| {
             let (domains, zones) = self.crowds(servers);
             let on_level = |level| domains.keys().filter(|path| path.matches('/').count() == level).count();
             let levels = self.policies.spread.as_ref().map_or(0, |spread| spread.levels.len());
             (1..=levels).map(on_level).chain([zones.len()]).collect::<Vec<_>>()
         };
-        let old_votes = old.iter().any(|server| server.is_voter());
-        let voters = if old_votes { self.voters(None).count() } else { 0 };
-        // A takeover must not lower the number of voters that the cluster had, nor go below the minimum.
-        let had = self.state.stable_size.unwrap_or_default().min(voters);
-        let needed = if old.len() > 1 { old.len().max(3) } else { 1 }.max(had).max(self.min_quorum);
-        new.len() >= needed && reach(&new).into_iter().zip(reach(&old)).all(|(new, old)| new >= old)
+        reach(servers).into_iter().zip(reach(others)).all(|(own, other)| own >= other)
     }
 
     /// Whether the votes and the leadership are where the policies want them.
