@@ -1,7 +1,7 @@
-//! Addresses as people write them: `10.0.0.1`, `server-1:8301`, `http://10.0.0.1:8500`, `::1`, lists of them.
+//! Parses user-supplied addresses: `10.0.0.1`, `server-1:8301`, `http://10.0.0.1:8500`, `::1`, and lists of them.
 //!
-//! What is clear is completed to `host:port`. What is not is refused before anything is done with it, for a wrong address is
-//! else looked up for ever as the name of a host.
+//! Unambiguous input is normalized to `host:port`. Anything else is rejected up front, because a malformed address
+//! would otherwise be retried forever as a host name.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -10,7 +10,7 @@ use thiserror::Error;
 
 use autopilot_operator::typed::plain;
 
-/// The advertised addresses of a server. For port 0 in the configuration, they show the port that was bound.
+/// The advertised addresses of a server. A configured port 0 is replaced by the bound port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Addresses {
     /// HTTP.
@@ -21,59 +21,59 @@ pub struct Addresses {
     pub gossip: SocketAddr,
 }
 
-/// Where Raft listens unless told otherwise.
+/// The default Raft port.
 pub const RAFT_PORT: u16 = 8300;
-/// Where gossip does.
+/// The default gossip port.
 pub const GOSSIP_PORT: u16 = 8301;
-/// Where HTTP does.
+/// The default HTTP port.
 pub const HTTP_PORT: u16 = 8500;
 
-/// What is wrong with an address, as a clause that follows it. Nothing was done with it.
+/// An error parsing an address. The message is a clause to print after the address.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum AddressError {
-    /// There is no text.
+    /// The input is empty.
     #[error("it is empty")]
     Empty,
-    /// There is a port only.
+    /// The host is missing.
     #[error("it has no host")]
     NoHost,
-    /// No name or IP address looks like that.
+    /// The host is not a valid name or IP address.
     #[error("{0:?} is neither a host name nor an IP address")]
     Host(String),
-    /// The port is none.
+    /// The port is invalid.
     #[error("{0:?} is not a port, a number up to 65535")]
     Port(String),
-    /// There is a path, a user or the like.
+    /// The input has a path, user or other extra part.
     #[error("it has more than a host and a port")]
     More,
-    /// An IPv6 address without brackets ends with what may be a port.
+    /// An IPv6 address without brackets ends in what may be a port.
     #[error("it may mean {0} or {1}")]
     TwoMeanings(String, String),
-    /// A server listens at IP addresses.
+    /// A host name was given instead of an IP address.
     #[error("a server needs the IP address in the place of a name")]
     Name,
-    /// There is a port where none belongs.
+    /// A port was given but is not allowed.
     #[error("the port does not belong here")]
     IpOnly,
-    /// The URL of the HTTP API, where gossip is meant.
+    /// An HTTP API URL was given instead of a gossip address.
     #[error("that is where HTTP is answered, and the port for gossip is needed, mostly {GOSSIP_PORT}")]
     HttpUrl,
 }
 
-/// A host, with what was said beside it.
+/// A host with an optional scheme and port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
-    /// What stands before `://`, in lower case.
+    /// The part before `://`, in lower case.
     pub scheme: Option<String>,
-    /// A name or an IP address, an IPv6 address without its brackets.
+    /// A host name or IP address; IPv6 has no brackets.
     pub host: String,
     /// The port, if there is one.
     pub port: Option<u16>,
 }
 
 impl Address {
-    /// Reads one address. `usual` is the port that is most likely meant.
+    /// Parses one address. `usual` is the expected port, used to disambiguate IPv6.
     ///
     /// # Errors
     /// See [`AddressError`].
@@ -94,7 +94,7 @@ impl Address {
         Ok(Self { scheme, host: host.to_owned(), port })
     }
 
-    /// `host:port`, ready to be looked up.
+    /// Returns `host:port`, with `otherwise` as the default port.
     #[must_use]
     pub fn with_port(&self, otherwise: u16) -> String {
         let (host, port) = (&self.host, self.port.unwrap_or(otherwise));
@@ -115,7 +115,7 @@ impl fmt::Display for Address {
 fn host_and_port(text: &str, usual: u16) -> Result<(&str, Option<u16>), AddressError> {
     if let Some(rest) = text.strip_prefix('[') {
         let (host, port) = rest.split_once(']').ok_or_else(|| AddressError::Host(text.to_owned()))?;
-        // A link-local address needs the number of an interface.
+        // A link-local address needs an interface index.
         let (ip, scope) = host.split_once('%').unwrap_or((host, "0"));
         if !is_v6(ip) || scope.parse::<u32>().is_err() {
             return Err(AddressError::Host(host.to_owned()));
@@ -149,7 +149,7 @@ fn port_of(text: &str) -> Result<u16, AddressError> {
     text.parse().map_err(|_| AddressError::Port(text.to_owned()))
 }
 
-/// A name, or an IPv4 address. What ends with a number is no name, so it is a mistyped address.
+/// Validates a host name or IPv4 address. A host whose last label is numeric must be valid IPv4.
 fn name(host: &str, port: Option<u16>) -> Result<(&str, Option<u16>), AddressError> {
     if host.is_empty() {
         return Err(AddressError::NoHost);
@@ -163,10 +163,10 @@ fn name(host: &str, port: Option<u16>) -> Result<(&str, Option<u16>), AddressErr
     Ok((host, port))
 }
 
-/// The gossip addresses in a text, each as `host:port`, at least one. Commas, semicolons and blanks are between them.
+/// Parses one or more gossip addresses, separated by commas, semicolons or whitespace, into `host:port` form.
 ///
 /// # Errors
-/// The first that is none, and what is wrong with it.
+/// The first invalid address and its error.
 pub fn gossip(text: &str) -> Result<Vec<String>, (String, AddressError)> {
     let parts = plain(text).split(|c: char| c == ',' || c == ';' || c.is_whitespace());
     let targets = parts.filter(|part| !part.is_empty()).map(|part| {
@@ -180,7 +180,7 @@ pub fn gossip(text: &str) -> Result<Vec<String>, (String, AddressError)> {
     if targets.is_empty() { Err((text.to_owned(), AddressError::Empty)) } else { Ok(targets) }
 }
 
-/// An address to listen at.
+/// Parses a listen address, with `usual` as the default port.
 ///
 /// # Errors
 /// See [`AddressError`].
@@ -192,7 +192,7 @@ pub fn listen(text: &str, usual: u16) -> Result<SocketAddr, AddressError> {
     Ok(SocketAddr::new(ip_of(&address.host)?, address.port.unwrap_or(usual)))
 }
 
-/// An IP address alone.
+/// Parses an IP address without a port.
 ///
 /// # Errors
 /// See [`AddressError`].

@@ -1,50 +1,50 @@
-//! What is wrong with settings.
+//! Configuration errors.
 
 use std::path::PathBuf;
 
 use thiserror::Error;
 
-/// The largest configuration file that is read, in bytes.
+/// Maximum size of the configuration file, in bytes.
 pub(super) const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Why the settings cannot be used. Nothing was started or written; the person who wrote them should act.
+/// An invalid configuration, which the operator must fix. Nothing was started or written.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum ConfigError {
     /// The file cannot be read.
     #[error("cannot read the configuration file {}: {cause}", .path.display())]
     Unreadable {
-        /// The file.
+        /// The file path.
         path: PathBuf,
-        /// What the system said. Part of the text, so not a source that would repeat it.
+        /// The I/O error. Included in the message, so not exposed as a source.
         cause: std::io::Error,
     },
-    /// The file is larger than any real one.
+    /// The file exceeds the size limit.
     #[error("the configuration file {} is larger than {FILE_BYTES_MAX} bytes", .path.display())]
     TooLarge {
-        /// The file.
+        /// The file path.
         path: PathBuf,
     },
-    /// The file is not what is expected.
+    /// The file cannot be parsed.
     #[error("{}:{line}: {message}", .path.display())]
     File {
-        /// The file.
+        /// The file path.
         path: PathBuf,
-        /// The line, from 1.
+        /// The 1-based line number.
         line: usize,
-        /// What is wrong, naming the key.
+        /// The problem, including the key.
         message: String,
     },
-    /// The arguments are not those of `autopilot agent`.
+    /// The arguments are not valid for `autopilot agent`.
     #[error(transparent)]
     #[cfg(feature = "cli")]
     Arguments(#[from] clap::Error),
-    /// A value is out of bounds, wherever it came from.
+    /// A value from any source is invalid.
     #[error("{key}: {message}")]
     Value {
-        /// The setting.
+        /// The setting's name.
         key: &'static str,
-        /// What is wrong and what to do.
+        /// The problem and its remedy.
         message: String,
     },
 }

@@ -1,5 +1,5 @@
-//! What a server is told beside [`AgentConfig`](super::AgentConfig) and [`Settings`](super::Settings), which have no room: programs may
-//! name every field of them.
+//! Settings that cannot be added to [`AgentConfig`](super::AgentConfig) or [`Settings`](super::Settings), because
+//! those structs are public and exhaustive.
 
 use serde::Deserialize;
 use toml::Spanned;
@@ -11,12 +11,12 @@ use super::security::{SecurityConfig, SecuritySections, TlsArgs};
 use crate::gossip::Keyring;
 use autopilot_operator::settings::Policy;
 
-/// The checked result.
+/// The validated extra settings.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ExtraConfig {
-    /// What a cluster that this server forms begins with.
+    /// The initial policy of a cluster that this server bootstraps.
     pub(crate) policy: Policy,
-    /// The keys of gossip.
+    /// The gossip encryption keys.
     pub(crate) gossip: Keyring,
     /// Certificates, tokens and limits.
     pub(crate) security: SecurityConfig,
@@ -34,7 +34,7 @@ pub(crate) struct ExtraArgs {
     pub(super) security: TlsArgs,
 }
 
-/// What else can stand in the file.
+/// The extra settings in the file.
 #[derive(Debug, Default)]
 pub(super) struct ExtraFile {
     pub(super) policy: PolicySection,
@@ -43,7 +43,7 @@ pub(super) struct ExtraFile {
 }
 
 impl ExtraFile {
-    /// Takes its keys out of a file.
+    /// Removes and parses the extra keys from a file.
     pub(super) fn take_out_of(file: &mut Spanned<DeTable<'_>>) -> Result<Self, toml::de::Error> {
         let policy = PolicySection::take_out_of(file)?;
         let gossip = GossipSection::take_out_of(file)?;
@@ -51,7 +51,7 @@ impl ExtraFile {
         Ok(Self { policy, gossip, security })
     }
 
-    /// With the arguments over it, checked.
+    /// Applies the flags and validates the result.
     pub(super) fn with(self, args: &ExtraArgs) -> Result<ExtraConfig, ConfigError> {
         Ok(ExtraConfig {
             policy: self.policy.policy,
@@ -61,7 +61,7 @@ impl ExtraFile {
     }
 }
 
-/// What `[autopilot]` can hold beside [`AutopilotSection`](super::AutopilotSection).
+/// The `[autopilot]` keys not in [`AutopilotSection`](super::AutopilotSection).
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct PolicySection {

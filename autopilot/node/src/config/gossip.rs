@@ -1,4 +1,4 @@
-//! `[gossip]`: the keys with which its datagrams are sealed and opened.
+//! `[gossip]`: the gossip encryption keys.
 
 use std::path::PathBuf;
 
@@ -10,7 +10,7 @@ use toml::de::DeTable;
 use super::error::ConfigError;
 use crate::gossip::{Key, KeyError, Keyring, Plain};
 
-/// As it stands in the file and on the command line. Keys are no argument, for every user of a machine can read those.
+/// The `[gossip]` section and its flags. Keys have no flag, which any local user could read.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[cfg_attr(feature = "cli", derive(clap::Args))]
 #[serde(deny_unknown_fields, default)]
@@ -30,7 +30,7 @@ pub(crate) struct GossipSection {
     plain: Option<Plain>,
 }
 
-/// What the file says of gossip.
+/// The part of the file that holds `[gossip]`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct GossipTable {
@@ -38,14 +38,14 @@ struct GossipTable {
 }
 
 impl GossipSection {
-    /// Takes it out of a file.
+    /// Removes and parses the section from a file.
     pub(super) fn take_out_of(file: &mut Spanned<DeTable<'_>>) -> Result<Self, toml::de::Error> {
         let taken: DeTable<'_> = file.get_mut().remove_entry("gossip").into_iter().collect();
         GossipTable::deserialize(toml::Deserializer::from(Spanned::new(file.span(), taken)))
             .map(|table| table.gossip)
     }
 
-    /// With the arguments over it.
+    /// Applies the flags.
     pub(super) fn with(mut self, args: &Self) -> Self {
         if args.keys_file.is_some() {
             (self.keys, self.keys_file) = (None, args.keys_file.clone());
@@ -53,7 +53,7 @@ impl GossipSection {
         Self { plain: args.plain.or(self.plain), ..self }
     }
 
-    /// What they come to.
+    /// Loads and validates the keys.
     pub(super) fn keyring(self) -> Result<Keyring, ConfigError> {
         let wrong = |key, message| Err(ConfigError::Value { key, message });
         let keys = match (self.keys, self.keys_file) {
@@ -88,7 +88,7 @@ impl GossipSection {
     }
 }
 
-/// One text, or a list of them. No error repeats what may be a key.
+/// Parses a key or a list of keys. Errors never include the input.
 fn keys<'de, D: serde::Deserializer<'de>>(texts: D) -> Result<Option<Vec<Key>>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged, expecting = "expected a list of keys")]

@@ -1,7 +1,7 @@
-//! What one server is told at its start: defaults, then the TOML file, then flags, each overriding the one before.
+//! Server configuration: defaults, overridden by the TOML file, overridden by flags.
 //!
-//! [`Settings`] is read from both sources, so a flag and a key always have the same name (`raft_addr` and
-//! `--raft-addr`, `[autopilot] min_quorum` and `--autopilot-min-quorum`). [`AgentConfig`] is the checked result.
+//! [`Settings`] is parsed from both sources, so a flag and its key always share a name (`raft_addr` and
+//! `--raft-addr`, `[autopilot] min_quorum` and `--autopilot-min-quorum`). [`AgentConfig`] is the validated result.
 
 #![cfg_attr(not(feature = "cli"), allow(dead_code, reason = "the parsers of flags"))]
 
@@ -38,30 +38,30 @@ use crate::security::certificates::{Section, TlsConfig};
 use autopilot_operator::settings::AutopilotSettings;
 use autopilot_operator::typed::plain;
 
-/// The longest name, id, zone or datacenter, in bytes: all of them travel in each gossip datagram.
+/// Maximum bytes in a name, id, zone or datacenter; every gossip datagram carries them all.
 const NAME_BYTES_MAX: usize = 64;
-/// All metadata together, in bytes, for the same reason.
+/// Maximum total bytes of metadata, for the same reason.
 const META_BYTES_MAX: usize = 256;
-/// The most servers that can be expected at bootstrap; a larger number is a typing error.
+/// Maximum `bootstrap_expect`; a larger value is assumed to be a typo.
 const BOOTSTRAP_EXPECT_MAX: u32 = 99;
 
-/// Raft over TLS: all of the files, or plain TCP with none.
+/// TLS settings for Raft. Set all three files, or none for plain TCP.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RaftTls {
-    /// This server's certificate, and what is between it and the authority, in PEM.
+    /// This server's certificate and any intermediate CAs, in PEM.
     pub cert: Option<PathBuf>,
     /// Its private key, in PEM.
     pub key: Option<PathBuf>,
-    /// The authority that signs the servers' certificates and no others, in PEM.
+    /// The CA certificate, in PEM. The CA must sign only the servers' certificates.
     pub ca: Option<PathBuf>,
-    /// The name that every server's certificate carries; `None`: the IP address at which the server is dialled.
+    /// The name required in every server's certificate; `None` requires the dialled IP address.
     pub name: Option<String>,
-    /// Whether every server's certificate carries the server's id too, and is good for no other.
+    /// Whether each certificate must also carry its server's id, binding it to that server.
     pub ids: bool,
 }
 
 impl RaftTls {
-    /// Certificate, key and authority; `None`: plain TCP.
+    /// Returns the certificate, key and CA paths, or `None` for plain TCP.
     #[must_use]
     pub fn files(&self) -> Option<[&Path; 3]> {
         Some([self.cert.as_deref()?, self.key.as_deref()?, self.ca.as_deref()?])
@@ -90,7 +90,7 @@ impl RaftTls {
         }
     }
 
-    /// The name, as TLS wants it.
+    /// Parses `name` as a TLS server name.
     pub(crate) fn server_name(&self) -> Result<Option<ServerName<'static>>, ConfigError> {
         let Some(name) = &self.name else { return Ok(None) };
         ServerName::try_from(name.clone()).map(Some).map_err(|_| ConfigError::Value {
@@ -100,48 +100,48 @@ impl RaftTls {
     }
 }
 
-/// Everything one server needs to start, checked.
+/// The validated configuration of one server.
 #[derive(Clone, Debug)]
 pub struct AgentConfig {
-    /// Name shown to people; 1 to 64 bytes without control characters.
+    /// The display name; 1 to 64 bytes without control characters.
     pub node_name: String,
-    /// Identity for life; `None`: the one in the data directory, made at the first start.
+    /// The permanent server id; `None` uses the one generated in the data directory at first start.
     pub node_id: Option<String>,
-    /// Where the log, snapshots and identity are kept.
+    /// The directory for the log, snapshots and identity.
     pub data_dir: PathBuf,
-    /// What the others are told instead of the bound address.
+    /// The IP address advertised to peers instead of the bound one.
     pub advertise: Option<IpAddr>,
-    /// Where Raft listens (TCP). Port 0 picks a free one.
+    /// The Raft listen address (TCP). Port 0 picks a free port.
     pub raft_addr: SocketAddr,
-    /// Where HTTP listens. Port 0 picks a free one.
+    /// The HTTP listen address. Port 0 picks a free port.
     pub http_addr: SocketAddr,
-    /// Where gossip listens (UDP). Port 0 picks a free one.
+    /// The gossip listen address (UDP). Port 0 picks a free port.
     pub gossip_addr: SocketAddr,
-    /// Form a new cluster once this many servers see each other; 0: only join one.
+    /// Bootstrap a cluster once this many servers see each other; 0 only joins.
     pub bootstrap_expect: u32,
     /// Gossip addresses to join, `host:port`.
     pub join: Vec<String>,
     /// Failure domain; empty when there is none.
     pub zone: String,
-    /// Never vote.
+    /// Whether this is a permanent non-voter.
     pub read_replica: bool,
-    /// Metadata.
+    /// User-defined metadata.
     pub meta: BTreeMap<String, String>,
     /// Name of the datacenter.
     pub datacenter: String,
     /// Policy that proposes promotions.
     pub promoter: PromoterKind,
-    /// How much is logged.
+    /// The log verbosity.
     pub log_level: LogLevel,
     /// Seeds the replicated autopilot configuration.
     pub autopilot: AutopilotSettings,
     /// How often health is assessed.
     pub update_interval: Duration,
-    /// How often members are changed.
+    /// How often autopilot checks health.
     pub reconcile_interval: Duration,
-    /// Consensus tunables. The default is the library's, with leases.
+    /// How often autopilot reconciles membership.
     pub raft: raft::Config,
-    /// Raft over TLS.
+    /// Raft tuning. Defaults to the library's values, with lease reads enabled.
     pub raft_tls: RaftTls,
 }
 
@@ -177,8 +177,8 @@ impl AgentConfig {
     /// Merges the defaults, the file named by `args` and the flags in `args`.
     ///
     /// # Errors
-    /// An unreadable file, an unknown key, a value of the wrong kind, and every bound that does not hold. And a file with a
-    /// policy, gossip keys, certificates or tokens, for which there is no room here: [`Setup`](crate::Setup) has it.
+    /// The file is unreadable, a key is unknown, or a value has the wrong type or is out of bounds. Also fails if the
+    /// file sets a policy, gossip keys, `[tls]` or tokens, which require [`Setup`](crate::Setup).
     pub fn load(args: &AgentArgs) -> Result<Self, ConfigError> {
         let (config, extra) = Self::load_with_extra(args, &ExtraArgs::default())?;
         if !extra.policy.is_default() {
@@ -196,7 +196,7 @@ impl AgentConfig {
         Ok(config)
     }
 
-    /// The same with what is told beside it.
+    /// Like [`AgentConfig::load`], but also returns the extra settings.
     pub(crate) fn load_with_extra(
         args: &AgentArgs,
         more: &ExtraArgs,
@@ -205,7 +205,7 @@ impl AgentConfig {
         Self::merge(file.unwrap_or_default(), args, more)
     }
 
-    /// Whether the settings name other servers.
+    /// Returns whether the settings imply other servers.
     pub(crate) fn expects_peers(&self) -> bool {
         self.bootstrap_expect > 1 || !self.join.is_empty()
     }
@@ -230,7 +230,7 @@ impl AgentConfig {
         config.validate_durations().map(|()| config)
     }
 
-    /// What a file with these settings says.
+    /// Loads a value that has the structure of the configuration file.
     pub(crate) fn of_settings(settings: &impl Serialize) -> Result<(Self, ExtraConfig), ConfigError> {
         Self::merge(settings::read_value(settings)?, &AgentArgs::default(), &ExtraArgs::default())
     }
@@ -241,7 +241,7 @@ impl AgentConfig {
         more: &ExtraArgs,
     ) -> Result<(Self, ExtraConfig), ConfigError> {
         let mut config = Self::default();
-        // Before any address: those that are named stay as they are, wherever they are named.
+        // Apply `bind` first, so that explicit addresses from either source override it.
         if let Some(ip) = args.settings.bind.or(file.bind) {
             for address in [&mut config.raft_addr, &mut config.http_addr, &mut config.gossip_addr] {
                 address.set_ip(ip);
@@ -260,7 +260,7 @@ impl AgentConfig {
         Ok((config, extra.with(more)?))
     }
 
-    /// Overlays `settings`, `bind` excepted, keeping what it does not say.
+    /// Applies the values that `settings` sets, except `bind`.
     fn overlay(&mut self, mut settings: Settings) {
         set(&mut self.node_name, settings.node_name);
         self.node_id = settings.node_id.or_else(|| self.node_id.take());
@@ -298,10 +298,10 @@ impl AgentConfig {
         self.raft_tls.overlay(&mut settings.raft);
     }
 
-    /// Checks every bound. [`AgentConfig::load`] has done so already; for configurations made in code.
+    /// Validates a configuration built in code. [`AgentConfig::load`] already does this.
     ///
     /// # Errors
-    /// The first bound that does not hold.
+    /// The first invalid setting.
     pub fn validate(&self) -> Result<(), ConfigError> {
         check_name("node_name", &self.node_name)?;
         if let Some(id) = &self.node_id {
@@ -340,7 +340,7 @@ impl AgentConfig {
         self.validate_durations()
     }
 
-    /// Those to join, each as `host:port`.
+    /// Returns the join addresses as `host:port`.
     pub(crate) fn targets(&self) -> Result<Vec<String>, ConfigError> {
         let targets = self.join.iter().map(|text| {
             address::gossip(text).map_err(|(part, error)| ConfigError::Value {
@@ -378,11 +378,11 @@ impl AgentConfig {
         Ok(())
     }
 
-    /// Servers on other machines need all three ports, HTTP to hand requests on.
+    /// Checks that remote peers can reach all three ports; they need HTTP to forward requests.
     fn validate_reach(&self) -> Result<(), ConfigError> {
         let ports =
             [("raft_addr", self.raft_addr), ("gossip_addr", self.gossip_addr), ("http_addr", self.http_addr)];
-        // Clients alone may be elsewhere.
+        // HTTP alone may be exposed, for remote clients.
         let beyond = ports[..2].iter().find(|(_, address)| !address.ip().is_loopback());
         let near = ports.iter().find(|(_, address)| address.ip().is_loopback());
         if let (Some((other, beyond)), Some((key, near))) = (beyond, near) {
@@ -436,7 +436,7 @@ fn wrong(key: &'static str, message: String) -> Result<(), ConfigError> {
     Err(ConfigError::Value { key, message })
 }
 
-/// A folder that would be made because a shell or an environment file left something in its name. One that is there is used.
+/// Rejects a new directory whose name has leftovers from a shell or environment file. An existing one is accepted.
 fn check_new_folder(path: &Path) -> Result<(), ConfigError> {
     let Some(text) = path.to_str() else { return Ok(()) };
     let slip = text.starts_with('~') || plain(text) != text || text.chars().any(char::is_control);
@@ -449,7 +449,7 @@ fn check_new_folder(path: &Path) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Names go into gossip, logs and tables: short, printable, not empty.
+/// Names appear in gossip, logs and tables, so they must be short, printable and non-empty.
 fn check_name(key: &'static str, name: &str) -> Result<(), ConfigError> {
     if name.is_empty() || name.len() > NAME_BYTES_MAX {
         return wrong(key, format!("must have 1 to {NAME_BYTES_MAX} bytes, has {}", name.len()));
@@ -460,7 +460,7 @@ fn check_name(key: &'static str, name: &str) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// The host name, cut to what a node name may be; `server` when the system tells none.
+/// Returns the host name, trimmed to a valid node name, or `server` if there is none.
 fn host_name() -> String {
     let read = |path: &str| std::fs::read_to_string(path).ok();
     let name = read("/proc/sys/kernel/hostname").or_else(|| read("/etc/hostname")).unwrap_or_default();

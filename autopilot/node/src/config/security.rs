@@ -1,4 +1,4 @@
-//! `[tls]`, `[[token]]` and `[limits]`: who gets in, and what he may do there.
+//! `[tls]`, `[[token]]` and `[limits]`: authentication, authorization and rate limits.
 
 use std::path::{Path, PathBuf};
 
@@ -12,10 +12,10 @@ use crate::security::certificates::{SERVER_NAME, Section, TlsConfig, Unfit, refu
 use crate::security::limits::LimitsConfig;
 use crate::security::tokens::{ANONYMOUS, Hash, Rights, Secret, Token, Tokens};
 
-/// The longest name of a token, in bytes: each change carries it.
+/// Maximum bytes in a token name; every change records it.
 const NAME_BYTES_MAX: usize = 64;
 
-/// The checked result. By default everything is open.
+/// The validated security settings. The default allows all access.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SecurityConfig {
     pub(crate) tls: Option<TlsConfig>,
@@ -34,7 +34,7 @@ impl SecurityConfig {
     }
 }
 
-/// The arguments for `[tls]`. Tokens are none: every user of a machine can read those.
+/// The flags for `[tls]`. Tokens have no flags, which any local user could read.
 #[derive(Clone, Debug, Default)]
 #[cfg_attr(feature = "cli", derive(clap::Args))]
 pub(crate) struct TlsArgs {
@@ -59,7 +59,7 @@ pub(crate) struct TlsArgs {
     tls_verify_clients: Option<bool>,
 }
 
-/// As they stand in the file.
+/// The sections as written in the file.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct SecuritySections {
@@ -110,14 +110,14 @@ fn wrong<T>(key: &'static str, message: String) -> Result<T, ConfigError> {
 impl SecuritySections {
     const KEYS: [&str; 3] = ["tls", "token", "limits"];
 
-    /// Takes its keys out of a file.
+    /// Removes and parses these sections from a file.
     pub(super) fn take_out_of(file: &mut Spanned<DeTable<'_>>) -> Result<Self, toml::de::Error> {
         let taken: DeTable<'_> =
             Self::KEYS.iter().filter_map(|key| file.get_mut().remove_entry(*key)).collect();
         Self::deserialize(toml::Deserializer::from(Spanned::new(file.span(), taken)))
     }
 
-    /// With the arguments over them, checked.
+    /// Applies the flags and validates the result.
     pub(super) fn with(self, args: &TlsArgs) -> Result<SecurityConfig, ConfigError> {
         let default = LimitsConfig::default();
         let limits = LimitsConfig {
@@ -167,7 +167,7 @@ impl TlsSection {
     }
 }
 
-/// What all entries come to.
+/// Validates the entries and builds the token set.
 fn tokens(entries: Vec<TokenEntry>) -> Result<Tokens, ConfigError> {
     let mut tokens = Tokens::default();
     for entry in entries {
@@ -234,7 +234,7 @@ fn known_hash(name: &str, text: &str) -> Result<Hash, ConfigError> {
     })
 }
 
-/// The token that servers without certificates show each other.
+/// Reads the token with which servers authenticate each other without certificates.
 fn read_token(file: &Path) -> Result<Secret, ConfigError> {
     refuse_public("token.file", file)?;
     let text = std::fs::read_to_string(file);

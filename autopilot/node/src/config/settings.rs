@@ -1,4 +1,4 @@
-//! What can stand in the configuration file and on the command line, as it is written there.
+//! Unvalidated settings from the configuration file and the command line.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -16,7 +16,7 @@ use crate::address::{self, GOSSIP_PORT, HTTP_PORT, RAFT_PORT};
 use autopilot_operator::duration::Span;
 use autopilot_operator::settings::AutopilotSettings;
 
-/// How much is logged.
+/// The log verbosity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[cfg_attr(feature = "cli", derive(clap::ValueEnum))]
 #[serde(rename_all = "lowercase")]
@@ -46,7 +46,7 @@ pub struct AgentArgs {
     pub settings: Settings,
 }
 
-/// What can stand in the file and on the command line. Absent means: the other source, else the default.
+/// Settings from the file or the command line. An unset field falls back to the other source, then the default.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[cfg_attr(feature = "cli", derive(clap::Args))]
 #[serde(deny_unknown_fields, default)]
@@ -114,7 +114,7 @@ pub struct Settings {
     pub raft: RaftSection,
 }
 
-/// `[autopilot]`: seeds the replicated configuration when the cluster is formed; later changes go through the API.
+/// `[autopilot]`: seeds the replicated configuration at bootstrap; later changes go through the API.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[cfg_attr(feature = "cli", derive(clap::Args))]
 #[serde(deny_unknown_fields, default)]
@@ -252,7 +252,7 @@ pub(super) fn read_file(path: &Path) -> Result<(Settings, ExtraFile), ConfigErro
     parse_file(path, &text)
 }
 
-/// The same from a value of a program, by way of the text that the file would have.
+/// Parses settings from a value by serializing it to TOML first.
 pub(super) fn read_value(settings: &impl Serialize) -> Result<(Settings, ExtraFile), ConfigError> {
     let wrong = |message| ConfigError::Value { key: "settings", message };
     let text = toml::to_string(settings).map_err(|error| wrong(error.to_string()))?;
@@ -262,7 +262,7 @@ pub(super) fn read_value(settings: &impl Serialize) -> Result<(Settings, ExtraFi
     })
 }
 
-/// Turns the parser's several lines into one that names the file, the line and the key.
+/// Parses the file, condensing a parser error into one line with the file, line number and key.
 fn parse_file(path: &Path, text: &str) -> Result<(Settings, ExtraFile), ConfigError> {
     let read = DeTable::parse(text).and_then(|mut file| {
         let extra = ExtraFile::take_out_of(&mut file)?;
@@ -272,7 +272,7 @@ fn parse_file(path: &Path, text: &str) -> Result<(Settings, ExtraFile), ConfigEr
         let start = error.span().map_or(0, |span| span.start).min(text.len());
         let line = text[..start].matches('\n').count();
         let key = text.lines().nth(line).and_then(|l| l.split_once('=')).map(|(key, _)| key.trim());
-        // Secrets have that character, too.
+        // A quoted secret can contain `=` too; never print it as a key.
         let key = key.filter(|key| !key.contains(['"', '\'']));
         let message = error.message().replace('\n', " ");
         let message = match key {
@@ -304,7 +304,7 @@ fn gossip_addr(text: &str) -> Result<SocketAddr, String> {
     listen(text, GOSSIP_PORT)
 }
 
-/// Reads a text of the file as the flag of the same name is read.
+/// Parses a string from the file with the parser of the matching flag.
 fn as_flag<'de, T, D>(text: D, read: fn(&str) -> Result<T, String>) -> Result<Option<T>, D::Error>
 where
     D: serde::Deserializer<'de>,
@@ -330,7 +330,7 @@ fn gossip_addr_text<'de, D: serde::Deserializer<'de>>(text: D) -> Result<Option<
     as_flag(text, gossip_addr)
 }
 
-/// One text, or a list of them.
+/// Parses a string or a list of strings.
 fn one_or_many<'de, D: serde::Deserializer<'de>>(texts: D) -> Result<Option<Vec<String>>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged, expecting = "expected a list of addresses such as [\"10.0.0.1:8301\"]")]
@@ -371,7 +371,7 @@ fn changes_table<'de, D: serde::Deserializer<'de>>(table: D) -> Result<Option<Ch
     laid_over(AutopilotSettings::default().changes, table).map(Some)
 }
 
-/// A group of settings in which the keys of a table take the place of the defaults.
+/// Overrides the fields of `base` with the keys of a table.
 fn laid_over<'de, T, D>(base: T, table: D) -> Result<T, D::Error>
 where
     T: Serialize + serde::de::DeserializeOwned,
@@ -382,7 +382,7 @@ where
         unreachable!("a group of settings is an object in JSON")
     };
     for (key, value) in serde_json::Map::deserialize(table)? {
-        // What is a text in these groups, or may be absent, is a duration.
+        // In these groups, every string or optional field is a duration.
         let value = match keys.get(&key) {
             Some(Value::String(_) | Value::Null) => {
                 let Span(duration) =

@@ -1,4 +1,4 @@
-//! Everything that one server is told at its start, for the program `autopilot` and for programs that run servers themselves.
+//! The complete startup configuration of a server, for the `autopilot` binary and for embedders.
 
 use raft::storage::DataDirectory;
 use serde::Serialize;
@@ -6,24 +6,24 @@ use serde::Serialize;
 use crate::config::{AgentArgs, AgentConfig, ConfigError, ExtraArgs, ExtraConfig};
 use crate::security::certificates;
 
-/// All settings of a server: an [`AgentConfig`], plus certificates, tokens, limits, gossip keys and the initial policy.
+/// All server settings: an [`AgentConfig`] plus certificates, tokens, limits, gossip keys and the initial policy.
 ///
-/// It is made from flags, from a value with the keys of the configuration file, or from an [`AgentConfig`] alone.
+/// Build it from flags, from a value with the keys of the configuration file, or from an [`AgentConfig`].
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// The part that programs may change; checked again at the start.
+    /// The settings that callers may modify; validated again at startup.
     pub config: AgentConfig,
     pub(crate) extra: ExtraConfig,
-    /// The arguments that it was loaded from, for a reload.
+    /// The original arguments, kept for reloads.
     pub(crate) source: Option<SetupArgs>,
 }
 
 impl Setup {
-    /// As `autopilot agent` with these arguments, among them `--config` with a file. Files of keys and tokens are read, those of
-    /// certificates at the start. `PUT /v1/agent/reload` reads the same arguments and files again.
+    /// Parses the arguments of `autopilot agent`, including `--config`. Key and token files are read now,
+    /// certificates at startup. `PUT /v1/agent/reload` rereads the same arguments and files.
     ///
     /// # Errors
-    /// [`ConfigError::Arguments`], also where they ask for `--help`; and whatever [`AgentConfig::load`] refuses.
+    /// [`ConfigError::Arguments`], including for `--help`, and the validation errors of [`AgentConfig::load`].
     #[cfg(feature = "cli")]
     pub fn from_args<T: Into<std::ffi::OsString> + Clone>(
         args: impl IntoIterator<Item = T>,
@@ -35,7 +35,7 @@ impl Setup {
         SetupArgs::from_arg_matches(&matches)?.load()
     }
 
-    /// What a file with these settings says: a map, or a struct of your own, with the names and values of the file.
+    /// Loads settings from a map or struct with the same keys and values as the configuration file.
     ///
     /// # Errors
     /// As [`Setup::from_args`].
@@ -53,11 +53,11 @@ impl Setup {
         SetupArgs { agent, ..SetupArgs::default() }.load()
     }
 
-    /// Checks tokens and certificates as a start does. Returns `false` if the server's id is not known yet, so that the
-    /// certificate could not be checked against it.
+    /// Runs the startup checks on tokens and certificates. Returns `false` if the certificate could not be checked
+    /// against the server's id because the id is not known yet.
     ///
     /// # Errors
-    /// The first problem.
+    /// The first failed check.
     pub fn check_security(&self) -> Result<bool, ConfigError> {
         let Self { config, extra, .. } = self;
         extra.security.check_server_identity(config.expects_peers())?;
@@ -92,7 +92,7 @@ pub(crate) struct SetupArgs {
 }
 
 impl SetupArgs {
-    /// Reads the file that they name, and lays them over it.
+    /// Reads the configuration file and applies the flags over it.
     pub(crate) fn load(&self) -> Result<Setup, ConfigError> {
         let (config, extra) = AgentConfig::load_with_extra(&self.agent, &self.extra)?;
         Ok(Setup { config, extra, source: Some(self.clone()) })

@@ -1,7 +1,7 @@
-//! The address book: where the servers of this cluster were reached, and when one that is silent is tried next.
+//! The address book: the last known addresses of peers, and the retry schedule for silent ones.
 //!
-//! A function of time and of what gossip shows; the gossip task asks it whom to greet. It outlives what gossip remembers: the places are
-//! kept in a file, and all of them are tried for as long as nobody at all answers.
+//! It depends only on the time and the member list; the gossip task polls it for addresses to greet. Entries outlast
+//! SWIM membership: they are persisted, and all are retried for as long as no peer responds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 use super::member::{Liveness, MemberView};
 use super::places::{PLACES_MAX, Place};
 
-/// Pause after the first try; it doubles each time.
+/// Delay after the first attempt; doubles each time.
 const PAUSE: Duration = Duration::from_millis(500);
-/// The longest pause. A server with a new disk that would form a cluster alone waits a little longer for those who remember it.
+/// Maximum delay. A wiped server that would bootstrap alone waits slightly longer, so former peers can reach it.
 const PAUSE_MAX: Duration = Duration::from_secs(4);
 
-/// When somebody is tried next.
+/// An exponential backoff schedule.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Retry {
     next: Instant,
@@ -27,7 +27,7 @@ impl Retry {
         Self { next: now, pause: PAUSE }
     }
 
-    /// Whether it is time; then the pause begins that follows this try.
+    /// Returns whether an attempt is due, and if so schedules the next.
     pub(super) fn is_due(&mut self, now: Instant) -> bool {
         let due = self.next <= now;
         if due {
@@ -42,29 +42,28 @@ impl Retry {
 struct Entry {
     place: Place,
     alive: bool,
-    /// It was seen to fail. Whoever says then that it left has sent it away: it may come back, with an empty disk and nobody to join.
+    /// Whether it failed. A later leave is then forced: it may return with an empty disk and no join addresses.
     failed: bool,
-    /// When it was last heard, or when this server started.
+    /// When it was last seen alive, or when this server started.
     heard: Instant,
     retry: Retry,
 }
 
-/// See the module.
 #[derive(Debug)]
 pub(super) struct AddressBook {
     own: SocketAddr,
-    /// How long a silent server is remembered while others answer.
+    /// How long a silent peer is kept while others respond.
     forget_after: Duration,
     /// By Raft server id.
     entries: BTreeMap<String, Entry>,
-    /// Who left on purpose, and is not looked for.
+    /// Servers that left gracefully and are not retried.
     left: BTreeSet<String>,
-    /// Members of the Raft configuration that gossip never showed. Their gossip is asked for at their host.
+    /// Raft members never seen in gossip, with a gossip address guessed from their host.
     guesses: BTreeMap<String, (SocketAddr, Retry)>,
 }
 
 impl AddressBook {
-    /// A book with what an earlier life of the server at `own` wrote down.
+    /// Creates a book from the addresses that the server at `own` persisted.
     pub(super) fn new(own: SocketAddr, places: &[Place], forget_after: Duration, now: Instant) -> Self {
         let reachable = places.iter().filter(|place| place.gossip.is_ipv4() == own.is_ipv4());
         let entries = reachable.map(|place| {
@@ -81,12 +80,12 @@ impl AddressBook {
         Self { own, forget_after, entries: entries.collect(), left, guesses }
     }
 
-    /// What is to be kept.
+    /// Returns the addresses to persist.
     pub(super) fn places(&self) -> Vec<Place> {
         self.entries.values().map(|entry| entry.place.clone()).collect()
     }
 
-    /// Takes over what gossip shows now. Returns whether a place changed.
+    /// Applies the current member list. Returns whether the addresses changed.
     pub(super) fn hear(&mut self, now: Instant, members: &[MemberView]) -> bool {
         for entry in self.entries.values_mut() {
             entry.alive = false;
@@ -113,7 +112,7 @@ impl AddressBook {
             };
             let before = self.entries.len();
             if alive {
-                // Who was there before has gone.
+                // Drop any server that had this address before.
                 self.entries.retain(|other, entry| entry.place.gossip != member.gossip || other == id);
             }
             changed |= before != self.entries.len();
@@ -135,8 +134,8 @@ impl AddressBook {
         changed
     }
 
-    /// Takes over whom the Raft configuration names, and where Raft reaches them: their gossip is most likely on the port that this
-    /// server uses too.
+    /// Applies the Raft configuration. Unknown members are assumed to gossip on their Raft host, at the same port as
+    /// this server.
     pub(super) fn follow_raft(&mut self, now: Instant, servers: &[(String, SocketAddr)]) {
         let mut before = std::mem::take(&mut self.guesses);
         for (id, raft) in servers.iter().take(PLACES_MAX) {
@@ -149,12 +148,12 @@ impl AddressBook {
         }
     }
 
-    /// Nobody looks for this server any more. Returns whether its place was known.
+    /// Removes a server and returns whether it had an entry.
     pub(super) fn forget(&mut self, id: &str) -> bool {
         self.entries.remove(id).is_some()
     }
 
-    /// Somebody needs this server: it is tried with the next look, whatever its pause.
+    /// Makes this server due at the next poll, regardless of its backoff.
     pub(super) fn hurry(&mut self, now: Instant, id: &str) {
         let known = self.entries.get_mut(id).filter(|entry| !entry.alive).map(|entry| &mut entry.retry);
         if let Some(retry) = known.or_else(|| self.guesses.get_mut(id).map(|(_, retry)| retry)) {
@@ -162,7 +161,7 @@ impl AddressBook {
         }
     }
 
-    /// Whom to greet now. Who is silent for too long while others answer is forgotten, which changes the places.
+    /// Returns the addresses to greet, and whether entries expired, which happens only while a peer is alive.
     pub(super) fn due(&mut self, now: Instant) -> (Vec<SocketAddr>, bool) {
         let before = self.entries.len();
         if self.entries.values().any(|entry| entry.alive) {
@@ -209,7 +208,7 @@ mod tests {
         (AddressBook::new(at(1, 8301), places, FORGET_AFTER, start), start)
     }
 
-    /// When each is tried during so many seconds, in milliseconds.
+    /// Returns the attempts made within `seconds`, with times in milliseconds.
     fn tries(book: &mut AddressBook, start: Instant, seconds: u64) -> Vec<(u64, SocketAddr)> {
         let looks = (0..=seconds * 2).map(|n| n * 500);
         looks

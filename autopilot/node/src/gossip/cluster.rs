@@ -1,8 +1,8 @@
-//! Which cluster a member is of, and how gossip carries that.
+//! Carries each member's cluster id in gossip.
 //!
-//! It rides in the metadata under a key that nobody can configure, so that servers of earlier versions read it and pass it on. It is taken
-//! out again before anybody sees the profile. A server without an id has an empty disk or data of an earlier version: anybody takes it. One
-//! that does not even say so runs an earlier version.
+//! The id is stored under a reserved metadata key, so that older versions can decode and forward it, and is stripped
+//! before the profile is exposed. A server without an id has an empty disk or data from an older version; any cluster
+//! accepts it. A server without the key runs an older version.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,24 +12,24 @@ use raft::ClusterId;
 
 use super::identity::{IDENTITY_BYTES_MAX, Identity, Profile};
 
-/// The reserved key. The configuration refuses names with a blank.
+/// The reserved metadata key. Configured keys cannot contain spaces.
 const KEY: &str = "cluster id";
-/// What a server says that is of no cluster, or of one without an id.
+/// Advertised by a server with no cluster, or whose cluster has no id.
 const NONE: &str = "none";
-/// Servers of other clusters that are remembered, so that each is spoken of once.
+/// Limit on the servers of other clusters that are tracked to log each only once.
 const STRANGERS_MAX: usize = 64;
 
-/// The cluster of which a member says that it is.
+/// Returns the cluster id that a member advertises.
 pub(super) fn told(identity: &Identity) -> Option<ClusterId> {
     identity.profile.meta.get(KEY).and_then(|text| ClusterId::parse(text))
 }
 
-/// Whether a member says of which cluster it is, or that it is of none.
+/// Returns whether a member advertises a cluster id or `none`.
 pub(super) fn tells(identity: &Identity) -> bool {
     identity.profile.meta.contains_key(KEY)
 }
 
-/// Makes `identity` tell its cluster. A profile that fills its limit stays as it is: then Raft alone keeps the clusters apart.
+/// Adds the cluster id to `identity`. If it does not fit, it is omitted and only Raft keeps clusters apart.
 pub(super) fn tell(identity: &mut Identity, cluster: Option<ClusterId>) {
     let cluster = cluster.map_or_else(|| NONE.to_owned(), |cluster| cluster.to_string());
     identity.profile.meta.insert(KEY.to_owned(), cluster);
@@ -43,19 +43,19 @@ pub(super) fn tell(identity: &mut Identity, cluster: Option<ClusterId>) {
     }
 }
 
-/// Leaves nothing in the metadata but the cluster.
+/// Removes all metadata except the cluster id.
 pub(super) fn keep_only(profile: &mut Profile) {
     profile.meta.retain(|key, _| key == KEY);
 }
 
-/// The profile as its server was told it.
+/// Returns the profile without the cluster id.
 pub(super) fn shown(profile: &Profile) -> Profile {
     let mut profile = profile.clone();
     profile.meta.remove(KEY);
     profile
 }
 
-/// Two clusters that met, and what to do about it; the only place where that is said.
+/// A cluster id mismatch. Its `Display` is the only source of the message and remedy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Apart {
     pub(crate) theirs: ClusterId,
@@ -63,7 +63,7 @@ pub(crate) struct Apart {
 }
 
 impl Apart {
-    /// What to say if these are two clusters. A server that is of none yet belongs to everybody.
+    /// Returns the mismatch, if any. A server without a cluster matches every cluster.
     pub(crate) fn between(own: Option<ClusterId>, theirs: Option<ClusterId>) -> Option<Self> {
         let (theirs, own) = (theirs?, own?);
         (theirs != own).then_some(Self { theirs, own })
@@ -81,13 +81,13 @@ impl fmt::Display for Apart {
     }
 }
 
-/// The servers of other clusters that were heard, and of which clusters they are.
+/// The cluster ids of servers seen from other clusters, by address.
 #[derive(Debug, Default)]
 pub(super) struct Strangers(BTreeMap<SocketAddr, ClusterId>);
 
 impl Strangers {
-    /// Whether this is news of the server that is reached at these addresses. Of more than [`STRANGERS_MAX`] nothing is, so that forged
-    /// datagrams fill neither memory nor log.
+    /// Records a server and returns whether the record changed. Ignores new addresses beyond [`STRANGERS_MAX`], so
+    /// that forged datagrams cannot fill memory or the log.
     pub(super) fn note(&mut self, addresses: [SocketAddr; 2], cluster: ClusterId) -> bool {
         let mut news = false;
         for address in addresses {
@@ -98,7 +98,7 @@ impl Strangers {
         news
     }
 
-    /// It is of this cluster, or of none.
+    /// Removes a server that now belongs to this cluster or to none.
     pub(super) fn forget(&mut self, addresses: &[SocketAddr]) {
         self.0.retain(|address, _| !addresses.contains(address));
     }
@@ -107,7 +107,7 @@ impl Strangers {
         self.0.contains_key(&address)
     }
 
-    /// This server is of another cluster than before.
+    /// Called when this server's cluster id changes.
     pub(super) fn clear(&mut self) {
         self.0.clear();
     }

@@ -1,4 +1,4 @@
-//! The gossip task: owns the socket and the clock, and brings both to what gossip knows.
+//! The gossip task, which owns the socket and the clock and drives the gossip core.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -16,21 +16,21 @@ use super::swim::{GREET_INTERVAL, Gossip, Request};
 
 const REFUSED: &str = "autopilot_gossip_refused";
 
-/// Rounds of gossip at leaving, so that one lost datagram does not turn a leave into a failure.
+/// Gossip rounds when leaving, so that one lost datagram does not turn a leave into a failure.
 const LEAVE_ROUNDS: u32 = 3;
 
-/// Pause between two warnings about datagrams that are refused.
+/// Minimum interval between warnings about rejected datagrams.
 const REFUSED_PAUSE: Duration = Duration::from_secs(60);
 
 pub(super) struct Driver {
     socket: UdpSocket,
     keyring: watch::Receiver<Keyring>,
     gossip: Gossip,
-    /// When the log last said that a datagram was refused.
+    /// When a rejected datagram was last logged.
     refused: Option<Instant>,
-    /// The counter of each reason to refuse a datagram, by its code.
+    /// Counters of rejected datagrams, by reason code.
     counters: Vec<(&'static str, metrics::Counter)>,
-    /// Writes the places down.
+    /// The task that persists peer addresses.
     keeper: Option<JoinHandle<()>>,
 }
 
@@ -42,7 +42,7 @@ impl Driver {
         Self { socket, keyring, gossip, refused: None, counters, keeper: None }
     }
 
-    /// Writes the places into this file from now on, until the task has ended.
+    /// Persists peer addresses to this file until the task exits.
     pub(super) fn keep_places(&mut self, file: PathBuf) {
         self.keeper = Some(tokio::spawn(places::keep(file, self.gossip.follow_places())));
     }
@@ -84,14 +84,14 @@ impl Driver {
                         return;
                     }
                     Some(request) => self.gossip.handle(Instant::now(), request),
-                    // Every handle is gone: nobody can ask or look any more.
+                    // All handles were dropped.
                     None => return,
                 },
             }
         }
     }
 
-    /// Counts a datagram that is not heard, and says so now and then: a server may have the wrong keys.
+    /// Counts a rejected datagram and logs a rate-limited warning: a peer may have the wrong keys.
     fn refuse(&mut self, from: SocketAddr, refused: Refused) {
         self.counters
             .iter()
@@ -122,7 +122,7 @@ impl Driver {
         while let Some((to, datagram)) = self.gossip.next_datagram() {
             let mut random = [0; RANDOM_BYTES];
             if SystemRandom::new().fill(&mut random).is_err() {
-                // Never seen; with the same bytes twice two datagrams would tell what is inside.
+                // Never observed. Reusing the salt would expose the plaintext of both datagrams.
                 tracing::warn!("the system has no random bytes: a gossip datagram is not sent");
                 continue;
             }

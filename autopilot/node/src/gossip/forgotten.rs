@@ -1,15 +1,15 @@
-//! Members that somebody has had forgotten.
+//! Marks members to be pruned from the member list.
 //!
-//! That rides in the metadata, as the cluster does, so that servers of earlier versions read it and pass it on. To them such a member is
-//! one that left.
+//! Like the cluster id, the mark is stored in the metadata so that older versions can decode and forward it. They
+//! show such a member as left.
 
 use super::cluster;
 use super::identity::{IDENTITY_BYTES_MAX, Identity, Profile};
 
-/// The reserved key. The configuration refuses names with a blank.
+/// The reserved metadata key. Configured keys cannot contain spaces.
 const KEY: &str = "is forgotten";
 
-/// Makes `identity` say that nobody has to remember it. What else it said of itself makes room for that.
+/// Marks `identity` as forgotten, dropping its user metadata to make the mark fit.
 pub(super) fn forget(identity: &mut Identity) {
     let before = identity.profile.meta.clone();
     cluster::keep_only(&mut identity.profile);
@@ -24,7 +24,7 @@ pub(super) fn is_forgotten(identity: &Identity) -> bool {
     identity.left && identity.profile.meta.contains_key(KEY)
 }
 
-/// The profile without that.
+/// Returns the profile without the mark.
 pub(super) fn shown(mut profile: Profile) -> Profile {
     profile.meta.remove(KEY);
     profile

@@ -1,5 +1,5 @@
-//! Whom this server greets: members that it knows only by what others tell of them. They may not know it yet, and their answers name
-//! further members. So a newcomer is with everybody within a few rounds, however many there are and whichever of them it joined.
+//! Schedules announcements to members known only indirectly. They may not know this server yet, and their responses
+//! list more members, so a new server converges in a few rounds regardless of cluster size or join target.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -8,33 +8,33 @@ use std::time::{Duration, Instant};
 use super::book::Retry;
 use super::identity::Identity;
 
-/// Greetings at one time. Their answers arrive together and have to find room.
+/// Limit on announcements per round. The responses arrive together and must fit the buffer.
 const AT_ONCE_MAX: usize = 64;
-/// The one that came later greets; the other one does so only after this long.
+/// The newer server announces immediately; the older one waits this long.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Members that are remembered. Who is forgotten is greeted once more.
+/// Limit on tracked members. An untracked member is greeted again.
 const HEARD_MAX: usize = 4096;
 
 #[derive(Debug)]
 struct Acquaintance {
     life: u64,
-    /// When it is greeted. `None` once a datagram came from it, for then it knows this server.
+    /// When to greet it. `None` once it has sent a datagram, which shows that it knows this server.
     retry: Option<Retry>,
 }
 
-/// See the module.
+/// The greeting state of each member.
 #[derive(Debug, Default)]
 pub(super) struct Greetings(BTreeMap<SocketAddr, Acquaintance>);
 
 impl Greetings {
-    /// A member has spoken to this server.
+    /// Records a datagram from a member.
     pub(super) fn hear(&mut self, from: &Identity) {
         if self.0.len() < HEARD_MAX || self.0.contains_key(&from.address) {
             self.0.insert(from.address, Acquaintance { life: from.life, retry: None });
         }
     }
 
-    /// Whom to greet now, of all who are members now.
+    /// Returns those of the current `members` that are due a greeting.
     pub(super) fn due<'a>(
         &mut self,
         now: Instant,

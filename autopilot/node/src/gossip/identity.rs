@@ -1,8 +1,8 @@
-//! Who a member is, as gossip carries it, and the bytes of the datagrams.
+//! Member identities and the gossip wire format.
 //!
-//! One member's metadata travels inside its identity. A datagram names its receiver, and others that it only talks
-//! *to*, in a short form (address, life and version), so that a full identity appears once as the sender and once for
-//! each update. Every length is checked before anything is copied; a datagram is at most [`DATAGRAM_BYTES_MAX`].
+//! A member's metadata is part of its identity. Recipients and probe targets are encoded in a short form (address,
+//! generation and version), so a full identity appears only for the sender and for each update. Every length is
+//! checked before copying; a datagram is at most [`DATAGRAM_BYTES_MAX`].
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -11,67 +11,67 @@ use bytes::{Buf, BufMut};
 use foca::{Codec, Header, Member, Message, State};
 use thiserror::Error;
 
-/// The largest datagram, in bytes: passes any common network without being split.
+/// Maximum datagram size in bytes; avoids fragmentation on common networks.
 pub const DATAGRAM_BYTES_MAX: usize = 1400;
-/// The largest identity, in bytes: a sender and one update fit into a datagram.
+/// Maximum identity size in bytes, so that a sender and one update fit into a datagram.
 pub const IDENTITY_BYTES_MAX: usize = 600;
 
-/// What a member tells the others about itself.
+/// The attributes that a member advertises.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Profile {
     /// The Raft server id.
     pub id: String,
-    /// The name shown to people.
+    /// The display name.
     pub name: String,
     /// The datacenter; members of different ones ignore each other.
     pub datacenter: String,
-    /// The program's version.
+    /// The software version.
     pub version: String,
     /// The failure domain; empty when there is none.
     pub zone: String,
-    /// Never votes.
+    /// Whether it is a permanent non-voter.
     pub read_replica: bool,
-    /// How many servers it expects to form a cluster with; 0: it only joins.
+    /// The number of servers it expects at bootstrap; 0 if it only joins.
     pub expect: u32,
-    /// It is or was part of a formed cluster.
+    /// Whether it is or was in a bootstrapped cluster.
     pub bootstrapped: bool,
-    /// Where Raft listens.
+    /// The Raft address.
     pub raft: Option<SocketAddr>,
-    /// Where HTTP listens.
+    /// The HTTP address.
     pub http: Option<SocketAddr>,
-    /// Free metadata.
+    /// User-defined metadata.
     pub meta: BTreeMap<String, String>,
 }
 
-/// One version of what one member says about itself. Equal when address, life and version are; the rest rides along.
+/// A versioned record of one member. Equality compares only `address`, `life` and `version`.
 #[derive(Clone, Debug)]
 pub struct Identity {
-    /// Where its gossip listens.
+    /// The gossip address.
     pub address: SocketAddr,
-    /// The number of this start: it grows with each, and stays the same for as long as the process runs.
+    /// The generation: increases at each start and is constant while the process runs.
     pub life: u64,
-    /// Grows within a life with each change, and each time that this member learns that it was declared down. Of two
-    /// identities of the same address the later life is right, and within one life the higher version.
+    /// Increases within a generation on each change, and when the member learns that it was declared down. For one
+    /// address, the higher generation wins, then the higher version.
     pub version: u32,
-    /// It went on purpose.
+    /// Whether the member left.
     pub left: bool,
-    /// What it says about itself; empty in the short form.
+    /// The advertised profile; empty in the short form.
     pub profile: Profile,
 }
 
 impl Identity {
-    /// The short form: enough to send to it.
+    /// Returns the short form, enough to address a member.
     #[must_use]
     pub fn at(address: SocketAddr, life: u64, version: u32) -> Self {
         Self { address, life, version, left: false, profile: Profile::default() }
     }
 
-    /// What orders the identities of one member: the higher one is right.
+    /// Returns the ordering key for one member's identities; the higher wins.
     pub(super) const fn age(&self) -> (u64, u32) {
         (self.life, self.version)
     }
 
-    /// The next version of it, in the same life.
+    /// Returns the next version in the same generation.
     pub(super) fn changed(&self, change: impl FnOnce(&mut Self)) -> Self {
         let mut changed = self.clone();
         changed.version = self.version.saturating_add(1);
@@ -79,7 +79,7 @@ impl Identity {
         changed
     }
 
-    /// How many bytes it takes in a datagram.
+    /// Returns the encoded size in bytes.
     #[must_use]
     pub fn size(&self) -> usize {
         let mut bytes = Vec::new();
@@ -100,8 +100,8 @@ impl foca::Identity for Identity {
     type Addr = SocketAddr;
 
     fn renew(&self) -> Option<Self> {
-        // Two more than before: a forced leave speaks for this member with one more. It was declared down and lives:
-        // that is no new life.
+        // Add two, because a forced leave adds one on this member's behalf. The process did not restart, so the
+        // generation stays.
         let version = self.version.saturating_add(2);
         Some(Self { version, left: false, ..self.clone() })
     }
@@ -118,29 +118,29 @@ impl foca::Identity for Identity {
 /// Why a datagram was dropped. Nothing was changed.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub(super) enum DatagramError {
-    /// It ends too early.
+    /// The datagram is truncated.
     #[error("the datagram ends in the middle of a field")]
     Short,
-    /// Something this version does not know.
+    /// A value is unknown to this version.
     #[error("unknown {what} {value}")]
     Unknown {
-        /// Which field.
+        /// The field name.
         what: &'static str,
         /// Its value.
         value: u8,
     },
-    /// Text that is not UTF-8, or with control characters.
+    /// Text is not UTF-8 or has control characters.
     #[error("text in the datagram is not printable UTF-8")]
     Text,
-    /// An identity above its limit.
+    /// An identity exceeds the size limit.
     #[error("an identity is larger than {IDENTITY_BYTES_MAX} bytes")]
     TooLarge,
-    /// No room left in this datagram; the rest goes into the next one.
+    /// The datagram is full; the rest goes into the next one.
     #[error("the datagram is full")]
     Full,
 }
 
-/// Reads and writes datagrams.
+/// Encodes and decodes datagrams.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct DatagramCodec;
 
@@ -197,7 +197,7 @@ impl Codec<Identity> for DatagramCodec {
     }
 }
 
-/// All or nothing: a half-written member must not stay in the buffer.
+/// Writes all bytes or none: a partial member must not stay in the buffer.
 fn put_all(bytes: &[u8], mut buf: impl BufMut) -> Result<(), DatagramError> {
     if buf.remaining_mut() < bytes.len() {
         return Err(DatagramError::Full);
@@ -466,7 +466,7 @@ mod tests {
         }
     }
 
-    /// Anybody can send them.
+    /// Datagrams are untrusted input.
     #[test]
     fn any_datagram_is_read_or_refused_and_what_is_read_survives() {
         let mut seeds: Vec<Vec<u8>> = Vec::new();

@@ -1,4 +1,4 @@
-//! One server as gossip shows it.
+//! Gossip's view of a server.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -6,31 +6,31 @@ use std::time::Instant;
 
 use super::identity::Profile;
 
-/// What gossip knows about a member's life.
+/// A member's status according to gossip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Liveness {
-    /// It answers.
+    /// The member responds.
     Alive,
-    /// It went on purpose, or was sent away.
+    /// The member left gracefully or was forced to leave.
     Left,
-    /// It stopped answering.
+    /// The member stopped responding.
     Failed,
 }
 
-/// One member.
+/// A snapshot of one member.
 #[derive(Clone, Debug)]
 pub struct MemberView {
-    /// Where its gossip listens.
+    /// The gossip address.
     pub gossip: SocketAddr,
-    /// The number of its present life: it grows with each start of the server and stays the same for as long as it runs.
+    /// The generation: increases at each start of the server and is constant while it runs.
     pub life: u64,
-    /// Whether it lives.
+    /// The current status.
     pub liveness: Liveness,
-    /// When this server noticed the present liveness.
+    /// When this server first observed the current status.
     pub since: Instant,
-    /// What it says about itself.
+    /// The advertised profile.
     pub profile: Profile,
 }
 
-/// All members by name then id, this server included.
+/// All members, including this server, sorted by name and then id.
 pub type MemberList = Arc<[MemberView]>;

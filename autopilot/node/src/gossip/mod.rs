@@ -1,9 +1,9 @@
-//! Who is there: gossip over UDP behind a small handle.
+//! Membership and failure detection by gossip over UDP.
 //!
-//! One task owns the socket and the clock. What it drives holds the SWIM state machine ([foca]); it publishes what it knows as a list
-//! in a watch channel, and takes requests through a bounded queue. A member is known by its Raft server id; of several lives of
-//! one id the latest counts. [foca] knows up and down only; whether a member failed or left on purpose rides in its
-//! identity.
+//! One task owns the socket and the clock and drives the SWIM state machine ([foca]). It publishes the member list on
+//! a watch channel and takes requests from a bounded queue. Members are keyed by Raft server id; the latest
+//! generation (`life`) of an id wins. [foca] only tracks up and down, so a member's identity records whether it
+//! failed or left gracefully.
 
 mod book;
 mod cluster;
@@ -37,27 +37,27 @@ use swim::{Gossip, Published, Request};
 
 use autopilot_operator::clock::unix_ms;
 
-/// Requests that may wait for the gossip task.
+/// Capacity of the gossip task's request queue.
 const REQUESTS_MAX: usize = 64;
-/// Pause before names to join are resolved again; it doubles each time.
+/// Initial delay before join addresses are resolved again; doubles each time.
 const RESOLVE_PAUSE: Duration = Duration::from_secs(1);
-/// The longest such pause.
+/// Upper bound of that delay.
 const RESOLVE_PAUSE_MAX: Duration = Duration::from_secs(60);
-/// How long a join waits for the other side to answer.
+/// How long a join waits for a response.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why gossip did not start. Nothing was changed.
+/// An error starting gossip. Nothing was changed.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum GossipError {
-    /// The port cannot be opened.
+    /// The port cannot be bound.
     #[error(
         "cannot open the gossip port {address} (UDP): {cause}; stop the other process or choose another gossip_addr"
     )]
     Bind {
-        /// The address.
+        /// The bind address.
         address: SocketAddr,
-        /// What the system said. Part of the text, so not a source that would repeat it.
+        /// The I/O error. Included in the message, so not exposed as a source.
         cause: std::io::Error,
     },
     /// The identity does not fit into a datagram.
@@ -65,20 +65,20 @@ pub enum GossipError {
         "node_id, node_name, zone, datacenter and meta together take {size} bytes, the limit is {IDENTITY_BYTES_MAX}; shorten them"
     )]
     TooLarge {
-        /// Their size in a datagram.
+        /// The encoded size in bytes.
         size: usize,
     },
-    /// The number of this life cannot be kept.
+    /// The generation number cannot be persisted.
     #[error("cannot write {path}: {cause}")]
     Life {
-        /// The file.
+        /// The generation file.
         path: String,
-        /// What the system said. Part of the text, so not a source that would repeat it.
+        /// The I/O error. Included in the message, so not exposed as a source.
         cause: std::io::Error,
     },
 }
 
-/// Why a join failed. A retry is safe.
+/// An error joining a cluster. Retrying is safe.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum JoinError {
@@ -87,32 +87,32 @@ pub enum JoinError {
     Unresolvable {
         /// The address as given.
         address: String,
-        /// What the resolver said.
+        /// The resolver's error.
         reason: String,
     },
-    /// It is this server's own address.
+    /// The target is this server's own address.
     #[error("{address} is this server's own gossip address; name another server")]
     Own {
-        /// The address.
+        /// The resolved address.
         address: SocketAddr,
     },
-    /// Nobody answers there.
+    /// No server responded in time.
     #[error("no server answered at {address} within {} s; check that it is the gossip address (UDP) of a running server of the same application in datacenter {datacenter}, with the same gossip keys", JOIN_TIMEOUT.as_secs())]
     NoAnswer {
-        /// The address.
+        /// The target address.
         address: SocketAddr,
         /// The datacenter of this server.
         datacenter: String,
     },
-    /// Another cluster's server answers there. A retry fails as long as both keep their data.
+    /// The target belongs to another cluster. Retries fail while both servers keep their data.
     #[error("{}", Apart { theirs: *.theirs, own: *.own })]
     OtherCluster {
-        /// Its cluster.
+        /// The target's cluster.
         theirs: ClusterId,
         /// The cluster of this server.
         own: ClusterId,
     },
-    /// Too many requests wait.
+    /// The request queue is full.
     #[error("too many requests are waiting; retry after a pause")]
     Overloaded,
     /// Gossip has stopped.
@@ -125,7 +125,7 @@ pub enum JoinError {
 pub struct Members {
     requests: mpsc::Sender<Request>,
     published: Published,
-    /// Whom it is to join; `None` while no name has an address yet.
+    /// The resolved join addresses; `None` until a name resolves.
     joins: watch::Receiver<Option<Vec<SocketAddr>>>,
     keyring: watch::Sender<Keyring>,
     address: SocketAddr,
@@ -133,7 +133,7 @@ pub struct Members {
     datacenter: Arc<str>,
 }
 
-/// A bound socket that is not gossiping yet: its port may go into the profile.
+/// A bound socket that is not gossiping yet, so its port can go into the profile.
 #[derive(Debug)]
 pub struct GossipSocket {
     socket: UdpSocket,
@@ -141,7 +141,7 @@ pub struct GossipSocket {
     keyring: Keyring,
 }
 
-/// Returns a new random gossip key in base64; `None` if the system has no randomness.
+/// Returns a new random gossip key in base64, or `None` if the system RNG fails.
 #[must_use]
 pub fn generate_key() -> Option<String> {
     let random = ring::rand::generate(&ring::rand::SystemRandom::new()).ok()?;
@@ -149,7 +149,7 @@ pub fn generate_key() -> Option<String> {
 }
 
 impl GossipSocket {
-    /// Opens the port.
+    /// Binds the UDP port.
     ///
     /// # Errors
     /// [`GossipError::Bind`].
@@ -163,34 +163,34 @@ impl GossipSocket {
         Ok(Self { socket, advertised, keyring: Keyring::default() })
     }
 
-    /// The same under these keys.
+    /// Sets the encryption keys.
     pub(crate) fn with_keyring(self, keyring: Keyring) -> Self {
         Self { keyring, ..self }
     }
 
-    /// What the others are told.
+    /// Returns the advertised address.
     #[must_use]
     pub const fn address(&self) -> SocketAddr {
         self.advertised
     }
 }
 
-/// What a server knows from its earlier lives.
+/// State persisted by this server's previous runs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Past<'a> {
-    /// The cluster that its Raft state is of.
+    /// The cluster that its Raft state belongs to.
     pub(crate) cluster: Option<ClusterId>,
-    /// Keeps the number of the last life.
+    /// Stores the last generation number.
     pub(crate) life_file: &'a Path,
-    /// Keeps where the others were reached.
+    /// Stores the peers' last known addresses.
     pub(crate) places_file: Option<&'a Path>,
 }
 
 impl Members {
-    /// Starts gossiping. `life_file` keeps the number of the last life, so that a clock set back does not make
-    /// this server look older than its previous life. The task ends with [`Members::leave`] or [`Members::stop`].
+    /// Starts gossiping. `life_file` stores the last generation number, so that the generation increases even if the
+    /// clock is set back. The task runs until [`Members::leave`] or [`Members::stop`].
     ///
-    /// Names to join that cannot be resolved are tried again: a server that is a member already must come up without them.
+    /// Unresolvable names in `join` are retried, because an existing member must be able to start without them.
     ///
     /// # Errors
     /// See [`GossipError`].
@@ -203,7 +203,7 @@ impl Members {
         Self::start_again(socket, profile, join, Past { cluster: None, life_file, places_file: None }).await
     }
 
-    /// The same for a server that was part of a cluster before.
+    /// Like [`Members::start`], with the state of previous runs.
     ///
     /// # Errors
     /// See [`GossipError`].
@@ -239,58 +239,58 @@ impl Members {
         Ok(Self { requests, published, joins, keyring, address, id, datacenter })
     }
 
-    /// Everyone known now, this server included.
+    /// Returns all known members, including this server.
     #[must_use]
     pub fn list(&self) -> MemberList {
         Arc::clone(&self.published.list.borrow())
     }
 
-    /// Follows the list.
+    /// Subscribes to the member list.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<MemberList> {
         self.published.list.clone()
     }
 
-    /// The member with this Raft server id.
+    /// Returns the member with this Raft server id.
     #[must_use]
     pub fn member(&self, id: &str) -> Option<MemberView> {
         self.published.list.borrow().iter().find(|member| member.profile.id == id).cloned()
     }
 
-    /// The cluster of which the member with this Raft server id says that it is.
+    /// Returns the cluster id advertised by the member with this Raft server id.
     #[must_use]
     pub fn cluster_of(&self, id: &str) -> Option<ClusterId> {
         self.published.clusters.borrow().get(id).copied().flatten()
     }
 
-    /// Whether the server with this Raft server id runs an earlier version, which cannot read every command of this one; `None` where
-    /// gossip does not show it.
+    /// Returns whether this Raft server runs an older version, which cannot decode all current commands, or `None` if
+    /// it is not in the member list.
     pub(crate) fn runs_earlier_version(&self, id: &str) -> Option<bool> {
         self.member(id).map(|_| !self.published.clusters.borrow().contains_key(id))
     }
 
-    /// Where HTTP was reached of the server that Raft knows by this id at this address, also if gossip does not show it now.
+    /// Returns the last known HTTP address for this Raft id and address, even if gossip no longer lists the server.
     pub(crate) fn http_once_of(&self, id: &str, raft: &str) -> Option<SocketAddr> {
         self.place(id).filter(|place| place.raft.is_some_and(|address| address.to_string() == raft))?.http
     }
 
-    /// Where the server with this Raft server id was reached, now or in an earlier life of this one.
+    /// Returns the last known addresses of this Raft server, possibly from a previous run.
     pub(crate) fn place(&self, id: &str) -> Option<Place> {
         self.published.places.borrow().iter().find(|place| place.id == id).cloned()
     }
 
-    /// Who seems to live elsewhere under the id of this server.
+    /// Watches for another live member with this server's id.
     pub(crate) fn twin(&self) -> watch::Receiver<Option<MemberView>> {
         self.published.twin.clone()
     }
 
-    /// The name of the server with this Raft server id, also of one that has been silent since before this one started.
+    /// Returns the name of this Raft server, even if it has been unreachable since this server started.
     pub(crate) fn name(&self, id: &str) -> Option<String> {
         let member = self.member(id).map(|member| member.profile.name);
         member.or_else(|| Some(self.place(id)?.name))
     }
 
-    /// Whether one of those to join is there, or nobody is to be joined.
+    /// Returns whether a join target is alive, or there are no targets.
     #[must_use]
     pub fn is_joined(&self) -> bool {
         let joins = self.joins.borrow();
@@ -302,21 +302,21 @@ impl Members {
         })
     }
 
-    /// The id of this server.
+    /// Returns this server's id.
     #[must_use]
     pub fn own_id(&self) -> &str {
         &self.id
     }
 
-    /// Where this server's gossip is reached.
+    /// Returns the advertised gossip address.
     #[must_use]
     pub const fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Joins the cluster of which the server at `address` (`host:port`) is a member; returns once it answered.
+    /// Joins the cluster of the server at `address` (`host:port`) and returns once that server responds.
     ///
-    /// Cancel safe: a join given up may still succeed.
+    /// Cancel safe: a cancelled join may still succeed.
     ///
     /// # Errors
     /// See [`JoinError`].
@@ -335,7 +335,7 @@ impl Members {
         let refused = async {
             match refusal.await {
                 Ok(apart) => apart,
-                // It is not told: the list will show what comes of it.
+                // No refusal will arrive; the member list shows the outcome.
                 Err(_) => std::future::pending().await,
             }
         };
@@ -350,21 +350,21 @@ impl Members {
         JoinError::NoAnswer { address, datacenter: self.datacenter.as_ref().to_owned() }
     }
 
-    /// Tells the others that this server is part of a formed cluster.
+    /// Advertises that this server belongs to a bootstrapped cluster.
     pub fn set_bootstrapped(&self) {
-        // A lost request only delays the flag: the caller repeats it while the list does not show it.
+        // A lost request only delays the flag: the caller retries until the list shows it.
         let _ = self.request(Request::Bootstrapped);
     }
 
-    /// Tells gossip what Raft knows: of which cluster this server is, and who the members are.
+    /// Passes this server's cluster id and the Raft membership to gossip.
     pub(crate) async fn follow_raft(&self, cluster: Option<ClusterId>, servers: Vec<(String, SocketAddr)>) {
-        // An error means that gossip has ended.
+        // An error means that gossip has stopped.
         let _ = self.requests.send(Request::FollowRaft { cluster, servers }).await;
     }
 
-    /// Looks for the gossip of a server that is needed, whose answer tells where its HTTP is.
+    /// Probes a server early to learn its HTTP address from the response.
     pub(crate) fn find(&self, id: &str) {
-        // Whoever needs it asks again.
+        // The caller retries if the request is lost.
         let _ = self.request(Request::Find(id.to_owned()));
     }
 
@@ -372,33 +372,33 @@ impl Members {
         self.keyring.borrow().clone()
     }
 
-    /// Seals and opens with these keys from now on. Tells whether they are others than before.
+    /// Replaces the encryption keys and returns whether they changed.
     pub(crate) fn set_keyring(&self, keyring: Keyring) -> bool {
         let changed = *self.keyring.borrow() != keyring;
         self.keyring.send_replace(keyring);
         changed
     }
 
-    /// Declares that a member is gone for good: it is shown as left, everywhere. It is back when it says so itself.
+    /// Marks a failed member as left on all servers. It rejoins if it announces itself again.
     ///
-    /// Returns whether there is such a member that does not live and has not left.
+    /// Returns whether the member exists and had failed.
     pub fn force_leave(&self, id: &str) -> bool {
         let failed = self.member(id).is_some_and(|member| member.liveness == Liveness::Failed);
         failed && self.send_away(id, false)
     }
 
-    /// The same for one that has left, too. With `forget` nobody shows it any more, as soon as Raft does not name it.
+    /// Marks any member that is down as left. With `forget`, all servers prune it once Raft has removed it.
     pub(crate) fn send_away(&self, id: &str, forget: bool) -> bool {
         let gone = self.member(id).is_some_and(|member| member.liveness != Liveness::Alive);
         gone && self.request(Request::ForceLeave { id: id.to_owned(), forget }).is_ok()
     }
 
-    /// Tells the others that this server goes on purpose, and stops gossiping.
+    /// Announces a graceful leave and stops gossiping.
     pub async fn leave(&self) {
         self.end(true).await;
     }
 
-    /// Stops gossiping without a word, as a crash does; the others will see this server fail.
+    /// Stops gossiping silently, like a crash; peers will mark this server as failed.
     pub async fn stop(&self) {
         self.end(false).await;
     }
@@ -418,7 +418,7 @@ impl Members {
     }
 }
 
-/// The names of those to join, which may be unknown for a while, and other addresses later.
+/// The names to join, which may not resolve at first and may change address later.
 struct Joins {
     names: Vec<String>,
     own: SocketAddr,
@@ -427,7 +427,7 @@ struct Joins {
 }
 
 impl Joins {
-    /// Tells the gossip task the addresses, again and again for as long as nobody is there, with growing pauses.
+    /// Sends the resolved addresses to the gossip task, repeating with backoff while no peer is alive.
     async fn keep_resolved(mut self, requests: mpsc::WeakSender<Request>) {
         let mut pause = RESOLVE_PAUSE;
         while !self.names.is_empty() {
@@ -435,7 +435,7 @@ impl Joins {
             if all || !targets.is_empty() {
                 self.found.send_replace(Some(targets.clone()));
             }
-            // An error means that gossip has ended.
+            // An error means that gossip has stopped.
             let Some(requests) = requests.upgrade() else { return };
             if requests.send(Request::Join(targets)).await.is_err() {
                 return;
@@ -443,7 +443,7 @@ impl Joins {
             drop(requests);
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(RESOLVE_PAUSE_MAX);
-            // Who is known tells of all others, and where they move.
+            // Any live peer reports the other members and their address changes.
             let own = self.own;
             let alone = |list: &MemberList| {
                 list.iter().all(|member| member.gossip == own || member.liveness != Liveness::Alive)
@@ -454,7 +454,7 @@ impl Joins {
         }
     }
 
-    /// The addresses that are found, and whether each name has one.
+    /// Returns the resolved addresses and whether every name resolved.
     async fn resolve(&self) -> (Vec<SocketAddr>, bool) {
         let mut targets = Vec::new();
         let mut resolved = true;
@@ -472,7 +472,7 @@ impl Joins {
     }
 }
 
-/// The addresses of a name, at least one; of those only the ones that a socket at `own` can reach.
+/// Resolves a name to at least one address, keeping only those in the address family of `own`.
 async fn resolve(address: &str, own: SocketAddr) -> Result<Vec<SocketAddr>, String> {
     let mut found: Vec<SocketAddr> =
         tokio::net::lookup_host(address).await.map_err(|error| error.to_string())?.collect();
@@ -487,7 +487,7 @@ async fn resolve(address: &str, own: SocketAddr) -> Result<Vec<SocketAddr>, Stri
     Ok(found)
 }
 
-/// Higher than in every earlier life, also when the clock was set back.
+/// Persists and returns a generation above all earlier ones, even if the clock was set back.
 fn next_life(file: &Path) -> Result<u64, GossipError> {
     let before = std::fs::read_to_string(file).ok().and_then(|text| text.trim().parse::<u64>().ok());
     let life = before.map_or(0, |number| number.saturating_add(1)).max(unix_ms());
@@ -496,7 +496,7 @@ fn next_life(file: &Path) -> Result<u64, GossipError> {
         std::fs::write(&temporary, format!("{life}\n")).and_then(|()| std::fs::rename(&temporary, file));
     match written {
         Ok(()) => Ok(life),
-        // Keys can only be deleted on a server that runs, and the clock gives the next life a higher number, too.
+        // Deleting keys needs a running server, and the clock still raises the next generation.
         Err(error) if error.kind() == std::io::ErrorKind::StorageFull => {
             tracing::warn!(path = %file.display(), %error, "the disk is full: starting all the same");
             Ok(life)

@@ -1,5 +1,5 @@
-//! The places where other servers were reached, in a small file beside Raft's: after a power cut they find each other by it, whoever
-//! joined whom.
+//! Persists peer addresses in a small file next to the Raft data, so that servers find each other after a power
+//! failure regardless of their join settings.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -10,13 +10,13 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-/// Places that are kept. A few are enough to find all others.
+/// Limit on stored peers. A few suffice to discover the rest.
 pub(super) const PLACES_MAX: usize = 128;
-/// The largest file that is read, in bytes.
+/// Maximum file size to read, in bytes.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 const FORMAT: u32 = 1;
 
-/// Where one server was reached.
+/// The last known addresses of a server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct Place {
@@ -30,7 +30,7 @@ pub(crate) struct Place {
     pub(crate) http: Option<SocketAddr>,
 }
 
-/// What is in the file.
+/// The file format.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Places<T> {
@@ -38,7 +38,7 @@ struct Places<T> {
     servers: T,
 }
 
-/// Reads the file. One that cannot be used is as good as none: the servers to join are tried as well.
+/// Reads the file. An unusable file counts as empty, since the join addresses are tried as well.
 pub(super) fn load(path: &Path) -> Vec<Place> {
     match read(path) {
         Ok(places) => places,
@@ -64,7 +64,7 @@ fn read(path: &Path) -> io::Result<Vec<Place>> {
     Ok(servers)
 }
 
-/// All or nothing, also when the power fails.
+/// Replaces the file atomically, even across a power failure.
 fn write(path: &Path, places: &[Place]) -> io::Result<()> {
     let mut bytes = serde_json::to_vec_pretty(&Places { format: FORMAT, servers: places })?;
     bytes.push(b'\n');
@@ -76,7 +76,7 @@ fn write(path: &Path, places: &[Place]) -> io::Result<()> {
     path.parent().map_or(Ok(()), |directory| File::open(directory)?.sync_all())
 }
 
-/// Writes each change, until nobody can make one any more. What comes while the disk is busy is written at once.
+/// Persists each change until the sender is dropped. Changes made during a write are coalesced.
 pub(super) async fn keep(path: PathBuf, mut places: watch::Receiver<Arc<[Place]>>) {
     while places.changed().await.is_ok() {
         let now = Arc::clone(&places.borrow_and_update());

@@ -1,12 +1,12 @@
-//! Gossip under shared keys: a datagram is sealed before it leaves, and opened before anything else reads it.
+//! Gossip encryption with shared keys. Datagrams are encrypted before sending and decrypted before parsing.
 //!
-//! What is sealed begins with a byte that says so and [`RANDOM_BYTES`] random bytes. The rest can neither be read nor changed without the
-//! key. Each datagram has a key of its own, derived from the shared one and the random bytes, so that the servers need not agree on nonces,
-//! however many send for however long.
+//! An encrypted datagram starts with a marker byte and a salt of [`RANDOM_BYTES`] random bytes; the rest is encrypted
+//! and authenticated. Each datagram's key is derived from the shared key and the salt, so servers need not coordinate
+//! nonces, however many datagrams they send.
 //!
-//! Not here: a datagram that somebody recorded can be sent again. It carries what was true once, and members keep the later life and
-//! version of each other, so it makes nobody leave or fail. It can make one seem alive for some seconds more, or again once it was
-//! forgotten. Raft hears its members by itself.
+//! There is no replay protection. Members keep the highest generation and version of each peer, so a replay cannot
+//! make one leave or fail. It can make one appear alive a few seconds longer, or reappear after it was pruned. Raft
+//! tracks contact with its members independently.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -20,18 +20,18 @@ use thiserror::Error;
 
 use super::identity::DATAGRAM_BYTES_MAX;
 
-/// A key, in bytes.
+/// Key length in bytes.
 const KEY_BYTES: usize = 32;
-/// As many as XChaCha20 has: random ones do not repeat.
+/// Salt length: that of an XChaCha20 nonce, so random values do not collide.
 pub(super) const RANDOM_BYTES: usize = 24;
-/// What proves that nobody changed it.
+/// Authentication tag length.
 const TAG_BYTES: usize = 16;
-/// The most that a datagram has inside, whether or not it is sealed.
+/// Maximum payload size, with or without encryption.
 pub(super) const INSIDE_BYTES_MAX: usize = DATAGRAM_BYTES_MAX - SEAL_BYTES;
 const SEAL_BYTES: usize = 1 + RANDOM_BYTES + TAG_BYTES;
-/// The first byte of what is sealed. What is plain begins with the number of its format, which is another one.
+/// First byte of an encrypted datagram. Plaintext starts with its format number, which differs.
 const SEALED: u8 = 0xa5;
-/// Each key is tried on what strangers send; a change of keys takes two.
+/// Every key is tried on untrusted input, and a rotation needs only two.
 const KEYS_MAX: usize = 8;
 
 /// A secret that the servers of a cluster share.
@@ -39,10 +39,10 @@ const KEYS_MAX: usize = 8;
 pub(crate) struct Key([u8; KEY_BYTES]);
 
 impl Key {
-    /// Reads what [`Key`] prints with `{}`.
+    /// Parses the `Display` form of a [`Key`].
     ///
     /// # Errors
-    /// It is no such text. The error does not repeat it.
+    /// The text is not a key. The error omits the text.
     pub(crate) fn parse(text: &str) -> Result<Self, KeyError> {
         let bytes = BASE64_STANDARD.decode(text.trim()).map_err(|_| KeyError::Form)?;
         bytes.try_into().map(Self).map_err(|_| KeyError::Form)
@@ -52,7 +52,7 @@ impl Key {
         Self(random)
     }
 
-    /// The key of the one datagram that has these random bytes.
+    /// Derives the key of one datagram from its salt.
     fn of_datagram(&self, random: &[u8]) -> LessSafeKey {
         let derived = Salt::new(HKDF_SHA256, random).extract(&self.0);
         let derived = derived.expand(&[b"autopilot gossip"], &CHACHA20_POLY1305);
@@ -66,7 +66,7 @@ impl fmt::Display for Key {
     }
 }
 
-/// Logs and panics must not tell it.
+/// Keeps the key out of logs and panics.
 impl fmt::Debug for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Key(..)")
@@ -76,18 +76,18 @@ impl fmt::Debug for Key {
 /// Why keys cannot be used.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub(crate) enum KeyError {
-    /// A text is no key.
+    /// The text is not a key.
     #[error("a key is 32 bytes in base64; make one with: autopilot keygen")]
     Form,
-    /// An empty list, which must not be taken for a cluster without keys.
+    /// The list is empty, which must not silently disable encryption.
     #[error("there is no key in the list; leave the list out, and all gossip is plain")]
     None,
-    /// More than anybody needs.
+    /// The list has too many keys.
     #[error("there are more than {KEYS_MAX} keys; leave out those that no server sends with any more")]
     TooMany,
 }
 
-/// What a server with keys does without them. It is for the time in which a running cluster takes on keys.
+/// How a server with keys treats plaintext gossip. Used to migrate a running cluster to encryption.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[cfg_attr(feature = "cli", derive(clap::ValueEnum))]
 #[serde(rename_all = "lowercase")]
@@ -101,21 +101,21 @@ pub(crate) enum Plain {
     Send,
 }
 
-/// With what a server seals and opens. Without keys all is plain.
+/// A server's gossip keys. Without keys, gossip is plaintext.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Keyring {
-    /// The first one seals, each one opens.
+    /// The first key encrypts; any key decrypts.
     keys: Vec<Key>,
     plain: Plain,
 }
 
-/// Why a datagram is not heard. Nothing was changed.
+/// Why a datagram was rejected. Nothing was changed.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub(super) enum Refused {
-    /// It is not sealed.
+    /// It is not encrypted.
     #[error("it is plain, and this server wants gossip sealed with a key")]
     Plain,
-    /// None of the keys opens it.
+    /// No key decrypts it.
     #[error("no gossip key of this server opens it")]
     Key,
 }
@@ -123,7 +123,7 @@ pub(super) enum Refused {
 impl Refused {
     pub(super) const ALL: [Self; 2] = [Self::Plain, Self::Key];
 
-    /// Its name in figures.
+    /// Returns the metric label.
     pub(super) const fn code(self) -> &'static str {
         match self {
             Self::Plain => "plain",
@@ -148,12 +148,12 @@ impl Keyring {
         }
     }
 
-    /// Whether only who has a key is heard.
+    /// Returns whether encryption is required.
     pub(crate) fn is_enabled(&self) -> bool {
         !self.keys.is_empty() && self.plain == Plain::Refuse
     }
 
-    /// The datagram as it is sent. No two may have the same random bytes.
+    /// Returns the datagram in wire form. `random` must never be reused.
     pub(super) fn seal<'a>(&self, random: [u8; RANDOM_BYTES], datagram: &'a [u8]) -> Cow<'a, [u8]> {
         let Some(key) = self.keys.first().filter(|_| self.plain != Plain::Send) else {
             return datagram.into();
@@ -168,7 +168,7 @@ impl Keyring {
         sealed.into()
     }
 
-    /// What was sealed, or was sent plain where that is allowed.
+    /// Decrypts a datagram, or passes plaintext through if allowed.
     pub(super) fn open<'a>(&self, datagram: &'a [u8]) -> Result<Cow<'a, [u8]>, Refused> {
         let sealed = datagram.strip_prefix(&[SEALED]).and_then(|rest| rest.split_at_checked(RANDOM_BYTES));
         let Some((random, inside)) = sealed else {
@@ -185,7 +185,7 @@ impl Keyring {
     }
 }
 
-/// The key of a datagram is used once, and so is this.
+/// A fixed nonce is safe because each derived key is used once.
 fn only_nonce() -> Nonce {
     Nonce::assume_unique_for_key([0; 12])
 }
@@ -246,7 +246,7 @@ mod tests {
         }
     }
 
-    /// Anybody can send them.
+    /// Datagrams are untrusted input.
     #[test]
     fn whatever_is_changed_is_refused() {
         let ring = ring(&[1], Plain::Refuse);
@@ -264,7 +264,7 @@ mod tests {
         });
     }
 
-    /// Another program, or another version of this one, must open it.
+    /// Other implementations and versions must be able to decrypt it.
     #[test]
     fn the_bytes_are_those_of_hkdf_and_chacha20_poly1305() {
         let sealed = ring(&[1], Plain::Refuse).seal(RANDOM, b"gossip");

@@ -1,5 +1,5 @@
-//! What gossip knows and what it does next: the SWIM state machine, its timers and the address book. No socket and no clock: a task
-//! brings in what arrives and what time it is, and carries out what is to be sent.
+//! The gossip core: the SWIM state machine, its timers and the address book. It does no I/O and reads no clock; the
+//! driver supplies datagrams and the time, and sends the output.
 
 mod receive;
 
@@ -25,58 +25,58 @@ use super::member::{Liveness, MemberList, MemberView};
 use super::places::Place;
 use super::seal::INSIDE_BYTES_MAX;
 
-/// How often [`Gossip::greet`] is to be called.
+/// How often to call [`Gossip::greet`].
 pub(super) const GREET_INTERVAL: Duration = Duration::from_millis(500);
-/// Tries between two warnings that nobody answers.
+/// Unanswered join attempts between warnings.
 const ANNOUNCES_PER_WARNING: u32 = 10;
 /// A member that is down is forgotten after this long (as in Serf).
 const FORGET_AFTER: Duration = Duration::from_secs(72 * 60 * 60);
-/// Members that are remembered, dead ones included, give or take one datagram. Beyond it strangers are neither heard nor heard
-/// of, so that forged datagrams cannot fill the memory.
+/// Limit on tracked members, including dead ones; one datagram may overshoot it. At the limit, datagrams from and
+/// updates about unknown members are dropped, so that forged datagrams cannot exhaust memory.
 const MEMBERS_MAX: usize = 4096;
-/// Joins that may wait for an answer at the same time.
+/// Limit on concurrent pending joins.
 const JOINING_MAX: usize = 64;
 
-/// What the handle asks for.
+/// A request from the handle.
 #[derive(Debug)]
 pub(super) enum Request {
-    /// Say hello to this address.
+    /// Announce this server to an address.
     Announce {
-        /// Where to.
+        /// The target.
         to: SocketAddr,
-        /// Told when the server there is of another cluster.
+        /// Notified if the target belongs to another cluster.
         refused: oneshot::Sender<Apart>,
     },
-    /// Say hello to these addresses for as long as nobody answers, and not to those named before.
+    /// Replace the join addresses, and announce to them until a peer responds.
     Join(Vec<SocketAddr>),
-    /// Carry the flag from now on.
+    /// Set the `bootstrapped` flag.
     Bootstrapped,
-    /// This is what Raft knows now.
+    /// Apply the current Raft membership.
     FollowRaft {
         /// The cluster of this server.
         cluster: Option<ClusterId>,
-        /// The members of its configuration, this server included, and where Raft reaches them.
+        /// The ids and Raft addresses of all members, including this server.
         servers: Vec<(String, SocketAddr)>,
     },
-    /// A request needs this server, and nobody knows where its HTTP is.
+    /// Probe a server whose HTTP address is needed but unknown.
     Find(String),
-    /// Declare a member gone for good that is down.
+    /// Mark a member that is down as left.
     ForceLeave {
         /// Its Raft server id.
         id: String,
-        /// Whether to show it no more.
+        /// Whether to prune it from the list.
         forget: bool,
     },
-    /// Stop, with or without saying so.
+    /// Stop the task.
     End {
-        /// Whether to say so.
+        /// Whether to announce a leave.
         leave: bool,
-        /// Told when the task ends.
+        /// Notified when the task exits.
         done: oneshot::Sender<()>,
     },
 }
 
-/// What the state machine asked for during one call.
+/// The output of the state machine during one call.
 #[derive(Default)]
 struct Outbox {
     datagrams: VecDeque<(SocketAddr, Bytes)>,
@@ -86,12 +86,12 @@ struct Outbox {
 
 impl Runtime<Identity> for &mut Outbox {
     fn notify(&mut self, _: Notification<'_, Identity>) {
-        // What changed is read from the whole state afterwards: fewer cases, none forgotten.
+        // Changes are derived from the full state afterwards, so no case can be missed.
         self.changed = true;
     }
 
     fn send_to(&mut self, to: Identity, data: &[u8]) {
-        // Who left on purpose is not asked to come back.
+        // Do not contact a member that left gracefully.
         if to.left {
             return;
         }
@@ -103,23 +103,23 @@ impl Runtime<Identity> for &mut Outbox {
     }
 }
 
-/// See the module.
+/// The gossip state of one server.
 pub(super) struct Gossip {
     foca: Foca<Identity, DatagramCodec, Xoshiro256PlusPlus, foca::NoCustomBroadcast>,
     outbox: Outbox,
-    /// Timers in the order in which they fall due; equal moments keep their order.
+    /// Timers by deadline, then by insertion order.
     timers: BTreeMap<(Instant, u64), Timer<Identity>>,
     timers_made: u64,
-    /// When who is down is forgotten, for each address: its last such timer, the only one that still means something.
+    /// The latest `RemoveDown` timer for each address; earlier ones are obsolete.
     forgetting: BTreeMap<SocketAddr, (Instant, u64)>,
     join: Vec<SocketAddr>,
     unanswered: u32,
-    /// Who waits for an answer from where.
+    /// Pending joins and their targets.
     joining: Vec<(SocketAddr, oneshot::Sender<Apart>)>,
-    /// Of which cluster this server is, whether or not there is room to tell it.
+    /// This server's cluster, even if the id does not fit into its identity.
     cluster: Option<ClusterId>,
     strangers: Strangers,
-    /// Whom the Raft configuration names.
+    /// The ids in the Raft configuration.
     raft: BTreeSet<String>,
     book: AddressBook,
     greetings: Greetings,
@@ -129,21 +129,21 @@ pub(super) struct Gossip {
     places: watch::Sender<Arc<[Place]>>,
 }
 
-/// Of which cluster each member says that it is, by id. Those of earlier versions say nothing.
+/// The cluster id that each member advertises, by server id. Older versions have no entry.
 pub(super) type Clusters = BTreeMap<String, Option<ClusterId>>;
 
-/// What others follow of the gossip task.
+/// The watch channels that the gossip task publishes.
 #[derive(Clone, Debug)]
 pub(super) struct Published {
     pub(super) list: watch::Receiver<MemberList>,
     pub(super) clusters: watch::Receiver<Arc<Clusters>>,
     pub(super) places: watch::Receiver<Arc<[Place]>>,
-    /// Who lives elsewhere under the id of this server.
+    /// Another live member with this server's id.
     pub(super) twin: watch::Receiver<Option<MemberView>>,
 }
 
 impl Gossip {
-    /// That of a server which knows from an earlier life where others were reached.
+    /// Creates the state, seeded with the peer addresses from a previous run.
     pub(super) fn new(
         now: Instant,
         mut identity: Identity,
@@ -187,17 +187,17 @@ impl Gossip {
         }
     }
 
-    /// The file of the places follows them.
+    /// Subscribes to the peer addresses, to persist them.
     pub(super) fn follow_places(&self) -> watch::Receiver<Arc<[Place]>> {
         self.places.subscribe()
     }
 
-    /// What is to be sent next, and where to.
+    /// Pops the next outgoing datagram and its destination.
     pub(super) fn next_datagram(&mut self) -> Option<(SocketAddr, Bytes)> {
         self.outbox.datagrams.pop_front()
     }
 
-    /// When [`Gossip::run_timers`] has something to do.
+    /// Returns the next deadline for [`Gossip::run_timers`].
     pub(super) fn next_timer(&self) -> Option<Instant> {
         self.timers.first_key_value().map(|((at, _), _)| *at)
     }
@@ -219,15 +219,15 @@ impl Gossip {
         }
     }
 
-    /// Whether this would declare a member down that has answered the suspicion. The state machine would not do so, yet tell the member
-    /// that it did; the member would then begin anew, and nobody could reach it until the news of that had gone round.
+    /// Returns whether the timer is for a suspicion that was refuted. foca would keep the member up but still notify
+    /// it that it is down; the member would renew its identity and be unreachable until that had propagated.
     fn is_refuted(&self, timer: &Timer<Identity>) -> bool {
         let Timer::ChangeSuspectToDown { member_id, incarnation, .. } = timer else { return false };
         let suspect = Member::new(member_id.clone(), *incarnation, State::Suspect);
         !self.foca.iter_membership_state().any(|member| *member == suspect)
     }
 
-    /// Says hello to those who are silent, to those who may not know this server, and to the addresses to join.
+    /// Announces to silent peers, to members that may not know this server, and to the join addresses.
     pub(super) fn greet(&mut self, now: Instant) {
         let (due, forgotten) = self.book.due(now);
         for address in due {
@@ -243,14 +243,14 @@ impl Gossip {
         self.announce_until_answered();
     }
 
-    /// Says hello to the addresses to join for as long as nobody at all answers.
+    /// Announces to the join addresses while there are no live peers.
     fn announce_until_answered(&mut self) {
         if self.foca.num_members() > 0 || self.join.is_empty() {
             self.unanswered = 0;
             return;
         }
         self.unanswered += 1;
-        // A server of another cluster has answered, and may come over: it is asked now and then.
+        // A server of another cluster may move to this one, so retry it occasionally.
         let (strangers, silent): (Vec<SocketAddr>, Vec<SocketAddr>) =
             self.join.iter().partition(|address| self.strangers.contains(**address));
         let seldom = self.unanswered.is_multiple_of(ANNOUNCES_PER_WARNING);
@@ -292,7 +292,7 @@ impl Gossip {
             Request::FollowRaft { cluster, servers } => {
                 self.book.follow_raft(now, &servers);
                 self.raft = servers.into_iter().map(|(id, _)| id).collect();
-                // Some may be forgotten now.
+                // Members removed from Raft may now be pruned.
                 self.outbox.changed = true;
                 self.be_of(cluster);
             }
@@ -328,22 +328,22 @@ impl Gossip {
         self.outbox.changed = true;
     }
 
-    /// Tells the others that this server goes on purpose.
+    /// Announces a graceful leave.
     pub(super) fn say_leaving(&mut self) {
         self.change_identity(self.foca.identity().changed(|identity| identity.left = true));
     }
 
-    /// Tells some of the others what is new.
+    /// Gossips pending updates to a few members.
     pub(super) fn tell_news(&mut self) {
         let _ = self.foca.gossip(&mut self.outbox);
     }
 
-    /// Is down for the others from now on.
+    /// Declares this server down to its peers.
     pub(super) fn end(&mut self) {
         let _ = self.foca.leave_cluster(&mut self.outbox);
     }
 
-    /// Sets the timers that the state machine asked for, and publishes what it knows now. To be called after everything else.
+    /// Schedules the requested timers and publishes any changes. Call this after every other operation.
     pub(super) fn settle(&mut self, now: Instant) {
         for (after, timer) in self.outbox.timers.drain(..) {
             self.timers_made += 1;
@@ -379,12 +379,12 @@ impl Gossip {
                 }
                 continue;
             }
-            // Autopilot still has to see that it left while it is a member of Raft's.
+            // While it is a Raft member, autopilot still needs to see that it left.
             if forgotten::is_forgotten(identity) && !self.raft.contains(&profile.id) {
                 forgotten.insert(profile.id.clone());
                 continue;
             }
-            // Who lives comes before who is down, whatever their numbers: the clock of an earlier life may have been ahead.
+            // Prefer a live identity regardless of generation: an earlier run's clock may have been ahead.
             let seen = view(now, member, &before);
             let counts =
                 |identity: &Identity, seen: &MemberView| (seen.liveness == Liveness::Alive, identity.age());
@@ -458,7 +458,7 @@ fn log_changes(before: &BTreeMap<&str, &MemberView>, after: &[MemberView]) {
     }
 }
 
-/// Finds a dead neighbour within two to three seconds and heals a partition within five.
+/// Detects a failed peer within two to three seconds and heals a partition within five.
 fn config() -> Config {
     let periodic = |millis, members| {
         Some(PeriodicParams {
@@ -495,7 +495,7 @@ mod tests {
         Gossip::new(Instant::now(), Identity::at(at(9), 9, 0), None, Vec::new())
     }
 
-    /// From a port where nobody listens.
+    /// An address with no listener.
     fn at(port: u16) -> SocketAddr {
         SocketAddr::from(([127, 77, 0, 1], port))
     }
@@ -550,7 +550,7 @@ mod tests {
         }
         let known = gossip.foca.iter_membership_state().len();
         assert!((MEMBERS_MAX..MEMBERS_MAX + 30).contains(&known), "{known}");
-        // It is heard all the same, also about those that are known.
+        // Its datagrams are still accepted, including updates about known members.
         gossip.receive(&datagram(&own, &[Member::down(Identity::at(at(10), 1, 1))]), at(1));
         assert_eq!(gossip.known(at(10)).map(|known| known.version), Some(1));
     }

@@ -21,7 +21,7 @@ fn profile(name: &str) -> Profile {
     }
 }
 
-/// Starts a server that has data of this cluster, and nobody to join.
+/// Starts a server with data of this cluster and no join addresses.
 async fn start_in(cluster: u64, name: &str, dir: &Path) -> Members {
     start_again(cluster, "127.0.0.1:0".parse().expect("address"), name, dir).await
 }
@@ -34,7 +34,7 @@ async fn start_again(cluster: u64, address: SocketAddr, name: &str, dir: &Path) 
     Members::start_again(socket, profile(name), &[], past).await.expect("start")
 }
 
-/// Waits until `observer` sees exactly these members in this state of life. The limit only ends a failing test.
+/// Waits until `observer` sees exactly these members and statuses. The timeout only bounds a failing test.
 async fn sees(observer: &Members, expected: &[(&str, Liveness)]) {
     let mut list = observer.watch();
     let matches = |list: &MemberList| {
@@ -176,7 +176,7 @@ async fn a_server_is_not_joined_before_one_of_those_that_it_is_to_join_answers()
     assert!(!a.is_joined(), "the other one came by itself, and may know as little");
 }
 
-/// Its disk is new, and its clock behind: without a battery it starts in the past.
+/// The server has a new disk and, lacking a clock battery, starts in the past.
 #[tokio::test]
 async fn a_wiped_server_with_a_slow_clock_is_known_again_at_once() {
     let dir = tempfile::tempdir().expect("a temporary directory");
@@ -195,7 +195,7 @@ async fn a_wiped_server_with_a_slow_clock_is_known_again_at_once() {
     assert!(a.member("id-b").expect("known").life > before, "it is another life");
 }
 
-/// Its disk and its address are new, and no longer is its clock ahead.
+/// The server has a new disk and address, and its clock is no longer ahead.
 #[tokio::test]
 async fn a_server_that_lives_comes_before_an_earlier_life_with_a_higher_number() {
     let dir = tempfile::tempdir().expect("a temporary directory");
@@ -227,7 +227,7 @@ async fn a_server_of_another_cluster_is_refused_and_both_sides_stay_as_they_were
     assert!(text.contains(&one.to_string()) && text.contains(&two.to_string()), "{text}");
     assert!(a.join(&d.address().to_string()).await.is_err(), "the other way round");
 
-    // One that is of no cluster yet knows both, and tells each of the other.
+    // A server without a cluster knows both clusters and gossips about each to the other.
     let new = start("new", &[a.address()], dir.path()).await;
     new.join(&c.address().to_string()).await.expect("it has no data");
     sees(&new, &[("a", Alive), ("b", Alive), ("c", Alive), ("d", Alive), ("new", Alive)]).await;
@@ -270,7 +270,7 @@ async fn servers_that_were_joined_by_command_find_each_other_after_a_power_cut()
     for server in servers {
         server.stop().await;
     }
-    // The file of one is lost too: the others know it.
+    // One server also loses its file; the others still know its address.
     std::fs::write(dir.path().join("a-places"), "{\"Format\"").expect("written");
     let mut servers = Vec::new();
     for (name, address) in names.into_iter().zip(addresses) {

@@ -1,4 +1,4 @@
-//! Makes an authority, and certificates that it signs: what `autopilot tls init` writes.
+//! Creates a CA and issues certificates, for `autopilot tls init`.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -19,19 +19,19 @@ use ring::digest::{SHA256, digest};
 use super::certificates::{LOCALHOST, SERVER_NAME};
 use super::chain::{self, Usage};
 
-/// The authority's own certificate, and its key.
+/// File names of the CA certificate and key.
 const AUTHORITY: [&str; 2] = ["ca.pem", "ca-key.pem"];
-/// How long an authority lasts: longer than anything that it signs.
+/// CA validity: longer than any certificate it signs.
 const AUTHORITY_DAYS: u32 = 10 * 365;
-/// Clocks differ, and a certificate is used the moment it is made.
+/// Backdating for clock skew, since a certificate is used as soon as it is issued.
 const SLACK: Duration = Duration::from_secs(24 * 3600);
 
-/// A server that gets a certificate, as `ID` or `ID=ADDRESS,ADDRESS`.
+/// The subject of a certificate, parsed from `ID` or `ID=ADDRESS,ADDRESS`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bearer {
     /// The server id, or the name of a client.
     pub id: String,
-    /// Where clients find it, beside this machine: IP addresses and host names.
+    /// IP addresses and host names for clients, in addition to localhost.
     addresses: Vec<String>,
 }
 
@@ -54,15 +54,15 @@ impl FromStr for Bearer {
     }
 }
 
-/// Why there is no certificate. What had been written before stays, and is used by the next attempt.
+/// An error issuing certificates. Files already written are kept, and the next attempt uses them.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 #[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum MakeError {
-    /// Nothing was written at all.
+    /// An output file exists. Nothing was written.
     #[error("{} is there already, and nothing is overwritten; move it away, or make the others without this one", .0.display())]
     Exists(PathBuf),
-    /// One half of an authority cannot sign.
+    /// The CA certificate or its key is missing.
     #[error("{} is there and {} is not; both make an authority: bring the other one, or choose another --dir", .there.display(), .missing.display())]
     HalfAnAuthority { there: PathBuf, missing: PathBuf },
     /// The existing CA cannot sign. Nothing was written.
@@ -78,9 +78,9 @@ pub enum MakeError {
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Made {
-    /// The certificate of the CA.
+    /// The CA certificate.
     pub authority: PathBuf,
-    /// The key of the CA.
+    /// The CA private key.
     pub authority_key: PathBuf,
     /// Whether the CA existed before.
     pub known: bool,
@@ -88,7 +88,7 @@ pub struct Made {
     pub files: Vec<[PathBuf; 2]>,
 }
 
-/// Writes a certificate for each server and client, and a CA unless the folder has one.
+/// Writes a certificate for each server and client, and a CA unless `folder` has one.
 ///
 /// # Errors
 /// See [`MakeError`].
@@ -230,7 +230,7 @@ fn lasting(params: &mut CertificateParams, days: u32) {
     params.not_after = start + Duration::from_secs(u64::from(days) * 24 * 3600);
 }
 
-/// Writes a new file that its owner alone can read.
+/// Writes a new file that only its owner can read.
 ///
 /// # Errors
 /// The file exists or cannot be written.

@@ -1,4 +1,4 @@
-//! Who asks, as far as the connection and the headers of a request show it.
+//! Extracts the caller's credentials from the connection and the request.
 
 use std::net::IpAddr;
 
@@ -9,31 +9,31 @@ use super::Security;
 use super::tokens::{Rights, Secret, Who};
 use crate::headers::{OWN, SERVER_TOKEN, TOKEN};
 
-/// Who has connected.
+/// The remote end of a connection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Visitor {
     pub(crate) from: IpAddr,
-    /// Whether it has shown the certificate of a server.
+    /// Whether it presented a server certificate.
     pub(crate) server: bool,
 }
 
-/// Who sent a request.
+/// The sender of a request.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Caller {
     pub(crate) token: Option<Secret>,
-    /// Whether a server asks on its own behalf. Once the request is let in, that is proven.
+    /// Whether a server claims to act on its own behalf. Verified once the request is admitted.
     pub(crate) own: bool,
     certified: bool,
     server_token: Option<Secret>,
 }
 
 impl Caller {
-    /// This server itself.
+    /// Returns this server as a caller.
     pub(crate) fn own() -> Self {
         Self { own: true, ..Self::default() }
     }
 
-    /// The token comes from the query, else from Consul's header, else from that for bearers, as in Consul.
+    /// Takes the token from the query, then Consul's header, then the bearer header, as Consul does.
     pub(crate) fn read(call: &Call) -> Self {
         let (params, visitor) = (&call.params, call.extensions.get::<Visitor>());
         let text = |name: &str| call.header(name);
@@ -56,7 +56,7 @@ impl Caller {
     }
 }
 
-/// Whether a token is the one that servers show each other.
+/// Returns whether this is the servers' shared token.
 pub(crate) fn knows_server(security: &Security, token: &Secret) -> bool {
     matches!(security.tokens().who(Some(token)), Who::Known { rights: Rights { server: true, .. }, .. })
 }

@@ -1,6 +1,6 @@
 //! Loads, checks and reloads this server's certificates.
 //!
-//! A certificate that peers would refuse is an error here, with the file and the setting, and not in their logs.
+//! A certificate that peers would reject fails here, naming the file and the setting, instead of in their logs.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -21,9 +21,9 @@ use tokio::sync::watch;
 
 use super::chain::{self, Usage};
 
-/// The name that the certificates of all servers carry, and no others.
+/// The name shared by all server certificates, and only those.
 pub(crate) const SERVER_NAME: &str = "autopilot.internal";
-/// The name that they carry for clients on the same machine.
+/// The name in server certificates for local clients.
 pub(crate) const LOCALHOST: &str = "localhost";
 /// How long before its expiry a certificate causes a warning.
 pub(crate) const WARNED_BEFORE: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -78,11 +78,11 @@ impl TlsConfig {
     }
 }
 
-/// Why certificates cannot be used. Those in use stay.
+/// Why certificates cannot be used. The current ones stay active.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{key}: {message}")]
 pub(crate) struct Unfit {
-    /// The setting.
+    /// The setting's name.
     pub(crate) key: &'static str,
     /// The cause and the remedy.
     pub(crate) message: String,
@@ -93,7 +93,7 @@ pub(crate) struct Unfit {
 pub(crate) struct Loaded {
     pub(crate) config: TlsConfig,
     pub(crate) fingerprint: Vec<u8>,
-    /// Between servers, in both directions.
+    /// Mutual TLS between servers.
     pub(crate) mutual: MutualTls,
     /// For the HTTP port.
     pub(crate) https: Arc<ServerConfig>,
@@ -153,7 +153,7 @@ impl Certificates {
         Ok(Some(loaded))
     }
 
-    /// Uses these for new connections, and closes those whose peer they do not trust.
+    /// Activates these certificates for new connections and closes connections to peers no longer trusted.
     pub(crate) fn replace(&self, loaded: Loaded) {
         self.current.send_replace(Arc::new(loaded));
     }
@@ -216,7 +216,7 @@ fn unfit(key: &'static str, error: &dyn std::fmt::Display) -> Unfit {
     Unfit { key, message: error.to_string() }
 }
 
-/// Refuses a secret that every user of the machine can read.
+/// Rejects a secret file that is accessible to all local users.
 pub(crate) fn refuse_public(key: &'static str, path: &Path) -> Result<(), Unfit> {
     match std::fs::metadata(path) {
         Ok(file) if file.permissions().mode() & 0o007 != 0 => Err(Unfit {
@@ -228,7 +228,7 @@ pub(crate) fn refuse_public(key: &'static str, path: &Path) -> Result<(), Unfit>
     }
 }
 
-/// Checks that peers take the certificate for this server's. The error continues "the certificate in FILE".
+/// Checks that the certificate identifies this server to peers. The error continues "the certificate in FILE".
 fn check_names(
     config: &TlsConfig,
     id: Option<&ServerId>,

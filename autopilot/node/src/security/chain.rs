@@ -19,7 +19,7 @@ pub(crate) enum Usage {
     Client,
 }
 
-/// Checks that a CA vouches for the first certificate of a chain, which must not be empty.
+/// Verifies the first certificate of a non-empty chain against the trusted CAs.
 pub(crate) fn verify(
     chain: &[CertificateDer<'_>],
     roots: &Arc<RootCertStore>,
@@ -90,8 +90,8 @@ pub(crate) fn check(
     })
 }
 
-/// Returns the earliest expiry on the path from the leaf to its CA, in seconds since 1970. Of several
-/// certificates for one issuer the longest-lived counts, and unrelated CAs in the bundle do not.
+/// Returns the earliest expiry on the path from the leaf to its CA, in seconds since 1970. Uses the longest-lived
+/// certificate of each issuer and ignores unrelated CAs in the bundle.
 pub(crate) fn expiry(chain: &[CertificateDer<'_>], bundle: &[CertificateDer<'_>]) -> u64 {
     // Names alone are ambiguous while a CA is replaced by one of the same name.
     let vouches = |ca: &&CertificateDer<'_>| {
@@ -115,7 +115,7 @@ pub(crate) fn expiry(chain: &[CertificateDer<'_>], bundle: &[CertificateDer<'_>]
     earliest
 }
 
-/// Parses those certificates that are well formed.
+/// Parses certificates, skipping malformed ones.
 pub(crate) fn parse<'a>(certificates: &'a [CertificateDer<'_>]) -> Vec<X509Certificate<'a>> {
     let parsed = certificates.iter().filter_map(|der| x509_parser::parse_x509_certificate(der).ok());
     parsed.map(|(_, certificate)| certificate).collect()

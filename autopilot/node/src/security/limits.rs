@@ -1,6 +1,6 @@
-//! Limits against a client that asks too much, by its address. Pure: it is told the time.
+//! Request and connection limits per client address. The caller supplies the time.
 //!
-//! An address has a budget of one second's requests, which fills up steadily. Whoever asks less than that never notices.
+//! Each address has a token bucket that holds one second of requests and refills continuously.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// Addresses that are remembered; the budget of one that is forgotten is full.
+/// Limit on tracked addresses; an evicted address starts with a full bucket.
 const ADDRESSES_MAX: usize = 16 * 1024;
 
-/// What one address may do; 0: as much as it likes.
+/// The limits per address; 0 means unlimited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LimitsConfig {
     pub(crate) requests_per_second: u32,
@@ -19,13 +19,13 @@ pub(crate) struct LimitsConfig {
 }
 
 impl Default for LimitsConfig {
-    /// More than one machine gets out of a server, and three quarters of the places for connections.
+    /// More requests than one machine can get from a server, and three quarters of the connection slots.
     fn default() -> Self {
         Self { requests_per_second: 20_000, connections: 1536 }
     }
 }
 
-/// What all addresses do.
+/// The usage of all addresses.
 #[derive(Debug, Default)]
 pub(crate) struct Limits {
     config: Mutex<LimitsConfig>,
@@ -34,7 +34,7 @@ pub(crate) struct Limits {
 
 #[derive(Clone, Copy, Debug)]
 struct Client {
-    /// Requests that it may make at once.
+    /// Requests left in the bucket.
     budget: f64,
     counted: Instant,
     connections: u32,
@@ -47,7 +47,7 @@ impl Client {
     }
 }
 
-/// Networks are given to machines by the half: who has one has all of its addresses.
+/// Maps an IPv6 address to its /64 prefix, since one machine usually controls all of it.
 fn machine(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() >> 64 << 64)),
@@ -60,7 +60,7 @@ impl Limits {
         Self { config: Mutex::new(config), clients: Mutex::default() }
     }
 
-    /// Takes other ones from now on.
+    /// Replaces the limits and returns whether they changed.
     pub(crate) fn renew(&self, config: LimitsConfig) -> bool {
         std::mem::replace(&mut *self.config.lock(), config) != config
     }
@@ -68,7 +68,7 @@ impl Limits {
     /// Counts a request.
     ///
     /// # Errors
-    /// It is one too many. After this time there is room for the next one.
+    /// The rate limit is exceeded. Returns the time until the next request is allowed.
     pub(crate) fn request(&self, from: IpAddr, now: Instant) -> Result<(), Duration> {
         let rate = match self.config.lock().requests_per_second {
             0 => return Ok(()),
@@ -82,7 +82,7 @@ impl Limits {
         if served { Ok(()) } else { Err(Duration::from_secs_f64((1.0 - budget) / rate)) }
     }
 
-    /// Counts a connection for as long as this is kept.
+    /// Counts a connection until the returned guard is dropped.
     pub(crate) fn connected(&self, from: IpAddr, now: Instant) -> Connected<'_> {
         let LimitsConfig { requests_per_second, connections } = *self.config.lock();
         let mut clients = self.clients.lock();
@@ -92,12 +92,12 @@ impl Limits {
     }
 }
 
-/// One connection.
+/// A guard for one counted connection.
 #[derive(Debug)]
 pub(crate) struct Connected<'a> {
     limits: &'a Limits,
     from: IpAddr,
-    /// Whether it is one too many.
+    /// Whether it exceeds the limit.
     pub(crate) crowds: bool,
 }
 

@@ -18,12 +18,12 @@ use limits::{Limits, LimitsConfig};
 use tokens::Tokens;
 pub use tokens::{ANONYMOUS, Hash, Secret};
 
-/// The security settings in force on one server.
+/// The active security settings of one server.
 #[derive(Debug, Default)]
 pub(crate) struct Security {
-    /// For HTTP, and for Raft unless that has certificates of its own.
+    /// Used for HTTP, and for Raft unless it has its own certificates.
     pub(crate) certificates: Option<Arc<Certificates>>,
-    /// For Raft alone, as `[raft]` names them.
+    /// The Raft-only certificates from `[raft]`.
     pub(crate) of_raft: Option<Arc<Certificates>>,
     tokens: Sender<Arc<Tokens>>,
     pub(crate) limits: Limits,

@@ -1,4 +1,4 @@
-//! Which security features a server has on, for comparison across reloads, restarts and servers.
+//! Tracks which security features are enabled, for comparison across reloads, restarts and servers.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -26,7 +26,7 @@ const FEATURES: [(&str, &str); 5] = [
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Level {
     Off,
-    /// In use, but a peer or client can do without it.
+    /// Enabled, but not required of peers or clients.
     Optional,
     Required,
 }

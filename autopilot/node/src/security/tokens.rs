@@ -1,7 +1,7 @@
-//! Tokens: what somebody may do who knows one, and what everybody else may.
+//! Token authentication, and the permissions of tokens and anonymous clients.
 //!
-//! A token is 32 random bytes, and a server knows its hash only. A plain SHA-256 is right for that: nobody guesses a random token, from
-//! its hash neither. The slow hashes for passwords are there for what can be guessed, and would make every request slow.
+//! A token is 32 random bytes, and servers store only its hash. Plain SHA-256 suffices because a random token cannot
+//! be guessed, even from its hash. A password hash protects guessable input and would slow every request.
 
 use std::fmt;
 
@@ -11,10 +11,10 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::digest::{SHA256, digest};
 use subtle::ConstantTimeEq;
 
-/// The name of the entry for those who bring no token.
+/// The name of the entry for requests without a token.
 pub const ANONYMOUS: &str = "anonymous";
 
-/// A token itself, which no log and no error shows.
+/// A secret token, redacted in logs and errors.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
 
@@ -55,7 +55,7 @@ impl fmt::Debug for Secret {
 pub struct Hash([u8; 32]);
 
 impl Hash {
-    /// From 64 hexadecimal digits.
+    /// Parses 64 hexadecimal digits.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         hex::FromHex::from_hex(text).ok().map(Self)
     }
@@ -73,56 +73,56 @@ impl fmt::Debug for Hash {
     }
 }
 
-/// What somebody may do. Whoever has any of it, or nothing of it but a token, may look at the cluster.
+/// A caller's permissions. Any permission, or a valid token with none, allows reading the cluster status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Rights {
-    /// The beginnings of keys that may be read.
+    /// Readable key prefixes.
     pub(crate) read: Vec<String>,
-    /// The beginnings of keys that may be written, and read.
+    /// Writable key prefixes, which are also readable.
     pub(crate) write: Vec<String>,
-    /// Whether the cluster may be changed.
+    /// Whether the caller may change the cluster.
     pub(crate) operate: bool,
-    /// Whether it is one of the servers.
+    /// Whether the caller is a server.
     pub(crate) server: bool,
 }
 
 impl Rights {
-    /// Whether all of these keys are below one that is allowed. All that begin with a text do so where the text itself does.
+    /// Returns whether the key is under an allowed prefix. For a prefix request, this covers every key under it.
     pub(crate) fn allow(&self, touch: &Access) -> bool {
         let begins = |allowed: &[String]| allowed.iter().any(|prefix| touch.key.starts_with(prefix.as_str()));
         begins(&self.write) || (!touch.writes && begins(&self.read))
     }
 }
 
-/// One that is known.
+/// A configured token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Token {
-    /// For people, and for the audit.
+    /// The name for display and auditing.
     pub(crate) name: String,
     pub(crate) hash: Hash,
     pub(crate) rights: Rights,
 }
 
-/// All that are known. With none, everybody may do everything.
+/// All configured tokens. With none, all access is allowed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tokens {
     pub(crate) known: Vec<Token>,
-    /// What those may do who bring none.
+    /// The permissions of requests without a token.
     pub(crate) anonymous: Option<Rights>,
-    /// What this server sends to the others, where its certificate does not speak for it.
+    /// The token this server sends to peers when no certificate authenticates it.
     pub(crate) own: Option<Secret>,
 }
 
-/// Who asks.
+/// The result of authentication.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Who {
-    /// Nobody is asked who he is.
+    /// Authentication is disabled.
     Anybody,
-    /// He has a token of this name, and may do this.
+    /// The caller matches this entry and has its permissions.
     Known { name: String, rights: Rights },
-    /// He has a token that nobody knows.
+    /// The token is not recognized.
     Unknown,
-    /// He has none, and there is nothing for such.
+    /// There is no token and no anonymous entry.
     Nobody,
 }
 
@@ -131,7 +131,7 @@ impl Tokens {
         !self.known.is_empty() || self.anonymous.is_some()
     }
 
-    /// Whose token this is. That takes the same time whatever is sent: what is compared are hashes, all of each and each of them.
+    /// Authenticates a token in constant time, by comparing its hash in full with every known hash.
     pub(crate) fn who(&self, sent: Option<&Secret>) -> Who {
         if !self.is_enabled() {
             return Who::Anybody;

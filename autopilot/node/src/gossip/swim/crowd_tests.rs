@@ -1,4 +1,4 @@
-//! Many servers on a simulated network, by a simulated clock: how long it takes until everybody knows everybody.
+//! Measures membership convergence with many servers on a simulated network and clock.
 
 use std::collections::BTreeSet;
 
@@ -7,21 +7,21 @@ use rand::RngExt;
 use super::*;
 use crate::gossip::Profile;
 
-/// From one server to another.
+/// One-way latency.
 const LATENCY: Duration = Duration::from_millis(1);
 
-/// Something that comes over the network: from whom, to whom.
+/// Source, destination and payload.
 type Datagram = (SocketAddr, SocketAddr, Bytes);
 
 struct Crowd {
     now: Instant,
     servers: BTreeMap<SocketAddr, Server>,
-    /// What is on its way, in the order in which it arrives.
+    /// Datagrams in flight, in arrival order.
     network: BTreeMap<(Instant, u64), Datagram>,
     sent: u64,
-    /// Of a thousand datagrams, so many are lost.
+    /// Datagrams lost per thousand.
     lost: u32,
-    /// Nothing comes from this server or reaches it.
+    /// A server isolated in both directions.
     cut_off: Option<SocketAddr>,
     rng: Xoshiro256PlusPlus,
 }
@@ -36,7 +36,7 @@ impl Server {
         self.gossip.next_timer().map_or(self.greets, |timer| timer.min(self.greets))
     }
 
-    /// How many it sees alive, itself included.
+    /// Counts the members it sees alive, including itself.
     fn sees(&self) -> usize {
         let list = self.gossip.publish.borrow();
         list.iter().filter(|member| member.liveness == Liveness::Alive).count()
@@ -82,7 +82,7 @@ impl Crowd {
         self.carry(address);
     }
 
-    /// Does for a server what its task does after everything.
+    /// Flushes a server's output, as its driver would.
     fn carry(&mut self, from: SocketAddr) {
         let gossip = &mut self.servers.get_mut(&from).expect("it runs").gossip;
         gossip.settle(self.now);
@@ -120,7 +120,7 @@ impl Crowd {
                         reached.insert(to);
                     }
                 }
-                // Once for all that came at this moment: to make the list takes most of the time of this test.
+                // Flush once per instant: building the list dominates this test's run time.
                 reached.into_iter().for_each(|address| self.carry(address));
                 continue;
             }
@@ -136,7 +136,7 @@ impl Crowd {
         }
     }
 
-    /// Raft has taken all of them in.
+    /// Adds all servers to the Raft configuration.
     fn all_are_members(&mut self) {
         for address in self.servers.keys().copied().collect::<Vec<_>>() {
             let gossip = &mut self.servers.get_mut(&address).expect("it runs").gossip;
@@ -146,7 +146,7 @@ impl Crowd {
         }
     }
 
-    /// How long it takes from now until everybody sees everybody.
+    /// Returns the time until every server sees all others.
     fn until_all_see_all(&mut self) -> Duration {
         let from = self.now;
         while self.servers.values().any(|server| server.sees() != self.servers.len()) {
@@ -156,7 +156,7 @@ impl Crowd {
         self.now - from
     }
 
-    /// How many each of them sees.
+    /// Returns each server's count of live members.
     fn seen(&self) -> Vec<usize> {
         self.servers.values().map(Server::sees).collect()
     }
@@ -170,7 +170,7 @@ fn a_hundred_servers_know_each_other_within_seconds_of_the_last_start_and_so_doe
     }
     assert!(crowd.until_all_see_all() <= Duration::from_secs(5));
     crowd.all_are_members();
-    // Who is long known is no news any more.
+    // Wait until the existing members are no longer gossiped about.
     crowd.run(Duration::from_secs(10));
     assert!(crowd.seen().iter().all(|seen| *seen == 99), "{:?}", crowd.seen());
     crowd.start(99);

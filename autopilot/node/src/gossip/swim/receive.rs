@@ -1,4 +1,4 @@
-//! What comes in: which datagrams are heard, and what of them. A server of another cluster is told so, and changes nothing.
+//! Filters incoming datagrams. A server of another cluster gets a refusal and cannot change the membership.
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
@@ -27,7 +27,7 @@ impl Gossip {
         self.outlive(&header.dst);
         let known = self.known(header.src.address);
         if let Some(later) = known.filter(|known| known.life > header.src.life) {
-            // Who is there now has lost its disk, and its clock is behind. This tells it which life to go beyond.
+            // The sender lost its disk and its clock is behind. Send it the generation that it must exceed.
             let later = Identity::at(later.address, later.life, later.version);
             return self.announce(later);
         }
@@ -44,14 +44,14 @@ impl Gossip {
         if let Err(error) = self.foca.handle_data(&heard, &mut self.outbox) {
             return tracing::debug!(%from, %error, "a gossip datagram was dropped");
         }
-        // Who joins by a bare address does not know yet who is there.
+        // A server that joins by bare address does not know this server's identity yet.
         if header.message != Message::Announce || header.dst.life > 0 {
             self.greetings.hear(&header.src);
         }
     }
 
-    /// The header with this server as it is now, where it names an earlier version of it. The sender has yet to hear of the change, and
-    /// the state machine would drop what it asks and tells. That an earlier version is down is no news, though.
+    /// Rewrites a header addressed to an older identity of this server, whose message foca would drop although the
+    /// sender merely missed the change. Notices that the older identity is down are not rewritten.
     fn readdressed(&self, header: &Header<Identity>) -> Option<Vec<u8>> {
         let own = self.foca.identity();
         let dated = header.dst.address == own.address && header.dst.age() < own.age();
@@ -68,27 +68,27 @@ impl Gossip {
         self.foca.iter_membership_state().map(Member::id).find(|known| known.address == address)
     }
 
-    /// The clusters of `other` and of this server, if they are two.
+    /// Returns both cluster ids if `other` belongs to a different cluster.
     fn apart_from(&self, other: &Identity) -> Option<Apart> {
         Apart::between(self.cluster, cluster::told(other))
     }
 
-    /// Answers a server of another cluster, so that it knows, and forgets it.
+    /// Notifies a server of another cluster of the mismatch, and removes it.
     fn keep_apart(&mut self, header: &Header<Identity>, from: SocketAddr, apart: Apart) {
         let address = header.src.address;
         for at in (0..self.joining.len()).rev() {
             if [from, address].contains(&self.joining[at].0) {
-                // Whoever asked may have gone.
+                // The caller may have gone.
                 let _ = self.joining.swap_remove(at).1.send(apart);
             }
         }
         self.speak_of(&header.src, from, apart);
-        // One that says now of which cluster it is was a member as long as it did not.
+        // It may have been admitted before it advertised a cluster id.
         let known = self.known(address).filter(|known| cluster::told(known).is_none()).cloned();
         if let Some(known) = known {
             self.forget(known);
         }
-        // Its own answers are not answered, or the two would never come to rest; and one without the cluster would say the opposite.
+        // Never reply to a reply, which would loop, or without a cluster id, which would signal acceptance.
         let says = cluster::told(self.foca.identity()).is_some();
         if says && matches!(header.message, Message::Announce | Message::Ping(_)) {
             let answer = Header {
@@ -111,7 +111,7 @@ impl Gossip {
         }
     }
 
-    /// Forgets a member at once, without a word to the others: they see by themselves of which cluster it is.
+    /// Removes a member immediately without a broadcast: peers see its cluster id themselves.
     fn forget(&mut self, member: Identity) {
         let down = std::iter::once(Member::down(member.clone()));
         let done = self
@@ -124,7 +124,7 @@ impl Gossip {
         self.outbox.changed = true;
     }
 
-    /// This server is of this cluster from now on: the others are told, and members of another one are none any more.
+    /// Sets and advertises this server's cluster id, and removes members of other clusters.
     pub(super) fn be_of(&mut self, cluster: Option<ClusterId>) {
         if self.cluster == cluster {
             return;
@@ -142,7 +142,7 @@ impl Gossip {
         }
     }
 
-    /// Begins a life after the one in which somebody remembers this server, for else nobody would listen to it.
+    /// Moves past a later generation that a peer remembers for this address; otherwise peers ignore this server.
     fn outlive(&mut self, remembered: &Identity) {
         let own = self.foca.identity();
         if remembered.address == own.address && remembered.life > own.life {
@@ -156,11 +156,11 @@ impl Gossip {
         }
     }
 
-    /// The datagram without what it tells of servers of other clusters, which one without a cluster may know; and with its header only if it
-    /// tells of anybody unknown while no more can be remembered. One of an earlier version, which fills its datagrams to the end, loses what
-    /// is too much for this one: it will be told again.
+    /// Strips updates about servers of other clusters, which a sender without a cluster may relay. If the member
+    /// table is full and an update is about an unknown member, keeps only the header. Also drops updates beyond the
+    /// size limit, as older versions fill datagrams completely; they will be gossiped again.
     fn without_strangers<'a>(&self, datagram: &'a [u8], header: usize, full: bool) -> Cow<'a, [u8]> {
-        // What cannot be read is refused as a whole later.
+        // A malformed datagram is rejected as a whole later.
         let Ok(news) = read_news(&datagram[header..]) else { return datagram.into() };
         if full && news.iter().any(|(_, member)| self.known(member.id().address).is_none()) {
             return datagram[..header].into();
@@ -183,10 +183,10 @@ impl Gossip {
     }
 }
 
-/// A member that a datagram tells of, and where that stands.
+/// A member update and its byte range.
 type Told = (Range<usize>, Member<Identity>);
 
-/// What follows a header.
+/// Decodes the updates after a header.
 fn read_news(bytes: &[u8]) -> Result<Vec<Told>, DatagramError> {
     let mut rest = bytes;
     let count = if rest.len() < 2 { 0 } else { rest.get_u16() };
