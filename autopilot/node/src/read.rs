@@ -13,17 +13,17 @@ pub(crate) const EFFECTIVE_CONSISTENCY: &str = "x-consul-effective-consistency";
 /// The header that holds a [`ReadBy`].
 pub const READ_BY: &str = "x-autopilot-read-by";
 
-/// What an answer rests on.
+/// How a read was served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ReadBy {
-    /// The leader's lease: nobody was asked.
+    /// Under the leader's lease, without a round trip.
     Lease,
-    /// A quorum that confirmed the leader.
+    /// After a quorum confirmed the leader.
     ReadIndex,
-    /// The read went through the log, as writes do.
+    /// Through the log, like a write.
     Log,
-    /// Nothing: what this server happened to hold.
+    /// From the local state, unverified.
     Local,
 }
 
@@ -38,7 +38,7 @@ impl fmt::Display for ReadBy {
     }
 }
 
-/// Looks at the state when it is as fresh as wanted. `look` may be called twice; only what it saw last counts.
+/// Runs `look` once the state has the requested consistency. It may run twice; the last result is returned.
 ///
 /// # Errors
 /// This server does not lead or has no quorum, or `look` fails.
@@ -52,7 +52,7 @@ pub async fn read<T>(
         Consistency::Default => {
             let permission = raft.lease_read().await?;
             let seen = look()?;
-            // Asked after the look: this process may have stood still meanwhile, and another may lead by now.
+            // Check after the read: the process may have been paused, and another server may lead by now.
             if permission.is_valid() {
                 let by = if permission.is_by_lease() { ReadBy::Lease } else { ReadBy::ReadIndex };
                 return Ok((seen, by));
@@ -64,7 +64,7 @@ pub async fn read<T>(
     Ok((look()?, ReadBy::ReadIndex))
 }
 
-/// Says on an answer how it was asked for and what it rests on.
+/// Adds headers for the requested consistency and how the read was served.
 pub fn with_source(reply: Reply, wanted: Consistency, by: ReadBy) -> Reply {
     let wanted = match wanted {
         Consistency::Default => "leader",
@@ -74,7 +74,7 @@ pub fn with_source(reply: Reply, wanted: Consistency, by: ReadBy) -> Reply {
     reply.with_header(EFFECTIVE_CONSISTENCY, wanted).with_header(READ_BY, by)
 }
 
-/// Adds what tells a client how fresh the answer is.
+/// Adds headers that say how fresh the response is.
 pub fn with_freshness(raft: &Raft, reply: Reply) -> Reply {
     let leader = raft.metrics().borrow().leader.is_some();
     reply
@@ -82,10 +82,10 @@ pub fn with_freshness(raft: &Raft, reply: Reply) -> Reply {
         .with_header("x-consul-lastcontact", staleness(raft).as_millis())
 }
 
-/// What is said of a state whose age is not known: about 292 years, as Consul says.
+/// The age reported if it is unknown: about 292 years, as in Consul.
 const AGE_MAX: Duration = Duration::from_nanos(i64::MAX.unsigned_abs());
 
-/// How old what this server holds may be: nothing where it leads, else since it last held everything that a leader had committed.
+/// Returns the local state's maximum age: zero on the leader, else the time since it last had all committed entries.
 pub(crate) fn staleness(raft: &Raft) -> Duration {
     let metrics = raft.metrics();
     let metrics = metrics.borrow();
@@ -122,7 +122,7 @@ mod tests {
             .log_store(MemoryLog::new())
             .snapshots(MemorySnapshots::default())
             .transport(network.transport("a"))
-            // Nothing waits for threads, else the paused clock would run meanwhile.
+            // Use no threads, or the paused clock would advance while waiting for them.
             .executor(Executor::tasks(|_| Duration::ZERO))
             .start()
             .await
@@ -135,7 +135,7 @@ mod tests {
         raft
     }
 
-    /// Lets the paused clock jump, at once.
+    /// Advances the paused clock at once.
     fn stand_still(time: Duration) {
         let mut jump = pin!(tokio::time::advance(time));
         let _ = jump.as_mut().poll(&mut Context::from_waker(Waker::noop()));
@@ -170,7 +170,7 @@ mod tests {
         let look = || {
             looks.set(looks.get() + 1);
             if looks.get() == 1 {
-                // As a stopped process does, between the permission and the look.
+                // Simulate a process pause between the lease check and the read.
                 stand_still(Duration::from_secs(1));
             }
             Ok(looks.get())

@@ -1,17 +1,17 @@
-//! The clock on the wall, for what people read and for what outlives a process.
+//! Wall-clock time, for display and for timestamps that outlive the process.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use autopilot::Time;
 use jiff::{SignedDuration, Timestamp, Unit};
 
-/// Milliseconds since 1970, by the clock of this machine.
+/// Returns the system time in Unix milliseconds.
 pub fn unix_ms() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The date of a moment on autopilot's clock, in RFC 3339.
+/// Formats a time on autopilot's clock as RFC 3339.
 pub fn date(at: Time, now: Time, whole_seconds: bool) -> String {
     let ago = SignedDuration::try_from(now.since(at)).unwrap_or(SignedDuration::MAX);
     let date = Timestamp::now().checked_sub(ago).unwrap_or(Timestamp::MIN);
@@ -19,7 +19,7 @@ pub fn date(at: Time, now: Time, whole_seconds: bool) -> String {
     date.to_string()
 }
 
-/// The date of a moment in milliseconds since 1970, in whole seconds; `None` where it has none.
+/// Formats Unix milliseconds as a date in whole seconds; `None` if out of range.
 pub fn date_of_unix_ms(unix_ms: u64) -> Option<String> {
     let date = Timestamp::from_millisecond(i64::try_from(unix_ms).ok()?).ok()?;
     Some(date.round(Unit::Second).unwrap_or(date).to_string())

@@ -1,7 +1,7 @@
-//! Durations as people and Go programs write and read them: `200ms`, `1m30.2s`, `2h 5min`, `0s`.
+//! Parses and formats durations in human and Go notation: `200ms`, `1m30.2s`, `2h 5min`, `0s`.
 //!
-//! Flags, the configuration file, JSON bodies and queries all read them here. Whatever could be meant in two ways is refused
-//! with the right spelling: a number without a unit, and `M`, which is a month to some and a minute to who types it.
+//! Flags, the configuration file, JSON bodies and queries all use this parser. It rejects ambiguous input and suggests
+//! a spelling: a number without a unit, and `M`, which may mean months or minutes.
 
 use std::fmt::{self, Display, Write};
 use std::str::FromStr;
@@ -29,44 +29,44 @@ const UNITS: [(&[&str], u128); 10] = [
     (&["y", "yr", "yrs", "year", "years"], 31_557_600 * SECOND),
 ];
 
-/// Digits behind the point that are looked at; a year has fewer nanoseconds.
+/// Significant fractional digits; a year in nanoseconds has fewer.
 const FRACTION_DIGITS: usize = 18;
 
-/// A number of nanoseconds in JSON is at least this much: nobody sets anything to less, but people write 30 for half a minute.
+/// The minimum for a JSON number of nanoseconds. A smaller one, such as 30, was probably meant as seconds.
 const NANOS_MIN: u64 = 1_000_000;
 
-/// Why a text is not a duration. Nothing was changed, so a corrected one may be given at once.
+/// An error from parsing a duration. Nothing was changed, so a retry is safe.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DurationError {
-    /// There is no text.
+    /// The input is empty.
     #[error("a duration is missing; write for example 10s")]
     Empty,
-    /// A number has no unit. Seconds or nanoseconds would both be a guess.
+    /// A number has no unit, and could mean seconds or nanoseconds.
     #[error("{text:?} has no unit; write {hint} (units: ns, us, ms, s, m, h)")]
     NoUnit {
-        /// The text.
+        /// The input.
         text: String,
-        /// What was probably meant.
+        /// The suggested spelling.
         hint: String,
     },
     /// A unit has a capital letter.
     #[error("{text:?} is not a duration: units are lower-case; write {hint}")]
     Capitals {
-        /// The text.
+        /// The input.
         text: String,
-        /// What was probably meant.
+        /// The suggested spelling.
         hint: String,
     },
-    /// The text has another form.
+    /// The input is malformed.
     #[error("{0:?} is not a duration; write one such as 200ms, 10s or 1m30s (units: ns, us, ms, s, m, h)")]
     Malformed(String),
-    /// The duration does not fit in 64 bits of nanoseconds, the largest value that Go programs know.
+    /// The duration exceeds Go's limit of 64 bits of nanoseconds.
     #[error("{0:?} is too long; the longest duration is about 292 years")]
     TooLong(String),
 }
 
-/// Writes a duration the way Go's `time.Duration` prints itself: the largest unit that fits, no trailing zeros.
+/// Formats a duration like Go's `time.Duration`: the largest unit that fits, no trailing zeros.
 #[must_use]
 pub fn format(duration: Duration) -> String {
     let nanos = duration.as_nanos();
@@ -102,10 +102,10 @@ fn decimal(value: u128, unit: u128) -> String {
     format!("{whole}.{}", fraction.trim_end_matches('0'))
 }
 
-/// Reads one or more numbers, each with a unit; `0` needs none.
+/// Parses one or more numbers, each with a unit; `0` needs none.
 ///
 /// # Errors
-/// [`DurationError`] says what is wrong with the text, and how it is written. Nothing here can be negative.
+/// The text is not a non-negative duration. [`DurationError`] gives the cause and the correct spelling.
 pub fn parse(text: &str) -> Result<Duration, DurationError> {
     let text = plain(text);
     match text {
@@ -132,19 +132,19 @@ pub fn parse(text: &str) -> Result<Duration, DurationError> {
     Ok(Duration::from_nanos(u64::try_from(total).expect("less than the limit")))
 }
 
-/// The longest beginning of such characters, and what follows.
+/// Splits off the longest matching prefix.
 fn split(text: &str, belongs: impl Fn(char) -> bool) -> (&str, &str) {
     text.split_at(text.find(|c| !belongs(c)).unwrap_or(text.len()))
 }
 
-/// So many nanoseconds times a decimal number.
+/// Multiplies `nanos` by a decimal number.
 fn scaled(number: &str, nanos: u128) -> Option<u128> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     if whole.is_empty() && fraction.is_empty() || fraction.contains('.') {
         return None;
     }
     let fraction = &fraction[..fraction.len().min(FRACTION_DIGITS)];
-    // More than 64 bits are too long whatever the unit is.
+    // More than 64 bits overflow in any unit.
     let read = |digits: &str| match digits {
         "" => 0,
         _ => u128::from(digits.parse::<u64>().unwrap_or(u64::MAX)),
@@ -165,7 +165,7 @@ fn lower_case(text: &str) -> Option<DurationError> {
     meant.then(|| DurationError::Capitals { text: text.to_owned(), hint })
 }
 
-/// Checks a duration and keeps its text, so that what is sent is what was typed.
+/// Validates a duration and returns its text, so that it is sent as typed.
 ///
 /// # Errors
 /// The same as [`parse`].
@@ -173,7 +173,7 @@ pub fn checked(text: &str) -> Result<String, DurationError> {
     parse(text).map(|_| plain(text).to_owned())
 }
 
-/// Writes a duration for a person: two units at most, no more digits than help.
+/// Formats a duration for display, rounded to at most two units.
 pub fn short(duration: Duration) -> String {
     let seconds = duration.as_secs();
     match seconds {
@@ -186,12 +186,12 @@ pub fn short(duration: Duration) -> String {
     }
 }
 
-/// A duration in a JSON body: a text, or a number of nanoseconds, as Go programs write it.
+/// A duration in JSON: a string, or a number of nanoseconds as Go encodes it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GoDuration(pub Duration);
 
 impl GoDuration {
-    /// Without what is less than a millisecond.
+    /// Truncates to whole milliseconds.
     pub fn of_millis(duration: Duration) -> Self {
         Self(Duration::from_millis(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)))
     }
@@ -233,7 +233,7 @@ impl<'de> Deserialize<'de> for GoDuration {
                 Ok(GoDuration(Duration::from_nanos(nanos)))
             }
 
-            /// Python and JavaScript write large numbers like that.
+            /// Python and JavaScript encode large numbers as floats.
             fn visit_f64<E: Error>(self, nanos: f64) -> Result<GoDuration, E> {
                 let duration = Duration::try_from_secs_f64(nanos / 1e9).map_err(E::custom)?;
                 self.visit_u64(u64::try_from(duration.as_nanos()).map_err(E::custom)?)
@@ -244,7 +244,7 @@ impl<'de> Deserialize<'de> for GoDuration {
     }
 }
 
-/// A duration as people write it: `200ms`, `10s`, `1m30s`.
+/// A human-readable duration: `200ms`, `10s`, `1m30s`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span(pub Duration);
 

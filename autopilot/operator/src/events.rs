@@ -1,4 +1,4 @@
-//! The latest events of the autopilot that runs here, for those who ask later.
+//! A buffer of the local autopilot's recent events.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,9 +12,9 @@ use crate::api::autopilot as api;
 use crate::clock::unix_ms;
 use crate::metrics;
 
-/// Events that are kept, and as many changes: turns of health must not push out who changed what.
+/// The limit for changes and, separately, other events, so that health events cannot evict the audit log.
 const EVENTS_MAX: usize = 512;
-/// Events of one term that can be told apart: indexes of a later term are higher than all of an earlier one.
+/// The index bits for events within a term. A later term has higher indexes than any earlier one.
 const TERM_SHIFT: u32 = 20;
 
 /// A bounded list of events, newest last.
@@ -26,7 +26,7 @@ pub(crate) struct EventLog {
 
 #[derive(Debug, Default)]
 struct Ring {
-    /// What was changed, tried or ordered.
+    /// Changes, attempts and overrides.
     changes: VecDeque<api::Event>,
     /// All others.
     others: VecDeque<api::Event>,
@@ -40,7 +40,7 @@ impl Default for EventLog {
 }
 
 impl EventLog {
-    /// The events after this index, oldest first; with `changes` only those.
+    /// Returns the events after `index`, oldest first; only audit events if `changes`.
     pub(crate) fn after(&self, index: u64, changes: bool) -> Vec<api::Event> {
         let ring = self.ring.lock();
         let others = ring.others.iter().filter(|_| !changes);
@@ -50,12 +50,12 @@ impl EventLog {
         events
     }
 
-    /// Follows the index of the newest event.
+    /// Watches the index of the newest event.
     pub(crate) fn watch(&self) -> watch::Receiver<u64> {
         self.last.subscribe()
     }
 
-    /// Adds an event that is so old by now.
+    /// Adds an event of the given age.
     fn push(&self, event: &Event, age: Duration) {
         let age = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
         self.keep(api::Event {
@@ -109,12 +109,12 @@ impl EventLog {
     }
 }
 
-/// Copies the events of each autopilot that runs here, for as long as it does.
+/// Copies the events of each local autopilot run until it ends.
 pub(crate) async fn record(mut changes: watch::Receiver<Option<Autopilot>>, log: &EventLog) {
     loop {
         let current = changes.borrow_and_update().clone();
         if let Some(autopilot) = current {
-            // To its end: what ended it is told last.
+            // Copy until it ends: the last event gives the cause.
             copy(log, &autopilot).await;
         }
         if changes.changed().await.is_err() {
@@ -135,7 +135,7 @@ async fn copy(log: &EventLog, autopilot: &Autopilot) {
             log.push(event, autopilot.now().since(event.at));
         }
     };
-    // What happened before this server began to listen.
+    // Events from before this subscription.
     for event in autopilot.audit().await.unwrap_or_default() {
         tell(&event);
     }

@@ -1,4 +1,4 @@
-//! A few figures of the last hour, in memory, for the page to plot.
+//! In-memory metrics of the last hour, for the web UI's charts.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,18 +12,18 @@ use crate::host::LogProgress;
 
 /// Time between two samples.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(10);
-/// As many are kept as an hour has.
+/// One hour of samples.
 const SAMPLES_MAX: usize = 360;
 
-/// What was so at one moment.
+/// The metrics at one instant.
 #[derive(Clone, Copy, Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct Sample {
     time_unix_ms: u64,
-    /// How many voters might have failed; `None` while this server did not lead.
+    /// How many voters could fail; `None` if this server was not the leader.
     failure_tolerance: Option<usize>,
-    /// Since when the leader had not heard the voter that was silent for longest; on another server, since when that had not heard
-    /// the leader.
+    /// On the leader, the longest time since contact with any voter; on a follower, the time since contact with the
+    /// leader.
     last_contact_ms: Option<u64>,
     commit_index: u64,
 }

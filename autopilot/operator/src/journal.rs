@@ -1,8 +1,8 @@
-//! The rounds of every autopilot that ran on this server, on disk: what would have happened last night under another
-//! configuration can be asked after its leader is gone.
+//! An on-disk journal of this server's autopilot rounds, so that they can be replayed under another configuration even
+//! after a failover.
 //!
-//! A directory of gzip files with a round a line, each named after the millisecond in which it was begun. A round takes some
-//! hundred bytes, for most of it is what the one before was. Nothing is synced: whoever loses power misses the last seconds.
+//! It is a directory of gzip files with one round per line, each named after its creation time in milliseconds. Rounds
+//! are similar, so each takes a few hundred bytes. Nothing is synced: a power failure loses the last seconds.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -18,15 +18,15 @@ use tokio::sync::watch;
 
 use crate::clock::unix_ms;
 
-/// Where the files are, in the data directory.
+/// The journal's subdirectory of the data directory.
 const DIRECTORY: &str = "autopilot-rounds";
-/// What follows the number in their names.
+/// The file name suffix.
 const SUFFIX: &str = ".jsonl.gz";
-/// The largest file: small enough to be read as a whole.
+/// The file size limit, small enough to read a file at once.
 const FILE_BYTES_MAX: u64 = 4 << 20;
-/// All files together. The oldest go first.
+/// The total size limit. The oldest files are deleted first.
 const BYTES_MAX: u64 = 64 << 20;
-/// Members of a cluster whose rounds are kept. Those of a larger one would keep disk and processor busy.
+/// The largest cluster that is journaled. A larger one would cost too much disk I/O and CPU.
 const SERVERS_MAX: usize = 500;
 
 /// One round, as a line of JSON.
@@ -35,12 +35,12 @@ struct Line<'a> {
     unix_ms: u64,
     inputs: &'a Inputs,
     step: &'a Option<PlannedStep>,
-    /// The [`Rules`](super::policy::Rules), where they are not the default.
+    /// The [`Rules`](crate::settings::Rules), unless they are the default.
     #[serde(skip_serializing_if = "Option::is_none")]
     rules: Option<Value>,
 }
 
-/// The moment on two clocks: autopilot's, and milliseconds since 1970.
+/// The current time on autopilot's clock and in Unix milliseconds.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Present {
     now: Time,
@@ -52,7 +52,7 @@ impl Present {
         Self { now: autopilot.now(), unix_ms: unix_ms() }
     }
 
-    /// A round, its date and the rules of its policy, without the end of the line.
+    /// Serializes a round with its date and policy rules, without a newline.
     pub(crate) fn line(self, record: &Record, rules: Option<&str>) -> String {
         let Record { inputs, step } = record;
         let age = u64::try_from(self.now.since(inputs.now).as_millis()).unwrap_or(u64::MAX);
@@ -62,18 +62,17 @@ impl Present {
     }
 }
 
-/// A file of rounds that a server has.
+/// A journal file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Part {
-    /// When it was begun, in milliseconds since 1970; its name.
+    /// The creation time in Unix milliseconds, also its name.
     pub(crate) begun_unix_ms: u64,
-    /// When it was last written.
+    /// The modification time.
     pub(crate) written_unix_ms: u64,
-    /// Its size.
     pub(crate) bytes: u64,
 }
 
-/// What is kept in a data directory, oldest first.
+/// Lists the journal files, oldest first.
 pub(crate) fn list(data_dir: &Path) -> io::Result<Vec<Part>> {
     let entries = match fs::read_dir(data_dir.join(DIRECTORY)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -95,7 +94,7 @@ pub(crate) fn list(data_dir: &Path) -> io::Result<Vec<Part>> {
     Ok(parts)
 }
 
-/// One file as it is; the newest ends in the middle, after a whole line.
+/// Reads a raw file. The newest is unfinished, but ends after a whole line.
 pub(crate) fn read(data_dir: &Path, begun_unix_ms: u64) -> io::Result<Vec<u8>> {
     fs::read(path(data_dir, begun_unix_ms))
 }
@@ -104,12 +103,12 @@ fn path(data_dir: &Path, begun_unix_ms: u64) -> PathBuf {
     data_dir.join(DIRECTORY).join(format!("{begun_unix_ms}{SUFFIX}"))
 }
 
-/// Writes rounds down.
+/// The journal writer.
 #[derive(Debug)]
 struct Journal {
     data_dir: PathBuf,
     file: Option<GzEncoder<File>>,
-    /// Whether the last attempt failed, so that it is told once.
+    /// Whether the last write failed, so that it is logged once.
     failed: bool,
 }
 
@@ -118,11 +117,11 @@ impl Journal {
         Self { data_dir: data_dir.to_owned(), file: None, failed: false }
     }
 
-    /// Rounds that cannot be written are missing later, and harm nothing else.
+    /// Appends rounds. A failed write only loses those rounds.
     fn append(&mut self, unix_ms: u64, lines: impl Iterator<Item = String>) {
         let written = self.try_append(unix_ms, lines);
         if let Err(error) = &written {
-            // What was begun may end anywhere.
+            // The file may be truncated at any point.
             self.file = None;
             if !self.failed {
                 tracing::warn!(%error, "cannot keep the rounds of autopilot for a later replay");
@@ -139,13 +138,13 @@ impl Journal {
             }
             let file = self.file.as_mut().expect("begun above");
             file.write_all((line + "\n").as_bytes())?;
-            // Whatever happens next, this round can be read.
+            // Keep this round readable even if a later write fails.
             file.flush()?;
         }
         Ok(())
     }
 
-    /// The next file, once there is room for it.
+    /// Frees space and creates the next file.
     fn begin(&mut self, unix_ms: u64) -> io::Result<GzEncoder<File>> {
         if let Some(full) = self.file.take() {
             full.finish()?;
@@ -161,13 +160,13 @@ impl Journal {
             fs::remove_file(path(&self.data_dir, oldest.begun_unix_ms))?;
             bytes -= oldest.bytes;
         }
-        // A clock that was set back must not overwrite what is there.
+        // A clock that was set back must not overwrite a file.
         let file = File::create_new(path(&self.data_dir, unix_ms.max(newest + 1)))?;
         Ok(GzEncoder::new(file, Compression::default()))
     }
 }
 
-/// Writes down the rounds of each autopilot that runs here, for as long as this server does.
+/// Journals the rounds of each local autopilot run until the server stops.
 pub(crate) async fn record(directory: &Path, mut runs: watch::Receiver<Option<Autopilot>>) {
     let mut journal = Journal::new(directory);
     loop {
@@ -218,7 +217,7 @@ mod tests {
         Record { inputs, step }
     }
 
-    /// Writes a round down a second after it was.
+    /// Appends a round one second after it ran.
     fn append(journal: &mut Journal, record: &Record, unix_ms: u64) {
         let present = Present { now: record.inputs.now + std::time::Duration::from_secs(1), unix_ms };
         journal.append(unix_ms, std::iter::once(present.line(record, None)));

@@ -29,12 +29,12 @@ impl Operator {
     /// How many blocking queries may wait on one server.
     pub const WAITING_MAX: usize = 1024;
 
-    /// Creates it with metrics of its own and without a journal.
+    /// Creates an operator with its own metrics and no journal.
     pub fn new(host: Arc<impl Host>) -> Self {
         Self::with(host, Metrics::new(), None)
     }
 
-    /// Creates it with these metrics. With a directory, it records autopilot's rounds there for replays.
+    /// Creates an operator with these metrics. With a directory, it records rounds there for replay.
     pub fn with(host: Arc<impl Host>, metrics: Metrics, journal: Option<PathBuf>) -> Self {
         Self(Arc::new(Context {
             host,

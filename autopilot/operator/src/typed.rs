@@ -1,9 +1,8 @@
-//! What shells and environment files leave around a value that somebody typed.
+//! Cleans up values that come from shells and environment files.
 
-/// The value without blanks at its ends, a carriage return among them, and without quotes around it.
+/// Strips surrounding whitespace, including carriage returns, and quotes.
 ///
-/// Docker keeps the quotes of an environment file, and a file that was written on Windows ends its lines with one more
-/// character than a shell takes away.
+/// Docker keeps the quotes in an environment file, and a shell leaves the carriage return of a Windows line ending.
 #[must_use]
 pub fn plain(text: &str) -> &str {
     let text = text.trim();

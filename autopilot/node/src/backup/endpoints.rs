@@ -1,7 +1,7 @@
-//! `/v1/snapshot`: the state of the cluster as an archive, and an archive as the state of the cluster.
+//! `/v1/snapshot`: saves the cluster's state as an archive, and restores it from one.
 //!
-//! Both pass through a piece at a time. What comes is unpacked into a nameless file beside this server's data, and only once it
-//! has proven whole does Raft hear of it.
+//! Both directions stream. An upload is unpacked into an unlinked file in the data directory, and reaches Raft only
+//! after it is verified.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Cursor, Read, Seek};
@@ -33,14 +33,14 @@ use crate::membership::{Membership, earlier_version};
 use crate::peer_client::hops;
 use crate::read::{self, with_freshness, with_source};
 
-/// How long a client may send nothing in the middle of an archive.
+/// The idle timeout of an upload.
 const SILENT_MAX: Duration = Duration::from_secs(30);
-/// How long the leader may take for a restore that this server handed on.
+/// The timeout of a restore that was forwarded to the leader.
 const HANDED_ON_MAX: Duration = Duration::from_secs(6 * 3600);
-/// How long to wait until the leader can begin, and between two attempts.
+/// How long to wait until the leader can start, and the retry interval.
 const BEGIN_WITHIN: Duration = Duration::from_secs(10);
 const BEGIN_PAUSE: Duration = Duration::from_millis(100);
-/// Where an archive is unpacked; never seen unless the process dies just then.
+/// The staging file, visible only after a crash before it is unlinked.
 const UNPACKED_FILE: &str = "restore.tmp";
 
 pub(crate) struct Backups {
@@ -68,7 +68,7 @@ impl Source for Packer<SnapshotState> {
     }
 }
 
-/// Gives everything that is replicated, as it is now.
+/// Streams an archive of the current replicated state.
 async fn save(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let raft = &backups.membership.raft;
     let wanted = call.params.consistency()?;
@@ -92,21 +92,21 @@ async fn save(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiError>
     Ok(with_source(with_freshness(raft, reply), wanted, by))
 }
 
-/// Replaces the keys and the autopilot configuration of the cluster. Members, orders and tombstones stay.
+/// Replaces the application's state and the autopilot configuration. Members, overrides and tombstones stay.
 async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let Backups { application, membership, disk, operator, restoring } = &*backups;
     let Some(body) = call.take_upload() else {
         return Err(ApiError::BadRequest("there is no snapshot in the request".to_owned()));
     };
     match membership.leader.find_leader().await? {
-        // What was sent is gone, so there is one attempt.
+        // The upload is consumed, so it cannot be retried.
         Some(leader) if hops(&call) == 0 => {
             return membership.leader.forward(&leader, &call, body, HANDED_ON_MAX).await;
         }
         Some(_) => return Err(ApiError::NoLeader),
         None => {}
     }
-    // It counts as busy for as long as something of it is on the disk.
+    // The permit is held while the staged data is on disk.
     let only = disk.check().and_then(|()| {
         let busy = |_| ApiError::Busy("another snapshot is being restored; nothing was changed".to_owned());
         Arc::clone(restoring).try_acquire_owned().map_err(busy)
@@ -117,7 +117,7 @@ async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiErr
     let unpacked = tokio::task::spawn_blocking(move || {
         let unpacked = only.and_then(|only| Ok((only, receive(&mut upload, &path, &*store, &name)?)));
         if unpacked.is_err() {
-            // Else the client gets to read of a broken pipe, and not why.
+            // Drain the upload, so that the client sees the error and not a broken pipe.
             let _ = io::copy(&mut upload.take(DRAIN_BYTES_MAX as u64), &mut io::sink());
         }
         unpacked
@@ -139,7 +139,7 @@ async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiErr
     Ok(Reply::empty())
 }
 
-/// Has Raft restore the state in a file. That is refused while members change, which passes.
+/// Restores the state from a file. Raft refuses that temporarily during a membership change.
 async fn begin(
     raft: &Raft,
     meta: &Meta,
@@ -211,17 +211,17 @@ fn receive(
     Ok((meta, staged, file.into_inner().map_err(|error| not_written(error.into_error()))?))
 }
 
-/// A file that is gone with the last who has it open, whatever happens to this process.
+/// Creates an unlinked file, which is freed when closed, even after a crash.
 fn nameless(path: &Path) -> io::Result<File> {
     let file = File::options().read(true).write(true).create(true).truncate(true).open(path)?;
     std::fs::remove_file(path)?;
     Ok(file)
 }
 
-/// A body, read from blocking code.
+/// A blocking reader for a body.
 struct Upload {
     body: Body,
-    /// What has come and is not read yet.
+    /// Received but unread data.
     piece: Bytes,
     runtime: Handle,
 }

@@ -1,7 +1,7 @@
 //! Backup archives.
 //!
-//! An archive is a gzipped tar file, as Consul's is, with three files in this order: `meta.json`, `state.bin` (a snapshot)
-//! and `SHA256SUMS`. It is written and read as a stream. `meta.json` names the application that made it.
+//! An archive is a gzipped tar file, as Consul's is, with three files in this order: `meta.json`, `state.bin` (a
+//! snapshot) and `SHA256SUMS`. It is written and read as a stream. `meta.json` names the application that made it.
 
 pub(crate) mod endpoints;
 
@@ -22,7 +22,7 @@ const SUMS: &str = "SHA256SUMS";
 /// The product in `meta.json`. Other applications than the agent append a slash and their name.
 const PRODUCT: &str = "autopilot";
 
-/// What an archive says of its state. The keys up to `Size` are those of hashicorp/raft, as in Consul's archives.
+/// An archive's metadata. The keys up to `Size` are those of hashicorp/raft, as in Consul's archives.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Meta {
@@ -35,14 +35,14 @@ pub struct Meta {
     pub index: u64,
     /// The term of that entry.
     pub term: u64,
-    /// The members at that time. A restore leaves those of today.
+    /// The members at that time. A restore keeps the current ones.
     #[serde(default)]
     configuration: Members,
     #[serde(default)]
     configuration_index: u64,
-    /// Bytes of state.
+    /// The size of the state in bytes.
     pub size: u64,
-    /// Whose state it is; nobody's where another program made the archive.
+    /// The product that made the archive; empty for other programs.
     #[serde(default)]
     product: String,
     /// The version of the program that made it.

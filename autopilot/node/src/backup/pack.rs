@@ -1,4 +1,4 @@
-//! Makes an archive out of a snapshot, a piece at a time.
+//! Streams a snapshot into an archive.
 
 use std::io::{self, Read, Write};
 
@@ -8,27 +8,27 @@ use ring::digest::{Context, SHA256};
 
 use super::{META, Meta, STATE, SUMS};
 
-/// How much of the state is read at a time.
+/// The read size for the state.
 const CHUNK: usize = 64 << 10;
-/// Files in a tar file begin at multiples of it.
+/// The tar block size.
 const BLOCK: usize = 512;
 
-/// An archive in the making.
+/// An archive being written.
 pub(crate) struct Packer<R> {
     out: GzEncoder<Vec<u8>>,
     state: R,
     size: u64,
-    /// Of the state, what has not been read yet.
+    /// The unread bytes of the state.
     left: u64,
     chunk: Vec<u8>,
     sum: Context,
-    /// The lines before the one of the state.
+    /// The checksum lines before the state's.
     sums: String,
     unix_s: u64,
 }
 
 impl<R: Read> Packer<R> {
-    /// Of a state of [`Meta::size`] bytes.
+    /// Starts an archive for a state of [`Meta::size`] bytes.
     pub(crate) fn new(meta: &Meta, state: R, unix_s: u64) -> io::Result<Self> {
         let mut text = serde_json::to_vec(meta)?;
         text.push(b'\n');
@@ -49,10 +49,10 @@ impl<R: Read> Packer<R> {
         Ok(packer)
     }
 
-    /// Appends what comes next, which may be nothing yet. False once that was the end.
+    /// Appends the next chunk, which may be empty. Returns `false` after the last.
     ///
     /// # Errors
-    /// The state cannot be read, or ends early. There is no archive then.
+    /// The state is unreadable or truncated. The archive is then invalid.
     pub(crate) fn write(&mut self, out: &mut Vec<u8>) -> io::Result<bool> {
         let wanted = usize::try_from(self.left).unwrap_or(CHUNK).min(CHUNK);
         self.state.read_exact(&mut self.chunk[..wanted])?;
@@ -93,7 +93,7 @@ impl<R: Read> Packer<R> {
     }
 }
 
-/// As sha256sum writes it.
+/// Formats a line as `sha256sum` does.
 fn line(sum: Context, name: &str) -> String {
     format!("{}  {name}\n", hex(sum))
 }

@@ -1,4 +1,4 @@
-//! What is packed comes out again, and whatever else is in a file is refused.
+//! Archives round-trip, and any other input is rejected.
 
 use std::io::Read;
 
@@ -60,7 +60,7 @@ fn a_damaged_archive_is_refused_or_gives_the_same() {
     for at in 0..whole.len() {
         let mut damaged = whole.clone();
         damaged[at] ^= 0x10;
-        // Some bits change nothing, such as those that tell when the file was made.
+        // Some bits, such as the timestamp's, do not affect the content.
         if let Ok((meta, state)) = unpacked(&damaged) {
             assert_eq!((meta, state.as_slice()), (self::meta(STATE.len()), STATE), "a flipped bit at {at}");
         }

@@ -1,4 +1,4 @@
-//! Reads an archive a piece at a time, and tells at its end whether it is whole.
+//! Reads an archive as a stream, and verifies it at the end.
 
 use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
@@ -12,12 +12,12 @@ use super::pack::hex;
 use super::{META, Meta, STATE, SUMS};
 use crate::control::StateError;
 
-/// The first bytes of whatever gzip wrote.
+/// The gzip magic number.
 const GZIP: [u8; 2] = [0x1f, 0x8b];
 /// The largest `meta.json` and `SHA256SUMS`: a thousand members fit.
 const TEXT_BYTES_MAX: u64 = 1 << 20;
 
-/// Why an archive is not taken.
+/// Why an archive was rejected.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 #[allow(missing_docs, reason = "the messages explain the variants")]
@@ -37,7 +37,7 @@ pub enum ArchiveError {
         "the snapshot is whole, but not for this version, and was made by {by}: {why}; use that version or a newer one"
     )]
     Unknown { by: String, why: String },
-    /// Not the archive's fault.
+    /// Writing the state failed; the archive may be valid.
     #[error("the state of the snapshot cannot be written: {0}")]
     Write(io::Error),
 }
@@ -47,8 +47,8 @@ fn damaged(error: impl ToString) -> ArchiveError {
     ArchiveError::Damaged(error.to_string())
 }
 
-/// Reads an archive to its end and passes its state to `take`. The state is verified only afterwards, so `take` must not
-/// act on it.
+/// Reads an archive to its end and passes its state to `take`. The state is verified only afterwards, so `take` must
+/// not act on it.
 ///
 /// # Errors
 /// See [`ArchiveError`].
@@ -89,7 +89,7 @@ pub fn unpack<T>(
         Err(StateError::Write(error)) => return Err(ArchiveError::Write(error)),
         taken => taken,
     };
-    // Only the sums can tell what is damaged from what is not understood.
+    // Only the checksums distinguish corruption from an unknown format.
     io::copy(&mut state, &mut io::sink()).map_err(damaged)?;
     let sum_of_state = hex(state.sum);
 
@@ -117,7 +117,7 @@ fn text(file: &mut Entry<'_, impl Read>) -> Result<Vec<u8>, ArchiveError> {
     Ok(text)
 }
 
-/// Each file is named once with its sum, in whatever order.
+/// Checks that each file is listed once with its checksum, in any order.
 fn check(sums: &[u8], files: &[(&str, &str)]) -> Result<(), ArchiveError> {
     let sums = std::str::from_utf8(sums).map_err(damaged)?;
     for (name, sum) in files {
@@ -132,7 +132,7 @@ fn check(sums: &[u8], files: &[(&str, &str)]) -> Result<(), ArchiveError> {
     }
 }
 
-/// Gzip has a checksum of its own at the very end, and nothing may follow.
+/// Verifies gzip's trailing checksum, and that no data follows.
 fn end(mut rest: GzDecoder<impl BufRead>) -> Result<(), ArchiveError> {
     io::copy(&mut rest, &mut io::sink()).map_err(damaged)?;
     let mut more = [0; 1];
@@ -143,7 +143,7 @@ fn end(mut rest: GzDecoder<impl BufRead>) -> Result<(), ArchiveError> {
     }
 }
 
-/// Sums up what is read through it.
+/// A reader that hashes its data.
 struct Summed<R> {
     from: R,
     sum: Context,

@@ -8,20 +8,20 @@
 use bytes::{Buf, BufMut, Bytes};
 use thiserror::Error;
 
-/// What the state machine answers to a command.
+/// The state machine's response to a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// The condition held; the change was made.
     Applied,
     /// The condition did not hold; nothing was changed.
     Refused,
-    /// The command is none that this version reads back, so it was not replicated, and nothing was changed. Or the answer
-    /// is not of this version.
+    /// This version cannot decode the command, so it was not replicated and nothing was changed. Or the response is
+    /// from another version.
     Unknown,
 }
 
 impl Outcome {
-    /// The answer's bytes.
+    /// Encodes the outcome.
     #[must_use]
     pub const fn encode(self) -> Bytes {
         Bytes::from_static(match self {
@@ -31,7 +31,7 @@ impl Outcome {
         })
     }
 
-    /// Reads an answer.
+    /// Decodes an outcome.
     #[must_use]
     pub const fn decode(bytes: &[u8]) -> Self {
         match bytes {
@@ -42,23 +42,23 @@ impl Outcome {
     }
 }
 
-/// Why bytes are no command or snapshot. Nothing was changed.
+/// An error from decoding a command or snapshot. Nothing was changed.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum DecodeError {
-    /// The bytes end too early.
+    /// The input is truncated.
     #[error("the bytes end in the middle of a field")]
     Short,
     /// Bytes are left over.
     #[error("{count} bytes are left over")]
     Trailing {
-        /// How many.
+        /// Their number.
         count: usize,
     },
     /// A format version or a tag that this version does not know.
     #[error("unknown {what} {value}")]
     Unknown {
-        /// Which field.
+        /// The field.
         what: &'static str,
         /// Its value.
         value: u8,
@@ -66,9 +66,9 @@ pub enum DecodeError {
     /// A length above its limit.
     #[error("{what}: the length is {length}, the limit is {limit}")]
     TooLong {
-        /// Which field.
+        /// The field.
         what: &'static str,
-        /// Its length: bytes, or parts.
+        /// Its length in bytes or elements.
         length: usize,
         /// The limit.
         limit: usize,
@@ -76,15 +76,15 @@ pub enum DecodeError {
     /// Text that is not UTF-8.
     #[error("{what} is not UTF-8")]
     NotUtf8 {
-        /// Which field.
+        /// The field.
         what: &'static str,
     },
-    /// Text that is not the JSON of this version.
+    /// JSON that this version cannot parse.
     #[error("{what} cannot be read: {problem}")]
     Malformed {
-        /// Which field.
+        /// The field.
         what: &'static str,
-        /// What is wrong with it.
+        /// The parse error.
         problem: String,
     },
     /// The checksum does not match.
@@ -97,7 +97,7 @@ pub enum DecodeError {
 /// # Panics
 /// If it has 4 GiB or more.
 pub fn put_bytes(out: &mut impl BufMut, bytes: &[u8]) {
-    // Keys and values are limited long before 4 GiB.
+    // Callers limit fields to far less than 4 GiB.
     out.put_u32_le(u32::try_from(bytes.len()).expect("fields are limited to less than 4 GiB"));
     out.put_slice(bytes);
 }
@@ -113,14 +113,14 @@ pub fn put_cas(out: &mut impl BufMut, cas: Option<u64>) {
     }
 }
 
-/// Takes fields off the front of some bytes.
+/// Decodes fields from the front of a buffer.
 #[derive(Debug)]
 pub struct Reader {
     rest: Bytes,
 }
 
 impl Reader {
-    /// Starts to read.
+    /// Creates a reader.
     #[must_use]
     pub const fn new(rest: Bytes) -> Self {
         Self { rest }
@@ -184,7 +184,7 @@ impl Reader {
         String::from_utf8(bytes.to_vec()).map_err(|_| DecodeError::NotUtf8 { what })
     }
 
-    /// How many parts follow; refused above the limit, before anything is made for them.
+    /// Reads an element count, and checks the limit before anything is allocated.
     pub fn count(&mut self, what: &'static str, limit: usize) -> Result<usize, DecodeError> {
         let length = self.u32()? as usize;
         if length > limit { Err(DecodeError::TooLong { what, length, limit }) } else { Ok(length) }

@@ -1,7 +1,7 @@
 //! The commands that change the control state, and their encoding.
 //!
-//! A command is a format byte, a tag and its fields. Tags 1, 2, 3 and 8 belong to the agent. A server stops at a command
-//! that it cannot decode, so a release must read a new form before any release writes it.
+//! A command is a format byte, a tag and its fields. Tags 1, 2, 3 and 8 belong to the agent. A server stops at a
+//! command that it cannot decode, so a release must read a new form before any release writes it.
 
 use std::time::Duration;
 
@@ -48,14 +48,14 @@ pub struct Made {
     pub sequence: u64,
 }
 
-/// What a leader's autopilot knew, kept for the next leader.
+/// A leader's autopilot ledger, stored for the next leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeptLedger {
     /// The ledger as JSON.
     pub ledger: Bytes,
     /// When it was made, in milliseconds since 1970 by that leader's clock.
     pub unix_ms: u64,
-    /// Its place among all ledgers.
+    /// Its position in the order of ledgers.
     pub made: Made,
 }
 

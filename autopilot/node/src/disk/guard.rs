@@ -1,4 +1,4 @@
-//! What a server does about the room on its disk while it runs.
+//! The background tasks that handle low disk space.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,12 +12,12 @@ use raft::core::Role;
 use super::DiskGuard;
 use super::usage::look;
 
-/// How often the disk is looked at, and the leader told of one without room.
+/// How often to check the disk and report a shortage to the leader.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// How often a snapshot is taken to make the log shorter, or leadership is handed to a server with room.
+/// How often to snapshot to compact the log, or to transfer leadership to a server with space.
 const TIDY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Runs for as long as the server does.
+/// Runs until the server stops.
 pub(crate) async fn run(guard: Arc<DiskGuard>) {
     tokio::join!(watch(&guard), tell(&guard), tidy(&guard));
 }
@@ -58,7 +58,7 @@ fn tell_of(guard: &DiskGuard, short: bool) {
     }
 }
 
-/// Lets the leader know while this server is short of room.
+/// Reports to the leader while disk space is low.
 async fn tell(guard: &DiskGuard) {
     let id = encode(guard.raft.id().as_str(), "");
     loop {
@@ -75,7 +75,7 @@ async fn tell(guard: &DiskGuard) {
     }
 }
 
-/// Makes the log shorter while there is little room, and leads only where there is some.
+/// While space is low, compacts the log and transfers leadership to a server with space.
 async fn tidy(guard: &DiskGuard) {
     loop {
         tokio::time::sleep(TIDY_INTERVAL).await;
@@ -84,7 +84,7 @@ async fn tidy(guard: &DiskGuard) {
             continue;
         }
         if guard.raft.metrics().borrow().role == Role::Leader {
-            // Older snapshots go when newer ones come, and those take news.
+            // Only a new snapshot evicts old ones, and it needs a new entry.
             let _ = guard.raft.barrier().await;
             if short.contains_key(guard.raft.id()) && guard.refusal().is_none() {
                 hand_over(guard, &short).await;

@@ -1,5 +1,5 @@
-//! Room on one disk. A part of it is kept in a file of its own: once nothing else is left that file goes, so that keys can be
-//! deleted and the log gets shorter.
+//! Disk usage. A reserve file holds some space and is deleted when the disk fills, so that data can still be deleted
+//! and the log compacted.
 
 use std::fs::{self, File};
 use std::io;
@@ -7,23 +7,23 @@ use std::path::Path;
 
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
-/// The file that keeps room, in the data directory.
+/// The reserve file in the data directory.
 const RESERVE: &str = "reserve";
-/// Its size: this part of the disk, and at most so many bytes. Tens of thousands of deletions fit.
+/// The reserve's size: this fraction of the disk, up to a limit. It fits tens of thousands of deletions.
 const RESERVE_PART: u64 = 32;
 const RESERVE_BYTES_MAX: u64 = 32 << 20;
-/// What a look at a disk shows, in bytes.
+/// A measurement of disk usage, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Look {
     size: u64,
     pub(super) free: u64,
-    /// In the file that keeps room.
+    /// The size of the reserve file.
     pub(super) kept: u64,
-    /// What the next snapshot may take: as much as the largest one and all that was logged since.
+    /// The estimated size of the next snapshot: the largest one plus the log since.
     snapshot: u64,
 }
 
-/// What is to be done with the file that keeps room.
+/// The action to take on the reserve file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reserve {
     Stays,
@@ -36,7 +36,7 @@ impl Look {
         let disk = statvfs(data_dir)?;
         let kept = fs::metadata(data_dir.join(RESERVE)).map_or(0, |file| file.len());
         let mut snapshot = 0;
-        // There are none yet, or one goes just now.
+        // There may be no snapshots yet, or one may be deleted concurrently.
         for entry in fs::read_dir(data_dir.join("snapshots")).into_iter().flatten().flatten() {
             let state = fs::metadata(entry.path().join("state.bin"));
             snapshot = snapshot.max(state.map_or(0, |state| state.len()));
@@ -49,7 +49,7 @@ impl Look {
         (self.size / RESERVE_PART).min(RESERVE_BYTES_MAX)
     }
 
-    /// Whether no more data may come. Who was short must have more than is needed, so that one key does not decide it.
+    /// Returns whether to refuse new data. Recovery needs a margin, so that one write cannot flip the result.
     fn is_short(&self, was: bool) -> bool {
         let reserve = self.reserve();
         let margin = if was { reserve } else { reserve / 2 };
@@ -78,7 +78,7 @@ impl Reserve {
                 let made = File::create(&path)
                     .and_then(|file| Ok(fallocate(file, FallocateFlags::empty(), 0, bytes)?));
                 if made.is_err() {
-                    // Empty it keeps nothing.
+                    // An empty file reserves nothing.
                     fs::remove_file(path)?;
                 }
                 made
@@ -87,7 +87,7 @@ impl Reserve {
     }
 }
 
-/// Gives up the room that was kept if there is no other left: a server needs some to start.
+/// Releases the reserve if the disk is full: a server needs some space to start.
 pub(crate) fn make_room_to_start(data_dir: &Path) {
     if let Ok(look) = Look::at(data_dir, 0)
         && look.next(true) == Reserve::Goes
@@ -97,7 +97,7 @@ pub(crate) fn make_room_to_start(data_dir: &Path) {
     }
 }
 
-/// Looks, and keeps or gives up room. Tells whether the disk is short of it, which it `was` before.
+/// Measures the disk, adjusts the reserve and returns whether space is low. `was` is the last result.
 pub(super) fn look(data_dir: &Path, logged: u64, was: bool) -> io::Result<(Look, bool, io::Result<()>)> {
     let look = Look::at(data_dir, logged)?;
     let short = look.is_short(was);
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
-    /// So much is kept of a disk of 320 MiB.
+    /// The reserve of a 320 MiB disk.
     const KEPT: u64 = 10 * MIB;
 
     fn look(free: u64, kept: u64, snapshot: u64) -> Look {

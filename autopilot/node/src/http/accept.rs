@@ -1,4 +1,4 @@
-//! What comes before the first request of a connection: TLS where this server has it, and who is there.
+//! Connection setup: the TLS handshake, if configured, and the peer's identity.
 
 use std::io;
 use std::net::IpAddr;
@@ -16,22 +16,22 @@ use tokio_util::either::Either;
 use crate::security::caller::Visitor;
 use crate::security::certificates::Certificates;
 
-/// The first byte of whoever begins TLS; HTTP begins with a letter.
+/// The first byte of a TLS handshake; HTTP starts with a letter.
 const HANDSHAKE: u8 = 0x16;
 /// How long a handshake may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) type Stream = Either<TcpStream, Box<Revocable<TlsStream<TcpStream>>>>;
 
-/// How somebody has come in.
+/// The outcome of connection setup.
 pub(super) enum Entry {
-    /// As it should be.
+    /// The connection is accepted.
     Welcome(Stream, Visitor),
-    /// Without TLS where that is needed. It hears so.
+    /// Plaintext where TLS is required. The client gets an error.
     Plain(Stream),
 }
 
-/// Cancel safe, in that the connection ends.
+/// Sets up a connection. Cancelling closes it.
 pub(super) async fn open(
     stream: TcpStream,
     from: IpAddr,

@@ -1,7 +1,8 @@
-//! Who may ask for what. Each endpoint says what it needs, and a request is answered only if whoever sent it has that.
+//! Authorization. Each endpoint declares a permission, which the caller must have.
 //!
-//! A server hands on the token of its client, and whoever answers checks it again: nobody has to trust the server in between. What a
-//! server asks on its own behalf it marks so, and proves who it is by its certificate, or where there is none by a token for servers.
+//! A forwarding server passes on the client's token and the responder checks it again, so the forwarder need not be
+//! trusted. A server marks its own requests as such, and authenticates with its certificate, or else with a server
+//! token.
 
 use std::time::Instant;
 
@@ -13,12 +14,12 @@ use crate::security::Security;
 use crate::security::caller::{Caller, Visitor, knows_server};
 use crate::security::tokens::{ANONYMOUS, Secret, Who};
 
-/// Lets a request in, and notes by whom.
+/// Authorizes a request and records the principal.
 ///
 /// # Errors
-/// What is missing. Nothing was looked at or changed.
+/// A permission is missing. Nothing was read or changed.
 pub(super) fn admit(security: &Security, call: &mut Call, need: Permission) -> Result<(), ApiError> {
-    // Handed on, the word of a client would be that of this server.
+    // Once forwarded, a client's claim would pass for this server's.
     let mut caller = Caller::read(call);
     caller.own &= caller.is_server(security);
     call.extensions.insert(caller.clone());
@@ -85,12 +86,12 @@ pub(super) async fn while_permitted(
     }
 }
 
-/// Clients know these words from Consul.
+/// Uses Consul's wording, which clients recognize.
 fn denied(why: &str) -> ApiError {
     ApiError::Forbidden(format!("Permission denied: {why}"))
 }
 
-/// Counts a request of a client. Gives the answer to one too many.
+/// Counts a client's request, and returns a rejection if it exceeds the limit.
 pub(super) fn count(
     security: &Security,
     visitor: Visitor,
@@ -101,7 +102,7 @@ pub(super) fn count(
     let server = match headers.get(SERVER_TOKEN).and_then(|value| value.to_str().ok()) {
         _ if visitor.server => true,
         Some(token) => knows_server(security, &Secret::new(token)),
-        // Where nobody has to prove anything, the word of a server is as good as its other words.
+        // Without authentication, trust a peer's claim to be a server.
         None => !security.tokens().is_enabled() && (has(HOPS) || has(CLUSTER)),
     };
     if server {

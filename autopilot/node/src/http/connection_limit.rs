@@ -1,7 +1,7 @@
-//! Who may be connected: a limited number, of which some places are for the other servers and for operators.
+//! Limits connections, with some slots reserved for servers and operators.
 //!
-//! Clients keep connections that they do not use. When there is no room left, those that have been idle for longest make some. Where
-//! none are idle, a client hears so at once instead of waiting for nothing; and whoever can help still gets in.
+//! Clients keep idle connections, so at the limit those idle for longest are closed. If none is idle, a client is
+//! rejected at once instead of waiting, while servers and operators can still connect.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,18 +14,18 @@ use tokio_util::sync::CancellationToken;
 
 use crate::headers::{CLUSTER, HOPS};
 
-/// The part of all places that is kept for servers and operators.
+/// One in this many slots is reserved for servers and operators.
 const SHARED_PART: usize = 8;
-/// When there is no room left, this part of all connections is ended: those that have been idle for longest.
+/// At the limit, one in this many connections is closed, longest idle first.
 const ENDED_PART: usize = 32;
-/// How long the headers of a request may take to arrive once its place is needed.
+/// The timeout for request headers once the connection's slot is needed.
 pub(super) const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause before room is looked for again, and how long a request waits for those to go that make room for it.
+/// The retry interval for a slot, and how long a request waits for evicted connections to close.
 const ROOM_PAUSE: Duration = Duration::from_millis(100);
-/// What operators ask for.
+/// Operator path prefixes.
 const OPERATORS: [&str; 3] = ["/v1/operator/", "/v1/agent/", "/v1/snapshot"];
 
-/// Places for connections.
+/// The connection slots.
 pub(super) struct Room {
     places: Arc<Places>,
     taken: Vec<Arc<Connection>>,
@@ -34,18 +34,18 @@ pub(super) struct Room {
 #[derive(Debug)]
 struct Places {
     size: usize,
-    /// For everybody.
+    /// General slots.
     free: Arc<Semaphore>,
-    /// For servers and operators, and for whoever has not said yet what it wants.
+    /// Slots for servers, operators and connections without a request yet.
     kept: Arc<Semaphore>,
 }
 
-/// What is known of one connection.
+/// The state of one connection.
 #[derive(Debug)]
 pub(super) struct Connection {
-    /// Since when it has waited for a request; `None` while one is answered.
+    /// When it became idle; `None` during a request.
     idle: Mutex<Option<Instant>>,
-    /// Its place is needed.
+    /// Cancelled to evict it.
     pub(super) end: CancellationToken,
 }
 
@@ -54,25 +54,25 @@ impl Connection {
         Arc::new(Self { idle: Mutex::new(None), end: CancellationToken::new() })
     }
 
-    /// It has a request to be answered.
+    /// Marks the connection as busy.
     pub(super) fn work(&self) {
         *self.idle.lock() = None;
     }
 
-    /// It waits for a request from now on.
+    /// Marks the connection as idle.
     pub(super) fn rest(&self) {
         *self.idle.lock() = Some(Instant::now());
     }
 
-    /// It has taken a part of its answer, so it has not been idle for long. What it sends does not count: it could be the
-    /// beginning of a request that never ends.
+    /// Resets the idle time after the client has read response data. Data that it sends does not count: the request
+    /// might never end.
     pub(super) fn took(&self) {
         if let Some(since) = &mut *self.idle.lock() {
             *since = Instant::now();
         }
     }
 
-    /// Returns once nothing has come for a while, or only the beginning of a request.
+    /// Resolves once no complete request has arrived for a while.
     pub(super) async fn stalled(&self) {
         while self.idle.lock().is_none_or(|since| since.elapsed() < HEADER_TIMEOUT) {
             tokio::time::sleep(ROOM_PAUSE).await;
@@ -80,7 +80,7 @@ impl Connection {
     }
 }
 
-/// A place that is taken until this is dropped.
+/// A connection slot, released on drop.
 pub(super) struct Place {
     pub(super) connection: Arc<Connection>,
     places: Arc<Places>,
@@ -88,20 +88,19 @@ pub(super) struct Place {
 }
 
 enum Seat {
-    /// Among everybody's.
+    /// A general slot.
     Free { _permit: OwnedSemaphorePermit },
-    /// Among those that are kept.
+    /// A reserved slot.
     Kept { _permit: OwnedSemaphorePermit },
 }
 
 impl Place {
-    /// Whether connections should end once they can.
+    /// Returns whether connections should close when they can.
     pub(super) fn is_scarce(&self) -> bool {
         self.places.free.available_permits() < self.places.size / 4
     }
 
-    /// Whether a request is served, which always is where it `helps`. One that is not has come when everybody's places were taken, and
-    /// none got free for it.
+    /// Returns whether to serve a request: always if `helps`, and otherwise only if it has or gets a general slot.
     pub(super) async fn serves(&self, helps: bool) -> bool {
         if helps || matches!(*self.seat.lock(), Seat::Free { .. }) {
             return true;
@@ -113,7 +112,7 @@ impl Place {
     }
 }
 
-/// Whether another server asks, or somebody who may be about to mend something.
+/// Returns whether a request comes from a server or an operator.
 pub(super) fn is_helper(request: &Request<impl Sized>) -> bool {
     let is_server = [HOPS, CLUSTER].iter().any(|name| request.headers().contains_key(*name));
     is_server || OPERATORS.iter().any(|path| request.uri().path().starts_with(path))
@@ -128,7 +127,7 @@ impl Room {
         Self { places: Arc::new(places), taken: Vec::new() }
     }
 
-    /// The next place. When everybody's are taken it is one of those that are kept, until it shows who has come.
+    /// Acquires a slot. If no general one is free, takes a reserved one until the caller is known.
     ///
     /// Cancel safe.
     pub(super) async fn place(&mut self) -> Place {

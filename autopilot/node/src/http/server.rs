@@ -1,9 +1,9 @@
-//! Connections: served by one task each, ended together.
+//! Serves each connection on its own task, and shuts them down together.
 //!
-//! Clients keep connections and may write at any time, so a connection that the server ends by itself can take a request with it.
-//! It is therefore kept for as long as there is room. When room gets short, answers say that their connection ends with them,
-//! which loses nothing. Only when there is none left those that have been idle for longest are ended without a word, and where none
-//! are idle, new ones are refused: see [`super::connection_limit`].
+//! A client may write to a kept-alive connection at any time, so closing it can lose a request. Connections therefore
+//! stay open while there is capacity. Near the limit, responses carry `Connection: close`, which loses nothing. Only
+//! at the limit are the longest idle ones closed without notice; if none is idle, new ones are refused. See
+//! [`super::connection_limit`].
 
 use std::io;
 use std::net::IpAddr;
@@ -33,16 +33,16 @@ use super::access;
 use super::connection_limit::{self, Connection, Place, Room};
 use crate::security::Security;
 
-/// Connections at one time.
+/// The connection limit.
 const CONNECTIONS_MAX: usize = 2048;
-/// The most header bytes of one request.
+/// The header size limit of a request.
 const HEADER_BYTES_MAX: usize = 64 * 1024;
-/// Pause after a failed accept, which is how running out of file descriptors looks.
+/// The pause after a failed accept, as when file descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// How long a client may take nothing of its answer.
+/// How long a write to a client may stall.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Serves until `stop`, then lets requests under way finish for a moment.
+/// Serves until `stop`, then gives in-flight requests a moment to finish.
 pub(crate) async fn serve(
     listener: TcpListener,
     router: Router,
@@ -73,10 +73,10 @@ pub(crate) async fn serve(
     let _ = tokio::time::timeout(Duration::from_secs(2), connections.wait()).await;
 }
 
-/// No more than half of the files that this process may open: the others are for its data.
+/// Allows at most half of the file descriptor limit; the rest is for data files.
 fn connections_max() -> usize {
     let limit = getrlimit(Resource::Nofile);
-    // The lower one of the two limits is for programs that cannot deal with more than 1,024 files.
+    // The soft limit exists for programs that cannot handle more than 1,024 files.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
     let files = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok());
     files.map_or(CONNECTIONS_MAX, |files| CONNECTIONS_MAX.min(files / 2))
@@ -90,7 +90,7 @@ async fn accept(listener: &TcpListener, room: &mut Room) -> io::Result<(TcpStrea
     Ok((stream, from.ip(), place))
 }
 
-/// Serves one who has come in, until he goes.
+/// Serves an accepted connection until it closes.
 async fn enter(
     stream: TcpStream,
     from: IpAddr,
@@ -122,7 +122,7 @@ async fn enter(
     }
 }
 
-/// Serves a connection, whose requests are answered by `refuse` or by the router.
+/// Serves a connection's requests with `refuse` or the router.
 async fn serve_connection(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     router: Router,
@@ -131,7 +131,7 @@ async fn serve_connection(
     stop: CancellationToken,
 ) {
     let mut builder = http1::Builder::new();
-    // Capitals in header names as Go writes them: some clients look for exactly those.
+    // Title-case header names as Go does: some clients match them exactly.
     builder
         .timer(TokioTimer::new())
         .header_read_timeout(None)
@@ -180,23 +180,23 @@ async fn serve_connection(
     }
 }
 
-/// As Go's servers do, for whoever takes this port for one without TLS.
+/// The response to plain HTTP on a TLS port, as in Go's servers.
 fn speaks_https() -> Reply {
     let text = "this server speaks HTTPS: begin its address with https://, and name the authority of its certificate";
     Reply::new(StatusCode::BAD_REQUEST, "text/plain; charset=utf-8", text).with_header("connection", "close")
 }
 
-/// Nothing was looked at, so nothing was changed.
+/// The response at the connection limit. Nothing was changed.
 fn full_house() -> Response {
     let text = "this server has as many busy connections as it can serve; retry later or ask another server";
     let reply = Reply::new(StatusCode::SERVICE_UNAVAILABLE, "text/plain; charset=utf-8", text);
     reply.with_header(NOT_APPLIED, 1).with_header("retry-after", 1).into_response()
 }
 
-/// A connection that fails once the other side has taken nothing for [`STUCK_TIMEOUT`]: else its answer would be kept for ever.
+/// A connection that fails when a write stalls for [`STUCK_TIMEOUT`], so that its response is not held forever.
 struct Unstuck<S> {
     stream: S,
-    /// Runs while there is something to be written and no room.
+    /// Runs while a write is blocked.
     stuck: Option<Pin<Box<Sleep>>>,
     connection: Arc<Connection>,
 }
@@ -304,7 +304,7 @@ mod tests {
         assert_eq!(stream.read(&mut [0; 16]).await.expect("an end"), 0);
     }
 
-    /// A server for so many connections that answers everything.
+    /// Starts a server with this connection limit that accepts every request.
     async fn small(size: usize) -> std::net::SocketAddr {
         serving(size, Router::new().fallback(async || "here")).await
     }
@@ -362,7 +362,7 @@ mod tests {
     async fn where_all_are_busy_others_are_refused_at_once_and_operators_are_not() {
         let waiting = Arc::new(tokio::sync::Semaphore::new(0));
         let counted = Arc::clone(&waiting);
-        // As blocking queries do.
+        // Simulates a blocking query.
         let wait = async move || {
             counted.add_permits(1);
             std::future::pending::<String>().await
@@ -399,7 +399,7 @@ mod tests {
                 tokio::time::sleep(HEADER_TIMEOUT / 2).await;
             }
         });
-        // Others are refused until it has had its time.
+        // Others are refused until it times out.
         for _ in 0..1000 {
             let mut client = TcpStream::connect(address).await.expect("it listens");
             if asked(&mut client).await.starts_with("HTTP/1.1 200") {

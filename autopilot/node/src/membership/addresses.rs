@@ -1,6 +1,6 @@
-//! Where Raft dials the other servers: where gossip sees them live. The configuration may name addresses that they had before.
+//! Resolves Raft addresses through gossip, since those in the configuration may be outdated.
 //!
-//! A wrong address does no harm: whoever is not the server that is meant refuses the request.
+//! A wrong address is harmless: any server but the intended one rejects the request.
 
 use std::sync::{Arc, OnceLock};
 
@@ -9,7 +9,7 @@ use raft::{ServerAddress, ServerId};
 
 use crate::gossip::{Liveness, MemberView, Members};
 
-/// Knows nothing before [`GossipAddresses::follow`]: Raft starts before gossip does.
+/// Resolves nothing before [`GossipAddresses::follow`]: Raft starts before gossip.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct GossipAddresses(Arc<OnceLock<Members>>);
 
@@ -25,7 +25,7 @@ impl ServerAddressProvider for GossipAddresses {
     }
 }
 
-/// Where the Raft of a live member listens. Of one that is down gossip knows no better than the configuration.
+/// Returns a live member's Raft address. For a failed member, gossip is no more current than the configuration.
 pub(crate) fn seen_at(member: &MemberView) -> Option<ServerAddress> {
     let raft = member.profile.raft.filter(|_| member.liveness == Liveness::Alive)?;
     Some(ServerAddress::from(raft.to_string()))

@@ -1,7 +1,7 @@
-//! Who becomes a member of those that gossip shows: everybody who lives, but for whom a person sent away.
+//! Adds the live servers in gossip to the cluster, except those that an operator removed.
 //!
-//! A server that autopilot removed because nobody heard from it is taken back in as soon as it is heard again, without a vote
-//! until it has proven stable. One that a person removed stays out until it starts again.
+//! A server that autopilot removed as unreachable is added again once it is reachable, as a non-voter until it is
+//! stable. One that an operator removed stays out until it restarts.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -14,32 +14,32 @@ use super::{Membership, earlier_version};
 use crate::gossip::MemberView;
 use autopilot_operator::api::autopilot::LockedOut;
 
-/// A server that could not be added is left alone for this long, and for twice as long whenever the reason is the same again.
+/// The initial backoff after a failure to add a server. It doubles while the error stays the same.
 const PAUSE_AFTER_ERROR: Duration = Duration::from_secs(2);
-/// It is tried again after this long at the latest: somebody may have mended what was wrong.
+/// The maximum backoff: an operator may have fixed the cause.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
-/// After this long gossip has brought the newest life of a server, if it brings anything of it.
+/// The time gossip needs to deliver a server's latest incarnation, if it delivers any.
 const NEWS_SETTLE: Duration = Duration::from_secs(10);
 
-/// In whose name a leader changes the members by itself.
+/// The actor for the leader's automatic membership changes.
 pub(super) const ACTOR: &str = "agent";
 
-/// Whether a person wanted a removal, or the server itself.
+/// Returns whether an operator or the server itself requested a removal.
 pub(super) fn is_ordered(code: &str, by: &str) -> bool {
     code == Reason::Requested.code() && by != ACTOR
 }
 
-/// What a leader remembers of those who come.
+/// The leader's state for joining servers.
 #[derive(Debug, Default)]
 pub(crate) struct Newcomers {
     failures: BTreeMap<String, Failure>,
-    /// In which life each of them was seen last, and since when.
+    /// Each server's latest incarnation, and when it was first seen.
     lives: BTreeMap<String, (u64, Instant)>,
-    /// Whose exclusion was told, in which life.
+    /// The incarnation for which each exclusion was reported.
     told: BTreeMap<String, u64>,
 }
 
-/// Why a server could not be added, and when it is tried again.
+/// Why a server could not be added, and when to retry.
 #[derive(Debug)]
 struct Failure {
     why: String,
@@ -48,15 +48,15 @@ struct Failure {
     until: Instant,
 }
 
-/// What became of somebody who came.
+/// The outcome of an admission.
 enum Entry {
     Member,
-    /// It stays out, for this reason.
+    /// The server is excluded for this reason.
     KeptOut(String),
 }
 
 impl Newcomers {
-    /// Adds whom it may, and tells of the others.
+    /// Adds eligible servers and reports the others.
     pub(crate) async fn look(&mut self, membership: &Membership, autopilot: &Autopilot) {
         let list = membership.members.list();
         self.failures.retain(|id, _| list.iter().any(|member| member.profile.id == *id));
@@ -101,12 +101,12 @@ impl Newcomers {
         *membership.found.outside.lock() = outside;
     }
 
-    /// Why a server could not be added, if it is too early to try again. One that has started again need not wait.
+    /// Returns the last failure if its backoff is still running. A restart resets the backoff.
     fn pausing(&self, id: &str, life: u64) -> Option<&Failure> {
         self.failures.get(id).filter(|failure| failure.life == life && failure.until > Instant::now())
     }
 
-    /// Notes that a server could not be added. Tells whether that is news.
+    /// Records a failure to add a server, and returns whether it is new.
     fn failed(&mut self, id: &str, life: u64, why: &str) -> bool {
         let before = self.failures.get(id).filter(|failure| failure.life == life && failure.why == why);
         let pause = before.map_or(PAUSE_AFTER_ERROR, |failure| (failure.pause * 2).min(PAUSE_MAX));
@@ -116,7 +116,7 @@ impl Newcomers {
         is_news
     }
 
-    /// In which life a server shows, and for how long it has.
+    /// Returns a server's incarnation and how long it has been seen.
     fn shown(&mut self, member: &MemberView) -> Shown {
         let now = Instant::now();
         let seen = self.lives.entry(member.profile.id.clone()).or_insert((member.life, now));
@@ -127,7 +127,7 @@ impl Newcomers {
     }
 }
 
-/// The life in which gossip shows a server.
+/// A server's incarnation according to gossip.
 #[derive(Clone, Copy, Debug)]
 struct Shown {
     life: u64,
@@ -135,16 +135,16 @@ struct Shown {
 }
 
 impl Shown {
-    /// Whether it may be the life that was removed.
+    /// Returns whether this may be the removed incarnation.
     ///
-    /// A later one is another. An earlier one is old news at first; where it stays, the server has started again, with a new
-    /// disk and by another clock than the one that numbered the removed life.
+    /// A higher one is not. A lower one counts as stale gossip at first; if it persists, the server has restarted with
+    /// a new disk and a different clock.
     fn may_be(self, removed: u64) -> bool {
         self.life == removed || (self.life < removed && self.lasts < NEWS_SETTLE)
     }
 
-    /// Whether a removal still stands against it. Those that nobody ordered were for silence, or for an address that another
-    /// had, and neither is so any more.
+    /// Returns whether a tombstone still excludes the server. Automatic removals were for unreachability or an address
+    /// conflict, and neither applies any more.
     fn is_held_by(self, stone: &Tombstone) -> bool {
         is_ordered(stone.why.code(), stone.by.as_str())
             && stone.incarnation.is_none_or(|removed| self.may_be(removed))
@@ -171,7 +171,7 @@ async fn enter(
             return Ok(Entry::KeptOut(kept_out(&id, Some(&tombstone))));
         }
         Err(AddServerError::Removed { tombstone }) => {
-            // Nobody wants it more than whoever has its address.
+            // The current holder of the address takes precedence.
             if let Some(other) = membership.raft.configuration().configuration.server_at(&address) {
                 return Err(format!("server {} has its address", other.id));
             }
@@ -184,13 +184,13 @@ async fn enter(
         tracing::info!(%id, %address, "added a server");
     }
     if note.is_some_and(|removed| removed > shown.life) {
-        // Its later lives are not to wait again.
+        // Clear the record, so that later incarnations need not wait.
         membership.control.keep_out(id.as_str(), 0).await.map_err(|error| error.to_string())?;
     }
     Ok(Entry::Member)
 }
 
-/// Why a server stays out that a person removed, and the way back.
+/// Explains why a server that an operator removed is excluded, and how to readmit it.
 fn kept_out(id: &ServerId, stone: Option<&Tombstone>) -> String {
     let by = stone.map_or_else(String::new, |stone| format!(" by {}", stone.by));
     format!(

@@ -1,8 +1,8 @@
-//! Forms a new cluster once the expected number of servers see each other.
+//! Bootstraps a cluster once the expected number of servers see each other.
 //!
-//! Of those who wait for one, the server with the smallest id writes the first configuration, once all agree (see `founding`).
-//! It names as many servers as are expected, those with the smallest ids; the others receive it as a log, and whoever is not in
-//! it is added like any newcomer. A server that has Raft state, or sees one that is part of a cluster, never forms another.
+//! The candidate with the smallest id writes the first configuration once all agree (see `founding`). It lists the
+//! expected number of servers, by smallest id. They receive it through the log, and any others join as new servers. A
+//! server that has Raft state, or sees a member of a cluster, never bootstraps.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,32 +19,32 @@ use crate::gossip::{JoinError, Liveness, MemberView};
 
 /// How long the same candidates must be seen, so that a late one is not left out.
 const SETTLE: Duration = Duration::from_secs(1);
-/// The same while some of those to join have not answered: others who start just now may know only them, and so each other only,
-/// and form a cluster of their own. And for a server that would form a cluster alone. Its disk may have been lost, and the cluster that it once formed
-/// go on without it: whoever remembers it and asks every two seconds whether it is back has to get the chance to say so.
-/// Where it is told whom to join, one of them has to answer first, however long that takes.
+/// The settle time while some join addresses have not responded: servers starting now may know only those, and form a
+/// separate cluster. It also applies to a server that would bootstrap alone. It may have lost its disk while its old
+/// cluster lives on, whose members probe it every two seconds and need time to reach it. If it has join addresses, one
+/// of them must respond first, however long that takes.
 const SETTLE_IN_DOUBT: Duration = Duration::from_secs(5);
-/// How often to look.
+/// The poll interval.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
-/// Pause after somebody did not agree.
+/// The pause after a candidate objects.
 const ASK_PAUSE: Duration = Duration::from_millis(500);
-/// How long one of those to join may take to answer, and how often all of them are greeted.
+/// The timeout and interval for contacting the join addresses.
 const GREET_INTERVAL: Duration = Duration::from_millis(500);
-/// How often the log says what is missing.
+/// How often to log what is missing.
 const SAY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What the members mean for forming a cluster.
+/// Whether the known members allow a bootstrap.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Outlook {
-    /// This one is part of a cluster already.
+    /// This member already belongs to a cluster.
     ClusterExists { name: String },
-    /// Enough are there. Their ids, sorted: the first of them form the cluster.
+    /// Enough candidates are present. The first of these sorted ids form the cluster.
     Ready(Vec<String>),
-    /// Fewer are there than expected: these, by name, and these that were not told how many to expect.
+    /// Too few candidates: their names, and those of servers without an expected cluster size.
     Waiting { here: Vec<String>, untold: Vec<String> },
-    /// It would be alone, and none of those that it is to join has answered yet.
+    /// This server would be alone, and no join address has responded yet.
     Unanswered,
-    /// Some expect another number.
+    /// A member expects a different size.
     Disagree { name: String, expect: u32 },
 }
 
@@ -71,7 +71,7 @@ pub(crate) fn outlook(members: &[MemberView], own_id: &str, expect: u32, joined:
 }
 
 impl Outlook {
-    /// What is missing, and what to do about it.
+    /// Describes what is missing and how to fix it.
     pub(crate) fn text(&self, expect: u32) -> String {
         match self {
             Self::ClusterExists { name } => {
@@ -108,7 +108,7 @@ fn several(names: &[String], one: &str, more: &str) -> String {
     format!("{} {}", names.join(", "), if names.len() == 1 { one } else { more })
 }
 
-/// What keeps a server out of a cluster that was not told how many to expect.
+/// Explains why a server without an expected cluster size is in no cluster.
 pub(crate) fn why_alone(members: &[MemberView], own_id: &str) -> String {
     const ONLY_JOINS: &str = "this server was started without --bootstrap-expect, so it only joins";
     let waiting = candidates(members).find(|member| member.profile.id != own_id);
@@ -124,10 +124,10 @@ pub(crate) fn why_alone(members: &[MemberView], own_id: &str) -> String {
     }
 }
 
-/// Calls on everybody that is to be joined, and tells whether all have answered.
+/// Contacts every join address, and sets `greeted` once all have responded.
 ///
-/// Gossip by itself stops once anybody is there. Servers that start at once, each told to join another one, would so fall into
-/// groups that never hear of each other.
+/// Gossip alone stops at the first contact. Servers that start together with different join addresses could then split
+/// into groups that never meet.
 async fn greet(membership: &Membership, greeted: &AtomicBool) {
     loop {
         let mut answers = JoinSet::new();
@@ -155,7 +155,7 @@ async fn greet(membership: &Membership, greeted: &AtomicBool) {
     }
 }
 
-/// Says in the log what is missing, for as long as it is.
+/// Logs what is missing until a cluster exists.
 async fn wait_for_a_cluster(membership: &Membership) {
     let mut said: Option<(String, Instant)> = None;
     loop {
@@ -168,7 +168,7 @@ async fn wait_for_a_cluster(membership: &Membership) {
     }
 }
 
-/// Runs until this server is part of a cluster, whoever formed it.
+/// Runs until this server belongs to a cluster.
 pub(crate) async fn run(membership: Arc<Membership>) {
     let expect = membership.config.bootstrap_expect;
     if !membership.raft.has_state() {
@@ -188,7 +188,7 @@ pub(crate) async fn run(membership: Arc<Membership>) {
         () = member_of_a_cluster(&membership) => {}
         () = membership.stopping.cancelled() => return,
     }
-    // The flag may be lost when too much is asked of gossip at once; it is set until it shows.
+    // Gossip may drop the flag under load, so set it until it is visible.
     while !membership.stopping.is_cancelled()
         && membership.members.member(membership.id.as_str()).is_some_and(|own| !own.profile.bootstrapped)
     {
@@ -199,13 +199,13 @@ pub(crate) async fn run(membership: Arc<Membership>) {
 
 async fn member_of_a_cluster(membership: &Membership) {
     let mut metrics = membership.raft.metrics();
-    // An error means that Raft has stopped; the caller is about to be told.
+    // An error means that Raft has stopped; the caller finds out shortly.
     if metrics.wait_for(|metrics| !metrics.configuration.is_empty()).await.is_err() {
         std::future::pending::<()>().await;
     }
 }
 
-/// Waits until this server has to form a cluster of these ids, or knows that there is one.
+/// Waits until this server must bootstrap with the returned ids, or a cluster exists.
 async fn founders(membership: &Membership, expect: u32, greeted: &AtomicBool) -> Option<Vec<String>> {
     let mut seen: Option<(Outlook, Instant)> = None;
     let mut said: Option<(Outlook, Instant)> = None;
@@ -247,7 +247,7 @@ async fn founders(membership: &Membership, expect: u32, greeted: &AtomicBool) ->
     }
 }
 
-/// Asks everybody who waits for a cluster whether this server may form it. Where not all agree, the question is taken back.
+/// Asks all candidates whether this server may bootstrap, and withdraws the request unless all agree.
 async fn all_agree(membership: &Membership, expect: u32, seen: &[String]) -> bool {
     let list = membership.members.list();
     let Some(own) = list.iter().find(|member| member.profile.id == membership.id.as_str()) else {
@@ -266,7 +266,7 @@ async fn all_agree(membership: &Membership, expect: u32, seen: &[String]) -> boo
     for other in &others {
         let objection = match opinions.get(&other.profile.id).cloned() {
             Some(Opinion::Agrees) => continue,
-            // Earlier versions form a cluster of exactly the expected servers, without a question.
+            // Earlier versions bootstrap with exactly the expected servers, without asking.
             Some(Opinion::Unasked) if seen.len() == expect as usize => continue,
             Some(Opinion::Unasked) => {
                 "its version forms no cluster of fewer servers than are there".to_owned()
@@ -277,7 +277,7 @@ async fn all_agree(membership: &Membership, expect: u32, seen: &[String]) -> boo
         tracing::warn!("no cluster is formed yet, for {} does not agree: {objection}", other.profile.name);
         agreed = false;
     }
-    // Who did not hear that it was taken back stays bound, so that is told until all have heard.
+    // A server that misses the withdrawal stays bound, so retry until all have received it.
     let mut bound = if agreed { Vec::new() } else { others };
     while !bound.is_empty() {
         let told = ask_about_founding(&membership.peers, Method::DELETE, &question, &bound).await;

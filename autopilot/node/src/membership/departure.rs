@@ -1,55 +1,55 @@
-//! How far a server is on its way out of its cluster.
+//! Tracks a server's progress in leaving its cluster.
 
 use thiserror::Error;
 use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
 
-/// How far a server is on its way out.
+/// The stage of a departure.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// It is here to stay.
+    /// The server is not leaving.
     #[default]
     Stays,
-    /// It asks whether it may go.
+    /// The server is asking to leave.
     Leaves,
-    /// It is in nobody's configuration any more, and the others were told.
+    /// The server is out of the configuration, and its peers were notified.
     Left,
 }
 
-/// The way out of one server.
+/// The state of this server's departure.
 #[derive(Debug, Default)]
 pub(crate) struct Departure {
     pub(super) stage: watch::Sender<Stage>,
-    /// One tries at a time; whoever asks meanwhile gets to know what came of it, or tries again.
+    /// Serializes attempts. A concurrent caller gets the outcome, or retries.
     pub(super) turn: Mutex<()>,
-    /// Somebody lets it go whatever that costs: there is nothing to be waited for any more.
+    /// Cancelled by a forced leave, which ends all waiting.
     pub(super) forced: CancellationToken,
 }
 
-/// Why a server did not leave. It goes on as the member that it was, and a retry is safe.
+/// Why a server did not leave. It remains a member, and a retry is safe.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub(crate) enum LeaveError {
-    /// The others cannot do without it. Nothing was changed, except that another server may have got a vote.
+    /// The cluster needs this server. Nothing was changed, except that another may have been promoted.
     #[error("the others need it: {reasons}")]
     Needed {
         /// The reasons as one line.
         reasons: String,
-        /// What the leader answered, as JSON.
+        /// The leader's JSON response.
         answer: String,
     },
-    /// Nobody could tell whether the others can do without it.
+    /// It is unknown whether the cluster needs this server.
     #[error("nobody can tell whether the others can do without it: {why}")]
     Unknown {
-        /// Why not.
+        /// The cause.
         why: String,
     },
-    /// The same for want of a leader.
+    /// The same, because there is no leader.
     #[error("nobody leads the cluster{why}")]
     NoLeader {
-        /// What is lacking, after a colon, or nothing.
+        /// The cause after a colon, or empty.
         why: String,
     },
-    /// It was told to stop before it had left. The others were told that it left, and take it out once they can do without it.
+    /// The server was stopped first. Its peers were notified that it left, and remove it once that is safe.
     #[error("it was told to stop before that")]
     Stopped,
 }
@@ -59,9 +59,9 @@ impl Departure {
         *self.stage.borrow()
     }
 
-    /// Resolves once it has left. Cancel safe.
+    /// Resolves once the server has left. Cancel safe.
     pub(crate) async fn left(&self) {
-        // The sender lives as long as this.
+        // The sender lives as long as `self`.
         let _ = self.stage.subscribe().wait_for(|stage| *stage == Stage::Left).await;
     }
 }

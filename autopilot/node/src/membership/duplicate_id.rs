@@ -1,5 +1,5 @@
-//! Another running server with the id of this one: a data directory that was copied along with its machine, or a `node_id` that was given
-//! twice. The one that was there first goes on.
+//! Detects another running server with this server's id, caused by a cloned data directory or a reused `node_id`. The
+//! older server keeps running.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,11 +9,11 @@ use serde_json::Value;
 use super::Membership;
 use crate::peer_client::{Peer, cluster_of};
 
-/// How long the other one may take to answer, and the pause before it is asked again: after a move to another address, others
-/// show for a while that this server still lives at the old one.
+/// The timeout and retry interval for probing the other server. After an address change, peers briefly still list this
+/// server at the old address.
 const ANSWER_WAIT: Duration = Duration::from_secs(1);
 
-/// Resolves once there is one that was there first, with what to do about it. Cancel safe.
+/// Resolves with advice for the operator once an older duplicate is found. Cancel safe.
 pub(crate) async fn found(membership: &Membership) -> String {
     let mut twins = membership.members.twin();
     loop {
@@ -37,7 +37,7 @@ pub(crate) async fn found(membership: &Membership) -> String {
     }
 }
 
-/// Where the server whose HTTP is at an address says that its gossip is.
+/// Asks the server at an HTTP address for its gossip address.
 async fn gossip_address_of(
     membership: &Membership,
     http: SocketAddr,

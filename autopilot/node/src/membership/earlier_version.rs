@@ -1,11 +1,11 @@
-//! Servers of earlier versions cannot read a policy in the log: they would stop taking part. So none is set while a member may be
-//! one of them, and none becomes a member once one was set.
+//! Earlier versions stop at a policy in the log. So no policy can be set while a member may run one of them, and none
+//! of them can join once a policy was set.
 
 use raft::ServerId;
 
 use super::Membership;
 
-/// What to do before a policy can be set; `None` where every member can read it.
+/// Returns what to do before a policy can be set; `None` if every member can read it.
 pub(crate) fn in_the_way(membership: &Membership) -> Option<String> {
     let configuration = membership.raft.configuration().configuration;
     let others = configuration.servers().iter().filter(|server| server.id != membership.id);
@@ -25,7 +25,7 @@ pub(crate) fn in_the_way(membership: &Membership) -> Option<String> {
     Some(format!("a policy is set only once every server can read it, and nothing was changed: {advice}"))
 }
 
-/// Why this server cannot become a member, if it cannot read what is in the log.
+/// Returns why a server cannot join, if it cannot read the log.
 pub(crate) fn refusal(membership: &Membership, id: &ServerId) -> Option<&'static str> {
     let cannot_read = membership.control.state().policy.is_some()
         && membership.members.runs_earlier_version(id.as_str()) == Some(true);

@@ -1,4 +1,4 @@
-//! Tells gossip what Raft knows: of which cluster this server is, and who its members are. Both may come, or change, while it runs.
+//! Passes the cluster id and the members from Raft to gossip. Both may appear or change at runtime.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use raft::Configuration;
 
 use super::Membership;
 
-/// Runs for as long as the server does.
+/// Runs until the server stops.
 pub(crate) async fn run(membership: Arc<Membership>) {
     let mut metrics = membership.raft.metrics();
     let mut told = Configuration::default();

@@ -1,37 +1,35 @@
-//! Agreement on who forms a new cluster.
+//! Agreement on which server bootstraps a new cluster.
 //!
-//! Servers that start at once may see different others for a moment, and two of them may each take itself for the first. So the
-//! one that is to write the first configuration asks everybody that it sees, and writes only if all agree. A server agrees
-//! with one founder at a time, until that one takes its question back or has started again: whoever was told yes may have
-//! written, and nobody else can know that it has not. A founder that is lost for good in between therefore binds the others until
-//! they start again.
+//! Servers that start together may briefly see different peers, so two may each consider themselves the founder. A
+//! founder therefore asks every server it sees, and writes the first configuration only if all agree. A server agrees
+//! with one founder at a time, until that founder withdraws or restarts, because it cannot know whether the founder
+//! has written. A founder that is permanently lost in between thus blocks the others until they restart.
 //!
-//! Two clusters would need two groups of the expected size that never heard of each other. A size above half of all servers rules
-//! that out.
+//! Two clusters would need two disjoint groups of the expected size. A size above half of all servers rules that out.
 
 use serde::{Deserialize, Serialize};
 
 use crate::gossip::{Liveness, MemberView};
 
-/// What a founder asks.
+/// A founder's request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct Question {
     /// Its server id.
     pub(crate) founder: String,
-    /// The number of its present life.
+    /// Its current incarnation.
     pub(crate) life: u64,
     /// How many servers it expects.
     pub(crate) expect: u32,
-    /// The ids of all that wait for a new cluster, as it sees them.
+    /// The ids of the candidates that it sees.
     pub(crate) seen: Vec<String>,
 }
 
-/// Whom this server lets form a cluster.
+/// The founder that this server has agreed to.
 #[derive(Debug, Default)]
 pub(crate) struct Promise(Option<(String, u64)>);
 
-/// Those who wait for a new cluster: alive, told how many to expect, and to vote.
+/// Returns the bootstrap candidates: live prospective voters with an expected cluster size.
 pub(crate) fn candidates(members: &[MemberView]) -> impl Iterator<Item = &MemberView> {
     members.iter().filter(|member| {
         let profile = &member.profile;
@@ -41,7 +39,7 @@ pub(crate) fn candidates(members: &[MemberView]) -> impl Iterator<Item = &Member
 }
 
 impl Promise {
-    /// Agrees, or tells what is in the way. `expect` and `members` are what this server was told and sees.
+    /// Agrees, or returns the objection. `expect` and `members` are this server's own setting and view.
     pub(crate) fn give(
         &mut self,
         question: &Question,
@@ -71,7 +69,7 @@ impl Promise {
         Ok(())
     }
 
-    /// The founder has not written, and will not before it asks again.
+    /// Releases the promise: the founder has not written, and will ask again first.
     pub(crate) fn release(&mut self, founder: &str, life: u64) {
         self.0.take_if(|(promised, of)| promised == founder && *of == life);
     }

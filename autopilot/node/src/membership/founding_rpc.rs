@@ -1,4 +1,4 @@
-//! `/v1/agent/founding`: how servers agree on who forms a new cluster. Between servers only.
+//! `/v1/agent/founding`: the internal RPC by which servers agree on a founder.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,22 +18,22 @@ use crate::headers::OWN;
 use crate::peer_client::{Peer, PeerClient};
 
 const PATH: &str = "/v1/agent/founding";
-/// How long a server may take to answer.
+/// The request timeout.
 const WITHIN: Duration = Duration::from_secs(2);
-/// The largest answer.
+/// The response size limit.
 const ANSWER_BYTES_MAX: usize = 4096;
 
-/// What one server says to a founder.
+/// A server's response to a founder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Opinion {
     Agrees,
-    /// Why not.
+    /// The server objects for this reason.
     Objects(String),
-    /// Its version knows no such question.
+    /// Its version lacks this endpoint.
     Unasked,
 }
 
-/// `PUT`: may the founder write the first configuration? `DELETE`: it does not.
+/// `PUT` asks whether the founder may write the first configuration; `DELETE` withdraws.
 pub(super) async fn founding(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let question: Question = serde_json::from_slice(&call.body).map_err(|error| {
         ApiError::BadRequest(format!("Failed to parse the question of a founder: {error}"))
@@ -46,7 +46,7 @@ pub(super) async fn founding(membership: Arc<Membership>, call: Arc<Call>) -> Re
     Ok(Reply::json(&call, &true))
 }
 
-/// The opinion of this server itself.
+/// Evaluates the request on this server.
 pub(crate) fn agree(membership: &Membership, question: &Question) -> Result<(), String> {
     if membership.raft.has_state() {
         return Err("it is part of a cluster".to_owned());
@@ -58,7 +58,7 @@ pub(crate) fn agree(membership: &Membership, question: &Question) -> Result<(), 
     )
 }
 
-/// Puts the question to all of them, or takes it back. Gives the opinions by server id, of those who answered.
+/// Sends or withdraws the request. Returns the responses that arrived, by server id.
 pub(crate) async fn ask_about_founding(
     peers: &PeerClient,
     method: Method,

@@ -1,7 +1,7 @@
-//! What a server does for the members while it leads: it adds those that gossip shows, follows those that moved, tells
-//! when fewer vote than did, and seeds the shared configuration.
+//! The leader's membership loop: adds servers from gossip, updates changed addresses, reports lost voters, and seeds
+//! the shared configuration.
 //!
-//! Members that failed or left are autopilot's affair: its rules hold for each removal that nobody ordered.
+//! Autopilot handles members that failed or left, so its rules apply to every automatic removal.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use autopilot_operator::settings::Policy;
 /// How often members are compared with the configuration when gossip reports no change.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs for as long as this server does, and works while it leads.
+/// Runs until the server stops; active only on the leader.
 pub(crate) async fn run(membership: Arc<Membership>) {
     let mut changes = membership.supervisor.changes();
     loop {
@@ -52,7 +52,7 @@ async fn lead(membership: &Membership, autopilot: &Autopilot) {
     let autopilot = &autopilot.acting_as(Actor::named(ACTOR));
     loop {
         if membership.departure.stage() == Stage::Left {
-            // Gossip has ended, and with it all news.
+            // Gossip has stopped, so no more events arrive.
             return std::future::pending().await;
         }
         seed_configuration(membership).await;
@@ -65,7 +65,7 @@ async fn lead(membership: &Membership, autopilot: &Autopilot) {
     }
 }
 
-/// Brings the addresses in the configuration up to date, as far as that goes now.
+/// Updates the addresses in the configuration, as far as possible now.
 async fn follow_moves(membership: &Membership, autopilot: &Autopilot) {
     let seen = membership.members.list();
     let seen =
@@ -94,7 +94,7 @@ async fn follow_moves(membership: &Membership, autopilot: &Autopilot) {
                 }
             }
         }
-        // The members are reached all the same, so the next look is early enough.
+        // The members stay reachable, so the next poll can retry.
         if made.is_err() {
             return;
         }
@@ -104,7 +104,7 @@ async fn follow_moves(membership: &Membership, autopilot: &Autopilot) {
     }
 }
 
-/// The first leader of a cluster stores its own settings as everyone's.
+/// The first leader stores its own settings as the shared configuration.
 async fn seed_configuration(membership: &Membership) {
     if membership.control.state().autopilot.is_some() {
         return;

@@ -1,4 +1,4 @@
-//! A server leaves its cluster: whether it may is decided by the leader, and it is gone when that is said.
+//! The leaving server's side of a graceful leave. The leader decides whether it may go.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -6,17 +6,17 @@ use std::time::{Duration, Instant};
 use super::departure::{Departure, LeaveError, Stage};
 use super::{Membership, requests};
 
-/// How long the leader may wait until the others can do without this server. A client waits for 30 s.
+/// How long the leader may wait until the removal is safe. Clients wait for 30 s.
 const LEAVE_WAIT: Duration = Duration::from_secs(15);
-/// How long the whole may take until it is given up.
+/// The overall timeout.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(25);
-/// How long the cluster may take to remove a server that goes whatever the others say.
+/// How long a forced leave waits for the removal.
 const FORCED_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause between two tries.
+/// The retry interval.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Leaves: once this returns `Ok` the server is out of the configuration, and gossip was told. With `force` it goes also where
-/// the others need it.
+/// Leaves the cluster. On `Ok` the server is out of the configuration and gossip was notified. With `force` it leaves
+/// even if the cluster needs it.
 pub(crate) async fn leave(membership: &Arc<Membership>, force: bool) -> Result<(), LeaveError> {
     let Departure { stage, turn, forced } = &membership.departure;
     if force {
@@ -48,11 +48,11 @@ pub(crate) async fn leave(membership: &Arc<Membership>, force: bool) -> Result<(
     Ok(())
 }
 
-/// Asks the leader to be taken out, until it is, or is told that it must stay.
+/// Asks the leader for removal until it succeeds or is refused.
 async fn go(membership: &Arc<Membership>) -> Result<(), LeaveError> {
     let configuration = membership.raft.configuration().configuration;
     if configuration.is_empty() {
-        // It waits for a cluster, and nobody counts on it.
+        // The server has not joined a cluster yet.
         return Ok(());
     }
     let begun = Instant::now();
@@ -71,7 +71,7 @@ async fn go(membership: &Arc<Membership>) -> Result<(), LeaveError> {
     let answer = tokio::time::timeout(LEAVE_TIMEOUT, until_answered).await;
     let answer = answer.unwrap_or_else(|_| Err(LeaveError::Unknown { why: "no answer in time".to_owned() }));
     match answer {
-        // As far as it knows it is no member, and no leader says otherwise.
+        // It is not in its own configuration, and no leader contradicts that.
         Err(LeaveError::Unknown { .. } | LeaveError::NoLeader { .. })
             if configuration.server(&membership.id).is_none() =>
         {
@@ -81,7 +81,7 @@ async fn go(membership: &Arc<Membership>) -> Result<(), LeaveError> {
     }
 }
 
-/// Goes whatever that costs the others: they take it out now, or once they see that it left.
+/// Leaves even if that is unsafe. The cluster removes it now, or on seeing that it left.
 async fn go_by_force(membership: &Arc<Membership>) {
     let state = membership.raft.configuration().configuration;
     let others_vote = state.voters().any(|voter| voter.id != membership.id);

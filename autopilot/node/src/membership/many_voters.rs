@@ -1,9 +1,9 @@
-//! Says when so many servers vote that every write suffers from it. Nobody loses a vote for that.
+//! Warns when so many servers vote that writes slow down. No voter is demoted.
 
-/// With seven voters three may fail at once. Each further one costs every write time and buys little safety.
+/// Seven voters tolerate three failures. More add write latency for little safety.
 const VOTERS_MAX: usize = 7;
 
-/// What to say where so many servers vote.
+/// Returns the warning for this many voters, if any.
 pub(crate) fn note(voters: usize) -> Option<String> {
     (voters > VOTERS_MAX).then(|| {
         format!(
@@ -13,7 +13,7 @@ pub(crate) fn note(voters: usize) -> Option<String> {
     })
 }
 
-/// Writes that into the log of a leader, once for as long as it holds.
+/// Logs the warning on the leader, once while it applies.
 #[derive(Debug, Default)]
 pub(crate) struct ManyVoters {
     told: bool,

@@ -1,12 +1,12 @@
-//! Members that live at other addresses than the configuration names, and in which order it follows them.
+//! Orders the address updates for members that have moved.
 //!
-//! Raft reaches them all the same, so nothing here is urgent, and nobody is removed to make room.
+//! Raft still reaches them, so updates are not urgent, and no member is removed to free an address.
 
 use std::collections::BTreeMap;
 
 use raft::{Configuration, ConfigurationChange, ServerAddress, ServerId, Suffrage};
 
-/// A member that has another address now.
+/// A member whose address has changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Move {
     pub(crate) id: ServerId,
@@ -16,7 +16,7 @@ pub(crate) struct Move {
 }
 
 impl Move {
-    /// The same server with the same suffrage at its new address.
+    /// Returns the change that updates the address and keeps the suffrage.
     pub(crate) fn change(&self) -> ConfigurationChange {
         let (id, address) = (self.id.clone(), self.to.clone());
         match self.suffrage {
@@ -26,10 +26,10 @@ impl Move {
     }
 }
 
-/// Whom the configuration should follow next: one server whose new address is free, else servers that took each other's
-/// addresses, all of them at once. `seen` tells where live servers are.
+/// Returns the next update: one server whose new address is free, or else a whole cycle of servers that swapped
+/// addresses. `seen` has the addresses of live servers.
 ///
-/// Whoever lives where another member was waits until that one has moved as well, or is no member any more.
+/// A server at another member's old address waits until that member has moved or is removed.
 pub(crate) fn next(configuration: &Configuration, seen: &BTreeMap<ServerId, ServerAddress>) -> Vec<Move> {
     if configuration.is_joint() {
         return Vec::new();
@@ -47,13 +47,13 @@ pub(crate) fn next(configuration: &Configuration, seen: &BTreeMap<ServerId, Serv
     moved.values().find_map(|first| ring(first, &moved)).unwrap_or_default()
 }
 
-/// The servers from `first` on, each of which lives where the next one was, if the last one lives where `first` was.
+/// Returns the cycle from `first`, if any, in which each server has the next one's old address.
 fn ring(first: &Move, moved: &BTreeMap<ServerAddress, Move>) -> Option<Vec<Move>> {
     let mut ring = vec![first.clone()];
     let mut last = first;
     while last.to != first.from {
         last = moved.get(&last.to)?;
-        // Two may claim one address; that leads round and round without coming back here.
+        // If two servers claim one address, the chain may loop without reaching `first`.
         if ring.len() >= moved.len() {
             return None;
         }
@@ -68,8 +68,7 @@ mod tests {
 
     use super::*;
 
-    /// Servers `a`, `b`, `c` (which does not vote) at addresses of the same names, and what becomes of the configuration when it
-    /// follows them to where they are.
+    /// Applies the moves to servers `a`, `b` and non-voter `c`, which start at addresses of the same names.
     fn follow(seen: &[(&str, &str)]) -> (Vec<usize>, Vec<String>) {
         let servers = vec![Server::voter("a", "a"), Server::voter("b", "b"), Server::nonvoter("c", "c")];
         let mut configuration = Configuration::new(servers);

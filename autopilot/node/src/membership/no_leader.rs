@@ -1,4 +1,4 @@
-//! Why nobody leads, in words for whoever asked for something in vain.
+//! Explains to clients why there is no leader.
 
 use autopilot_operator::http::ApiError;
 use raft::{Configuration, ServerId};
@@ -15,7 +15,7 @@ impl Membership {
     }
 }
 
-/// What this server lacks and what to do about it; `None` where waiting is all there is to do.
+/// Returns the cause and the remedy; `None` if the client can only wait.
 pub(crate) fn why(membership: &Membership) -> Option<String> {
     let (members, expect) = (membership.members.list(), membership.config.bootstrap_expect);
     let configuration = membership.raft.configuration().configuration;
@@ -34,7 +34,7 @@ pub(crate) fn why(membership: &Membership) -> Option<String> {
     }
 }
 
-/// Says who is down, where those who live are no quorum, and what there is to be done if they stay away.
+/// If the live voters are not a quorum, names the failed ones and explains how to recover.
 fn voters_lost(configuration: &Configuration, members: &[MemberView], own: &ServerId) -> Option<String> {
     let member = |id: &ServerId| members.iter().find(|member| member.profile.id == id.as_str());
     let lives =

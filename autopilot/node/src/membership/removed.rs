@@ -1,4 +1,4 @@
-//! A server that was removed from its cluster is told: Raft itself simply stops talking to it.
+//! Detects this server's removal from its cluster. Raft itself just stops contacting it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,10 +6,10 @@ use std::time::Duration;
 use super::admission::is_ordered;
 use super::{Membership, requests};
 
-/// How often a server that sees no leader, or is no member as far as it knows, asks whether it was removed.
+/// How often a server without a leader, or outside its own configuration, asks whether it was removed.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs for as long as the server does.
+/// Runs until the server stops.
 pub(crate) async fn watch(membership: Arc<Membership>) {
     while membership.stopping.run_until_cancelled(tokio::time::sleep(LOOK_INTERVAL)).await.is_some() {
         let metrics = membership.raft.metrics().borrow().clone();
@@ -24,7 +24,7 @@ pub(crate) async fn watch(membership: Arc<Membership>) {
             continue;
         };
         let own = membership.members.member(membership.id.as_str()).map(|member| member.life);
-        // Any other life than the one that was removed is let in.
+        // Any incarnation but the removed one is admitted.
         let found = found.filter(|removal| removal.incarnation.is_none() || own == removal.incarnation);
         let ordered = found.as_ref().is_some_and(|removal| is_ordered(&removal.reason.code, &removal.by));
         let text = found.map(|removal| {

@@ -1,23 +1,23 @@
-//! That fewer servers vote than did when all were well, and what brings the missing votes back.
+//! Reports that the cluster has fewer voters than when it was healthy, and how to restore them.
 
 use autopilot::{Autopilot, NodeType, State, Tombstone};
 use raft::LogIndex;
 
 use super::Membership;
 
-/// A cluster that has lost voters which nobody wanted to go.
+/// An unintended loss of voters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Shrunk {
-    /// How many vote.
+    /// The current number of voters.
     voters: usize,
-    /// How many did when all were well.
+    /// The number when last healthy.
     before: usize,
-    /// Both, and what brings the others back.
+    /// The message, with the remedy.
     text: String,
 }
 
 impl Shrunk {
-    /// `name` tells what people call the server with this id.
+    /// `name` maps a server id to its display name.
     fn of(state: &State, mut removed: Vec<Tombstone>, name: impl Fn(&str) -> String) -> Option<Self> {
         let (voters, before) = (state.voters.len(), state.stable_size?);
         if voters == 0 || voters >= before {
@@ -46,7 +46,7 @@ impl Shrunk {
     }
 }
 
-/// What a leader has seen and told of it.
+/// What the leader has observed and logged.
 #[derive(Debug, Default)]
 pub(crate) struct Watch {
     seen: Option<(LogIndex, Option<usize>)>,
@@ -54,7 +54,7 @@ pub(crate) struct Watch {
 }
 
 impl Watch {
-    /// Notes how it stands, and logs it once for each number of voters.
+    /// Updates the note, and logs it once per voter count.
     pub(crate) async fn look(&mut self, membership: &Membership, autopilot: &Autopilot) {
         let state = autopilot.state();
         let seen = Some((state.configuration_index, state.stable_size));

@@ -35,7 +35,7 @@ pub(crate) struct Membership {
     pub(crate) stopping: CancellationToken,
 }
 
-/// What the tasks have found out.
+/// The findings of the tasks.
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
     /// Who removed this server and why, if it knows of a removal.

@@ -1,10 +1,10 @@
-//! Leadership that somebody gives away.
+//! Voluntary leadership transfer.
 
 use autopilot::Autopilot;
 use raft::{Raft, TransferError};
 
-/// Hands leadership over by way of autopilot, which chooses by its rules and tells who did it; where that knows nobody
-/// fit, to whomever there is: whoever goes away leaves it to somebody.
+/// Transfers leadership through autopilot, which picks the target and records the actor. If it finds no suitable
+/// target, any voter will do, since this leader is leaving.
 ///
 /// # Errors
 /// See [`TransferError`].

@@ -1,4 +1,5 @@
-//! Watches the certificates: reloads changed files, and reports the expiry as a metric and, in the last month, as a warning.
+//! Watches the certificates: reloads changed files, and reports the expiry as a metric and, in the last month, as a
+//! warning.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,16 +12,16 @@ use crate::security::certificates::{Certificates, WARNED_BEFORE, left};
 use crate::security::chain::date;
 
 const PATH: &str = "/v1/agent/certificate-ends";
-/// How often to look: a certificate that was renewed should not be warned about for long.
+/// The poll interval, short so that a renewal soon clears the warning.
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);
 /// How often the files are read.
 const FILE_INTERVAL: Duration = Duration::from_secs(2);
-/// How often the leader is told, which forgets it otherwise.
+/// How often to report to the leader, where reports expire.
 const TELL_INTERVAL: Duration = Duration::from_secs(60);
-/// How often the log says it.
+/// How often to log the warning.
 const SAY_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
-/// Runs for as long as the server does.
+/// Runs until the server stops.
 pub(crate) async fn run(monitor: Arc<SecurityMonitor>) {
     let (mut told, mut said) = (None::<(u64, Instant)>, None::<(u64, Instant)>);
     let is_due = |last: &Option<(u64, Instant)>, ends: u64, interval: Duration| {
@@ -32,7 +33,7 @@ pub(crate) async fn run(monitor: Arc<SecurityMonitor>) {
             tracing::warn!("{}", text(&monitor.node_name, monitor.raft.id().as_str(), ends));
             said = Some((ends, Instant::now()));
         }
-        // That it was renewed is told once.
+        // Report a renewal once.
         if (left < WARNED_BEFORE || told.is_some()) && is_due(&told, ends, TELL_INTERVAL) {
             let query = format!("id={}&ends={ends}", params::encode(monitor.raft.id().as_str(), ""));
             if monitor.leader.expect(Method::PUT, PATH, &query).await.is_ok() {
@@ -79,7 +80,7 @@ pub(crate) async fn reload_changed_files(monitor: Arc<SecurityMonitor>, certific
     }
 }
 
-/// What somebody should know and do.
+/// Returns the warning, with the remedy.
 fn text(name: &str, id: &str, ends: u64) -> String {
     format!(
         "the certificate of {name} ends on {}, or a CA in its chain does: replace the files, for example with those from \"autopilot tls init {id}\"",
@@ -87,7 +88,7 @@ fn text(name: &str, id: &str, ends: u64) -> String {
     )
 }
 
-/// What the leader has heard about certificates that end soon.
+/// Returns the leader's notes on certificates that expire soon.
 pub(crate) fn notes(monitor: &SecurityMonitor) -> Vec<String> {
     let ending = monitor.expiring.lock();
     let heard = ending.iter().filter(|(_, (_, at))| at.elapsed() < 3 * TELL_INTERVAL);

@@ -1,7 +1,7 @@
-//! How the HTTP client reaches other servers: by TCP, and with TLS where this server has certificates.
+//! Connects to other servers over TCP, with TLS if this server has certificates.
 //!
-//! A connection is kept for whoever is meant, not for an address, so that a request never goes to another server that has come to
-//! live there. The URL therefore names both.
+//! Connections are pooled by server id as well as address, so that a request never reaches another server that took
+//! over the address. The URL therefore contains both.
 
 use std::io;
 use std::net::SocketAddr;
@@ -23,20 +23,20 @@ use tower_service::Service;
 
 use crate::security::certificates::Certificates;
 
-/// Silence on a connection after which the system asks, for as long again, whether the other machine is there.
+/// The idle time before TCP keepalive starts, and how long it probes.
 const SILENT_MAX: Duration = Duration::from_secs(5);
-/// How long a connection to the leader may take.
+/// The timeout for connecting to the leader.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Another server, as it is asked.
+/// The target of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Peer {
-    /// Who must answer; `None`: any server.
+    /// The expected server id; `None` accepts any.
     pub(crate) id: Option<String>,
     pub(crate) http: SocketAddr,
 }
 
-/// The beginning of its URL. Where the user stands, it has the id of the server in hexadecimal digits, which is never sent.
+/// Returns a peer's base URL. Its user part holds the server id in hex, and is never sent.
 pub(super) fn address_of(peer: &Peer, tls: bool) -> String {
     match &peer.id {
         _ if !tls => format!("http://{}", peer.http),
@@ -45,7 +45,7 @@ pub(super) fn address_of(peer: &Peer, tls: bool) -> String {
     }
 }
 
-/// Who must answer at a URL.
+/// Returns the expected server id in a URL.
 fn meant(url: &Uri) -> Option<String> {
     let digits = url.authority()?.as_str().split_once('@')?.0;
     String::from_utf8(hex::decode(digits).ok()?).ok()
@@ -65,7 +65,7 @@ impl Connector {
         tcp.enforce_http(false);
         tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
         tcp.set_nodelay(true);
-        // A machine without power closes nothing, and whoever waits there for news would miss it.
+        // A machine that loses power closes no connections, so a blocking query would miss changes.
         tcp.set_keepalive(Some(SILENT_MAX));
         tcp.set_keepalive_interval(Some(SILENT_MAX / 5));
         tcp.set_keepalive_retries(Some(5));

@@ -24,18 +24,18 @@ use crate::security::caller::Caller;
 
 /// How long a request waits for a leader to be elected.
 const LEADER_WAIT: Duration = Duration::from_secs(5);
-/// Pause between two looks.
+/// The retry interval.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// Looks without a leader after which another server is asked: this one may have been removed, or not added yet.
+/// Attempts without a leader before another server is asked: this one may be removed or not added yet.
 const LOOKS_ALONE: usize = 10;
 /// A request passes at most this many servers after the first.
 const HOPS_MAX: u32 = 2;
-/// How long the leader may take to answer, beyond what a blocking query asked for.
+/// The leader's response timeout, in addition to a blocking query's wait.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
-/// How much of an answer must be here before the client gets any of it: until then another server can be asked.
+/// How much of a response is buffered before it is relayed. Until then the request can be retried.
 const BEGINNING_BYTES: usize = 64 << 10;
 
-/// The headers of an answer that are handed through, under the names that handlers use.
+/// The response headers that are forwarded, spelled as in the handlers.
 const HANDED_ON: [&str; 8] = [
     "x-consul-index",
     "x-consul-knownleader",
@@ -108,7 +108,7 @@ impl LeaderClient {
         body_of(self.forward(&peer, &own_call(Method::POST, path, "")?, body.into(), ANSWER_TIMEOUT).await?)
     }
 
-    /// Where the HTTP of a server is reached; `None` if that is the address of this one, and it is another.
+    /// Returns a member's HTTP endpoint; `None` if another server claims this server's address.
     pub(crate) fn http_of(&self, member: &MemberView) -> Option<Peer> {
         let own = member.profile.id == self.raft.id().as_str();
         let http = member.profile.http.filter(|address| own || *address != self.own_http)?;
@@ -135,10 +135,10 @@ impl LeaderClient {
         known.map_or(Leader::Unknown, Leader::At)
     }
 
-    /// Answers no request that a server of another cluster hands on: it was meant for somebody who had this address before.
+    /// Rejects a request forwarded from another cluster: it was meant for a previous holder of this address.
     ///
     /// # Errors
-    /// The request is such a one. Nothing was changed.
+    /// The request is from another cluster. Nothing was changed.
     pub(crate) fn refuse_other_clusters(&self, call: &Call) -> Result<(), ApiError> {
         match Apart::between(cluster_of(&self.raft), call.header(CLUSTER).and_then(ClusterId::parse)) {
             Some(apart) => Err(ApiError::Unavailable(format!(
@@ -149,7 +149,7 @@ impl LeaderClient {
         }
     }
 
-    /// The leader, once there is one; `None` if it is this server.
+    /// Waits for a leader; returns `None` if it is this server.
     pub(crate) async fn find_leader(&self) -> Result<Option<Peer>, ApiError> {
         let started = Instant::now();
         loop {
@@ -162,7 +162,7 @@ impl LeaderClient {
         }
     }
 
-    /// Answers `call` at the leader, wherever that is.
+    /// Serves `call` on the leader, local or remote.
     pub(crate) async fn at_leader(&self, call: &Arc<Call>, endpoint: &Endpoint) -> Result<Reply, ApiError> {
         let started = Instant::now();
         let mut search = Search::new(started, call.wait()?);
@@ -190,12 +190,12 @@ impl LeaderClient {
                 }
                 Leader::At(_) | Leader::Unknown => ApiError::NoLeader,
             };
-            // The first server waits; the others answer at once, so that waits do not add up.
+            // Only the first server waits, so that waits do not add up.
             if hops(&call) > 0 || search.is_over(asked, Instant::now()) {
                 return Err(failed);
             }
             tokio::time::sleep(RETRY_PAUSE).await;
-            // Without one some do not wait at all.
+            // Some endpoints do not block without `wait`.
             if call.params.wait()?.is_some() {
                 call = Arc::new(call.waiting(search.wait.saturating_sub(started.elapsed()))?);
             }
@@ -215,7 +215,7 @@ impl LeaderClient {
         others.get(turn % others.len().max(1)).map_or(Leader::Unknown, |peer| Leader::At(peer.clone()))
     }
 
-    /// Has another server answer, which must begin to within a time.
+    /// Forwards a call to another server, whose response must start in time.
     pub(crate) async fn forward(
         &self,
         peer: &Peer,
@@ -301,12 +301,12 @@ fn body_of(reply: Reply) -> Result<Bytes, ApiError> {
     }
 }
 
-/// How long to look for a leader that answers.
+/// The time budget for finding a responsive leader.
 struct Search {
     started: Instant,
     /// How long the request may wait at a leader.
     wait: Duration,
-    /// When the first one failed.
+    /// The time of the first failure.
     since: Option<Instant>,
 }
 
@@ -315,9 +315,9 @@ impl Search {
         Self { started, wait, since: wait.is_zero().then_some(started) }
     }
 
-    /// Whether to give up, after an attempt from `asked` until `now` that failed.
+    /// Returns whether to give up after a failed attempt from `asked` to `now`.
     fn is_over(&mut self, asked: Instant, now: Instant) -> bool {
-        // What took so long was the wait at a leader that died.
+        // The time was spent blocking on a leader that failed.
         if now - asked >= LEADER_WAIT && now - self.started < self.wait {
             self.since = None;
         }
@@ -325,7 +325,7 @@ impl Search {
     }
 }
 
-/// Reads all of a short answer, or the beginning of a long one.
+/// Reads all of a short response, or a prefix of a long one.
 async fn begin(mut body: Incoming, enough: usize) -> Result<(Bytes, Option<Incoming>), hyper::Error> {
     let mut beginning = BytesMut::new();
     while let Some(frame) = body.frame().await {
@@ -340,7 +340,7 @@ async fn begin(mut body: Incoming, enough: usize) -> Result<(Bytes, Option<Incom
     Ok((beginning.freeze(), None))
 }
 
-/// The exchange broke after it had begun: a read may be repeated, of a write nobody knows.
+/// The error for an interrupted request: a read may be retried, and a write's outcome is unknown.
 fn lost(call: &Call, to: SocketAddr, reason: &str) -> ApiError {
     if call.method == Method::GET {
         ApiError::Unavailable(format!("the leader at {to} did not answer: {reason}"))

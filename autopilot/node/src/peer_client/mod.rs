@@ -22,13 +22,13 @@ use self::connector::{Connector, address_of};
 use crate::headers::{CLUSTER, OWN, SERVER_TOKEN};
 use crate::security::Security;
 
-/// How long a connection is kept without a request: shorter than the other side does, which ends idle ones when it has no room
-/// left, and could do so just when the next request is on its way.
+/// The idle timeout of a pooled connection. It is shorter than that of the peer, which closes idle connections at its
+/// limit and could race with the next request.
 const IDLE_MAX: Duration = Duration::from_secs(5);
-/// The largest answer to a small question.
+/// The size limit of a small response.
 const SMALL_BYTES_MAX: usize = 16 * 1024;
 
-/// Keeps connections to the other servers.
+/// A connection pool for the other servers.
 #[derive(Clone, Debug)]
 pub(crate) struct PeerClient {
     client: Client<Connector, Body>,
@@ -44,7 +44,7 @@ impl PeerClient {
         Self { client, security }
     }
 
-    /// The beginning of a request to a server for a path and query.
+    /// Starts a request to a server for a path and query.
     pub(crate) fn request(&self, method: Method, to: &Peer, path: &str) -> request::Builder {
         let request = Request::builder().method(method);
         let request = request.uri(format!("{}{path}", address_of(to, self.security.certificates.is_some())));
@@ -58,7 +58,7 @@ impl PeerClient {
         self.client.request(request).await
     }
 
-    /// The answer of a server that is not of another cluster than `cluster` to a small question, if it is 200 and comes in time.
+    /// Returns the body of a small, timely 200 response, unless the server is in a cluster other than `cluster`.
     pub(crate) async fn ask(
         &self,
         cluster: Option<ClusterId>,
@@ -100,7 +100,7 @@ impl PeerClient {
     }
 }
 
-/// Says in a request of which cluster the server is that sends it.
+/// Adds the sender's cluster id to a request.
 pub(crate) fn of_cluster(request: request::Builder, cluster: Option<ClusterId>) -> request::Builder {
     match cluster {
         Some(cluster) => request.header(CLUSTER, cluster.to_string()),

@@ -1,4 +1,4 @@
-//! What autopilot asks of this application: the shared configuration, and who is there.
+//! Supplies autopilot with the shared configuration and the known servers.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,77 +26,76 @@ use crate::control::{Control, ControlCommand, KeptLedger, LEDGER_BYTES_MAX, Made
 use crate::gossip::{Liveness, MemberView, Members};
 use crate::peer_client::PeerClient;
 
-/// After its start a server may not have heard of everyone yet. For this long a member of the configuration that gossip
-/// never showed counts as unknown, which autopilot leaves alone, and not as gone.
+/// For this long after startup, a member that gossip has never shown counts as unknown, which autopilot leaves alone,
+/// and not as gone: gossip may not have converged yet.
 const GOSSIP_SETTLES: Duration = Duration::from_secs(30);
 
 /// The key with which read replicas declare themselves.
 const META_READ_REPLICA: &str = <ReadReplicas>::META_KEY;
 
-/// This application, as autopilot sees it.
+/// The node's interface to autopilot.
 pub(crate) struct Integration {
     pub(crate) control: Control,
     pub(crate) members: Members,
     pub(crate) raft: Raft,
     pub(crate) started: Instant,
-    /// Where a copy goes of what cannot be read.
+    /// Where unreadable ledgers are copied.
     pub(crate) data_dir: PathBuf,
     /// The application's promoter, which takes the place of the configured policies.
     pub(crate) promoter: Option<Arc<dyn Promoter>>,
-    /// How many ledgers were made here.
+    /// How many ledgers this process has made.
     pub(crate) ledgers: AtomicU64,
     pub(crate) peers: PeerClient,
-    /// How long other servers may take to say whether they hear from a silent one.
+    /// How long witnesses have to report whether they reach a silent server.
     pub(crate) witness_within: Duration,
     pub(crate) reachability: Arc<Reachability>,
 }
 
-/// With so many voters a dead one stays until another votes in its place. Of two, neither may fail: no more than of three of
-/// which one is dead, and that one could not help any more when it is back.
+/// With this many voters, a dead one stays until it is replaced. Two voters tolerate no more failures than three with
+/// one dead, and a removed voter cannot help when it returns.
 const VOTERS_KEPT: usize = 3;
 
-/// The same for a cluster with so many voters.
+/// Returns autopilot's configuration for this many voters.
 fn config_for(settings: &AutopilotSettings, voters: usize) -> Config {
     let mut config = settings.config();
     config.removal.floor_from_size |= voters <= VOTERS_KEPT;
     config
 }
 
-/// How far two clocks of servers are taken to be apart at most. Where they show to be farther, the age of a ledger counts
-/// as unknown.
+/// The assumed maximum clock skew between servers. If more is observed, a ledger's age counts as unknown.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(1);
 
-/// A ledger as the replicated state has it.
+/// Converts a ledger from the replicated state.
 fn stored(kept: &KeptLedger, now_unix_ms: u64) -> StoredLedger {
     let future = Duration::from_millis(kept.unix_ms.saturating_sub(now_unix_ms));
     let past = Duration::from_millis(now_unix_ms.saturating_sub(kept.unix_ms));
-    // One from the future was made by another clock: what age it has nobody can tell.
+    // A future timestamp comes from a skewed clock, so the age is unknown.
     let age = match future > CLOCK_SKEW_MAX {
         true => Ledger::AGE_MAX + CLOCK_SKEW_MAX,
         false => past,
     };
-    // A clock that runs ahead here must not end an order early, within what is taken for possible.
+    // A fast local clock, within the assumed skew, must not expire an override early.
     StoredLedger { ledger: kept.ledger.to_vec(), age, age_min: past.saturating_sub(CLOCK_SKEW_MAX) }
 }
 
-/// Why what autopilot knows was not stored. A later one takes its place, so a retry is safe and rarely needed.
+/// Why a ledger was not stored. The next one supersedes it, so a retry is safe and rarely needed.
 #[derive(Debug, Error)]
 enum KeepError {
-    /// There are too many servers or orders. A retry fails again.
+    /// There are too many servers or overrides. A retry fails again.
     #[error("what autopilot knows takes {bytes} bytes, the limit is {LEDGER_BYTES_MAX}")]
     TooLarge {
-        /// How many.
+        /// The ledger's size.
         bytes: usize,
     },
     /// Replication failed; it may be stored nonetheless.
     #[error(transparent)]
     Propose(#[from] ProposeError),
-    /// A later one is stored, of a later leader or one that overtook this one. A retry fails again.
+    /// A newer ledger is stored, from a later leader or a concurrent write. A retry fails again.
     #[error("a later one is stored")]
     Overtaken,
 }
 
-/// Stores what autopilot knows in the replicated state, where the next leader finds it.
+/// Stores the ledger in the replicated state for the next leader.
 async fn keep_ledger(control: &Control, ledger: &Ledger, made: Made) -> Result<(), KeepError> {
     let ledger = ledger.encode();
     if ledger.len() > LEDGER_BYTES_MAX {
@@ -110,7 +109,7 @@ async fn keep_ledger(control: &Control, ledger: &Ledger, made: Made) -> Result<(
     }
 }
 
-/// Writes what cannot be read beside the other files of this server, one file for each such ledger.
+/// Copies an unreadable ledger to its own file in the data directory.
 fn copy_unreadable(directory: &Path, kept: &KeptLedger) -> io::Result<PathBuf> {
     let Made { term, sequence } = kept.made;
     let path = directory.join(format!("unreadable-ledger-{term}-{sequence}"));
@@ -139,7 +138,7 @@ impl ApplicationIntegration for Integration {
             let place = self.members.place(server.id.as_str());
             let node_status = match (&place, settled) {
                 (_, false) => NodeStatus::Unknown,
-                // It was there before this server started, and has been silent since.
+                // It predates this server's start, and has been silent since.
                 (Some(_), true) => NodeStatus::Failed,
                 (None, true) => continue,
             };
@@ -159,10 +158,10 @@ impl ApplicationIntegration for Integration {
     }
 
     async fn load_ledger(&self) -> Result<Option<StoredLedger>, ApplicationError> {
-        // Leadership is told to autopilot only once everything before it is applied here.
+        // Autopilot learns of leadership only after all earlier entries are applied here.
         let Some(kept) = self.control.state().ledger else { return Ok(None) };
         if let Err(error) = Ledger::decode(&kept.ledger) {
-            // Autopilot says so and pauses. The next one that is stored takes its place, so people get a copy.
+            // Autopilot reports this and pauses. The next ledger overwrites this one, so keep a copy for operators.
             let copy = copy_unreadable(&self.data_dir, &kept);
             tracing::error!(%error, ?copy, "what the last leader knew cannot be read");
         }
@@ -175,7 +174,7 @@ impl ApplicationIntegration for Integration {
     }
 
     async fn remove_failed_server(&self, server: &KnownServer) {
-        // Shown as left from now on, so that nobody goes on counting it as failed.
+        // Mark it as left, so that no server still counts it as failed.
         self.members.force_leave(server.id.as_str());
     }
 }

@@ -18,7 +18,7 @@ const PATH: &str = "/v1/agent/autopilot/hears/";
 const WITHIN: Duration = Duration::from_millis(500);
 const WITHIN_MAX: Duration = Duration::from_secs(10);
 
-/// Asks everyone alive about each of these. Who does not answer in time says nothing.
+/// Asks all live members about each of these servers. Late responses are ignored.
 pub(crate) async fn witnesses(
     peers: &PeerClient,
     members: &Members,
@@ -47,7 +47,7 @@ pub(crate) async fn poll(
     let cluster = members.cluster_of(members.own_id());
     let mut answers = JoinSet::new();
     for id in silent {
-        // The silent one gets half of the time, so that the answer comes back within the rest.
+        // The probe gets half of the time, leaving the rest for the response.
         let path = format!("{PATH}{}?within={}ms", params::encode(id.as_str(), ""), (within / 2).as_millis());
         for peer in &asked {
             let (peers, peer, id, path) = (peers.clone(), peer.clone(), id.clone(), path.clone());

@@ -1,15 +1,15 @@
-//! Consul's flag spelling.
+//! Consul's flag syntax.
 //!
-//! Consul's command line uses Go's flag package, where a long flag may have one dash, and a switch a value: `-format=json`,
-//! `-recurse=true`. Scripts written for it keep working because such an argument is rewritten before it is parsed. Only what names
-//! a flag of the command that is run is touched, so a value such as `-x` and every argument after `--` stay as they are.
+//! Consul uses Go's flag package, where a long flag may have one dash and a switch may have a value: `-format=json`,
+//! `-recurse=true`. Such arguments are rewritten before parsing, so that Consul scripts keep working. Only flags of
+//! the invoked command are rewritten; a value such as `-x` and all arguments after `--` are unchanged.
 
 use std::any::TypeId;
 use std::ffi::OsString;
 
 use clap::{Arg, Command};
 
-/// Writes the flags of the command that is run as clap wants them. The first argument (the program) is never changed.
+/// Rewrites the invoked command's flags to clap's syntax. The first argument (the program) is never changed.
 pub fn go_flags<I>(args: I, program: &mut Command) -> Vec<OsString>
 where
     I: IntoIterator<Item = OsString>,
@@ -26,7 +26,7 @@ where
     args.into_iter().enumerate().filter_map(rewrite).collect()
 }
 
-/// The command that the first words name.
+/// Returns the subcommand that the arguments name.
 fn command_of<'a>(args: &[OsString], program: &'a Command) -> &'a Command {
     let mut command = program;
     let is_flag = |arg: &&OsString| arg.as_encoded_bytes().starts_with(b"-");
@@ -39,7 +39,7 @@ fn command_of<'a>(args: &[OsString], program: &'a Command) -> &'a Command {
     command
 }
 
-/// One argument; `None` for a switch that is said to be off.
+/// Rewrites one argument; `None` for a switch set to false.
 fn go_flag(arg: OsString, command: &Command) -> Option<OsString> {
     let Some(flag) = arg.to_str().and_then(|text| text.strip_prefix('-')) else { return Some(arg) };
     let flag = flag.strip_prefix('-').unwrap_or(flag);
@@ -62,7 +62,7 @@ fn is_bool(arg: &Arg) -> bool {
     arg.get_value_parser().type_id() == TypeId::of::<bool>()
 }
 
-/// What Go takes for true and false.
+/// Parses a boolean as Go does.
 fn go_bool(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),

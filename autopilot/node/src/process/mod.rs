@@ -23,7 +23,7 @@ use crate::server::reload;
 /// How long work that cannot be cancelled may go on after the server has stopped.
 const LINGER: Duration = Duration::from_secs(5);
 
-/// Exit code when a second signal ends the process before the server has stopped in order.
+/// The exit code when a second signal interrupts a graceful shutdown.
 const IMPATIENT: i32 = 130;
 
 /// The flags of `autopilot agent`. Flatten them into the program's own with `#[command(flatten)]`.
@@ -64,8 +64,8 @@ impl<S: Send + Sync + 'static> Builder<S> {
         self
     }
 
-    /// Runs the node as `autopilot agent` does, on a new runtime, and returns the exit code. The flags replace the settings of
-    /// this builder.
+    /// Runs the node as `autopilot agent` does, on a new runtime, and returns the exit code. The flags replace the
+    /// settings of this builder.
     ///
     /// It logs to standard error unless a subscriber is installed, stops at SIGINT or SIGTERM and reloads at SIGHUP.
     ///
@@ -108,7 +108,8 @@ fn with_sources(error: &dyn Error) -> String {
     error.source().map_or_else(|| error.to_string(), |source| format!("{error}: {}", with_sources(source)))
 }
 
-/// Prints `agent ready: http=ADDRESS raft=ADDRESS gossip=ADDRESS id=ID` on standard output, unless that is closed or full.
+/// Prints `agent ready: http=ADDRESS raft=ADDRESS gossip=ADDRESS id=ID` on standard output, unless that is closed or
+/// full.
 pub async fn announce<S>(node: &Node<S>) {
     let (addresses, logger) = (node.addresses(), node.server.reloader.logger.clone());
     let line = format!(
@@ -122,12 +123,12 @@ pub async fn announce<S>(node: &Node<S>) {
     let _ = tokio::task::spawn_blocking(write).await;
 }
 
-/// Resolves at the first SIGINT or SIGTERM, or when standard input is closed. From then on a signal ends the process
-/// at once: whoever sends a second one does not want to wait.
+/// Resolves at the first SIGINT or SIGTERM, or when standard input is closed. A later signal exits the process at
+/// once.
 async fn shutdown(mut interrupts: Signal, mut terminations: Signal, closed: Option<oneshot::Receiver<()>>) {
     let closed = async {
         match closed {
-            // The sender is dropped in one way only: by the end of the input.
+            // The sender is dropped only at the end of the input.
             Some(closed) => drop(closed.await),
             None => std::future::pending().await,
         }
@@ -146,8 +147,8 @@ async fn shutdown(mut interrupts: Signal, mut terminations: Signal, closed: Opti
     });
 }
 
-/// Reads the configuration again at each SIGHUP, which is what `systemctl reload` and logrotate send, and a terminal that
-/// closes. An invalid one changes nothing.
+/// Reloads the configuration at each SIGHUP, as sent by `systemctl reload`, logrotate or a closing terminal. An
+/// invalid configuration changes nothing.
 async fn read_again(mut hangups: Signal, args: SetupArgs, reloads: mpsc::Sender<Setup>) {
     while hangups.recv().await.is_some() {
         let args = args.clone();
@@ -166,7 +167,7 @@ fn stdin_closed() -> oneshot::Receiver<()> {
     let (open, closed) = oneshot::channel();
     std::thread::spawn(move || {
         let mut ignored = [0; 256];
-        // An error means as well that nothing will be heard from the parent any more.
+        // Treat an error as the end of the input.
         while io::stdin().read(&mut ignored).is_ok_and(|read| read > 0) {}
         drop(open);
     });

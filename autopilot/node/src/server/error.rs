@@ -13,7 +13,7 @@ use crate::config::ConfigError;
 use crate::gossip::GossipError;
 use crate::security::certificates::Unfit;
 
-/// Why a server did not start. What was opened is closed again, and no data was changed.
+/// Why a server did not start. All resources are released, and no data was changed.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum StartError {
@@ -25,15 +25,15 @@ pub enum StartError {
     DataDir {
         /// The directory.
         path: PathBuf,
-        /// Why. Part of the text, so not a source that would repeat it.
+        /// The cause. It is part of the message, so it is not also a source.
         cause: StorageError,
     },
-    /// The operator's `peers.json` cannot be applied. It is still there.
+    /// The operator's `peers.json` cannot be applied. The file is kept.
     #[error("data_dir {}: {cause}", .path.display())]
     Recovery {
         /// The directory.
         path: PathBuf,
-        /// Why. Part of the text, as above.
+        /// The cause, which is part of the message.
         cause: recovery::RecoverError,
     },
     /// A TCP port cannot be opened.
@@ -41,22 +41,22 @@ pub enum StartError {
         "cannot open the {what} port {address} (TCP): {cause}; stop the other process or choose another {key}"
     )]
     Port {
-        /// What for.
+        /// The port's purpose.
         what: &'static str,
         /// The setting.
         key: &'static str,
         /// The address.
         address: SocketAddr,
-        /// What the system said. Part of the text, as above.
+        /// The OS error, which is part of the message.
         cause: io::Error,
     },
-    /// Raft over TLS cannot be had with these files.
+    /// The TLS files for Raft are unusable.
     #[error("raft.tls: {0}")]
     Tls(TlsError),
     /// Gossip did not start.
     #[error(transparent)]
     Gossip(#[from] GossipError),
-    /// The system has no more threads, or files, for Raft.
+    /// The OS has no threads or file descriptors left for Raft.
     #[error("cannot start the threads of Raft: {0}; raise the limits of this process or machine")]
     Threads(io::Error),
     /// Raft did not start.

@@ -1,4 +1,4 @@
-//! The port of Raft: plain TCP, or TLS with the certificates of this server.
+//! The Raft transport: plain TCP, or TLS with this server's certificates.
 
 use std::io;
 use std::net::SocketAddr;

@@ -65,7 +65,7 @@ impl Reloader {
         let before = monitor.raft.reloadable_config();
         let mut wanted = ReloadableConfig::from(&config.raft);
         if self.config.raft.lease_reads && wanted.election_timeout != before.election_timeout {
-            // Leases rest on all servers having the same one.
+            // Leases require the same election timeout on all servers.
             wanted.election_timeout = before.election_timeout;
             waits.push("raft.election_timeout, on all servers at once");
         }
@@ -171,9 +171,9 @@ fn changes(before: &ReloadableConfig, now: &ReloadableConfig) -> Vec<String> {
     changed
 }
 
-/// The settings that are different from those that the server started with, and that it does not look at again.
+/// Returns the changed settings that take effect only after a restart.
 fn wait_for_restart(started: &AgentConfig, now: &AgentConfig) -> Vec<&'static str> {
-    // Each is named, so that one that is new has to be put somewhere.
+    // Destructure exhaustively, so that a new field must be classified.
     let AgentConfig {
         node_name,
         node_id,

@@ -5,13 +5,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
-/// How many changed forms of each seed are tried, and how many inputs that are no form of any.
+/// The number of mutations per seed, and of random inputs.
 const ROUNDS: usize = 2000;
-/// The longest input that is no form of a seed.
+/// The maximum length of a random input.
 const RANDOM_BYTES_MAX: usize = 256;
 
-/// Runs `body`, which panics when something is wrong, over the seeds, over changes of each, and over noise. What makes it
-/// panic is printed.
+/// Runs `body` on the seeds, on mutations of each, and on random inputs. Prints the input that makes it panic.
 pub fn run(seeds: &[Vec<u8>], body: impl Fn(&[u8])) {
     let mut random = Xoshiro256PlusPlus::seed_from_u64(7);
     for seed in seeds {
@@ -38,7 +37,7 @@ fn check(input: &[u8], body: &impl Fn(&[u8])) {
     }
 }
 
-/// A flipped bit, an extreme number, a cut, or the end of another seed.
+/// Flips a bit, writes an extreme number, truncates, or splices in another seed's tail.
 fn change(bytes: &mut Vec<u8>, seeds: &[Vec<u8>], random: &mut Xoshiro256PlusPlus) {
     if bytes.is_empty() {
         bytes.push(random.random());

@@ -1,4 +1,4 @@
-//! The answers of autopilot: health, state, reasons, orders and events.
+//! Autopilot's responses: health, state, reasons, overrides and events.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{Reason, none_is_default};
 use crate::duration::GoDuration;
 
-/// Answer of `operator/autopilot/health`.
+/// The response of `operator/autopilot/health`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 #[non_exhaustive]
@@ -18,10 +18,10 @@ pub struct Health {
     pub failure_tolerance: usize,
     #[serde(deserialize_with = "none_is_default")]
     pub servers: Vec<ServerHealth>,
-    /// Who lives and is no member. Absent when there is nobody.
+    /// Running servers that are not members. Omitted if empty.
     #[serde(deserialize_with = "none_is_default", skip_serializing_if = "Vec::is_empty")]
     pub locked_out: Vec<LockedOut>,
-    /// What people should know beside the figures. Absent when there is nothing.
+    /// Notes for operators. Omitted if empty.
     #[serde(deserialize_with = "none_is_default", skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<Reason>,
 }
@@ -55,7 +55,7 @@ pub struct ServerHealth {
     pub stable_since: String,
 }
 
-/// Answer of `operator/autopilot/state`.
+/// The response of `operator/autopilot/state`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 #[non_exhaustive]
@@ -72,20 +72,20 @@ pub struct AutopilotState {
     pub redundancy_zones: BTreeMap<String, Zone>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<Upgrade>,
-    /// Ours: how many failure domains may be lost; absent where no server says in which it is.
+    /// Extension: how many failure domains may be lost. Omitted if no server names its domain.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub domain_tolerance: Option<DomainTolerance>,
-    /// Ours: how bad it is, members without a vote weighing less.
+    /// Extension: the severity, in which non-voters weigh less.
     pub severity: String,
-    /// Ours: how many voters make a quorum.
+    /// Extension: the quorum size.
     pub quorum: usize,
-    /// Ours: the policy.
+    /// Extension: the policy.
     pub promoter: String,
-    /// Ours: where the configuration stands in the log.
+    /// Extension: the log index of the configuration.
     pub configuration_index: u64,
-    /// Ours: what the last round decided.
+    /// Extension: the decisions of the last round.
     pub decisions: Vec<Decision>,
-    /// Ours: what people should know beside the figures.
+    /// Extension: notes for operators.
     #[serde(deserialize_with = "none_is_default", skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<Reason>,
 }
@@ -130,7 +130,7 @@ impl From<ZoneState> for Zone {
     }
 }
 
-/// How far an upgrade is.
+/// The progress of an upgrade.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 #[non_exhaustive]
@@ -146,15 +146,15 @@ pub struct Upgrade {
     pub other_version_read_replicas: Vec<String>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub redundancy_zones: BTreeMap<String, Versions>,
-    /// Ours: what somebody has to do for it to go on.
+    /// Extension: the operator action needed to continue.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub needs: Option<String>,
-    /// Ours: which server may restart on the new version now.
+    /// Extension: the server that may be upgraded next.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
 }
 
-/// Servers by version and vote.
+/// Servers by version and suffrage.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 #[non_exhaustive]
@@ -228,25 +228,25 @@ pub struct ServerState {
     #[serde(deserialize_with = "none_is_default")]
     pub meta: BTreeMap<String, String>,
     pub node_type: String,
-    /// Ours: for how long it has been healthy.
+    /// Extension: how long the server has been healthy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stable_for: Option<GoDuration>,
-    /// Ours: why it is not healthy.
+    /// Extension: why the server is unhealthy.
     #[serde(deserialize_with = "none_is_default", skip_serializing_if = "Vec::is_empty")]
     pub reasons: Vec<Reason>,
-    /// Ours: what is wrong with the last measurement that does not make it unhealthy yet.
+    /// Extension: problems in the last measurement that do not make the server unhealthy yet.
     #[serde(deserialize_with = "none_is_default", skip_serializing_if = "Vec::is_empty")]
     pub doubts: Vec<Reason>,
-    /// Ours: for how long it counts as joining yet, if it does.
+    /// Extension: how much longer it counts as joining.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub joining_for: Option<GoDuration>,
-    /// Ours: why it does not vote.
+    /// Extension: why it is not a voter.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub blocked_by: Option<Reason>,
 }
 
 impl ServerState {
-    /// Whether it counts for a quorum.
+    /// Returns whether the server is a voter.
     pub fn is_voter(&self) -> bool {
         self.status == "leader" || self.status == "voter"
     }
@@ -280,7 +280,7 @@ pub struct Fact {
     pub topic: String,
     pub code: String,
     pub text: String,
-    /// Absent where it cannot be told.
+    /// Omitted if unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub earliest_in: Option<GoDuration>,
 }
@@ -290,7 +290,7 @@ pub struct Fact {
 #[serde(rename_all = "PascalCase", default)]
 #[non_exhaustive]
 pub struct Event {
-    /// Counts the events of the server that was asked.
+    /// The sequence number on the responding server.
     pub index: u64,
     pub time_unix_ms: u64,
     pub kind: String,
@@ -299,18 +299,18 @@ pub struct Event {
     /// The code of the reason.
     pub reason: String,
     pub text: String,
-    /// Who did it or noticed it.
+    /// The actor that caused or observed it.
     pub by: String,
     pub term: u64,
-    /// Whether something was changed, tried or ordered; such events are the audit.
+    /// Whether this is an audit event: a change, an attempt or an override.
     pub change: bool,
-    /// The configuration that it was decided on.
+    /// The configuration the decision was based on.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub decided_on: Option<u64>,
-    /// Where the resulting configuration stands in the log.
+    /// The log index of the resulting configuration.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub configuration_index: Option<u64>,
-    /// Finds the round among `operator/autopilot/inputs`.
+    /// Identifies the round in `operator/autopilot/inputs`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub inputs: Option<String>,
 }
@@ -326,7 +326,7 @@ pub struct RoundsPart {
     pub bytes: u64,
 }
 
-/// Answer of `operator/autopilot/orders`, and of every order: what stands now.
+/// The active overrides, returned by `operator/autopilot/orders` and by each override.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 #[non_exhaustive]
@@ -335,11 +335,11 @@ pub struct Orders {
     pub cordoned: Vec<Ordered>,
     pub drained: Vec<Ordered>,
     pub maintenance: Vec<Maintenance>,
-    /// Who was told that it may stop, and counts as gone in answers to others.
+    /// Servers cleared to stop. Checks for other servers count them as down.
     pub leaving: Vec<Leaving>,
 }
 
-/// Who gave an order, why and when.
+/// Who set an override, why and when.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 #[non_exhaustive]
@@ -371,7 +371,7 @@ pub struct Ordered {
 #[serde(rename_all = "PascalCase", default)]
 #[non_exhaustive]
 pub struct Maintenance {
-    /// Absent for the whole cluster.
+    /// Omitted for the whole cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub server: Option<String>,
     pub starts_in: GoDuration,
@@ -388,7 +388,7 @@ pub struct Leaving {
     pub left: GoDuration,
 }
 
-/// Answer of `operator/autopilot/safe-to-stop`.
+/// The response of `operator/autopilot/safe-to-stop`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 #[non_exhaustive]
@@ -410,10 +410,10 @@ pub struct Removed {
     pub reason: Reason,
     pub since: String,
     pub term: u64,
-    /// Where the configuration without it stands in the log.
+    /// The log index of the removal.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub index: Option<u64>,
-    /// The life that was removed: a later one, after a new start, is let in.
+    /// The removed incarnation. A later one, after a restart, is admitted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub incarnation: Option<u64>,
 }

@@ -1,4 +1,4 @@
-//! The autopilot configuration as it goes over HTTP: Consul's keys, and four groups beside them that are ours.
+//! The autopilot configuration in the HTTP API: Consul's keys and four extension groups.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 use crate::duration::GoDuration;
 use crate::settings::{AutopilotSettings, Policy, Versioned};
 
-/// Body of the autopilot configuration, both ways. A key left out takes its default, as in Consul.
+/// The configuration in requests and responses. A missing key takes its default, as in Consul.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default, deny_unknown_fields)]
 #[non_exhaustive]
@@ -25,7 +25,7 @@ pub struct AutopilotConfiguration {
     pub(crate) health: Health,
     pub(crate) removal: Removal,
     pub(crate) changes: Changes,
-    /// Absent where nothing is set.
+    /// Omitted if nothing is set.
     #[serde(skip_serializing_if = "Policy::is_default")]
     pub policy: Policy,
     /// Ignored on input.
@@ -34,7 +34,7 @@ pub struct AutopilotConfiguration {
     pub(crate) modify_index: u64,
 }
 
-/// What makes health steady. See [`HealthPolicy`].
+/// Damps health changes. See [`HealthPolicy`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default, deny_unknown_fields)]
 pub(crate) struct Health {
@@ -48,7 +48,7 @@ pub(crate) struct Health {
     witnesses: usize,
 }
 
-/// What keeps removals from surprising. See [`RemovalPolicy`].
+/// Safeguards for removals. See [`RemovalPolicy`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default, deny_unknown_fields)]
 pub(crate) struct Removal {
@@ -63,7 +63,7 @@ pub(crate) struct Removal {
     cool_down: GoDuration,
 }
 
-/// How fast members may be changed. See [`ChangePolicy`].
+/// Rate limits for membership changes. See [`ChangePolicy`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default, deny_unknown_fields)]
 pub(crate) struct Changes {
@@ -72,13 +72,13 @@ pub(crate) struct Changes {
 }
 
 impl AutopilotConfiguration {
-    /// Reads a body as Go programs do: capitals in names do not matter, and `null` says nothing about a key. Their client
-    /// sends it for every duration that is not set.
+    /// Parses a body as Go does: keys are case-insensitive, and `null` counts as missing. Go's client sends `null` for
+    /// every unset duration.
     ///
-    /// A group that the body does not name keeps its value from `self`, since Consul's clients do not know the groups.
+    /// A missing group keeps its value from `self`, since Consul's clients do not know the groups.
     ///
     /// # Errors
-    /// Unknown keys and values of another kind, each with its place.
+    /// A key is unknown or a value has the wrong type. The message gives its location.
     pub fn updated(&self, body: &[u8]) -> Result<Self, String> {
         let given: Map<String, Value> = serde_json::from_slice(body).map_err(|error| error.to_string())?;
         let [health, removal, changes, policy] = ["Health", "Removal", "Changes", "Policy"]
@@ -103,7 +103,7 @@ impl AutopilotConfiguration {
     }
 }
 
-/// Objects without their nulls, and with names written as in `known`.
+/// Drops nulls from objects and spells their keys as in `known`.
 fn as_known(given: Value, known: &Value) -> Value {
     let (Value::Object(given), Value::Object(known)) = (&given, known) else { return given };
     let keys = given.iter().filter(|(_, value)| !value.is_null()).map(|(name, value)| {
@@ -214,7 +214,7 @@ impl From<Changes> for ChangePolicy {
     }
 }
 
-/// Without a policy.
+/// Leaves the policy unset.
 impl From<Versioned<AutopilotSettings>> for AutopilotConfiguration {
     fn from(stored: Versioned<AutopilotSettings>) -> Self {
         let settings = stored.value;
@@ -237,7 +237,7 @@ impl From<Versioned<AutopilotSettings>> for AutopilotConfiguration {
     }
 }
 
-/// All but the policy.
+/// Drops the policy.
 impl From<AutopilotConfiguration> for AutopilotSettings {
     fn from(body: AutopilotConfiguration) -> Self {
         Self {

@@ -1,7 +1,7 @@
-//! What goes over HTTP: the only types with external names, for the server that writes them and for the command line that
-//! reads them. The shapes are Consul's; keys beyond them are ours.
+//! The JSON types of the HTTP API, shared by the server and the CLI. Only these types have external names. They follow
+//! Consul's schema; other keys are extensions.
 //!
-//! Every field has a default: a server of another version that leaves one out is still shown.
+//! Every field has a default, so a response from another version that omits one can still be shown.
 #![allow(missing_docs, reason = "the fields are the JSON keys that docs/http-api.md describes")]
 
 pub mod autopilot;
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// Why something is so: a stable code and a sentence.
+/// A reason: a stable code and a message.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 #[non_exhaustive]
@@ -26,7 +26,7 @@ impl Reason {
         Self { code: code.to_owned(), text: text.to_string() }
     }
 
-    /// The sentence, or the code when there is none.
+    /// Returns the message, or else the code.
     pub fn sentence(&self) -> &str {
         if self.text.is_empty() { &self.code } else { &self.text }
     }
@@ -41,7 +41,7 @@ where
     Ok(Option::deserialize(deserializer)?.unwrap_or_default())
 }
 
-/// Answer of `operator/raft/configuration`.
+/// The response of `operator/raft/configuration`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 #[non_exhaustive]
@@ -62,15 +62,15 @@ pub struct RaftServer {
     pub leader: bool,
     pub protocol_version: String,
     pub voter: bool,
-    /// Absent where it is not known, as on a follower that answers `stale`.
+    /// Omitted if unknown, as in a `stale` read from a follower.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_index: Option<u64>,
-    /// Why it does not answer the leader. Absent while it does, and where that is not known.
+    /// Why the server does not respond to the leader. Omitted if it responds or the cause is unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_failure: Option<String>,
 }
 
-/// Answer of `operator/raft/transfer-leader`.
+/// The response of `operator/raft/transfer-leader`.
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
 #[non_exhaustive]
@@ -98,7 +98,7 @@ pub struct Member {
 }
 
 impl Member {
-    /// The gossip state by its name.
+    /// Returns the name of the gossip status.
     pub fn status_name(&self) -> &'static str {
         match self.status {
             1 => "alive",
@@ -110,7 +110,7 @@ impl Member {
     }
 }
 
-/// Answer of `agent/self`.
+/// The response of `agent/self`.
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
 #[non_exhaustive]

@@ -1,4 +1,4 @@
-//! Autopilot's state in the form that goes out.
+//! Converts autopilot's state to its API form.
 
 use autopilot::{HealthReason, NodeType, Plan, State, Time};
 
@@ -8,7 +8,7 @@ use crate::clock::date;
 use crate::duration::GoDuration;
 
 impl AutopilotState {
-    /// Without notes, and without what only a policy knows: zones and upgrades.
+    /// Converts the state, leaving out notes and the policy's zones and upgrades.
     pub fn new(state: &State, plan: &Plan, now: Time) -> Self {
         let decisions = plan.decisions.iter().map(|decision| Decision {
             server: decision.server.to_string(),

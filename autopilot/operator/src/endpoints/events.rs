@@ -5,8 +5,8 @@ use std::sync::Arc;
 use super::Context;
 use crate::http::{ApiError, Call, Reply};
 
-/// What autopilot did lately: events of the leader after `index`, with `wait` as soon as there are any, with `audit`
-/// only what was changed, tried or ordered.
+/// Returns the leader's events after `index`. `wait` blocks until there are any; `audit` selects changes, attempts and
+/// overrides.
 pub(crate) async fn events(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let after = call.params.number("index")?.unwrap_or(0);
     let audit = call.params.flag("audit");
@@ -19,19 +19,19 @@ pub(crate) async fn events(context: Arc<Context>, call: Arc<Call>) -> Result<Rep
     })?;
     let mut news = context.events.watch();
     let mut leaders = context.host.runs();
-    // Only a change from here on is news.
+    // Ignore earlier leader changes.
     leaders.mark_unchanged();
     let come = async {
         while look().is_empty() {
             tokio::select! {
                 changed = news.changed() => if changed.is_err() { return },
-                // Another server leads: the client finds it with the next request.
+                // The leader changed; the client's next request finds the new one.
                 _ = leaders.changed() => return,
                 () = context.stopping.cancelled() => return,
             }
         }
     };
-    // No news in time is an answer too.
+    // A timeout yields an empty response.
     let _ = tokio::time::timeout(wait, come).await;
     Ok(Reply::json(&call, &look()))
 }

@@ -21,8 +21,8 @@ pub(crate) async fn metrics(context: Arc<Context>, call: Arc<Call>) -> Result<Re
     Ok(Reply::json(&call, &context.metrics.json()))
 }
 
-/// Whether this `Accept` names the text format of Prometheus. As in Consul, plain text without a version is no more than what many
-/// programs say that read JSON.
+/// Returns whether `Accept` names the Prometheus text format. As in Consul, plain text without a version does not
+/// count: many JSON clients send it.
 fn is_prometheus(accept: &str) -> bool {
     accept.to_ascii_lowercase().split(',').any(|kind| {
         let mut parts = kind.split(';').map(str::trim);

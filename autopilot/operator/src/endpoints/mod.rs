@@ -21,13 +21,13 @@ use crate::host::Host;
 use crate::http::{ApiError, Call};
 use crate::metrics::Metrics;
 
-/// What the handlers work with.
+/// The state shared by the handlers.
 pub(crate) struct Context {
     pub(crate) host: Arc<dyn Host>,
     pub(crate) events: EventLog,
     pub(crate) history: History,
     pub(crate) metrics: Metrics,
-    /// Where rounds are recorded, if they are.
+    /// The journal directory, if enabled.
     pub(crate) journal: Option<PathBuf>,
     /// Permits for blocking queries.
     pub(crate) waiting: Arc<Semaphore>,

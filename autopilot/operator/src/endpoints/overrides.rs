@@ -1,7 +1,6 @@
-//! `/v1/operator/autopilot`: the operator's hand. Orders that stand, who may be stopped, who was removed. Ours; Consul has
-//! nothing like it.
+//! `/v1/operator/autopilot`: operator overrides, safe-to-stop checks and tombstones. Consul has no equivalent.
 //!
-//! An order is answered once it is stored in the replicated state, so that it survives this leader.
+//! The response to an override is sent once it is replicated, so that it survives a failover.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +16,7 @@ use crate::clock::date;
 use crate::duration::GoDuration;
 use crate::http::{ApiError, Call, Reply};
 
-/// How long a pause and a maintenance window last unless told.
+/// The default length of a pause or maintenance window.
 const LASTS: Duration = Duration::from_secs(30 * 60);
 
 fn given(order: &Order, now: Time) -> Given {
@@ -55,7 +54,7 @@ fn orders_of(hand: &Hand, now: Time) -> Orders {
     }
 }
 
-/// The server that the request is about.
+/// Returns the request's target server.
 fn server(context: &Context, autopilot: &Autopilot, call: &Call) -> Result<ServerId, ApiError> {
     named(context, autopilot, call)?.ok_or_else(|| {
         ApiError::BadRequest("Missing server: name one, by id or name, with ?server=".to_owned())
@@ -71,7 +70,7 @@ fn span(call: &Call, name: &str, default: Duration) -> Result<Duration, ApiError
     Ok(call.params.duration(name)?.unwrap_or(default))
 }
 
-/// Gives an order and answers, once it is stored, with what stands.
+/// Stores an override, then returns the active ones.
 async fn order(call: &Call, autopilot: &Autopilot, instruction: Instruction) -> Result<Reply, ApiError> {
     let hand = autopilot.order(instruction).await.map_err(|error| match error {
         OrderError::Request(error) => error.into(),
@@ -80,54 +79,54 @@ async fn order(call: &Call, autopilot: &Autopilot, instruction: Instruction) -> 
     Ok(Reply::json(call, &orders_of(&hand, autopilot.now())))
 }
 
-/// The orders that stand.
+/// Returns the active overrides.
 pub(crate) async fn orders(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.acting_for(&call)?;
     Ok(Reply::json(&call, &orders_of(&autopilot.hand(), autopilot.now())))
 }
 
-/// A server gets neither a vote nor leadership.
+/// Excludes a server from promotion and leadership.
 pub(crate) async fn cordon(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.acting_for(&call)?;
     let server = server(&context, &autopilot, &call)?;
     order(&call, &autopilot, Instruction::Cordon { server, why: why(&call)? }).await
 }
 
-/// Lifts that.
+/// Lifts a cordon.
 pub(crate) async fn uncordon(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.acting_for(&call)?;
     let server = server(&context, &autopilot, &call)?;
     order(&call, &autopilot, Instruction::Uncordon { server }).await
 }
 
-/// A server gives leadership and its vote away.
+/// Moves leadership and the vote off a server.
 pub(crate) async fn drain(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.acting_for(&call)?;
     let server = server(&context, &autopilot, &call)?;
     order(&call, &autopilot, Instruction::Drain { server, why: why(&call)? }).await
 }
 
-/// Lifts that.
+/// Cancels a drain.
 pub(crate) async fn undrain(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.acting_for(&call)?;
     let server = server(&context, &autopilot, &call)?;
     order(&call, &autopilot, Instruction::Undrain { server }).await
 }
 
-/// Changes nothing on autopilot's own account for a while.
+/// Suspends automatic changes for a time.
 pub(crate) async fn pause(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.acting_for(&call)?;
     let lasts = span(&call, "for", LASTS)?;
     order(&call, &autopilot, Instruction::Pause { lasts, why: why(&call)? }).await
 }
 
-/// Ends that.
+/// Ends a pause.
 pub(crate) async fn resume(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.acting_for(&call)?;
     order(&call, &autopilot, Instruction::Resume).await
 }
 
-/// Sets a maintenance window for a server, or for everything.
+/// Sets a maintenance window for a server or the cluster.
 pub(crate) async fn schedule(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.acting_for(&call)?;
     let server = named(&context, &autopilot, &call)?;
@@ -137,14 +136,14 @@ pub(crate) async fn schedule(context: Arc<Context>, call: Arc<Call>) -> Result<R
     order(&call, &autopilot, instruction).await
 }
 
-/// Takes its windows back.
+/// Cancels maintenance windows.
 pub(crate) async fn unschedule(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.acting_for(&call)?;
     let server = named(&context, &autopilot, &call)?;
     order(&call, &autopilot, Instruction::Unschedule { server }).await
 }
 
-/// Whether a server may be stopped now: 200 yes, 409 no. Not a GET, because a yes is remembered for a minute.
+/// Returns 200 if a server is safe to stop, else 409. Not a GET, because an approval is recorded for a minute.
 pub(crate) async fn safe_to_stop(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.acting_for(&call)?;
     let server = server(&context, &autopilot, &call)?;
@@ -167,7 +166,7 @@ fn removed(stone: &Tombstone, now: Time) -> Removed {
     }
 }
 
-/// Who was removed, by whom and why: one server, by its id, or all.
+/// Returns the tombstone of one server, by id, or all tombstones.
 pub(crate) async fn tombstones(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.acting_for(&call)?;
     let asked = call.params.get("server").filter(|asked| !asked.is_empty());

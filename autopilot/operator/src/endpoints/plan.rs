@@ -1,4 +1,4 @@
-//! `/v1/operator/autopilot`: why, what next, and what was. Ours; Consul has nothing like it.
+//! `/v1/operator/autopilot`: explanations, plans and past rounds. Consul has no equivalent.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -17,13 +17,13 @@ use crate::duration::GoDuration;
 use crate::http::{ApiError, Call, Reply};
 use crate::journal::{self, Present};
 
-/// Why a server, named by id or name, or every server, is as it is.
+/// Explains the status of one server, by id or name, or of all.
 pub(crate) async fn explain(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.autopilot()?;
     let state = autopilot.state();
     let asked = call.params.get("server").filter(|name| !name.is_empty());
     let wanted = match asked.map(|asked| target::find(&context, Some(&autopilot), asked)).transpose() {
-        // It may have been a member.
+        // It may be a former member.
         Err(ApiError::NotFound(_)) => asked.map(ServerId::from),
         found => found?,
     };
@@ -49,7 +49,7 @@ pub(crate) async fn explain(context: Arc<Context>, call: Arc<Call>) -> Result<Re
     }
 }
 
-/// What is to be said about one that is no member any more.
+/// Explains a removed server.
 fn removed(stone: &Tombstone, now: Time) -> Explained {
     let when = date(stone.at, now, true);
     let fact = Fact {
@@ -81,10 +81,10 @@ fn wire(explanation: Explanation, server: &ServerState, now: Time) -> Explained 
     }
 }
 
-/// The detail with which the policies say why a server is to have no vote.
+/// The key of the detail in which policies explain a non-voter.
 const NO_VOTE: &str = "no-vote";
 
-/// What would be done from here on.
+/// Returns the steps that autopilot would take next.
 pub(crate) async fn plan(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let proposal = context.autopilot()?.plan().await?;
     if call.params.get("format") == Some("text") {
@@ -100,12 +100,12 @@ pub(crate) async fn apply(context: Arc<Context>, call: Arc<Call>) -> Result<Repl
     match context.acting_for(&call)?.apply(proposal).await {
         Ok(report) => Ok(Reply::json(&call, &report)),
         Err(ApplyError::Request(error)) => Err(error.into()),
-        // Nothing was changed, and the same plan is refused again.
+        // Nothing was changed, and a retry fails again.
         Err(error) => Err(ApiError::Conflict(error.to_string())),
     }
 }
 
-/// Removes dead servers now, and reports which went and which stayed.
+/// Removes dead servers now, and reports which were removed or kept.
 pub(crate) async fn prune(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let report = context.acting_for(&call)?.remove_dead_servers().await.map_err(|error| match error {
         PruneError::Request(error) => error.into(),
@@ -119,14 +119,14 @@ pub(crate) async fn prune(context: Arc<Context>, call: Arc<Call>) -> Result<Repl
     Ok(Reply::json(&call, &Pruned { removed, kept: kept.collect() }))
 }
 
-/// The last rounds with everything that went into them, one a line, oldest first.
+/// Returns the latest rounds with their inputs, one per line, oldest first.
 pub(crate) async fn inputs(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let last = call.params.number("last")?.unwrap_or(RECORDS_DEFAULT);
     let autopilot = context.autopilot()?;
     let rounds = autopilot.recorded_rounds().await?;
     let present = Present::of(&autopilot);
     let skipped = rounds.len().saturating_sub(usize::try_from(last).unwrap_or(usize::MAX));
-    // Tens of thousands of servers in a large cluster: too much for a thread that serves others.
+    // A large cluster yields tens of thousands of entries, too many for an async worker.
     let write = move || {
         let mut text = String::new();
         for round in rounds.iter().skip(skipped) {
@@ -139,7 +139,7 @@ pub(crate) async fn inputs(context: Arc<Context>, call: Arc<Call>) -> Result<Rep
     Ok(Reply::new(StatusCode::OK, "application/x-ndjson", text))
 }
 
-/// The files of rounds that this server has, of all the times that it led.
+/// Lists this server's journal files, from all its terms as leader.
 pub(crate) async fn parts(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let data_dir =
         context.journal.clone().ok_or(ApiError::NotImplemented("this server records no rounds"))?;
@@ -153,7 +153,7 @@ pub(crate) async fn parts(context: Arc<Context>, call: Arc<Call>) -> Result<Repl
     Ok(Reply::json(&call, &parts.collect::<Vec<_>>()))
 }
 
-/// One of them: gzip, a round a line.
+/// Returns one journal file: gzip, one round per line.
 pub(crate) async fn part(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let name = call.path_after("/v1/agent/autopilot/rounds/")?;
     let unknown = || ApiError::NotFound(format!("there are no rounds {name:?}"));
@@ -175,5 +175,5 @@ async fn on_disk<T: Send + 'static>(read: impl FnOnce() -> io::Result<T> + Send 
     tokio::task::spawn_blocking(read).await.expect("reading does not panic")
 }
 
-/// Rounds that are given unless asked for more: about ten minutes.
+/// The default number of rounds returned: about ten minutes.
 const RECORDS_DEFAULT: u64 = 300;

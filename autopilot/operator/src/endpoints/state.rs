@@ -18,10 +18,10 @@ use crate::http::params::Consistency;
 use crate::http::{ApiError, Call, Reply};
 use crate::settings::{AutopilotSettings, Policy, Versioned};
 
-/// How often an unconditional update is tried when concurrent updates overtake it.
+/// How often an unconditional update is tried when it conflicts with concurrent ones.
 const CONFIGURE_ATTEMPTS: usize = 16;
 
-/// The configuration that all servers share.
+/// Returns the shared configuration.
 pub(crate) async fn configuration(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let stale = call.params.consistency()? == Consistency::Stale;
     let stored = context.host.configuration(stale).await?.ok_or_else(|| {
@@ -97,7 +97,7 @@ async fn store(context: &Context, body: AutopilotConfiguration, index: u64) -> R
     context.host.store_configuration(settings, policy, index).await
 }
 
-/// The newest state of the autopilot that runs here.
+/// Returns the local autopilot and its latest state.
 fn current(context: &Context) -> Result<(Autopilot, Arc<State>), ApiError> {
     let autopilot = context.autopilot()?;
     let state = context.host.state(&autopilot);
@@ -107,8 +107,8 @@ fn current(context: &Context) -> Result<(Autopilot, Arc<State>), ApiError> {
     Ok((autopilot, state))
 }
 
-/// Health for load balancers and dashboards: 429 when anything is unhealthy, or only from the severity on that the
-/// request names.
+/// Returns health for load balancers and dashboards: 429 if anything is unhealthy, or if the requested severity is
+/// reached.
 pub(crate) async fn health(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let alarming = alarming(&call)?;
     let (autopilot, state) = current(&context)?;
@@ -142,7 +142,7 @@ pub(crate) async fn health(context: Arc<Context>, call: Arc<Call>) -> Result<Rep
     Ok(Reply::json(&call, &body).with_status(status))
 }
 
-/// From which severity on the status is to say that something is wrong, if the request names one.
+/// Returns the requested severity threshold for an error status, if any.
 fn alarming(call: &Call) -> Result<Option<Severity>, ApiError> {
     let Some(asked) = call.params.get("severity").filter(|asked| !asked.is_empty()) else { return Ok(None) };
     let known = [Severity::Informational, Severity::Degraded, Severity::QuorumAtRisk];
@@ -153,7 +153,7 @@ fn alarming(call: &Call) -> Result<Option<Severity>, ApiError> {
     })
 }
 
-/// Everything that autopilot knows, and why it did or did not act.
+/// Returns autopilot's full state, with the reasons for its decisions.
 pub(crate) async fn state(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let (autopilot, state) = current(&context)?;
     let rules = context.host.rules();
@@ -173,7 +173,7 @@ pub(crate) async fn state(context: Arc<Context>, call: Arc<Call>) -> Result<Repl
     Ok(Reply::json(&call, &body))
 }
 
-/// The zone of a member, where there are zones.
+/// Returns a member's zone, if zones are used.
 fn zone_of(policies: &Policies, state: &State, id: &ServerId) -> Option<String> {
     policies.zones.as_ref()?.zone(state.server(id)?).map(str::to_owned)
 }

@@ -1,4 +1,4 @@
-//! Which server a request means, and who asks for what reason: the same for every verb.
+//! Resolves the target server and the stated reason of a request, for all endpoints.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use crate::http::{ApiError, Call};
 #[derive(Debug, Default)]
 struct Known {
     names: BTreeMap<String, BTreeSet<String>>,
-    /// Who left and is no member: its name is free for another server.
+    /// Former members that left; their names may be reused.
     gone: BTreeSet<String>,
 }
 
@@ -46,8 +46,8 @@ impl Known {
     }
 }
 
-/// The server that `asked` means: a member, one that gossip knows, or one that an order is about. An id comes before a
-/// name, and a name that several servers bear means none of them.
+/// Resolves `asked` among members, servers known to gossip and targets of overrides. An id takes precedence over a
+/// name, and an ambiguous name matches nothing.
 pub(crate) fn find(
     context: &Context,
     autopilot: Option<&Autopilot>,
@@ -71,13 +71,13 @@ pub(crate) fn find(
     known.find(asked)
 }
 
-/// Whom orders are about.
+/// Returns the targets of overrides.
 fn ordered(hand: &Hand) -> impl Iterator<Item = &ServerId> {
     let windows = hand.windows.iter().filter_map(|window| window.server.as_ref());
     hand.cordoned.keys().chain(hand.drained.keys()).chain(windows)
 }
 
-/// Why it is made, in the words of whoever makes it; may be empty.
+/// Returns the caller's stated reason, which may be empty.
 pub(crate) fn why(call: &Call) -> Result<String, ApiError> {
     call.audited_text("why").map(str::to_owned)
 }

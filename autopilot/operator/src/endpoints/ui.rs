@@ -1,4 +1,4 @@
-//! `/ui/`: the page for people, three files that are part of the binary. It asks the endpoints that everybody else asks.
+//! `/ui/`: the web UI, three files embedded in the binary. It uses the public API.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use axum::routing::{MethodRouter, get};
 use super::Context;
 use crate::http::{ApiError, Call, Reply};
 
-/// Nothing but these files is loaded or run, whatever gets into the page, and no other page can put this one into a frame.
+/// Allows only these files to load or run, even if content is injected, and forbids framing.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
      base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
@@ -29,13 +29,13 @@ fn file(content_type: &'static str, text: &'static str) -> MethodRouter {
         (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::REFERRER_POLICY, "no-referrer"),
-        // After an upgrade the next visit gets the new one.
+        // Browsers must fetch the new UI after an upgrade.
         (header::CACHE_CONTROL, "no-cache"),
     ];
     get(async move || (headers, text))
 }
 
-/// What the page plots: the last hour as the leader saw it.
+/// Returns the leader's samples of the last hour, for the charts.
 pub(crate) async fn history(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     Ok(Reply::json(&call, &context.history.samples()))
 }

@@ -187,7 +187,7 @@ impl Call {
 }
 
 async fn read_body(mut body: Body, limit: usize) -> Result<Bytes, ApiError> {
-    // Announced to be so large that not even throwing it away is worth the while.
+    // The declared length is too large to be worth draining.
     if body.size_hint().lower() > (limit + DRAIN_BYTES_MAX) as u64 {
         return Err(ApiError::TooLarge { limit });
     }
@@ -207,7 +207,7 @@ async fn read_body(mut body: Body, limit: usize) -> Result<Bytes, ApiError> {
     if read > limit { Err(ApiError::TooLarge { limit }) } else { Ok(bytes.freeze()) }
 }
 
-/// A browser says which page a request comes from. Pages of other sites may not change anything.
+/// Rejects cross-origin writes, based on the origin that browsers send.
 fn refuse_foreign_pages(method: &Method, headers: &HeaderMap) -> Result<(), ApiError> {
     if method == Method::GET || method == Method::HEAD {
         return Ok(());
@@ -224,8 +224,8 @@ fn refuse_foreign_pages(method: &Method, headers: &HeaderMap) -> Result<(), ApiE
     Err(ApiError::Forbidden(format!("Permission denied: the page {origin} is not from this server")))
 }
 
-/// Whether only this server's own pages can name it like that. Whoever owns another name can let it stand for this server's
-/// address after a browser has loaded a page from there.
+/// Returns whether only this server's pages can use this host name. Any other name is open to DNS rebinding by its
+/// owner.
 fn is_own_name(host: &str) -> bool {
     let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
     host.parse::<SocketAddr>().is_ok() || name.parse::<IpAddr>().is_ok() || name == "localhost"
@@ -285,7 +285,7 @@ mod tests {
         for own in ["localhost:8500", "localhost", "[::1]:8500", "10.0.0.1"] {
             assert!(read(at(own, "PUT", &format!("http://{own}")), 0).await.is_ok(), "{own}");
         }
-        // Its name was made to stand for this server's address.
+        // DNS rebinding.
         let rebound = at("evil.example:8500", "PUT", "http://evil.example:8500");
         assert!(matches!(read(rebound, 0).await, Err(ApiError::Forbidden(_))));
     }

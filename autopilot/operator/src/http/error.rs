@@ -19,7 +19,7 @@ pub enum ApiError {
     BadRequest(String),
     /// The token or the origin is not permitted (403).
     Forbidden(String),
-    /// There is no such thing (404).
+    /// The resource does not exist (404).
     NotFound(String),
     /// The request conflicts with the current state (409); a retry fails again.
     Conflict(String),
@@ -38,9 +38,9 @@ pub enum ApiError {
     NotImplemented(&'static str),
     /// No leader is known (500); a retry is safe.
     NoLeader,
-    /// The leader cannot do it at the moment (500); a retry is safe.
+    /// The leader is temporarily unable to serve it (500); a retry is safe.
     Unavailable(String),
-    /// It failed, and the text says with which outcome (500).
+    /// The request failed; the text gives the outcome (500).
     Failed(String),
     /// The change may or may not have been made (500); read before a retry.
     OutcomeUnknown(String),
@@ -128,7 +128,7 @@ impl From<RequestError> for ApiError {
             RequestError::NotRunning | RequestError::Cluster(ClusterError::NotLeader { .. }) => {
                 Self::NoLeader
             }
-            // Each says that certainly nothing was changed.
+            // Each guarantees that nothing was changed.
             RequestError::Overloaded
             | RequestError::LedgerUnread { .. }
             | RequestError::Cluster(

@@ -11,7 +11,7 @@ use crate::duration;
 
 /// The most parameters in one request; clients send a handful.
 const PARAMS_MAX: usize = 64;
-/// How long a blocking query waits unless told, and at most.
+/// The default and maximum wait of a blocking query.
 const WAIT_DEFAULT: Duration = Duration::from_secs(300);
 const WAIT_MAX: Duration = Duration::from_secs(600);
 
@@ -21,15 +21,15 @@ pub struct Params {
     pairs: Vec<(String, String)>,
 }
 
-/// How fresh an answer must be.
+/// The consistency mode of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Consistency {
-    /// Sees every write acknowledged before the request, as long as clocks drift apart no further than the leader's lease
-    /// allows. What Consul calls `leader` where it names it.
+    /// Sees every write acknowledged before the request, provided that clock drift stays within what the leader's
+    /// lease allows. Consul calls this mode `leader`.
     Default,
-    /// The same whatever clocks do: a quorum confirms the leader.
+    /// Linearizable regardless of clocks: a quorum confirms the leader.
     Consistent,
-    /// Whatever this server has.
+    /// Reads the local state, which may be stale.
     Stale,
 }
 
@@ -37,9 +37,9 @@ pub enum Consistency {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Blocking {
-    /// Wait while the index is not above this one.
+    /// The query blocks until the index exceeds this one.
     pub index: u64,
-    /// For at most this long.
+    /// The maximum wait.
     pub wait: Duration,
 }
 
@@ -57,17 +57,17 @@ impl Params {
         Ok(Self { pairs })
     }
 
-    /// The first value under this name.
+    /// Returns the first value of a parameter.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.pairs.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
-    /// Whether a flag is set: present, and not said to be false.
+    /// Returns whether a flag is present and not false.
     pub fn flag(&self, name: &str) -> bool {
         self.get(name).is_some_and(|value| !matches!(value, "false" | "0"))
     }
 
-    /// A number, when given.
+    /// Parses an optional number.
     pub fn number(&self, name: &str) -> Result<Option<u64>, ApiError> {
         match self.get(name) {
             None => Ok(None),
@@ -89,19 +89,19 @@ impl Params {
         }
     }
 
-    /// How old an answer may be at most when it need not come from the leader.
+    /// Returns the maximum staleness allowed for a read from a follower.
     pub fn max_stale(&self) -> Result<Option<Duration>, ApiError> {
         self.duration("max_stale")
     }
 
-    /// A duration, when given.
+    /// Parses an optional duration.
     pub fn duration(&self, name: &str) -> Result<Option<Duration>, ApiError> {
         let given = self.get(name).filter(|text| !text.is_empty());
         let parsed = given.map(duration::parse).transpose();
         parsed.map_err(|error| ApiError::BadRequest(format!("Invalid {name}: {error}")))
     }
 
-    /// How long to wait for a change, when that is said.
+    /// Returns the `wait` parameter, if present.
     pub fn wait(&self) -> Result<Option<Duration>, ApiError> {
         let given = self.get("wait").filter(|text| !text.is_empty());
         let parsed = given.map(duration::parse).transpose();
@@ -109,7 +109,7 @@ impl Params {
         Ok(wait.map(|wait| wait.min(WAIT_MAX)))
     }
 
-    /// The wait for a change, when one is asked for.
+    /// Returns the blocking query, if one is requested.
     pub fn blocking(&self) -> Result<Option<Blocking>, ApiError> {
         let wait = self.wait()?.unwrap_or(WAIT_DEFAULT);
         let index = match self.get("index").filter(|text| !text.is_empty()) {
@@ -118,7 +118,7 @@ impl Params {
                 ApiError::BadRequest(format!("Invalid index: {text:?} is not a number from 0 to 2^64-1"))
             })?,
         };
-        // Index 0 asks for the present, as in Consul.
+        // Index 0 does not block, as in Consul.
         Ok((index > 0).then_some(Blocking { index, wait }))
     }
 }

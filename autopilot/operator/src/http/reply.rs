@@ -60,7 +60,7 @@ pub struct Reply {
     pub status: StatusCode,
     /// The content type.
     pub content_type: Option<HeaderValue>,
-    /// The body, or its beginning if the rest is streamed.
+    /// The body, or its prefix if the rest is streamed.
     pub body: Bytes,
     headers: Vec<(&'static str, String)>,
     rest: Option<Rest>,
@@ -100,10 +100,10 @@ impl Reply {
         Self::new(StatusCode::OK, "application/json", body.expect("the value has a JSON form"))
     }
 
-    /// Creates a 200 response that is produced while it is sent.
+    /// Creates a streaming 200 response.
     ///
     /// # Errors
-    /// The source fails on its first piece.
+    /// The source fails on its first chunk.
     pub fn streamed(content_type: &'static str, mut source: impl Source) -> Result<Self, ApiError> {
         let mut beginning = Vec::new();
         let more = source.write(&mut beginning).map_err(|error| ApiError::Failed(error.to_string()))?;
@@ -111,7 +111,7 @@ impl Reply {
         Ok(Self { rest, ..Self::new(StatusCode::OK, content_type, beginning) })
     }
 
-    /// Continues the body with what another server sends, which may be silent for at most `idle_max`.
+    /// Appends a body streamed from another server, with an idle timeout of `idle_max`.
     pub fn followed_by(self, rest: Incoming, idle_max: Duration) -> Self {
         Self { rest: Some(Rest::handed_on(rest, idle_max)), ..self }
     }

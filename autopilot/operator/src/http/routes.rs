@@ -32,11 +32,11 @@ pub enum Place {
     Anywhere,
 }
 
-/// What a caller needs on a server that requires tokens.
+/// The permission that a caller needs if tokens are required.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum Permission {
-    /// Nothing: the endpoint shows no data and changes nothing.
+    /// None: the endpoint shows no data and changes nothing.
     None,
     /// Any valid token.
     View,
@@ -44,7 +44,7 @@ pub enum Permission {
     Resources(fn(&Call) -> Result<Vec<Access>, ApiError>),
     /// Permission to change the cluster.
     Operate,
-    /// That, and write permission for all resources.
+    /// [`Permission::Operate`] and write permission for all resources.
     Everything,
     /// The identity of a server.
     Server,
@@ -82,7 +82,7 @@ pub struct Endpoint {
     pub path: &'static str,
     /// Which server responds.
     pub place: Place,
-    /// What the caller needs.
+    /// The required permission.
     pub permission: Permission,
     /// `None` if the handler streams the body.
     body_limit: Option<usize>,
@@ -167,7 +167,7 @@ impl<S: Send + Sync + 'static> Routes<S> {
     }
 }
 
-/// Stands between a request and its handler, to authorize and forward it.
+/// Middleware that authorizes and forwards requests.
 #[async_trait]
 pub trait Gateway: Send + Sync + 'static {
     /// Responds to a call, usually with [`Endpoint::handle`] here or on the leader.

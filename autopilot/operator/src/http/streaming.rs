@@ -1,8 +1,8 @@
-//! Long answers, made and sent piece by piece.
+//! Streams long responses in chunks.
 //!
-//! A piece is made when the connection has room for it, and between two of them others get their turn. So an answer takes memory
-//! for a piece or two however long it is, no thread is busy with it for long, and who reads slowly or not at all costs nothing
-//! more. What such an answer is made of is fixed at its beginning.
+//! A chunk is produced when the connection can take it, and the task yields between chunks. A response of any length
+//! thus holds one or two chunks in memory and blocks no thread for long, and a slow client costs nothing extra. The
+//! content is fixed when the response starts.
 
 use std::fmt;
 use std::io;
@@ -16,21 +16,21 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Sleep;
 
-/// About how much is made at a time.
+/// The approximate chunk size.
 pub const PIECE_BYTES: usize = 64 * 1024;
-/// What one answer may hold at a time, in KiB: a piece, and what the connection has not sent yet.
+/// The memory one response may hold, in KiB: a chunk and the connection's unsent data.
 pub(super) const HELD_KIB: u32 = 192;
 
-/// Something long that can be written a bit at a time.
+/// A body that is produced in chunks.
 pub trait Source: Send + Unpin + 'static {
-    /// Appends about [`PIECE_BYTES`]. False once that was the end.
+    /// Appends about [`PIECE_BYTES`]. Returns `false` after the last chunk.
     ///
     /// # Errors
-    /// There is no more, and the client must not take what it has for all.
+    /// The body is truncated, and the client must not treat it as complete.
     fn write(&mut self, out: &mut Vec<u8>) -> io::Result<bool>;
 }
 
-/// What follows the beginning of an answer.
+/// The streamed remainder of a response.
 pub(super) struct Rest {
     body: Pin<Box<dyn Body<Data = Bytes, Error = BoxError> + Send>>,
 }
@@ -40,12 +40,12 @@ impl Rest {
         Self { body: Box::pin(Made { source: Some(source), rested: false }) }
     }
 
-    /// What another server sends. An end before the end is passed on as such, and so is silence for longer than `limit`.
+    /// Relays another server's body. Truncation, or idling for longer than `limit`, is passed on as an error.
     pub(super) fn handed_on(body: Incoming, limit: Duration) -> Self {
         Self { body: Box::pin(HandedOn { body, limit, silent: None }) }
     }
 
-    /// All of an answer, which keeps its share of the room for as long as it lasts.
+    /// Returns the whole body, which holds its share of the budget until it is dropped.
     pub(super) fn after(self, beginning: Bytes, room: Option<OwnedSemaphorePermit>) -> axum::body::Body {
         axum::body::Body::new(Whole { beginning: Some(beginning), rest: self, _room: room })
     }
@@ -79,16 +79,16 @@ impl Body for Whole {
     fn size_hint(&self) -> SizeHint {
         let (rest, beginning) =
             (self.rest.body.size_hint(), self.beginning.as_ref().map_or(0, Bytes::len) as u64);
-        // A length that is known stays known.
+        // Preserve an exact length.
         rest.exact().map_or_else(SizeHint::new, |rest| SizeHint::with_exact(rest + beginning))
     }
 }
 
-/// What is made here.
+/// A locally produced body.
 struct Made<S: Source> {
-    /// Until its end.
+    /// `None` once exhausted.
     source: Option<S>,
-    /// Whether others have had their turn since the last piece.
+    /// Whether the task has yielded since the last chunk.
     rested: bool,
 }
 
@@ -115,7 +115,7 @@ impl<S: Source> Body for Made<S> {
 }
 
 impl<S: Source> Made<S> {
-    /// It may be the last one to hold much that was deleted meanwhile, which takes its time.
+    /// Drops the source, which is slow if it holds the last reference to much deleted data.
     fn let_go(&mut self) {
         if let (Some(source), Ok(runtime)) = (self.source.take(), tokio::runtime::Handle::try_current()) {
             runtime.spawn_blocking(move || drop(source));
@@ -132,7 +132,7 @@ impl<S: Source> Drop for Made<S> {
 struct HandedOn {
     body: Incoming,
     limit: Duration,
-    /// Runs while there is room for more, and nothing comes.
+    /// The idle timer; runs while waiting for data.
     silent: Option<Pin<Box<Sleep>>>,
 }
 

@@ -8,10 +8,11 @@ use serde::Serialize;
 
 use crate::clock::unix_ms;
 
-/// Names with an underscore of their own; any other stands for a dot in Consul's spelling.
+/// Names that keep their underscore; any other becomes a dot in Consul's spelling.
 const WITH_UNDERSCORE: [&str; 4] = ["applied_index", "last_index", "failure_tolerance", "short_of_room"];
 
-/// All metrics at one moment. Counters and samples count from the start of the process; `Min` and `Max` are those of the last minute.
+/// All metrics at one moment. Counters and samples count from the start of the process; `Min` and `Max` are those of
+/// the last minute.
 #[derive(Debug, PartialEq, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct Report {

@@ -7,13 +7,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::duration::GoDuration;
 
-/// The longest policy, in bytes of its JSON: some hundred names.
+/// The size limit of a policy's JSON: a few hundred names.
 pub const POLICY_BYTES_MAX: usize = 16 * 1024;
 
-/// Starts the entry of `Leader.Avoided` that stores the upgrade keys which earlier versions do not know. They stop at an unknown
-/// key, but keep this entry and match no server with it: a metadata name has no blank.
+/// Starts the entry of `Leader.Avoided` that stores the upgrade keys which earlier versions do not know. They stop at
+/// an unknown key, but keep this entry and match no server with it: a metadata name has no blank.
 const EXTENSION: &str = "upgrade settings=";
-/// The canary time that earlier versions read while [`EXTENSION`] is in use, so that their leaders do not undo a rollback.
+/// The canary time that earlier versions read while [`EXTENSION`] is in use, so that their leaders do not undo a
+/// rollback.
 const FOREVER: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 /// The content of the [`EXTENSION`] entry.
@@ -47,13 +48,13 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// Whether nothing is set.
+    /// Returns whether nothing is set.
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }
 
     /// # Errors
-    /// It is too long. What else may be wrong with it depends on the servers there are: the state tells it.
+    /// The policy is too long. Other problems depend on the servers and are reported in the state.
     pub fn validate(&self) -> Result<(), String> {
         let bytes = self.json().len();
         if bytes > POLICY_BYTES_MAX {
@@ -62,7 +63,7 @@ impl Policy {
         Ok(())
     }
 
-    /// The stored form, which every version with policies can read.
+    /// Returns the stored form, which every version with policies can read.
     pub fn json(&self) -> Vec<u8> {
         let mut stored = self.clone();
         let (target, halted) = (stored.upgrade.target_version.take(), stored.upgrade.halted_version.take());
@@ -91,7 +92,7 @@ impl Policy {
     }
 }
 
-/// Who should lead: places as `KEY=VALUE`, or the id or name of a server.
+/// Leader placement, by `KEY=VALUE` or by server id or name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default, deny_unknown_fields)]
 #[non_exhaustive]
@@ -102,7 +103,7 @@ pub struct Leader {
     #[serde(alias = "avoided")]
     /// Places to avoid, in the same form.
     pub avoided: Vec<String>,
-    /// How long a leader leads at least.
+    /// The minimum time that a leader keeps leadership.
     #[serde(alias = "settle")]
     pub settle: GoDuration,
 }
@@ -113,18 +114,18 @@ impl Default for Leader {
     }
 }
 
-/// How a new version comes into the cluster.
+/// How a new version is rolled out.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Upgrade {
-    /// `None`: as new servers if `UpgradeVersionTag` is set, else versions decide nothing.
+    /// `None` means blue-green if `UpgradeVersionTag` is set; otherwise versions are ignored.
     #[serde(alias = "mode")]
     pub mode: Option<Mode>,
-    /// For how long the first new server must have been healthy before others follow.
+    /// How long the first upgraded server must be healthy before others follow.
     #[serde(alias = "canary")]
     pub canary: Option<GoDuration>,
-    /// How many more voters must be able to fail while one restarts.
+    /// The failure tolerance to keep while a voter restarts.
     #[serde(alias = "tolerance")]
     pub tolerance: usize,
     /// The version to move to instead of the highest one.

@@ -1,4 +1,4 @@
-//! Which policy decides who votes: the one that a server was started with, or those that the cluster has set.
+//! Selects the promotion policy: the server's startup promoter, or the cluster's configured policies.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,12 +30,12 @@ pub enum PromoterKind {
     ReadReplicas,
 }
 
-/// Everything that says which policy it is, under the names of the HTTP API.
+/// The settings that determine the policy, named as in the HTTP API.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Rules {
-    /// What this server was started with.
+    /// The promoter this server was started with.
     pub promoter: PromoterKind,
     /// The metadata key that holds the zone.
     pub redundancy_zone_tag: String,
@@ -59,7 +59,7 @@ impl Rules {
         }
     }
 
-    /// The policies that are set, to be asked about zones, upgrades and what makes no sense.
+    /// Returns the configured policies, for queries about zones, upgrades and warnings.
     pub fn policies(&self) -> Policies {
         let policy = &self.policy;
         let mut policies = Policies::default();
@@ -86,7 +86,7 @@ impl Rules {
             _ if self.disable_upgrade_migration => UpgradeMode::Disabled,
             Some(Mode::Rolling) => UpgradeMode::Rolling,
             Some(Mode::BlueGreen) => UpgradeMode::BlueGreen,
-            // As ever: versions decide nothing unless somebody says so.
+            // For compatibility, versions are ignored unless configured.
             None => {
                 tag.or(wanted.target_version.as_deref().and_then(given)).map(|_| UpgradeMode::BlueGreen)?
             }
@@ -101,7 +101,7 @@ impl Rules {
         Some(upgrade)
     }
 
-    /// The warnings of the policies as code and text, with the command for the remedy where there is one.
+    /// Returns the policies' warnings as code and text, including a command that fixes the problem, if any.
     pub fn warnings(&self, state: &State) -> Vec<(&'static str, String)> {
         let policies = self.policies();
         let mut warnings = Vec::new();
@@ -126,13 +126,13 @@ impl Rules {
         warnings
     }
 
-    /// The version by which upgrades go, where there are any.
+    /// Returns a server's upgrade version, if upgrades are enabled.
     pub fn version<'a>(&self, server: &'a ServerState) -> Option<&'a str> {
         let tag = self.upgrade()?.tag;
         tag.map_or(Some(&*server.version), |tag| server.meta.get(&tag).map(String::as_str))
     }
 
-    /// The zone by which redundancy goes, or the failure domain where it does not go by zones.
+    /// Returns a server's redundancy zone, or its failure domain if zones are not used.
     pub fn zone<'a>(&self, server: &'a ServerState) -> Option<&'a str> {
         let tag = given(&self.redundancy_zone_tag).unwrap_or(META_ZONE);
         server.meta.get(tag).map(String::as_str)
@@ -140,7 +140,7 @@ impl Rules {
 
     /// Returns the promoter that these rules describe.
     pub fn promoter(self) -> ByRules {
-        // Switching upgrades off alone is no policy: there are none.
+        // Disabling upgrades alone does not set a policy.
         let tag = given(&self.redundancy_zone_tag).or(given(&self.upgrade_version_tag));
         let is_plain = tag.is_none() && self.policy.is_default();
         let inner: Arc<dyn Promoter> = match self.promoter {
@@ -164,7 +164,7 @@ fn place(text: &str) -> Place {
     }
 }
 
-/// The policy by the rules, and the zone of each server (`--zone`) as its failure domain where the policy names none.
+/// The promoter for a set of rules. A server's `--zone` is its failure domain unless the policy names one.
 pub struct ByRules {
     rules: Rules,
     inner: Arc<dyn Promoter>,
@@ -225,7 +225,7 @@ impl Promoter for ByRules {
         self.inner.state_details(state)
     }
 
-    /// The rules as JSON; nothing where they are the default.
+    /// Returns the rules as JSON; `None` for the default.
     fn settings(&self) -> Option<String> {
         let is_default = self.rules == Rules::default();
         (!is_default)

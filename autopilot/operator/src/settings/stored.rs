@@ -1,4 +1,4 @@
-//! The settings as they are stored.
+//! The stored form of the settings.
 
 use std::time::Duration;
 
@@ -23,13 +23,13 @@ pub struct Versioned<T> {
 pub struct AutopilotSettings {
     /// Remove servers that failed. Default true.
     pub cleanup_dead_servers: bool,
-    /// Unhealthy without contact for this long. Default 200 ms.
+    /// The longest time without contact for a healthy server. Default 200 ms.
     pub last_contact_threshold: Duration,
-    /// Unhealthy when this many entries behind. Default 250.
+    /// The maximum log lag of a healthy server. Default 250.
     pub max_trailing_logs: u64,
     /// Never remove servers below this number. Default 0.
     pub min_quorum: u64,
-    /// Healthy for this long before a server may vote. Default 10 s.
+    /// How long a server must be healthy before promotion. Default 10 s.
     pub server_stabilization_time: Duration,
     /// Metadata key that names a server's zone; empty: zones are not used.
     pub redundancy_zone_tag: String,
@@ -37,18 +37,18 @@ pub struct AutopilotSettings {
     pub disable_upgrade_migration: bool,
     /// Metadata key that names a server's version; empty: the build version.
     pub upgrade_version_tag: String,
-    /// What makes health steady.
+    /// Damping of health changes.
     pub health: HealthPolicy,
-    /// What keeps removals from surprising. The default is [`AutopilotSettings::removal_default`].
+    /// Safeguards for removals. The default is [`AutopilotSettings::removal_default`].
     pub removal: RemovalPolicy,
-    /// How fast members may be changed.
+    /// Rate limits for membership changes.
     pub changes: ChangePolicy,
 }
 
 impl AutopilotSettings {
-    /// As Consul does, a dead server goes after `server_stabilization_time`, as far as the quorum and `min_quorum`
-    /// allow, whether or not another takes its place; but not many at once, and a spare takes its vote in one step. Where
-    /// three vote, `min_quorum` has to allow it.
+    /// Returns the default removal policy. As in Consul, a dead server is removed after `server_stabilization_time`,
+    /// even without a replacement, if the quorum and `min_quorum` allow. Removals are rate-limited, and a spare takes
+    /// over the vote in one step. With three voters, `min_quorum` has to allow it.
     #[must_use]
     pub fn removal_default() -> RemovalPolicy {
         let library = RemovalPolicy::default();
@@ -60,7 +60,7 @@ impl AutopilotSettings {
         }
     }
 
-    /// The part that autopilot's loops read.
+    /// Returns the settings that autopilot's loops read.
     #[must_use]
     pub fn config(&self) -> Config {
         Config {
@@ -95,10 +95,10 @@ impl Default for AutopilotSettings {
 }
 
 impl AutopilotSettings {
-    /// Checks what the codec would refuse, so that a client hears of it before the command is in the log.
+    /// Checks the codec's limits, so that a client gets the error before the command is in the log.
     ///
     /// # Errors
-    /// The first field that is out of bounds, by its name in the API.
+    /// Names the first field that is out of bounds, as spelled in the API.
     pub fn validate(&self) -> Result<(), String> {
         for (name, text) in [
             ("RedundancyZoneTag", &self.redundancy_zone_tag),

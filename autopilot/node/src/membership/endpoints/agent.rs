@@ -1,4 +1,4 @@
-//! `/v1/agent`: this server, and whom it sees.
+//! `/v1/agent`: this server and its gossip members.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -15,9 +15,9 @@ use crate::gossip::{Liveness, MemberView};
 use crate::membership::departure::{LeaveError, Stage};
 use crate::membership::{Membership, earlier_version, leave};
 
-/// Everyone that gossip knows.
+/// Lists all gossip members.
 pub(super) async fn members(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    // There is no second, wide-area gossip.
+    // There is no WAN gossip pool.
     let list = if call.params.flag("wan") { [].into() } else { membership.members.list() };
     let members: Vec<Member> = list.iter().map(|member| wire(&membership, member)).collect();
     Ok(Reply::json(&call, &members))
@@ -84,10 +84,10 @@ pub(super) async fn join(membership: Arc<Membership>, call: Arc<Call>) -> Result
     Ok(Reply::empty())
 }
 
-/// `PUT /v1/agent/leave`: leaves, and answers when that is done. The caller of this process's server then ends it.
+/// `PUT /v1/agent/leave`: leaves the cluster, then responds. The node's owner then stops it.
 pub(super) async fn leave_cluster(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let force = call.params.flag("force");
-    // A client that goes away does not take its word back.
+    // A client disconnect does not cancel the leave.
     let leaving = tokio::spawn(async move {
         let left = membership.stopping.run_until_cancelled(leave::leave(&membership, force)).await;
         left.unwrap_or(Err(LeaveError::Stopped))
@@ -109,7 +109,7 @@ pub(super) async fn leave_cluster(membership: Arc<Membership>, call: Arc<Call>) 
     }
 }
 
-/// Declares a failed member, named by name or id, gone for good; with `prune` it is forgotten, too.
+/// Marks a failed member, by name or id, as left. `prune` also deletes it from gossip.
 pub(super) async fn force_leave(
     context: Arc<(Arc<Membership>, Arc<Operator>)>,
     call: Arc<Call>,

@@ -1,4 +1,4 @@
-//! How the leader takes out a server that wants to leave: once the others can do without it.
+//! The leader's side of a graceful leave: removes a server once that is safe.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,16 +12,16 @@ use raft::Metrics;
 use crate::gossip::{Liveness, MemberView};
 use crate::membership::Membership;
 
-/// How often the leader looks whether somebody has taken the place of the one that leaves.
+/// How often the leader checks whether the leaving server has been replaced.
 const LOOK_PAUSE: Duration = Duration::from_millis(250);
-/// How long the others may take to show that they are there, which a server that died a moment ago does not.
+/// How long the other servers have to respond, which exposes one that just failed.
 const ANSWER_WAIT: Duration = Duration::from_secs(1);
-/// Of how many others it is told why they do not help.
+/// How many other servers a refusal explains.
 const OTHERS_TOLD_MAX: usize = 8;
 /// How long a leaving voter waits for a new server to join and catch up.
 const NEWCOMER_WAIT: Duration = Duration::from_secs(5);
 
-/// Takes a server out, and waits for as long as the call says until the others can do without it.
+/// Removes a server once that is safe, waiting up to the request's `wait`.
 pub(super) async fn let_go(membership: &Membership, call: &Call, id: ServerId) -> Result<Reply, ApiError> {
     let autopilot = membership.acting_for(call)?;
     let deadline = Instant::now() + call.params.wait()?.unwrap_or_default();
@@ -30,7 +30,7 @@ pub(super) async fn let_go(membership: &Membership, call: &Call, id: ServerId) -
         others_answer(membership, &id).await;
         let (reason, soon) = match autopilot.leave(id.clone()).await {
             Ok(LeaveAnswer::Left) => {
-                // Its tombstone keeps it out as well, for as long as there is one.
+                // Its tombstone also excludes it, until that expires.
                 let _ = membership.keep_out(&id).await;
                 tracing::info!(%id, "took out a server that leaves");
                 return Ok(Reply::empty());
@@ -46,7 +46,7 @@ pub(super) async fn let_go(membership: &Membership, call: &Call, id: ServerId) -
                 Err(error) => (refused(&error), true),
             },
             Ok(LeaveAnswer::Needed { reason, soon }) => (reason, soon),
-            // Leadership has moved. Whatever was begun, the next leader sees what came of it.
+            // Leadership has moved. The next leader sees the outcome of any pending change.
             Err(
                 RequestError::NotRunning
                 | RequestError::Stopped
@@ -56,7 +56,7 @@ pub(super) async fn let_go(membership: &Membership, call: &Call, id: ServerId) -
             Ok(other) => return Err(ApiError::Failed(format!("not understood: {other:?}"))),
         };
         if !soon || Instant::now() >= deadline {
-            // Others may count on it again, and it may lead.
+            // The server counts as available again, and may lead.
             let _ = autopilot.stay(id.clone()).await;
             return Ok(needed(call, &autopilot, &id, &reason));
         }
@@ -93,8 +93,8 @@ fn refused(error: &RequestError) -> Reason {
     Reason::EngineRefused { error: error.to_string() }
 }
 
-/// Waits until a quorum of those who would stay has answered from now on: who died a moment ago still passes for healthy. Where
-/// they do not, autopilot judges by their silence.
+/// Waits for a fresh response from a quorum of the remaining servers: one that just failed still looks healthy. If
+/// they do not respond, autopilot takes that into account.
 async fn others_answer(membership: &Membership, id: &ServerId) {
     let since = membership.raft.now();
     let there = |metrics: &Arc<Metrics>| {
@@ -108,7 +108,7 @@ async fn others_answer(membership: &Membership, id: &ServerId) {
     let _ = tokio::time::timeout(ANSWER_WAIT, membership.raft.metrics().wait_for(there)).await;
 }
 
-/// What `safe-to-stop` answers, and of each other server that might help why it does not, and when that may change.
+/// Builds the `safe-to-stop` response, with why each other server cannot take over and when that may change.
 fn needed(call: &Call, autopilot: &Autopilot, id: &ServerId, reason: &Reason) -> Reply {
     let state = autopilot.state();
     let others = state.servers.values().filter(|other| other.id != *id && !other.is_undoubted_voter());

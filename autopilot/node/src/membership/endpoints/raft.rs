@@ -1,4 +1,4 @@
-//! `/v1/operator/raft`: the members of the Raft configuration, and changes of them by hand.
+//! `/v1/operator/raft`: the Raft configuration and manual changes to it.
 
 use std::sync::Arc;
 
@@ -13,10 +13,10 @@ use super::leave::let_go;
 use crate::membership::{Membership, transfer};
 use crate::read::with_freshness;
 
-/// The version of the hashicorp/raft protocol that is spoken.
+/// The hashicorp/raft protocol version.
 const PROTOCOL: &str = "3";
 
-/// The configuration in force.
+/// Returns the current configuration.
 pub(super) async fn configuration(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
     if call.params.consistency()? != Consistency::Stale {
         membership.raft.linearizable_read().await?;
@@ -68,8 +68,8 @@ pub(super) async fn peers(membership: Arc<Membership>, call: Arc<Call>) -> Resul
 
 /// Removes one member, named by `id` or `address`.
 ///
-/// The server stays out until it starts again: while it lives on, it is not taken back in. A leader hands leadership over
-/// first and is removed by the next one.
+/// The server is not added again until it restarts. A leader transfers leadership first and is removed by its
+/// successor.
 pub(super) async fn remove_peer(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let given = |name| call.params.get(name).filter(|value| !value.is_empty());
     if let Some(id) = given("id").filter(|_| call.params.flag("leave")) {
@@ -106,10 +106,10 @@ pub(super) async fn remove_peer(membership: Arc<Membership>, call: Arc<Call>) ->
             return Err(ApiError::BadRequest("Must specify only one of ?id or ?address".to_owned()));
         }
     };
-    // By way of autopilot, which remembers who was removed, by whom and why.
+    // Go through autopilot, which records the tombstone.
     let autopilot = membership.acting_for(&call)?;
     if server.id == membership.id && state.configuration.voters().any(|voter| voter.id != membership.id) {
-        // Removed here, this leader would end before anybody else knew by whom and why.
+        // A leader that removed itself would stop before replicating the tombstone.
         transfer::to_the_fittest(&membership.raft, Some(&autopilot)).await.map_err(|error| {
             ApiError::Failed(format!("it was not removed: it leads and cannot hand leadership over: {error}"))
         })?;
@@ -127,7 +127,7 @@ pub(super) async fn remove_peer(membership: Arc<Membership>, call: Arc<Call>) ->
     Ok(Reply::empty())
 }
 
-/// Hands leadership to `id`, or to whomever fits best.
+/// Transfers leadership to `id`, or to the best candidate.
 pub(super) async fn transfer_leader(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = membership.acting_for(&call)?;
     let target = call.params.get("id").filter(|id| !id.is_empty());
@@ -150,7 +150,7 @@ pub(super) async fn transfer_leader(membership: Arc<Membership>, call: Arc<Call>
             )));
         }
     }
-    // By way of autopilot, which tells who did it.
+    // Go through autopilot, which records the actor.
     autopilot.transfer_leadership(target.map(ServerId::from)).await?;
     let mut body = Transferred::default();
     body.success = true;
