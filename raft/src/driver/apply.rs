@@ -14,7 +14,7 @@ use super::Applied;
 use super::actor::Actor;
 use super::executor::{Jobs, Operation, caught, unless_it_panics};
 use super::queues::Report;
-use super::replies::ApplyReply;
+use super::requests::replies::ApplyReply;
 use crate::core::{Entry, EntryKind, SnapshotMeta};
 use crate::state_machine::persistence::{self, Persistence, RestoreFailure};
 use crate::state_machine::{SnapshotWriter, StateMachine};

@@ -14,8 +14,8 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::actor::Actor;
 use super::proposals::Gathered;
 use super::queues::Command;
-use super::replies::{Answer, ApplyReply, Batch};
-use super::waiters::Client;
+use super::requests::replies::{Answer, ApplyReply, Batch};
+use super::requests::waiters::Client;
 use super::{Applied, Raft};
 use crate::error::ProposeError;
 

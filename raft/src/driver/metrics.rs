@@ -6,7 +6,7 @@ use std::fmt;
 use raft_types::{Configuration, EntryId, Incarnation, LogIndex, ServerId, Term, Time};
 use tokio::sync::watch;
 
-use super::observers::Observers;
+use super::observe::observers::Observers;
 use crate::core::{Peer, RaftCore, Role};
 
 /// A server at a moment.

@@ -6,10 +6,10 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::LeaseRead;
 use super::batches::Piece;
-use super::replies::ApplyReply;
+use super::requests::replies::ApplyReply;
+use super::requests::waiters::Client;
 use super::restores::{Outside, Stored};
 use super::snapshots::Received;
-use super::waiters::Client;
 use crate::config::{ConfigError, ReloadableConfig};
 use crate::core::{RequestId, Sequence, SnapshotMeta, WriteId};
 use crate::error::{

@@ -13,7 +13,7 @@ use super::Raft;
 use super::actor::Actor;
 use super::executor::{Operation, unless_it_panics};
 use super::queues::{Command, Discarded, Report};
-use super::waiters::Waiter;
+use super::requests::waiters::Waiter;
 use crate::core::{Input, RequestId, Role, SnapshotMeta};
 use crate::error::RestoreError;
 use crate::storage::{SnapshotStore, StorageError};

@@ -15,7 +15,7 @@ use tracing::{debug, info, warn};
 use super::actor::Actor;
 use super::apply::Work;
 use super::executor::{Operation, unless_it_panics};
-use super::observers::Observation;
+use super::observe::observers::Observation;
 use super::queues::{Discarded, Report};
 use crate::core::{Input, Peer, Regard, Request, Sequence, SnapshotMeta};
 use crate::error::SnapshotError;

@@ -10,8 +10,8 @@ use raft_types::{ClusterId, ConfigurationChange, ServerAddress, ServerId, Term, 
 use tracing::warn;
 
 use super::actor::Actor;
-use super::observers::Observation;
-use super::waiters::Waiter;
+use super::observe::observers::Observation;
+use super::requests::waiters::Waiter;
 use crate::core::{Input, Peer, Regard, Request, RequestId, Role, Sequence};
 use crate::error::ChangeError;
 use crate::transport::{Responder, SendError};

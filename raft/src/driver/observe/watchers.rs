@@ -14,8 +14,8 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::coop::unconstrained;
 use tracing::warn;
 
-use super::executor::block_on;
-use super::metrics::Metrics;
+use crate::driver::executor::block_on;
+use crate::driver::metrics::Metrics;
 
 /// Channels that threads of one server write to at once. With that many held by programs, the others show old
 /// metrics.
@@ -25,10 +25,10 @@ const HELD_AFTER: Duration = Duration::from_millis(250);
 
 /// What the handle sees.
 #[derive(Clone)]
-pub(super) struct Watchers(Arc<Shared>);
+pub(in crate::driver) struct Watchers(Arc<Shared>);
 
 /// The actor's side. Once it is gone, the server has stopped.
-pub(super) struct Publisher {
+pub(in crate::driver) struct Publisher {
     watchers: Watchers,
     /// Waits for the threads, so that a run on a paused clock repeats itself however fast they are.
     in_step: bool,
@@ -200,12 +200,12 @@ impl Shared {
 }
 
 impl Watchers {
-    pub(super) fn newest(&self) -> Arc<Metrics> {
+    pub(in crate::driver) fn newest(&self) -> Arc<Metrics> {
         Arc::clone(&self.0.lock().newest)
     }
 
     /// A channel that nobody else can hold.
-    pub(super) fn watch(&self) -> watch::Receiver<Arc<Metrics>> {
+    pub(in crate::driver) fn watch(&self) -> watch::Receiver<Arc<Metrics>> {
         let mut state = self.0.lock();
         let (sender, mut receiver) = watch::channel(Arc::clone(&state.newest));
         // The present counts as news.
@@ -221,7 +221,7 @@ impl Watchers {
     }
 
     /// Waits until what is answered shows in every channel that no program holds.
-    pub(super) async fn shown(&self) {
+    pub(in crate::driver) async fn shown(&self) {
         let shown = {
             let mut state = self.0.lock();
             if !state.is_due() || !self.0.call_thread(&mut state) {
@@ -236,7 +236,7 @@ impl Watchers {
 }
 
 impl Publisher {
-    pub(super) fn new(metrics: Metrics, in_step: bool) -> Self {
+    pub(in crate::driver) fn new(metrics: Metrics, in_step: bool) -> Self {
         let state = State {
             newest: Arc::new(metrics),
             version: 0,
@@ -253,12 +253,12 @@ impl Publisher {
         Self { watchers: Watchers(Arc::new(shared)), in_step }
     }
 
-    pub(super) fn watchers(&self) -> Watchers {
+    pub(in crate::driver) fn watchers(&self) -> Watchers {
         self.watchers.clone()
     }
 
     /// Never waits for a program. What is `due` shows before a call is answered.
-    pub(super) fn publish(&self, metrics: Metrics, due: bool) {
+    pub(in crate::driver) fn publish(&self, metrics: Metrics, due: bool) {
         self.update(due, |state| state.newest = Arc::new(metrics));
     }
 

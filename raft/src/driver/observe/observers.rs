@@ -8,8 +8,8 @@ use raft_types::{ClusterId, Configuration, EntryId, Incarnation, LogIndex, Serve
 use tokio::sync::broadcast;
 use tracing::{debug, info, warn};
 
-use super::actor::Actor;
 use crate::core::{Event, Peer, Role};
+use crate::driver::actor::Actor;
 use crate::telemetry;
 use crate::transport::SendError;
 
@@ -183,10 +183,10 @@ impl fmt::Debug for Observer {
 
 /// Where the handle gets observers from. Does not keep the stream open.
 #[derive(Clone)]
-pub(super) struct Source(broadcast::WeakSender<Observation>);
+pub(in crate::driver) struct Source(broadcast::WeakSender<Observation>);
 
 impl Source {
-    pub(super) fn observe(&self, filter: Box<dyn FnMut(&Observation) -> bool + Send>) -> Observer {
+    pub(in crate::driver) fn observe(&self, filter: Box<dyn FnMut(&Observation) -> bool + Send>) -> Observer {
         let receiver = match self.0.upgrade() {
             Some(sender) => sender.subscribe(),
             // Stopped: a stream without a source ends at once.
@@ -197,7 +197,7 @@ impl Source {
 }
 
 /// The server's side.
-pub(super) struct Observers {
+pub(in crate::driver) struct Observers {
     sender: broadcast::Sender<Observation>,
     members: Vec<Server>,
     /// Followers that did not answer, while this server leads, and why the newest request to each got no
@@ -206,23 +206,23 @@ pub(super) struct Observers {
 }
 
 impl Observers {
-    pub(super) fn new(members: &Configuration) -> (Self, Source) {
+    pub(in crate::driver) fn new(members: &Configuration) -> (Self, Source) {
         let sender = broadcast::channel(BACKLOG).0;
         let source = Source(sender.downgrade());
         (Self { sender, members: members.everyone().cloned().collect(), silent: BTreeMap::new() }, source)
     }
 
-    pub(super) fn tell(&self, observation: Observation) {
+    pub(in crate::driver) fn tell(&self, observation: Observation) {
         // Without observers it is lost, as it should be.
         let _ = self.sender.send(observation);
     }
 
-    pub(super) fn role(&mut self, role: Role, term: Term) {
+    pub(in crate::driver) fn role(&mut self, role: Role, term: Term) {
         self.silent.clear();
         self.tell(Observation::Role { role, term });
     }
 
-    pub(super) fn configuration(&mut self, index: LogIndex, configuration: &Configuration) {
+    pub(in crate::driver) fn configuration(&mut self, index: LogIndex, configuration: &Configuration) {
         self.tell(Observation::Configuration { index, configuration: configuration.clone() });
         let before = std::mem::replace(&mut self.members, configuration.everyone().cloned().collect());
         for server in configuration.everyone() {
@@ -240,7 +240,7 @@ impl Observers {
         }
     }
 
-    pub(super) fn contact_failed(&mut self, id: &ServerId, reason: &SendError) {
+    pub(in crate::driver) fn contact_failed(&mut self, id: &ServerId, reason: &SendError) {
         if !self.members.iter().any(|server| server.id == *id) {
             return;
         }
@@ -254,11 +254,11 @@ impl Observers {
     }
 
     /// Why a follower does not answer, if it does not.
-    pub(super) fn last_failure(&self, id: &ServerId) -> Option<&str> {
+    pub(in crate::driver) fn last_failure(&self, id: &ServerId) -> Option<&str> {
         self.silent.get(id).map(String::as_str)
     }
 
-    pub(super) fn contact(&mut self, id: &ServerId) {
+    pub(in crate::driver) fn contact(&mut self, id: &ServerId) {
         if self.silent.remove(id).is_some() {
             self.tell(Observation::ContactResumed { id: id.clone() });
         }
@@ -268,13 +268,13 @@ impl Observers {
 impl Actor {
     /// Says why a server that is to have a vote lacks entries. Whoever is refused for it finds the reason in
     /// the metrics.
-    pub(super) fn show_why_behind(&mut self, server: &ServerId, behind: u64) {
+    pub(in crate::driver) fn show_why_behind(&mut self, server: &ServerId, behind: u64) {
         self.publish_now();
         let reason = self.observers.last_failure(server).unwrap_or("it answers, and is too slow");
         warn!(%server, behind, reason, "this server gets no vote, for it does not catch up");
     }
 
-    pub(super) fn on_event(&mut self, event: &Event) {
+    pub(in crate::driver) fn on_event(&mut self, event: &Event) {
         match event {
             Event::Role { role, term } => {
                 if let Some(reason) = self.core.take_step_down_reason() {

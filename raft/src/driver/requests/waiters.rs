@@ -3,14 +3,14 @@
 use raft_types::{EntryId, LogIndex};
 use tokio::sync::oneshot;
 
-use super::LeaseRead;
 use super::replies::ApplyReply;
-use super::restores::{Outside, RestoreReply};
 use crate::core::Refusal;
+use crate::driver::LeaseRead;
+use crate::driver::restores::{Outside, RestoreReply};
 use crate::error::{BootstrapError, ChangeError, ProposeError, ReadError, RestoreError, TransferError};
 
 /// A client of one request to the core.
-pub(super) enum Waiter {
+pub(in crate::driver) enum Waiter {
     /// In the order of their entries.
     Proposals(Vec<Client>),
     Bootstrap(oneshot::Sender<Result<(), BootstrapError>>),
@@ -25,15 +25,15 @@ pub(super) enum Waiter {
 }
 
 /// Whose command it is.
-pub(super) struct Client {
+pub(in crate::driver) struct Client {
     /// Wants to know at once where the command stands in the log.
-    pub(super) placed: Option<oneshot::Sender<EntryId>>,
+    pub(in crate::driver) placed: Option<oneshot::Sender<EntryId>>,
     /// Waits until it is applied.
-    pub(super) done: ApplyReply,
+    pub(in crate::driver) done: ApplyReply,
 }
 
 impl Client {
-    pub(super) fn refuse(self, error: ProposeError) {
+    pub(in crate::driver) fn refuse(self, error: ProposeError) {
         // First why, then that it is nowhere.
         self.done.fail(error);
         drop(self.placed);
@@ -41,7 +41,7 @@ impl Client {
 }
 
 impl Waiter {
-    pub(super) fn refuse(self, refusal: &Refusal) {
+    pub(in crate::driver) fn refuse(self, refusal: &Refusal) {
         match self {
             Self::Proposals(replies) => {
                 for client in replies {

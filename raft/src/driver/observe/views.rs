@@ -6,30 +6,30 @@ use raft_types::Time;
 use tokio::sync::watch;
 use tracing::info;
 
-use super::actor::Actor;
-use super::apply::Within;
-use super::metrics::{Leadership, metrics_of};
 use super::observers::Source;
 use super::watchers::Watchers;
 use crate::config::{ConfigError, ReloadableConfig};
 use crate::core::Role;
+use crate::driver::actor::Actor;
+use crate::driver::apply::Within;
+use crate::driver::metrics::{Leadership, metrics_of};
 use crate::telemetry;
 
 /// How far apart routine metrics are.
 const METRICS_INTERVAL: Duration = Duration::from_millis(20);
 
 /// What the handle reads without asking.
-pub(super) struct Views {
-    pub(super) metrics: Watchers,
-    pub(super) leadership: watch::Receiver<Option<Leadership>>,
-    pub(super) reloadable: watch::Receiver<ReloadableConfig>,
-    pub(super) observations: Source,
-    pub(super) within: Within,
+pub(in crate::driver) struct Views {
+    pub(in crate::driver) metrics: Watchers,
+    pub(in crate::driver) leadership: watch::Receiver<Option<Leadership>>,
+    pub(in crate::driver) reloadable: watch::Receiver<ReloadableConfig>,
+    pub(in crate::driver) observations: Source,
+    pub(in crate::driver) within: Within,
 }
 
 /// Whether a server belongs to the cluster, as far as it knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Membership {
+pub(in crate::driver) enum Membership {
     /// It was never a member that it knows of: it waits to join.
     Unknown,
     Member,
@@ -42,7 +42,7 @@ pub(super) enum Membership {
 impl Actor {
     /// Whether to stop, as [`crate::Config::shutdown_on_remove`] wants it: an election timeout after the
     /// removal, so that what a leader still has to say is said.
-    pub(super) fn has_been_removed(&mut self) -> bool {
+    pub(in crate::driver) fn has_been_removed(&mut self) -> bool {
         let core = &self.core;
         let member = core.configuration().server(&core.me().id).is_some();
         let committed = core.configuration_index() <= core.commit_index();
@@ -72,12 +72,12 @@ impl Actor {
     }
 
     /// Whoever is told that something changed must find it changed.
-    pub(super) fn publish_now(&mut self) {
+    pub(in crate::driver) fn publish_now(&mut self) {
         self.metrics_now = true;
         self.publish();
     }
 
-    pub(super) fn publish(&mut self) {
+    pub(in crate::driver) fn publish(&mut self) {
         let now = self.now();
         if !self.metrics_now && now < self.metrics_due {
             return;
@@ -96,7 +96,7 @@ impl Actor {
         self.metrics_due = now + METRICS_INTERVAL;
     }
 
-    pub(super) fn reload(&mut self, reloadable: &ReloadableConfig) -> Result<(), ConfigError> {
+    pub(in crate::driver) fn reload(&mut self, reloadable: &ReloadableConfig) -> Result<(), ConfigError> {
         let config = reloadable.applied_to(&self.config);
         config.validate()?;
         if config.lease_reads && config.election_timeout != self.config.election_timeout {

@@ -18,21 +18,21 @@ struct Placed {
 
 /// In the order of the log.
 #[derive(Default)]
-pub(super) struct Pending(VecDeque<Placed>);
+pub(in crate::driver) struct Pending(VecDeque<Placed>);
 
 impl Pending {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(in crate::driver) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub(super) fn push(&mut self, first: EntryId, since: Instant, reply: ApplyReply) {
+    pub(in crate::driver) fn push(&mut self, first: EntryId, since: Instant, reply: ApplyReply) {
         // A restore may have taken the log back behind entries that somebody still waits for.
         self.abandon_from(first.index);
         self.0.push_back(Placed { first, since, reply });
     }
 
     /// Since when the first client waits, if its entry is no later than this one.
-    pub(super) fn oldest(&self, through: LogIndex) -> Option<Instant> {
+    pub(in crate::driver) fn oldest(&self, through: LogIndex) -> Option<Instant> {
         self.0.front().filter(|placed| placed.first.index <= through).map(|placed| placed.since)
     }
 
@@ -48,14 +48,14 @@ impl Pending {
     }
 
     /// Gives up the entries through this one.
-    pub(super) fn fail_through(&mut self, through: LogIndex, why: &ProposeError) {
+    pub(in crate::driver) fn fail_through(&mut self, through: LogIndex, why: &ProposeError) {
         while let Some((_, reply)) = self.pop_through(through) {
             reply.fail(why.clone());
         }
     }
 
     /// Gives up the entries from this one on: nobody here can tell what becomes of them.
-    pub(super) fn abandon_from(&mut self, from: LogIndex) {
+    pub(in crate::driver) fn abandon_from(&mut self, from: LogIndex) {
         while self.0.back().is_some_and(|placed| placed.first.index >= from) {
             self.0.pop_back();
         }
@@ -68,7 +68,7 @@ impl Pending {
 
     /// Takes out who waits for these committed entries, each with the position of its first one. Where another
     /// leader's entry took the place, the outcome is unknown.
-    pub(super) fn take_for(&mut self, entries: &[Entry]) -> VecDeque<(usize, ApplyReply)> {
+    pub(in crate::driver) fn take_for(&mut self, entries: &[Entry]) -> VecDeque<(usize, ApplyReply)> {
         let mut replies = VecDeque::with_capacity(self.0.len().min(entries.len()));
         let (Some(from), Some(through)) = (entries.first(), entries.last()) else { return replies };
         self.fail_through(from.id.index.previous(), &ProposeError::OutcomeUnknown);

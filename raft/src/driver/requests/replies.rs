@@ -5,14 +5,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::oneshot;
 
-use super::Applied;
+use crate::driver::Applied;
 use crate::error::ProposeError;
 
 /// What became of a command.
-pub(super) type Answer = Result<Applied, ProposeError>;
+pub(in crate::driver) type Answer = Result<Applied, ProposeError>;
 
 /// Takes the answers to commands that follow each other. Dropped without them, their outcome is unknown.
-pub(super) enum ApplyReply {
+pub(in crate::driver) enum ApplyReply {
     One(oneshot::Sender<Answer>),
     /// The commands at these positions of a batch.
     Of(Arc<Batch>, Range<usize>),
@@ -20,7 +20,7 @@ pub(super) enum ApplyReply {
 
 impl ApplyReply {
     /// For how many commands it stands.
-    pub(super) fn len(&self) -> usize {
+    pub(in crate::driver) fn len(&self) -> usize {
         match self {
             Self::One(_) => 1,
             Self::Of(_, positions) => positions.len(),
@@ -28,7 +28,7 @@ impl ApplyReply {
     }
 
     /// Splits off the reply to so many of the first commands, unless that is all of them.
-    pub(super) fn split_first(&mut self, count: usize) -> Option<Self> {
+    pub(in crate::driver) fn split_first(&mut self, count: usize) -> Option<Self> {
         let Self::Of(batch, positions) = self else { return None };
         (count < positions.len()).then(|| {
             positions.start += count;
@@ -37,11 +37,11 @@ impl ApplyReply {
     }
 
     /// Takes as many answers as it has commands.
-    pub(super) fn answer(self, answers: impl Iterator<Item = Applied>) {
+    pub(in crate::driver) fn answer(self, answers: impl Iterator<Item = Applied>) {
         self.send(answers.map(Ok));
     }
 
-    pub(super) fn fail(self, error: ProposeError) {
+    pub(in crate::driver) fn fail(self, error: ProposeError) {
         self.send(std::iter::repeat(Err(error)));
     }
 
@@ -61,14 +61,14 @@ impl ApplyReply {
 
 /// The answers to a batch. They are sent together once nobody holds this any more, which wakes the client
 /// once.
-pub(super) struct Batch {
+pub(in crate::driver) struct Batch {
     answers: Mutex<Vec<Answer>>,
     done: Option<oneshot::Sender<Vec<Answer>>>,
 }
 
 impl Batch {
     /// A batch of so many commands, and where the answers arrive.
-    pub(super) fn new(count: usize) -> (Self, oneshot::Receiver<Vec<Answer>>) {
+    pub(in crate::driver) fn new(count: usize) -> (Self, oneshot::Receiver<Vec<Answer>>) {
         let (done, receiver) = oneshot::channel();
         let unknown = (0..count).map(|_| Err(ProposeError::OutcomeUnknown)).collect();
         (Self { answers: Mutex::new(unknown), done: Some(done) }, receiver)

@@ -1,0 +1,5 @@
+//! The requests of clients that wait for the core or the state machine, and their replies.
+
+pub(super) mod pending;
+pub(super) mod replies;
+pub(super) mod waiters;
