@@ -26,7 +26,7 @@ pub fn log_to_stderr(level: LogLevel) {
 pub(crate) fn builder() -> Builder<Controlled<KvStore>> {
     let (machine, store) = KvMachine::new();
     let builder = Node::controlled_builder(Application::AGENT, machine, store)
-        .version(crate::VERSION)
+        .version(env!("CARGO_PKG_VERSION"))
         .endpoints(crate::http::endpoints);
     LOG.get().cloned().into_iter().fold(builder, Builder::log)
 }

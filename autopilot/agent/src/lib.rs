@@ -44,6 +44,3 @@ pub use autopilot_node::gossip as members;
 pub use autopilot_node::{Addresses, Setup, StartError, address, config, gossip};
 pub use autopilot_operator::{duration, typed};
 pub use cli::command_line;
-
-/// The version of this program.
-const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -6,9 +6,8 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use thiserror::Error;
-
 use autopilot_operator::typed::plain;
+use thiserror::Error;
 
 /// The advertised addresses of a server. A configured port 0 is replaced by the bound port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -41,18 +41,18 @@ use crate::storage::{SnapshotStore, StorageError};
 use crate::transport::SnapshotState;
 
 pub use self::metrics::{Leadership, LeadershipWatch, Metrics, PeerMetrics};
+pub use self::observe::observers::{Observation, Observer};
 pub use builder::RaftBuilder;
 pub use executor::{Executor, Operation};
 pub use members::ConfigurationState;
-pub use observers::{Observation, Observer};
 pub use proposals::{Applied, Proposed};
 pub use stats::Stats;
 pub use weak::WeakRaft;
 
 pub(crate) use strangers::shown;
 
+use self::observe::views::Views;
 use queues::{Command, NoAnswer};
-use views::Views;
 
 /// Requests of other servers that may wait before the core.
 const INBOX: usize = 1024;

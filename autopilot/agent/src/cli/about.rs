@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use autopilot_node::Setup;
 use clap::Args;
 use serde::Deserialize;
 
@@ -10,11 +11,10 @@ use super::render::{clean, json};
 use crate::cli::args::AskArgs;
 use crate::cli::client::{Client, Method, Request};
 use crate::cli::outcome::{Format, Outcome, VerbError};
-use crate::{Setup, VERSION};
 
 /// Runs `version`.
 pub(crate) fn version() -> Outcome {
-    Outcome::line(format!("autopilot {VERSION}"))
+    Outcome::line(concat!("autopilot ", env!("CARGO_PKG_VERSION")))
 }
 
 /// The figures of `agent/self`.

@@ -2,12 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
+use autopilot_node::security::Secret;
+use autopilot_operator::typed::plain;
 use clap::Args;
 use raft::transport::tls::crypto_provider;
 use ureq::tls::{Certificate, ClientCert, PemItem, PrivateKey, RootCerts, TlsConfig, parse_pem};
-
-use crate::typed::plain;
-use autopilot_node::security::Secret;
 
 /// Consul's flags and variables.
 #[derive(Debug, Clone, Default, Args)]

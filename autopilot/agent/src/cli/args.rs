@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use autopilot_operator::duration;
 use clap::Args;
 
 use super::access::{AccessArgs, variable};
 use super::client::{Client, RequestError};
 use super::outcome::Format;
-use crate::duration;
 
 /// Those of a verb that asks a server.
 #[derive(Debug, Clone, Args)]

@@ -3,6 +3,10 @@
 use std::io::{self, ErrorKind, Read};
 use std::time::Duration;
 
+use autopilot_node::address::{Address, HTTP_PORT};
+use autopilot_node::headers::TOKEN;
+use autopilot_operator::http::params::encode;
+use autopilot_operator::typed::plain;
 use raft::transport::tls::rustls::{self, CertificateError};
 use serde::de::DeserializeOwned;
 use ureq::unversioned::resolver::{DefaultResolver, ResolvedSocketAddrs, Resolver};
@@ -10,10 +14,6 @@ use ureq::unversioned::transport::{DefaultConnector, NextTimeout};
 
 use super::access::{Access, FileError};
 use super::render::{clean, cut};
-use crate::address::{Address, HTTP_PORT};
-use crate::typed::plain;
-use autopilot_node::headers::TOKEN;
-use autopilot_operator::http::params::encode;
 
 /// Largest answer read. A listing of the whole key-value store fits; a server gone wrong does not fill the memory.
 const ANSWER_BYTES_MAX: u64 = 256 << 20;

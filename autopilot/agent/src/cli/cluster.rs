@@ -1,15 +1,15 @@
 //! `join`, `leave`, `force-leave`: the membership of one server; and `reload`.
 
+use autopilot_node::address;
+use autopilot_operator::api::autopilot::Stop;
+use autopilot_operator::http::params::encode;
 use clap::Args;
 
 use super::operator::orders::sentence;
 use super::render::{clean, json};
-use crate::address;
 use crate::cli::args::AskArgs;
 use crate::cli::client::{Client, Method, Request};
 use crate::cli::outcome::{Format, Outcome, VerbError};
-use autopilot_operator::api::autopilot::Stop;
-use autopilot_operator::http::params::encode;
 
 /// Arguments of `join`.
 #[derive(Debug, Clone, Args)]

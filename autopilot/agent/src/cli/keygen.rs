@@ -4,7 +4,7 @@ use super::outcome::{Outcome, VerbError};
 
 /// Prints a new one.
 pub(crate) fn run() -> Result<Outcome, VerbError> {
-    crate::gossip::generate_key().map(Outcome::line).ok_or(VerbError::NoRandom)
+    autopilot_node::gossip::generate_key().map(Outcome::line).ok_or(VerbError::NoRandom)
 }
 
 #[cfg(test)]
@@ -14,7 +14,7 @@ mod tests {
     #[test]
     fn each_key_is_new_and_can_be_read() {
         let [one, other] = [(); 2].map(|()| String::from_utf8(run().expect("a key").out).expect("text"));
-        crate::Setup::from_settings(&serde_json::json!({ "gossip": { "keys": [one.trim()] } }))
+        autopilot_node::Setup::from_settings(&serde_json::json!({ "gossip": { "keys": [one.trim()] } }))
             .expect("a key");
         assert_ne!(one, other);
     }

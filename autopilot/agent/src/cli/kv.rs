@@ -2,6 +2,7 @@
 
 use std::io::{self, IsTerminal, Read, Write};
 
+use autopilot_operator::http::params::encode;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
@@ -12,7 +13,6 @@ use crate::cli::args::{AskArgs, ClientArgs};
 use crate::cli::client::{Client, Method, Request};
 use crate::cli::outcome::{Format, Outcome, VerbError};
 use crate::http::entry::KvEntry;
-use autopilot_operator::http::params::encode;
 
 /// Largest value read from a file or standard input. Servers refuse values above 512 KiB; reading more than
 /// a little above would only fill the memory before the refusal.

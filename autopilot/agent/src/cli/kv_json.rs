@@ -4,6 +4,8 @@
 
 use std::io::{self, Read};
 
+use autopilot_operator::http::MAY_HAVE_BEEN_MADE;
+use autopilot_operator::http::params::encode;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;
 use serde::de::IgnoredAny;
@@ -16,8 +18,6 @@ use crate::cli::client::{Client, Method, Request, RequestError};
 use crate::cli::outcome::{Outcome, VerbError};
 use crate::http::entry::KvEntry;
 use crate::kv::command::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use autopilot_operator::http::MAY_HAVE_BEEN_MADE;
-use autopilot_operator::http::params::encode;
 
 /// What servers take at once: operations, and bytes of JSON with room for what stands around it.
 const BATCH_MAX: usize = 128;

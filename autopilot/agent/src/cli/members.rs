@@ -2,13 +2,13 @@
 
 use std::cmp::Reverse;
 
+use autopilot_operator::api::Member;
 use clap::Args;
 
 use super::render::{Cell, Palette, Style, Table, json};
 use crate::cli::args::AskArgs;
 use crate::cli::client::{Client, Method, Request};
 use crate::cli::outcome::{Format, Outcome, VerbError};
-use autopilot_operator::api::Member;
 
 /// Arguments of `members`.
 #[derive(Debug, Clone, Args)]

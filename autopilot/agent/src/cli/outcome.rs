@@ -3,14 +3,14 @@
 use std::io;
 use std::time::Duration;
 
+use autopilot_node::address::{AddressError, GOSSIP_PORT};
+use autopilot_node::backup::ArchiveError;
+use autopilot_node::config::ConfigError;
+use autopilot_node::security::ca::MakeError;
 use clap::ValueEnum;
 
 use super::client::RequestError;
 use super::render;
-use crate::address::{AddressError, GOSSIP_PORT};
-use crate::config::ConfigError;
-use autopilot_node::backup::ArchiveError;
-use autopilot_node::security::ca::MakeError;
 
 /// The form of the output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
+use autopilot_node::security::ca::{Bearer, make, write};
+use autopilot_node::security::{ANONYMOUS, Secret};
 use clap::{Args, Subcommand};
 use rand::RngExt;
 
 use super::outcome::{Outcome, VerbError};
 use super::render::clean;
-use autopilot_node::security::ca::{Bearer, make, write};
-use autopilot_node::security::{ANONYMOUS, Secret};
 
 /// `tls`.
 #[derive(Debug, Subcommand)]

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use autopilot::Proposal;
-
-use crate::cli::client::{Client, Method, Request, RequestError};
-use crate::duration;
 use autopilot_operator::api::RaftConfiguration;
 use autopilot_operator::api::autopilot::{AutopilotState, Event, Explained, Fact, ServerState};
+use autopilot_operator::duration;
+
+use crate::cli::client::{Client, Method, Request, RequestError};
 
 /// How long one answer may take. A paused server must not freeze the table for longer.
 const PATIENCE: Duration = Duration::from_millis(600);

@@ -3,10 +3,11 @@
 use std::io::{IsTerminal, Write};
 use std::time::Instant;
 
+use autopilot_operator::api::autopilot::AutopilotState;
+
 use super::observe::Observation;
 use super::view::{self, Facts, Moment, Picture, Voice};
 use crate::cli::render::Palette;
-use autopilot_operator::api::autopilot::AutopilotState;
 
 /// Most moments remembered; a terminal shows fewer.
 const TIMELINE_MAX: usize = 200;

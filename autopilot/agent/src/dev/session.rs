@@ -4,13 +4,14 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use autopilot_operator::api::autopilot::Event;
+
 use super::directory::Directory;
 use super::interrupt::Interrupt;
 use super::observe::{Observation, Observer, Source, changes, followed};
 use super::process::{ServerProcess, Spec, StartError};
 use super::screen::Screen;
 use super::view::{Facts, Fate, Label, Voice};
-use autopilot_operator::api::autopilot::Event;
 
 /// How long a new server must be healthy before it is promoted: long enough to be seen, short enough to be watched.
 const STABILIZATION: &str = "3s";

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use super::observe::NOT_WANTED;
-use crate::cli::render::{Cell, Palette, Style, Table, clean, cut};
-use crate::duration;
 use autopilot_operator::api::Reason;
 use autopilot_operator::api::autopilot::{AutopilotState, ServerState};
+use autopilot_operator::duration;
+
+use super::observe::NOT_WANTED;
+use crate::cli::render::{Cell, Palette, Style, Table, clean, cut};
 
 /// What became of a server's process.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,7 +1,8 @@
 //! Tests of the pictures.
 
+use autopilot_operator::duration::GoDuration;
+
 use super::*;
-use crate::duration::GoDuration;
 use crate::tests::filled;
 
 fn facts(name: &str, fate: Fate) -> Facts {

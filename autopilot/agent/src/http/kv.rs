@@ -9,7 +9,7 @@ use rand::RngExt;
 
 use super::entry::KvEntry;
 use super::kv_list::KeyList;
-use super::{NO_SESSIONS, Service};
+use super::service::{NO_SESSIONS, Service};
 use crate::kv::command::KEY_BYTES_MAX;
 use crate::kv::store::Reading;
 use crate::kv::{Command, Outcome};

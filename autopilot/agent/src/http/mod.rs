@@ -3,48 +3,19 @@
 pub(crate) mod entry;
 mod kv;
 mod kv_list;
+mod service;
 mod txn;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use autopilot_node::{Controlled, Node};
-use autopilot_operator::http::{ApiError, Endpoint, Permission, Place, Routes};
+use autopilot_operator::http::{Endpoint, Permission, Place, Routes};
 use axum::http::Method;
-use bytes::Bytes;
-use raft::ProposeError;
 
-pub use crate::duration;
+use self::service::{NO_SESSIONS, Service};
+use crate::kv::KvStore;
 use crate::kv::command::VALUE_BYTES_MAX;
-use crate::kv::{Command, KvStore, Outcome};
-
-/// After this time the outcome of a proposal counts as unknown.
-const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// With 404, Consul's client libraries would let every candidate believe that it holds the lock.
-const NO_SESSIONS: ApiError = ApiError::NotImplemented(
-    "there are no sessions and no locks here, so nobody holds one: whoever asks for one must not take itself for the leader; cas is supported",
-);
-
-/// What the handlers work with.
-struct Service {
-    node: Node<Controlled<KvStore>>,
-    store: KvStore,
-}
-
-impl Service {
-    /// Replicates a command and returns the state machine's response.
-    async fn propose(&self, command: &Command) -> Result<Bytes, ProposeError> {
-        let bytes = command.encode();
-        // In the log it would stop every server.
-        if let Err(error) = Command::decode(&bytes) {
-            tracing::error!(%error, "a command that cannot be decoded is not replicated");
-            return Ok(Outcome::Unknown.encode());
-        }
-        let applied = tokio::time::timeout(PROPOSE_TIMEOUT, self.node.raft().propose(bytes)).await;
-        Ok(applied.map_err(|_| ProposeError::OutcomeUnknown)??.response)
-    }
-}
+pub use autopilot_operator::duration;
 
 pub(crate) fn endpoints(node: Node<Controlled<KvStore>>) -> Vec<Endpoint> {
     let keys = Permission::Resources(kv::touched);

@@ -15,12 +15,8 @@ pub use autopilot_operator::settings::AutopilotSettings;
 use autopilot_operator::settings::Policy;
 use bytes::{BufMut, Bytes, BytesMut};
 
+pub use super::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use super::transaction::{self, Operation};
-
-/// The largest value of a key, in bytes (as in Consul).
-pub const VALUE_BYTES_MAX: usize = 512 * 1024;
-/// The longest key, in bytes.
-pub const KEY_BYTES_MAX: usize = 1024;
 
 const FORMAT: u8 = 1;
 

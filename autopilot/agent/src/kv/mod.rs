@@ -6,6 +6,7 @@
 pub(crate) mod archived;
 pub mod command;
 mod entries;
+mod limits;
 mod snapshot;
 mod state;
 pub mod store;

@@ -3,11 +3,11 @@
 //! A transaction is one command. Its reads are made where it stands in the log, so that one that only reads is a read
 //! through the log: it rests on neither a lease nor a round of heartbeats. Each operation sees what those before it did.
 
+use autopilot_node::control::codec::{DecodeError, Outcome, Reader, put_bytes, put_cas};
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::command::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use super::entries::Entry;
-use autopilot_node::control::codec::{DecodeError, Outcome, Reader, put_bytes, put_cas};
+use super::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
 /// The most operations in one transaction (as in Consul).
 pub const OPERATIONS_MAX: usize = 128;

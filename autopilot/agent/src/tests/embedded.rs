@@ -1,12 +1,12 @@
 //! A program that runs a locked server in itself, by what is public.
 
+use autopilot_node::security::Secret;
+use autopilot_node::security::ca::make;
 use raft::transport::tls::crypto_provider;
 use serde_json::json;
 use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
 
 use crate::{Agent, Setup};
-use autopilot_node::security::Secret;
-use autopilot_node::security::ca::make;
 
 /// The status of an answer; `None`: there is none.
 async fn status(authority: &[u8], url: String, token: Option<&str>) -> Option<u16> {

@@ -1,9 +1,10 @@
 //! The end of certificates that Raft alone has.
 
+use autopilot_node::security::ca::make;
+
 use super::{config, form, healthy, until};
 use crate::Agent;
 use crate::config::{AgentConfig, RaftTls};
-use autopilot_node::security::ca::make;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_certificates_of_raft_have_an_end_that_is_a_figure_and_a_note() {

@@ -115,7 +115,7 @@ fn silent(dir: &Path, name: &str, join: &[&Agent]) -> AgentConfig {
         id: name.repeat(64),
         name: name.repeat(64),
         datacenter: config.datacenter.clone(),
-        version: crate::VERSION.to_owned(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
         zone: config.zone.clone(),
         raft: Some(config.raft_addr),
         http: Some(config.http_addr),

@@ -6,7 +6,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use ring::digest::{Context, SHA256};
 
-use super::{META, Meta, STATE, SUMS};
+use super::meta::{META, Meta, STATE, SUMS};
 
 /// The read size for the state.
 const CHUNK: usize = 64 << 10;

@@ -2,10 +2,13 @@
 
 use std::io::Read;
 
+use raft::core::SnapshotMeta;
 use raft::{Configuration, EntryId, LogIndex, Server, Term};
 
+use super::meta::SUMS;
 use super::pack::Packer;
 use super::*;
+use crate::application::Application;
 use crate::control::StateError;
 
 const STATE: &[u8] = b"what the cluster holds";

@@ -8,8 +8,8 @@ use ring::digest::{Context, SHA256};
 use tar::{Archive, Entry};
 use thiserror::Error;
 
+use super::meta::{META, Meta, STATE, SUMS};
 use super::pack::hex;
-use super::{META, Meta, STATE, SUMS};
 use crate::control::StateError;
 
 /// The gzip magic number.

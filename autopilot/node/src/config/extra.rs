@@ -1,6 +1,7 @@
 //! Settings that cannot be added to [`AgentConfig`](super::AgentConfig) or [`Settings`](super::Settings), because
 //! those structs are public and exhaustive.
 
+use autopilot_operator::settings::Policy;
 use serde::Deserialize;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
@@ -9,7 +10,6 @@ use super::error::ConfigError;
 use super::gossip::GossipSection;
 use super::security::{SecurityConfig, SecuritySections, TlsArgs};
 use crate::gossip::Keyring;
-use autopilot_operator::settings::Policy;
 
 /// The validated extra settings.
 #[derive(Clone, Debug, Default)]

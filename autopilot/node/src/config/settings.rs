@@ -5,16 +5,15 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use autopilot::{ChangePolicy, HealthPolicy, RemovalPolicy};
+use autopilot_operator::duration::Span;
+use autopilot_operator::settings::{AutopilotSettings, PromoterKind};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use toml::de::DeTable;
 
-use super::PromoterKind;
 use super::error::{ConfigError, FILE_BYTES_MAX};
 use super::extra::ExtraFile;
 use crate::address::{self, GOSSIP_PORT, HTTP_PORT, RAFT_PORT};
-use autopilot_operator::duration::Span;
-use autopilot_operator::settings::AutopilotSettings;
 
 /// The log verbosity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]

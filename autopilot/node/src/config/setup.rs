@@ -3,7 +3,10 @@
 use raft::storage::DataDirectory;
 use serde::Serialize;
 
-use crate::config::{AgentArgs, AgentConfig, ConfigError, ExtraArgs, ExtraConfig};
+use super::agent::AgentConfig;
+use super::error::ConfigError;
+use super::extra::{ExtraArgs, ExtraConfig};
+use super::settings::AgentArgs;
 use crate::security::certificates;
 
 /// All server settings: an [`AgentConfig`] plus certificates, tokens, limits, gossip keys and the initial policy.

@@ -64,7 +64,7 @@ impl Control {
         Ok(self.propose(&command).await? == Outcome::Applied)
     }
 
-    /// Keeps this incarnation of a server out of the cluster; 0 lets the server in again. Idempotent.
+    /// Keeps this generation of a server out of the cluster; 0 lets the server in again. Idempotent.
     pub(crate) async fn keep_out(&self, id: &str, life: u64) -> Result<(), ProposeError> {
         self.propose(&ControlCommand::KeepOut { id: id.to_owned(), life }).await.map(drop)
     }

@@ -76,7 +76,7 @@ pub enum ControlCommand {
     KeepOut {
         /// The server.
         id: String,
-        /// Its gossip incarnation; 0 deletes the record.
+        /// Its gossip generation; 0 deletes the record.
         life: u64,
     },
     /// Stores a ledger, unless a later one is stored.

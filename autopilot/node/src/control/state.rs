@@ -9,7 +9,7 @@ use bytes::{BufMut, Bytes};
 use super::codec::{DecodeError, Outcome, Reader, put_bytes};
 use super::command::{ControlCommand, ID_BYTES_MAX, KeptLedger, Made, put_ledger, put_policy, put_settings};
 
-/// How many removed servers are remembered. Beyond that, the one with the oldest incarnation is forgotten.
+/// How many removed servers are remembered. Beyond that, the one with the oldest generation is forgotten.
 pub const KEPT_OUT_MAX: usize = 256;
 
 /// Settings without groups; only read.
@@ -31,7 +31,7 @@ pub struct ControlState {
     pub policy: Option<Arc<Policy>>,
     /// The ledger of the last leader.
     pub ledger: Option<KeptLedger>,
-    /// The servers that an operator removed, each with its incarnation at that time.
+    /// The servers that an operator removed, each with its generation at that time.
     pub kept_out: Arc<BTreeMap<String, u64>>,
 }
 

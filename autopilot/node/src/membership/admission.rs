@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use autopilot::{AddServerError, AddServerOutcome, Autopilot, Reason, Tombstone};
+use autopilot_operator::api::autopilot::LockedOut;
 use raft::{ServerAddress, ServerId};
 
 use super::addresses::seen_at;
 use super::{Membership, earlier_version};
 use crate::gossip::MemberView;
-use autopilot_operator::api::autopilot::LockedOut;
 
 /// The initial backoff after a failure to add a server. It doubles while the error stays the same.
 const PAUSE_AFTER_ERROR: Duration = Duration::from_secs(2);

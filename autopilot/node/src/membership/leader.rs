@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use autopilot::{Actor, Autopilot};
+use autopilot_operator::settings::Policy;
 use raft::{ServerAddress, ServerId};
 
 use super::addresses::seen_at;
@@ -16,7 +17,6 @@ use super::departure::Stage;
 use super::many_voters::ManyVoters;
 use super::moves::{self, Move};
 use super::{Membership, earlier_version, shrunk};
-use autopilot_operator::settings::Policy;
 
 /// How often members are compared with the configuration when gossip reports no change.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);

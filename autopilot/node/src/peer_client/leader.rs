@@ -16,7 +16,8 @@ use hyper::body::{Body as _, Incoming};
 use parking_lot::RwLock;
 use raft::{ClusterId, Raft, Role};
 
-use super::{Peer, PeerClient, cluster_of, of_cluster};
+use super::client::{PeerClient, cluster_of, of_cluster};
+use super::connector::Peer;
 use crate::gossip::{Apart, Liveness, MemberView, Members};
 use crate::headers::{CLUSTER, HOPS, OWN, TOKEN};
 use crate::read::{EFFECTIVE_CONSISTENCY, READ_BY};

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use autopilot_operator::clock::date_of_unix_ms;
 use raft::transport::tls::crypto_provider;
 use raft::transport::tls::rustls::client::verify_server_cert_signed_by_trust_anchor;
 use raft::transport::tls::rustls::pki_types::{CertificateDer, UnixTime};
@@ -9,8 +10,6 @@ use raft::transport::tls::rustls::server::{ParsedCertificate, WebPkiClientVerifi
 use raft::transport::tls::rustls::{self, CertificateError, RootCertStore};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::x509::X509Version;
-
-use autopilot_operator::clock::date_of_unix_ms;
 
 /// The side of a TLS connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use raft::transport::TcpTransport;
 use raft::transport::tls::MutualTls;
 use raft::{Executor, Raft, ServerId, StateMachine, recovery};
 
-use super::StartError;
+use super::error::StartError;
 use super::raft_port::SharedTransport;
 use crate::application::Application;
 use crate::config::{AgentConfig, SecurityConfig};

@@ -10,8 +10,8 @@ use autopilot_operator::http::{ApiError, Call, Endpoint, Permission, Place, Repl
 use axum::http::{Method, StatusCode};
 use tokio::sync::Semaphore;
 
-use super::Server;
 use super::reload::log_refusal;
+use super::running::Server;
 use crate::backup::endpoints::Backups;
 use crate::membership::endpoints::agent::wire;
 use crate::membership::{self, Membership};

@@ -16,11 +16,12 @@ use raft::{Raft, StateMachine};
 use tokio::net::TcpListener;
 use tokio_util::task::TaskTracker;
 
+use super::data_dir;
 use super::error::{StartError, closed};
 use super::raft_port::bind_raft;
 use super::raft_runtime::RaftRuntime;
 use super::reload::Reloader;
-use super::{Server, data_dir};
+use super::running::Server;
 use crate::address::Addresses;
 use crate::application::Application;
 use crate::config::{AgentConfig, Setup};
@@ -37,8 +38,8 @@ use crate::pilot::integration::Integration;
 use crate::pilot::reachability::Reachability;
 use crate::security::Security;
 
-/// The files in the data directory that hold this server's gossip incarnation and the addresses of the others.
-const INCARNATION_FILE: &str = "generation";
+/// The files in the data directory that hold this server's gossip generation and the addresses of the others.
+const GENERATION_FILE: &str = "generation";
 const PLACES_FILE: &str = "known-servers.json";
 
 /// Everything about a server except its state machine.
@@ -194,7 +195,7 @@ async fn start_gossip(
         http: Some(addresses.http),
         meta: config.meta.clone(),
     };
-    let [life_file, places_file] = [INCARNATION_FILE, PLACES_FILE].map(|name| config.data_dir.join(name));
+    let [life_file, places_file] = [GENERATION_FILE, PLACES_FILE].map(|name| config.data_dir.join(name));
     let past = Past { cluster: cluster_of(raft), life_file: &life_file, places_file: Some(&places_file) };
     let started = Members::start_again(socket, profile, &config.join, past).await;
     if started.is_err() {

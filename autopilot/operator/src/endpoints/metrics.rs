@@ -16,7 +16,11 @@ pub(crate) async fn metrics(context: Arc<Context>, call: Arc<Call>) -> Result<Re
     });
     let wanted = call.params.get("format").map(|format| format == "prometheus");
     if wanted.unwrap_or_else(|| is_prometheus(call.header("accept").unwrap_or_default())) {
-        return Ok(Reply::new(StatusCode::OK, crate::Metrics::CONTENT_TYPE, context.metrics.render()));
+        return Ok(Reply::new(
+            StatusCode::OK,
+            crate::metrics::Metrics::CONTENT_TYPE,
+            context.metrics.render(),
+        ));
     }
     Ok(Reply::json(&call, &context.metrics.json()))
 }

@@ -4,6 +4,7 @@ use std::fmt;
 
 use autopilot::{ClusterError, RequestError};
 use axum::http::StatusCode;
+
 #[cfg(feature = "raft")]
 use raft::{ProposeError, ReadError};
 

@@ -1,5 +1,7 @@
 //! `operator autopilot`: what autopilot sees, and the verbs of its other files.
 
+use autopilot_operator::api::autopilot::{AutopilotState, Health, LockedOut, ServerState, Upgrade, Zone};
+use autopilot_operator::duration;
 use clap::Subcommand;
 
 use super::orders::{DrainArgs, MaintenanceArgs, OrderArgs, StopArgs};
@@ -8,8 +10,6 @@ use crate::cli::args::AskArgs;
 use crate::cli::client::{Client, Method, Request};
 use crate::cli::outcome::{Format, Outcome, VerbError};
 use crate::cli::render::{Cell, Palette, Table, clean, json};
-use crate::duration;
-use autopilot_operator::api::autopilot::{AutopilotState, Health, LockedOut, ServerState, Upgrade, Zone};
 
 /// `operator autopilot`.
 #[derive(Debug, Clone, Subcommand)]

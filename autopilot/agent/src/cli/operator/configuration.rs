@@ -2,14 +2,14 @@
 
 use std::fmt::Write;
 
+use autopilot_operator::api::autopilot::AutopilotState;
+use autopilot_operator::duration;
 use clap::Args;
 use serde_json::{Map, Value};
 
 use crate::cli::client::{Client, Method, Request};
 use crate::cli::outcome::{Format, Outcome, VerbError};
 use crate::cli::render::{clean, json};
-use crate::duration;
-use autopilot_operator::api::autopilot::AutopilotState;
 
 /// The values to change. What is not given stays.
 #[derive(Debug, Clone, Default, Args)]

@@ -3,6 +3,8 @@
 use std::io::Write;
 use std::time::Duration;
 
+use autopilot_operator::api::autopilot::Event;
+use autopilot_operator::clock::date_of_unix_ms;
 use clap::Args;
 use serde_json::Value;
 
@@ -10,8 +12,6 @@ use crate::cli::args::AskArgs;
 use crate::cli::client::{Client, Method, Request, RequestError};
 use crate::cli::outcome::{Format, Outcome, VerbError};
 use crate::cli::render::{clean, json};
-use autopilot_operator::api::autopilot::Event;
-use autopilot_operator::clock::date_of_unix_ms;
 
 /// How long one request waits for news; less than any client's patience.
 const WAIT: Duration = Duration::from_secs(10);

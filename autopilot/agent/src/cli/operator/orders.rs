@@ -4,6 +4,9 @@
 use std::io::Write;
 use std::time::{Duration, Instant};
 
+use autopilot_operator::api::Reason;
+use autopilot_operator::api::autopilot::{Given, Orders, Removed, Stop};
+use autopilot_operator::duration::{self, GoDuration};
 use clap::Args;
 
 use crate::cli::access::AccessArgs;
@@ -11,9 +14,6 @@ use crate::cli::args::{AskArgs, FormatArgs, http_client};
 use crate::cli::client::{Client, Method, Request, RequestError};
 use crate::cli::outcome::{Format, Outcome, VerbError};
 use crate::cli::render::{Palette, Table, clean, json};
-use crate::duration::{self, GoDuration};
-use autopilot_operator::api::Reason;
-use autopilot_operator::api::autopilot::{Given, Orders, Removed, Stop};
 
 /// How often a drain is looked at.
 const LOOK: Duration = Duration::from_millis(250);

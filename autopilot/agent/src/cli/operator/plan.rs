@@ -4,11 +4,11 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use autopilot::{ApplyReport, Proposal};
+use autopilot_operator::api::autopilot::Explained;
 
 use crate::cli::client::{Client, Method, Request};
 use crate::cli::outcome::{Format, Outcome, VerbError};
 use crate::cli::render::{clean, json};
-use autopilot_operator::api::autopilot::Explained;
 
 pub(super) fn explain(client: &Client, server: Option<&str>, format: Format) -> Result<Outcome, VerbError> {
     let request = Request::new(Method::Get, "/operator/autopilot/explain").parameter("server", server);

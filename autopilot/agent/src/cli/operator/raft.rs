@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use autopilot_node::address::{Address, RAFT_PORT};
+use autopilot_operator::api::autopilot::Health;
+use autopilot_operator::api::{Member, RaftConfiguration, RaftServer};
 use clap::{Args, Subcommand};
 
-use crate::address::{Address, RAFT_PORT};
 use crate::cli::args::AskArgs;
 use crate::cli::client::{Client, Method, Request};
 use crate::cli::members::alone;
 use crate::cli::outcome::{Format, Outcome, VerbError};
 use crate::cli::render::{Cell, Palette, Style, Table, json};
-use autopilot_operator::api::autopilot::Health;
-use autopilot_operator::api::{Member, RaftConfiguration, RaftServer};
 
 /// `operator raft`.
 #[derive(Debug, Clone, Subcommand)]

@@ -6,6 +6,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use autopilot::{Config, Record, Replay, ReplayedRound, Time};
+use autopilot_node::config::PromoterKind;
+use autopilot_operator::api::Member;
+use autopilot_operator::api::autopilot::RoundsPart;
+use autopilot_operator::clock::{date_of_unix_ms, unix_ms};
+use autopilot_operator::duration;
+use autopilot_operator::settings::{AutopilotSettings, ByRules, Policy, Rules};
 use clap::Args;
 use flate2::read::GzDecoder;
 use serde::de::DeserializeOwned;
@@ -17,12 +23,6 @@ use crate::cli::args::AskArgs;
 use crate::cli::client::{Client, Method, Request, RequestError};
 use crate::cli::outcome::{Format, Outcome, VerbError};
 use crate::cli::render::{clean, json};
-use crate::config::PromoterKind;
-use crate::duration;
-use autopilot_operator::api::Member;
-use autopilot_operator::api::autopilot::RoundsPart;
-use autopilot_operator::clock::{date_of_unix_ms, unix_ms};
-use autopilot_operator::settings::{AutopilotSettings, ByRules, Policy, Rules};
 
 /// Which rounds, and the configuration to replay them under. What is not given is in each round as it was recorded.
 #[derive(Debug, Clone, Args)]

@@ -4,12 +4,12 @@ use std::fs::File;
 use std::path::Path;
 
 use autopilot_node::Application;
+use autopilot_node::backup::Meta;
+use autopilot_node::backup::unpack;
 
 use super::watched::{Moved, Moving};
 use crate::cli::outcome::VerbError;
 use crate::kv::archived::{Contents, Share, count};
-use autopilot_node::backup::Meta;
-use autopilot_node::backup::unpack;
 
 pub(super) fn open(path: &Path) -> Result<File, VerbError> {
     File::open(path).map_err(|error| VerbError::Input { what: path.display().to_string(), error })

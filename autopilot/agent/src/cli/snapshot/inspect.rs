@@ -5,6 +5,7 @@ use std::fmt::Write;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use autopilot_node::backup::Meta;
 use clap::Args;
 use serde_json::json;
 
@@ -14,7 +15,6 @@ use crate::cli::args::FormatArgs;
 use crate::cli::outcome::{Format, Outcome, VerbError};
 use crate::cli::render::{self, Palette, Table};
 use crate::kv::archived::{Contents, Share};
-use autopilot_node::backup::Meta;
 
 /// Arguments of `snapshot inspect`.
 #[derive(Debug, Clone, Args)]

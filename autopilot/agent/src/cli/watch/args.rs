@@ -7,12 +7,12 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use autopilot::Config;
 use autopilot_etcd::{Options, Settings};
+use autopilot_node::config::{AgentConfig, AutopilotSection};
+use autopilot_operator::duration;
+use autopilot_operator::typed::plain;
 use clap::Args;
 
 use crate::cli::args::FormatArgs;
-use crate::config::{AgentConfig, AutopilotSection};
-use crate::duration;
-use crate::typed::plain;
 
 /// How long a member may take for an answer at most: a look must leave time to keep the lock.
 const TIMEOUT_MAX: Duration = Duration::from_secs(1);

@@ -2,12 +2,12 @@
 
 use autopilot::{ClusterError, Event, EventKind, Plan, State};
 use autopilot_etcd::{Duty, Report};
+use autopilot_operator::api::Reason;
+use autopilot_operator::api::autopilot::{AutopilotState, ServerState};
+use autopilot_operator::duration::{GoDuration, short};
 use serde::Serialize;
 
 use crate::cli::render::{Cell, Palette, Style, Table, clean};
-use crate::duration::{GoDuration, short};
-use autopilot_operator::api::Reason;
-use autopilot_operator::api::autopilot::{AutopilotState, ServerState};
 
 /// The agent's state of autopilot, and more keys.
 #[derive(Serialize)]

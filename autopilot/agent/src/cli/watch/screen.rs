@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
+use autopilot_operator::clock::{date_of_unix_ms, unix_ms};
+
 use super::picture::{Happened, Picture};
 use crate::cli::outcome::Format;
 use crate::cli::render::{self, Palette};
 use crate::dev::view::redraw;
-use autopilot_operator::clock::{date_of_unix_ms, unix_ms};
 
 pub(super) struct Screen {
     format: Format,

@@ -1,0 +1,108 @@
+//! A connection pool for requests to other servers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::{Method, Request, Response, StatusCode, request};
+use bytes::Bytes;
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
+use hyper_util::client::legacy::{Client, Error};
+use hyper_util::rt::TokioExecutor;
+use raft::{ClusterId, Raft};
+
+use super::connector::{Connector, Peer, address_of};
+use crate::headers::{CLUSTER, OWN, SERVER_TOKEN};
+use crate::security::Security;
+
+/// The idle timeout of a pooled connection. It is shorter than that of the peer, which closes idle connections at its
+/// limit and could race with the next request.
+const IDLE_MAX: Duration = Duration::from_secs(5);
+/// The size limit of a small response.
+const SMALL_BYTES_MAX: usize = 16 * 1024;
+
+/// A connection pool for the other servers.
+#[derive(Clone, Debug)]
+pub(crate) struct PeerClient {
+    client: Client<Connector, Body>,
+    security: Arc<Security>,
+}
+
+impl PeerClient {
+    pub(crate) fn new(security: Arc<Security>) -> Self {
+        let client = Client::builder(TokioExecutor::new())
+            .pool_max_idle_per_host(16)
+            .pool_idle_timeout(IDLE_MAX)
+            .build(Connector::new(security.certificates.clone()));
+        Self { client, security }
+    }
+
+    /// Starts a request to a server for a path and query.
+    pub(crate) fn request(&self, method: Method, to: &Peer, path: &str) -> request::Builder {
+        let request = Request::builder().method(method);
+        let request = request.uri(format!("{}{path}", address_of(to, self.security.certificates.is_some())));
+        match &self.security.tokens().own {
+            Some(token) => request.header(SERVER_TOKEN, token.reveal()),
+            None => request,
+        }
+    }
+
+    pub(crate) async fn send(&self, request: Request<Body>) -> Result<Response<Incoming>, Error> {
+        self.client.request(request).await
+    }
+
+    /// Returns the body of a small, timely 200 response, unless the server is in a cluster other than `cluster`.
+    pub(crate) async fn ask(
+        &self,
+        cluster: Option<ClusterId>,
+        to: &Peer,
+        path: &str,
+        within: Duration,
+    ) -> Option<Bytes> {
+        let (status, body) = self.get(cluster, to, path, within).await?;
+        (status == StatusCode::OK).then_some(body)
+    }
+
+    /// Like [`PeerClient::ask`], but returns a response of any status.
+    pub(crate) async fn get(
+        &self,
+        cluster: Option<ClusterId>,
+        to: &Peer,
+        path: &str,
+        within: Duration,
+    ) -> Option<(StatusCode, Bytes)> {
+        self.exchange(of_cluster(self.request(Method::GET, to, path).header(OWN, 1), cluster), within).await
+    }
+
+    /// Sends a request over plain HTTP, and therefore without credentials.
+    pub(crate) async fn get_without_tls(
+        &self,
+        to: &Peer,
+        path: &str,
+        within: Duration,
+    ) -> Option<(StatusCode, Bytes)> {
+        self.exchange(Request::get(format!("{}{path}", address_of(to, false))), within).await
+    }
+
+    async fn exchange(&self, request: request::Builder, within: Duration) -> Option<(StatusCode, Bytes)> {
+        let exchange = async {
+            let (parts, body) = self.send(request.body(Body::empty()).ok()?).await.ok()?.into_parts();
+            Some((parts.status, Limited::new(body, SMALL_BYTES_MAX).collect().await.ok()?.to_bytes()))
+        };
+        tokio::time::timeout(within, exchange).await.ok().flatten()
+    }
+}
+
+/// Adds the sender's cluster id to a request.
+pub(crate) fn of_cluster(request: request::Builder, cluster: Option<ClusterId>) -> request::Builder {
+    match cluster {
+        Some(cluster) => request.header(CLUSTER, cluster.to_string()),
+        None => request,
+    }
+}
+
+/// Returns the id of this server's cluster; `None` before it has joined one.
+pub(crate) fn cluster_of(raft: &Raft) -> Option<ClusterId> {
+    raft.metrics().borrow().configuration.cluster()
+}
