@@ -10,34 +10,38 @@ use tokio::task::JoinSet;
 
 const CLIENTS: usize = 64;
 const ROUNDS: usize = 7;
-const ROUND: Duration = Duration::from_secs(1);
+/// The lengths of the text in a command. The other benchmarks use the second.
+const LENGTHS: [usize; 2] = [0, 256];
+const ROUND: Duration = Duration::from_millis(500);
 
 #[derive(Default, serde::Serialize, serde::Deserialize)]
 struct Counter(u64);
 
 impl Replicated for Counter {
-    type Command = u64;
+    type Command = String;
     type Response = u64;
 
-    fn apply(&mut self, amount: u64) -> u64 {
-        self.0 += amount;
+    fn apply(&mut self, _: String) -> u64 {
+        self.0 += 1;
         self.0
     }
 }
 
 /// Returns the commits per second, through `Raft::propose` if `bare` is set.
-async fn measure(node: &Node<Counter>, bare: bool) -> f64 {
+async fn measure(node: &Node<Counter>, bare: bool, length: usize) -> f64 {
     let (start, mut clients) = (Instant::now(), JoinSet::new());
     for _ in 0..CLIENTS {
-        let node = node.clone();
+        let (node, command) = (node.clone(), "x".repeat(length));
         clients.spawn(async move {
             let mut commits = 0_u32;
             while start.elapsed() < ROUND {
                 if bare {
-                    // The number 1 in MessagePack.
-                    node.raft().propose(&[1_u8][..]).await.expect("committed");
+                    node.raft()
+                        .propose(rmp_serde::to_vec(&command).expect("a string"))
+                        .await
+                        .expect("committed");
                 } else {
-                    node.propose(&1).await.expect("committed");
+                    node.propose(&command).await.expect("committed");
                 }
                 commits += 1;
             }
@@ -52,14 +56,22 @@ async fn main() {
     let cluster = TestCluster::start(3, || Node::builder("counter", Counter::default())).await;
     let leader = cluster.leader().await;
     let (leader, follower) = (cluster.node(leader), cluster.node((leader + 1) % 3));
-    let mut rounds = Vec::new();
-    for _ in 0..ROUNDS {
-        rounds.push([
-            measure(leader, true).await,
-            measure(leader, false).await,
-            measure(follower, false).await,
-        ]);
+    for length in LENGTHS {
+        println!("commands with {length} bytes of text");
+        let mut rounds = Vec::new();
+        for _ in 0..ROUNDS {
+            rounds.push([
+                measure(leader, true, length).await,
+                measure(leader, false, length).await,
+                measure(follower, false, length).await,
+            ]);
+        }
+        report(&rounds);
     }
+    cluster.shutdown().await;
+}
+
+fn report(rounds: &[[f64; 3]]) {
     let median = |value: &dyn Fn(&[f64; 3]) -> f64| {
         let mut values: Vec<f64> = rounds.iter().map(value).collect();
         values.sort_by(f64::total_cmp);
@@ -75,5 +87,4 @@ async fn main() {
             median(&|round| round[way] / round[0])
         );
     }
-    cluster.shutdown().await;
 }

@@ -28,9 +28,9 @@ pub struct Meta {
     pub term: u64,
     /// The members at that time. A restore keeps the current ones.
     #[serde(default)]
-    configuration: Members,
+    pub(super) configuration: Members,
     #[serde(default)]
-    configuration_index: u64,
+    pub(super) configuration_index: u64,
     /// The size of the state in bytes.
     pub size: u64,
     /// The product that made the archive; empty for other programs.
@@ -43,7 +43,7 @@ pub struct Meta {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-struct Members {
+pub(super) struct Members {
     servers: Vec<Member>,
 }
 

@@ -26,6 +26,8 @@ const BATCH_ENTRIES: usize = 1024;
 pub(super) const BODY_BYTES_MAX: usize = 4 * BATCH_BYTES;
 /// Batches in flight. While that many are, the next one grows.
 const IN_FLIGHT_MAX: usize = 2;
+/// How often a batch yields to the runtime while further entries keep arriving.
+const YIELDS_MAX: usize = 4;
 
 const APPLIED: u8 = 0;
 const RETRY: u8 = 1;
@@ -51,6 +53,14 @@ pub(super) async fn run(
     while let Some(first) = queue.recv().await {
         if in_flight.len() >= IN_FLIGHT_MAX {
             in_flight.join_next().await;
+        }
+        // The responses to one batch wake many clients at once. Let them join this one.
+        for _ in 0..YIELDS_MAX {
+            let waiting = queue.len();
+            tokio::task::yield_now().await;
+            if queue.len() == waiting {
+                break;
+            }
         }
         let (mut body, mut replies, mut next) = (Vec::new(), Vec::new(), Some(first));
         while let Some(entry) = next.take() {
