@@ -5,7 +5,7 @@
 use std::process::ExitCode;
 
 use autopilot_node::axum::{Router, extract::State, routing::get};
-use autopilot_node::{Error, Node, Replicated, process::Args};
+use autopilot_node::{Error, Node, Replicated};
 
 #[derive(Default, serde::Serialize, serde::Deserialize)]
 struct Counter(u64);
@@ -32,5 +32,5 @@ fn main() -> ExitCode {
     Node::builder("counter", Counter::default())
         .version(env!("CARGO_PKG_VERSION"))
         .routes(|node| Router::new().route("/counter", get(read).post(add)).with_state(node))
-        .run(&Args::from_command_line())
+        .main()
 }

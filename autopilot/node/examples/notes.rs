@@ -11,7 +11,7 @@ use std::process::ExitCode;
 use autopilot_node::autopilot::{Changes, Promoter, PromoterInput};
 use autopilot_node::axum::extract::{Path, State};
 use autopilot_node::axum::{Router, routing::get};
-use autopilot_node::{Error, Node, Raw, process::Args};
+use autopilot_node::{Error, Node, Raw};
 use bytes::Bytes;
 
 type Notes = Node<Raw<store::Reader>>;
@@ -59,5 +59,5 @@ fn main() -> ExitCode {
     Node::raw_builder("notes", open)
         .promoter(OnePerRack)
         .routes(|node| Router::new().route("/notes/{key}", get(read).post(append)).with_state(node))
-        .run(&Args::from_command_line())
+        .main()
 }

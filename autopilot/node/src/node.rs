@@ -117,7 +117,15 @@ impl<S> Node<S> {
     }
 
     fn explained(&self, error: ApiError) -> ApiError {
-        if error == ApiError::NoLeader { self.server.membership.no_leader() } else { error }
+        if error != ApiError::NoLeader {
+            return error;
+        }
+        match self.server.membership.no_leader() {
+            ApiError::Unavailable(text) if text == error.to_string() => ApiError::Unavailable(format!(
+                "{text} responded to this server, although most voters are alive; check its network and disk, or ask another server"
+            )),
+            explained => explained,
+        }
     }
 
     /// Waits, without a time limit, until this server is a member of a cluster that has a leader and has caught up with it.

@@ -106,6 +106,11 @@ fn the_counter_heals_itself_and_counts_each_increment_once() {
 
     let (follower, backup) = (&cluster.agents[cluster.follower()], keys.file("counter.snap"));
     cli(&keys, follower, &["snapshot", "save", &backup]).expect("saved");
+    assert!(
+        cli(&keys, follower, &["snapshot", "inspect", &backup])
+            .expect("whole")
+            .contains("Application  counter")
+    );
     assert_eq!(counter(follower, "POST"), total + 1);
     wait("the restore", || cli(&keys, follower, &["snapshot", "restore", &backup]));
     assert_eq!([counter(follower, "GET"), counter(follower, "POST")], [total, total + 1]);
@@ -180,6 +185,8 @@ fn the_agent_and_an_application_refuse_each_others_backups_and_data() {
         (store.join().expect("it starts"), service)
     });
     assert_eq!(counter(&service.agents[0], "POST"), 1);
+    let version = run(service.agents[0].command().arg("--version")).stdout;
+    assert_eq!(version, concat!("counter ", env!("CARGO_PKG_VERSION"), "\n").as_bytes());
     for (from, to, owner) in [(&store, &service, "autopilot"), (&service, &store, "counter")] {
         cli(&keys, &from.agents[0], &["snapshot", "save", &keys.file("backup.snap")]).expect("saved");
         let refused = cli(&keys, &to.agents[0], &["snapshot", "restore", &keys.file("backup.snap")])

@@ -18,7 +18,7 @@ use crate::gossip::MemberView;
 const PAUSE_AFTER_ERROR: Duration = Duration::from_secs(2);
 /// The maximum backoff: an operator may have fixed the cause.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
-/// The time gossip needs to deliver a server's latest incarnation, if it delivers any.
+/// The time gossip needs to deliver a server's latest generation, if it delivers any.
 const NEWS_SETTLE: Duration = Duration::from_secs(10);
 
 /// The actor for the leader's automatic membership changes.
@@ -33,9 +33,9 @@ pub(super) fn is_ordered(code: &str, by: &str) -> bool {
 #[derive(Debug, Default)]
 pub(crate) struct Newcomers {
     failures: BTreeMap<String, Failure>,
-    /// Each server's latest incarnation, and when it was first seen.
+    /// Each server's latest generation, and when it was first seen.
     lives: BTreeMap<String, (u64, Instant)>,
-    /// The incarnation for which each exclusion was reported.
+    /// The generation for which each exclusion was reported.
     told: BTreeMap<String, u64>,
 }
 
@@ -116,7 +116,7 @@ impl Newcomers {
         is_news
     }
 
-    /// Returns a server's incarnation and how long it has been seen.
+    /// Returns a server's generation and how long it has been seen.
     fn shown(&mut self, member: &MemberView) -> Shown {
         let now = Instant::now();
         let seen = self.lives.entry(member.profile.id.clone()).or_insert((member.life, now));
@@ -127,7 +127,7 @@ impl Newcomers {
     }
 }
 
-/// A server's incarnation according to gossip.
+/// A server's generation according to gossip.
 #[derive(Clone, Copy, Debug)]
 struct Shown {
     life: u64,
@@ -135,7 +135,7 @@ struct Shown {
 }
 
 impl Shown {
-    /// Returns whether this may be the removed incarnation.
+    /// Returns whether this may be the removed generation.
     ///
     /// A higher one is not. A lower one counts as stale gossip at first; if it persists, the server has restarted with
     /// a new disk and a different clock.
@@ -184,7 +184,7 @@ async fn enter(
         tracing::info!(%id, %address, "added a server");
     }
     if note.is_some_and(|removed| removed > shown.life) {
-        // Clear the record, so that later incarnations need not wait.
+        // Clear the record, so that later generations need not wait.
         membership.control.keep_out(id.as_str(), 0).await.map_err(|error| error.to_string())?;
     }
     Ok(Entry::Member)

@@ -17,7 +17,7 @@ use crate::gossip::{Liveness, MemberView};
 pub(crate) struct Question {
     /// Its server id.
     pub(crate) founder: String,
-    /// Its current incarnation.
+    /// Its current generation.
     pub(crate) life: u64,
     /// How many servers it expects.
     pub(crate) expect: u32,

@@ -24,7 +24,7 @@ pub(crate) async fn watch(membership: Arc<Membership>) {
             continue;
         };
         let own = membership.members.member(membership.id.as_str()).map(|member| member.life);
-        // Any incarnation but the removed one is admitted.
+        // Any generation but the removed one is admitted.
         let found = found.filter(|removal| removal.incarnation.is_none() || own == removal.incarnation);
         let ordered = found.as_ref().is_some_and(|removal| is_ordered(&removal.reason.code, &removal.by));
         let text = found.map(|removal| {

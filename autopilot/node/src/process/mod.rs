@@ -15,6 +15,7 @@ use tokio::sync::{mpsc, oneshot};
 
 pub use self::go_flags::go_flags;
 pub use self::logging::Log;
+use crate::application::Application;
 use crate::builder::Builder;
 use crate::config::{ConfigError, Setup, SetupArgs};
 use crate::node::Node;
@@ -39,15 +40,6 @@ pub struct Args {
 }
 
 impl Args {
-    /// Parses the command line of a program that has no flags of its own. Exits after `--help` or an error.
-    #[must_use]
-    pub fn from_command_line() -> Self {
-        let mut command = Self::augment_args(Command::new("node")).about("Run a server");
-        let args = go_flags(std::env::args_os(), &mut command.clone());
-        let matches = command.try_get_matches_from_mut(args);
-        matches.and_then(|matches| Self::from_arg_matches(&matches)).unwrap_or_else(|error| error.exit())
-    }
-
     /// Reads the configuration file that the flags name, and lays the flags over it.
     ///
     /// # Errors
@@ -85,6 +77,18 @@ impl<S: Send + Sync + 'static> Builder<S> {
             .map_or_else(String::new, |error| format!("Error: {}\n", with_sources(&**error)));
         logging::write_or_give_up(logger.as_deref(), io::stderr(), message);
         if result.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    }
+
+    /// Like [`Builder::run`], for a program that has no flags of its own. Exits after `--help`, `--version` or a usage error.
+    #[must_use]
+    pub fn main(self) -> ExitCode {
+        let Application { name, version } = self.plan.application.clone();
+        let command = Args::augment_args(Command::new(name.clone()));
+        let mut command = command.version(version).about(format!("Run a server of {name}"));
+        let args = go_flags(std::env::args_os(), &mut command.clone());
+        let args =
+            command.try_get_matches_from_mut(args).and_then(|matches| Args::from_arg_matches(&matches));
+        self.run(&args.unwrap_or_else(|error| error.exit()))
     }
 
     fn serve(self, args: &Args) -> Result<(), Box<dyn Error>> {

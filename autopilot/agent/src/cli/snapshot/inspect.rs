@@ -5,6 +5,7 @@ use std::fmt::Write;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use autopilot_node::Application;
 use autopilot_node::backup::Meta;
 use clap::Args;
 use serde_json::json;
@@ -77,6 +78,9 @@ fn pretty(meta: &Meta, contents: &Contents, details: bool) -> String {
         ("Version", &meta.version.to_string()),
     ] {
         writeln!(out, "{name:<13}{}", render::clean(value)).expect("memory does not fail");
+    }
+    if meta.application() != Application::AGENT {
+        writeln!(out, "Application  {}", render::clean(meta.application())).expect("memory does not fail");
     }
     out.push('\n');
     out += &table("Type", sorted(contents.kinds.iter().map(|(kind, share)| (*kind, *share))));
