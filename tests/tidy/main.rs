@@ -237,3 +237,23 @@ fn every_page_is_in_the_table_of_contents() {
         names.filter(|name| *name != "SUMMARY.md" && !contents.text.contains(&format!("({name})"))).collect();
     assert!(missing.is_empty(), "not in docs/SUMMARY.md: {missing:?}");
 }
+
+#[test]
+fn every_configuration_key_is_in_the_reference() {
+    let page = std::fs::read_to_string(repository().join("docs/configuration.md")).expect("the reference");
+    let mut keys = Vec::new();
+    for source in files("autopilot/node/src/config", ".rs") {
+        // The structs that the file is parsed into.
+        for item in source.text.split("Deserialize)]").skip(1) {
+            let Some((_, fields)) = item.split("\n}").next().and_then(|it| it.split_once("struct ")) else {
+                continue;
+            };
+            let lines = fields.lines().skip(1).filter(|line| !line.trim_start().starts_with(['/', '#']));
+            let names = lines.filter_map(|line| line.split_once(": ")?.0.split_whitespace().last());
+            keys.extend(names.filter(|name| !name.contains('"')).map(str::to_owned));
+        }
+    }
+    assert!(keys.len() >= 50, "the structs have moved: {keys:?}");
+    keys.retain(|key| ![format!("`{key}`"), format!("{key}]")].iter().any(|shown| page.contains(shown)));
+    assert!(keys.is_empty(), "not in docs/configuration.md: {keys:?}");
+}

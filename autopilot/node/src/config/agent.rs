@@ -115,13 +115,13 @@ pub struct AgentConfig {
     pub log_level: LogLevel,
     /// Seeds the replicated autopilot configuration.
     pub autopilot: AutopilotSettings,
-    /// How often health is assessed.
-    pub update_interval: Duration,
     /// How often autopilot checks health.
-    pub reconcile_interval: Duration,
+    pub update_interval: Duration,
     /// How often autopilot reconciles membership.
-    pub raft: raft::Config,
+    pub reconcile_interval: Duration,
     /// Raft tuning. Defaults to the library's values, with lease reads enabled.
+    pub raft: raft::Config,
+    /// TLS for Raft.
     pub raft_tls: RaftTls,
 }
 
