@@ -127,6 +127,8 @@ async fn nothing_is_read_back_before_what_was_committed_is_applied() {
     assert_eq!((cluster.performed(), application.ledger()), (vec![], None), "nothing is changed or stored");
     let refused = second.cordon("r2", "").await;
     assert!(matches!(refused, Err(OrderError::Request(RequestError::LedgerUnread { .. }))), "{refused:?}");
+    assert!(matches!(second.orders().await, Err(RequestError::LedgerUnread { .. })), "not an empty list");
+    assert!(matches!(second.tombstones().await, Err(RequestError::LedgerUnread { .. })), "not an empty list");
 
     // It is applied while the engine is asked.
     cluster.catches_up(Behaviour::Delay(Duration::from_millis(500)));
@@ -140,6 +142,7 @@ async fn nothing_is_read_back_before_what_was_committed_is_applied() {
     });
     let hand = second.cordon("r2", "").await.expect("orders are taken again");
     assert_eq!(hand.cordoned.keys().collect::<Vec<_>>(), [&id("r1"), &id("r2")]);
+    assert_eq!(second.orders().await.unwrap().cordoned, hand.cordoned);
     seconds(60).await;
     assert_eq!(cluster.performed(), [], "the newest configuration asks for an hour of health");
     let records = second.records().await.unwrap();

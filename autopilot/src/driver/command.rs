@@ -42,6 +42,7 @@ pub(super) enum Command {
     SafeToStop { id: ServerId, reply: Reply<StopAnswer, RequestError> },
     Leave { id: ServerId, reply: Reply<LeaveAnswer, RequestError> },
     Stay { id: ServerId, reply: Reply<(), RequestError> },
+    Orders { reply: Reply<Arc<Hand>, RequestError> },
     Tombstones { reply: Reply<Vec<Tombstone>, RequestError> },
     Audit { reply: Reply<Vec<Arc<Event>>, RequestError> },
     Ledger { reply: Reply<Ledger, RequestError> },

@@ -118,6 +118,11 @@ impl Task {
         }
     }
 
+    /// Makes sure that the ledger has been read. Before that, an empty list of orders or tombstones would be wrong.
+    pub(super) async fn ledger_read(&mut self) -> Result<(), RequestError> {
+        if self.unread.is_some() { self.ready().await } else { Ok(()) }
+    }
+
     /// What this leader knows now.
     pub(super) fn export(&self) -> Ledger {
         let state = self.shared.state.borrow().clone();

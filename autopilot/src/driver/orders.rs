@@ -92,7 +92,16 @@ impl Autopilot {
         self.order(Instruction::Resume).await
     }
 
-    /// The orders that stand, as of the last round. Empty after a stop. Waits for nothing.
+    /// Returns the active orders, including those that earlier leaders stored.
+    ///
+    /// # Errors
+    /// See [`RequestError`]; [`RequestError::LedgerUnread`] while those are not known yet. Cancel safe.
+    pub async fn orders(&self) -> Result<Arc<Hand>, RequestError> {
+        self.ask(|reply| Command::Orders { reply }).await
+    }
+
+    /// Returns the active orders as of the last round, without waiting. It is empty after a stop, and after
+    /// a failover until the ledger has been read: see [`Autopilot::orders`].
     #[must_use]
     pub fn hand(&self) -> Arc<Hand> {
         self.shared.hand.borrow().clone()

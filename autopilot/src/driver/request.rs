@@ -41,11 +41,16 @@ impl Task {
             Command::Stay { id, reply } => {
                 let _ = reply.send(self.stay(&id).await);
             }
+            Command::Orders { reply } => {
+                let read = self.ledger_read().await;
+                let _ = reply.send(read.map(|()| Arc::new(self.hand.clone())));
+            }
             Command::Tombstones { reply } => {
+                let read = self.ledger_read().await;
                 let state = self.shared.state.borrow().clone();
                 let stones = self.run.memory.tombstones.values();
                 let gone = stones.filter(|stone| state.server(&stone.id).is_none());
-                let _ = reply.send(Ok(gone.cloned().collect()));
+                let _ = reply.send(read.map(|()| gone.cloned().collect()));
             }
             Command::Audit { reply } => {
                 let _ = reply.send(Ok(self.timeline.changes()));

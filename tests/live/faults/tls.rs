@@ -88,22 +88,16 @@ fn servers_over_tls_survive_a_loss_and_one_without_stays_outside() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn a_server_with_the_certificate_of_another_stays_outside() {
+fn a_server_with_the_certificate_of_another_does_not_start() {
     let certificates = Certificates::new();
-    let mut cluster =
-        Cluster::start_placed(3, |_, agent| agent.flags.extend(certificates.flags(&agent.name)));
-    let flags = certificates.flags("n1");
-    let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-    let outside = cluster.add("n4", &flags);
-    wait("the reason in the leader's log", || {
-        let log = cluster.agents[cluster.leader()].log_tail();
-        if log.contains("n4 is meant, and the certificate is one of") { Ok(()) } else { Err(log) }
-    });
-    let members = cluster.members(cluster.leader()).expect("it says");
-    assert!(!members.iter().any(|member| member.id == "n4" && member.voter), "{members:?}");
-    cluster.agents[outside].kill();
-    cluster.serves("as before");
+    let mut agent = Agent::new(certificates.folder.path(), "n4");
+    agent.flags = certificates.flags("n1");
+    let output = run(&mut agent.command());
+    let text = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        !output.status.success() && text.contains("is one of n1, and this server has the id n4"),
+        "{text}"
+    );
 }
 
 #[test]

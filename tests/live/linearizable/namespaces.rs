@@ -102,7 +102,9 @@ impl Namespaces {
 
 impl Drop for Namespaces {
     fn drop(&mut self) {
-        for name in &self.names {
+        for (index, name) in self.names.iter().enumerate() {
+            // The kernel frees the devices of a namespace later, and the next test needs their names.
+            let _ = ip(&["link", "delete", &format!("{}v{}", self.bridge, index + 1)]);
             let _ = ip(&["netns", "delete", name]);
         }
         let _ = ip(&["link", "delete", &self.bridge]);

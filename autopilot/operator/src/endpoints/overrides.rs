@@ -82,7 +82,7 @@ async fn order(call: &Call, autopilot: &Autopilot, instruction: Instruction) -> 
 /// Returns the active overrides.
 pub(crate) async fn orders(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.acting_for(&call)?;
-    Ok(Reply::json(&call, &orders_of(&autopilot.hand(), autopilot.now())))
+    Ok(Reply::json(&call, &orders_of(&*autopilot.orders().await?, autopilot.now())))
 }
 
 /// Excludes a server from promotion and leadership.

@@ -1,6 +1,7 @@
 //! `/v1/operator/raft`: the Raft configuration and manual changes to it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use autopilot::RemoveServerError;
 use autopilot_operator::api::{RaftConfiguration, RaftServer, Transferred};
@@ -15,6 +16,7 @@ use crate::read::with_freshness;
 
 /// The hashicorp/raft protocol version.
 const PROTOCOL: &str = "3";
+const NEW_LEADER_WAIT: Duration = Duration::from_secs(3);
 
 /// Returns the current configuration.
 pub(super) async fn configuration(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
@@ -144,15 +146,29 @@ pub(super) async fn transfer_leader(membership: Arc<Membership>, call: Arc<Call>
         if server.id == membership.id {
             return Err(ApiError::Failed(format!("server {id:?} leads already; name another voter")));
         }
-        if let Some(reason) = autopilot.hand().held_back(&server.id, autopilot.now()) {
+        if let Some(reason) = autopilot.orders().await?.held_back(&server.id, autopilot.now()) {
             return Err(ApiError::Conflict(format!(
                 "server {id:?} must not lead: {reason}; it may once that is lifted or over"
             )));
         }
     }
     // Go through autopilot, which records the actor.
-    autopilot.transfer_leadership(target.map(ServerId::from)).await?;
+    match autopilot.transfer_leadership(target.map(ServerId::from)).await.map_err(ApiError::from) {
+        // A third server may report the new term before the target does.
+        Err(ApiError::OutcomeUnknown(_)) if has_moved(&membership, target).await => {}
+        transferred => drop(transferred?),
+    }
     let mut body = Transferred::default();
     body.success = true;
     Ok(Reply::json(&call, &body))
+}
+
+/// Waits for the next leader, and returns whether it is another server, and the target if there is one.
+async fn has_moved(membership: &Membership, target: Option<&str>) -> bool {
+    let mut metrics = membership.raft.metrics();
+    let known =
+        tokio::time::timeout(NEW_LEADER_WAIT, metrics.wait_for(|metrics| metrics.leader.is_some())).await;
+    let leader = known.ok().and_then(Result::ok).and_then(|metrics| metrics.leader.clone());
+    leader
+        .is_some_and(|leader| leader.id != membership.id && target.is_none_or(|id| leader.id.as_str() == id))
 }
