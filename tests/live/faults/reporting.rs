@@ -55,15 +55,13 @@ fn a_server_whose_log_is_not_read_keeps_working_and_counts_dropped_lines() {
         .stdin(Stdio::null());
     let mut server = Killed(command.spawn().expect("it runs"));
     wait("a write", || agent.ask("PUT", "/v1/kv/a", b"1")?.ok());
-    wait("dropped lines", || {
-        // Each reload logs a line.
-        (0..500).try_for_each(|_| agent.ask("PUT", "/v1/agent/reload", b"")?.ok().map(drop))?;
-        if metrics(&agent)?.contains("autopilot_log_lines_dropped 0\n") {
-            Err("none yet".to_owned())
-        } else {
-            Ok(())
-        }
-    });
+    // Each reload logs a line, and the queue holds 4,096.
+    for _ in 0..4200 {
+        wait("a reload", || agent.ask("PUT", "/v1/agent/reload", b"")?.ok());
+    }
+    let text = wait("the metrics", || metrics(&agent));
+    let dropped = text.lines().find_map(|line| line.strip_prefix("autopilot_log_lines_dropped "));
+    assert!(dropped.is_some_and(|lines| lines != "0"), "{dropped:?}");
     assert_eq!(agent.ask("PUT", "/v1/kv/a", b"2").map(|response| response.status), Ok(200));
     agent.ask("PUT", "/v1/agent/leave", b"").expect("a response");
     wait("the server to exit", || server.0.try_wait().ok().flatten().ok_or_else(|| "it runs".to_owned()));
