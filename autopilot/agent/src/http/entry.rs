@@ -1,4 +1,4 @@
-//! A key as the HTTP API shows it.
+//! The JSON form of a key-value entry.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -17,7 +17,7 @@ pub(crate) struct KvEntry {
     pub(crate) value: Option<String>,
     pub(crate) create_index: u64,
     pub(crate) modify_index: u64,
-    /// Only Consul has sessions.
+    /// Only Consul has sessions, so this agent leaves it empty.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) session: String,
 }

@@ -14,7 +14,7 @@ use crate::kv::command::KEY_BYTES_MAX;
 use crate::kv::store::Reading;
 use crate::kv::{Command, Outcome};
 
-/// Where keys begin in the path.
+/// The path prefix that precedes the key.
 const PREFIX: &str = "/v1/kv/";
 
 fn key_of(call: &Call) -> Result<String, ApiError> {
@@ -33,12 +33,12 @@ fn required_key(call: &Call) -> Result<String, ApiError> {
     if key.is_empty() { Err(ApiError::BadRequest("Missing key name".to_owned())) } else { Ok(key) }
 }
 
-/// The keys that a request is about.
+/// Returns the keys that a request accesses, for authorization.
 pub(super) fn touched(call: &Call) -> Result<Vec<Access>, ApiError> {
     Ok(vec![Access::new(!call.is_read(), key_of(call)?)])
 }
 
-/// One key, the keys with a prefix, or only their names; with `index` waits for a change.
+/// Reads one key, a prefix, or only key names. With `index`, blocks until there is a change.
 pub(super) async fn read(service: Arc<Service>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let blocking = call.params.blocking()?;
     let wanted = call.params.consistency()?;
@@ -50,17 +50,15 @@ pub(super) async fn read(service: Arc<Service>, call: Arc<Call>) -> Result<Reply
         return Ok(with_source(reply, wanted, by));
     };
     let _place = service.node.operator().blocking_queries().try_acquire().map_err(|_| {
-        ApiError::Busy(
-            "too many blocking queries are waiting here; retry later or ask another server".to_owned(),
-        )
+        ApiError::Busy("too many blocking queries; retry later or use another server".to_owned())
     })?;
-    // Spreads the return of clients that started together, by at most a sixteenth as documented.
+    // Jitter of up to 1/16, as documented, spreads out clients that started together.
     let jitter = blocking.wait.mul_f64(rand::rng().random_range(0.0..1.0 / 16.0));
     let deadline = tokio::time::Instant::now() + blocking.wait + jitter;
     loop {
         tokio::select! {
             news = changed.changed() => {
-                // Whatever is applied after a fresh look is newer than it.
+                // Anything applied after a fresh read has a higher index than that read.
                 let restored = service.store.restores() != restores;
                 if news.is_err() || restored || index_of(&service, &call)? > blocking.index {
                     let (reply, _) = look(&service, &call)?;
@@ -78,14 +76,14 @@ pub(super) async fn read(service: Arc<Service>, call: Arc<Call>) -> Result<Reply
     }
 }
 
-/// The index to wait from.
+/// Returns the index for a blocking query.
 fn index_of(service: &Service, call: &Call) -> Result<u64, ApiError> {
     let key = key_of(call)?;
     let many = call.params.flag("keys") || call.params.flag("recurse");
     Ok(if many { service.store.index_below(&key) } else { service.store.get(&key).index })
 }
 
-/// What is there now, and the index to wait from.
+/// Returns the current result and its index for a blocking query.
 fn look(service: &Service, call: &Call) -> Result<(Reply, u64), ApiError> {
     let params = &call.params;
     let (reply, index) = if params.flag("keys") || params.flag("recurse") {
@@ -96,7 +94,7 @@ fn look(service: &Service, call: &Call) -> Result<(Reply, u64), ApiError> {
         let reply = match entry.value {
             None => not_found(),
             Some(found) if params.flag("raw") => {
-                // A value is data, whatever it looks like: a browser must not run it.
+                // Values are untrusted data, so a browser must not execute them.
                 Reply::new(StatusCode::OK, "text/plain; charset=utf-8", found.value)
                     .with_header("x-content-type-options", "nosniff")
                     .with_header("content-security-policy", "sandbox")
@@ -112,7 +110,7 @@ fn look_at_many(service: &Service, call: &Call) -> Result<(Reply, u64), ApiError
     let params = &call.params;
     let (prefix, names) = (key_of(call)?, params.flag("keys"));
     let Reading { value: view, index } = service.store.view(&prefix);
-    // Names below the root are an empty list when there are none; everything else is then not found.
+    // Listing key names at the root returns an empty list; any other empty result is a 404.
     if view.is_empty() && !(names && prefix.is_empty()) {
         return Ok((not_found(), index));
     }
@@ -128,7 +126,7 @@ fn not_found() -> Reply {
     Reply::empty().with_status(StatusCode::NOT_FOUND)
 }
 
-/// Stores the body. Answers `true`, or `false` when the condition did not hold.
+/// Stores the body. Responds with `true`, or `false` if the check-and-set failed.
 pub(super) async fn put(service: Arc<Service>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let key = required_key(&call)?;
     if ["acquire", "release"].iter().any(|name| call.params.get(name).is_some()) {

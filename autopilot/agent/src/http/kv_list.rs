@@ -1,4 +1,4 @@
-//! The JSON of many keys, written piece by piece.
+//! Streams a list of keys as JSON, in chunks.
 
 use std::io;
 
@@ -11,18 +11,18 @@ use serde::Serialize;
 use super::entry::KvEntry;
 use crate::kv::{Entry, View};
 
-/// Keys in one piece: what is short takes time too.
+/// Maximum keys per chunk, because small keys also take time to encode.
 const KEYS_MAX: usize = 1024;
-/// Values from this size on are written in parts. In base64, a part of this size fills a piece; and it is a multiple of three, so
-/// that the parts are those of the whole.
+/// Values of at least this size are encoded in parts. One part fills a chunk in base64. The size is a multiple of
+/// three, so the encoded parts concatenate without padding.
 const PART_BYTES: usize = PIECE_BYTES / 4 * 3;
 
-/// A list of keys, on its way.
+/// A key list that is being streamed.
 pub(super) struct KeyList {
     view: View,
     what: What,
     json: Json,
-    /// The value that is being written.
+    /// The large value in progress.
     long: Option<Long>,
 }
 
@@ -31,14 +31,14 @@ enum What {
     Names { separator: Option<String> },
 }
 
-/// What is left to write of a long value, and what follows it.
+/// The unwritten rest of a large value, and the JSON that follows it.
 struct Long {
     value: Bytes,
     tail: Vec<u8>,
 }
 
 impl KeyList {
-    /// Keys with their values and numbers.
+    /// Lists full entries.
     pub(super) const fn entries(view: View, pretty: bool) -> Self {
         Self::new(view, What::Entries, pretty)
     }
@@ -89,7 +89,7 @@ impl Source for KeyList {
 }
 
 impl Long {
-    /// Appends a part. False once that was the last one, and what follows.
+    /// Appends the next part. Returns `false` after the last part and the trailing JSON.
     fn write(&mut self, out: &mut Vec<u8>) -> bool {
         let part = self.value.split_to(self.value.len().min(PART_BYTES));
         out.extend_from_slice(BASE64.encode(part).as_bytes());
@@ -100,7 +100,7 @@ impl Long {
     }
 }
 
-/// Writes a list as `serde_json` writes it as a whole.
+/// Writes a list incrementally, with the same output as `serde_json`.
 struct Json {
     pretty: bool,
     begun: bool,
@@ -109,7 +109,7 @@ struct Json {
 impl Json {
     fn item(&mut self, out: &mut Vec<u8>, item: &(impl Serialize + ?Sized)) {
         let start = out.len();
-        // As a list of its own, of which the end goes, and the beginning is that of the first only.
+        // Serialize as a one-item list, then drop the closing bracket, and the opening one except for the first item.
         let written = if self.pretty {
             serde_json::to_writer_pretty(&mut *out, &[item])
         } else {
@@ -130,13 +130,13 @@ impl Json {
         out.extend_from_slice(if self.begun { self.closing() } else { b"[]" });
     }
 
-    /// An entry up to where its value belongs.
+    /// Writes an entry up to the start of its value.
     fn without_value(&mut self, out: &mut Vec<u8>, key: &str, entry: &Entry) -> Long {
         let start = out.len();
         let mut item = KvEntry::new(key.to_owned(), &Entry { value: Bytes::new(), ..entry.clone() });
         item.value = Some(String::new());
         self.item(out, &item);
-        // Quotation marks in a key have a backslash before them, so this is nowhere else.
+        // Quotes in a key are escaped, so this pattern occurs only once.
         let place: &[u8] = if self.pretty { br#""Value": ""# } else { br#""Value":""# };
         let at = out[start..].windows(place.len()).position(|part| part == place);
         let at = start + at.expect("every entry has a value") + place.len();
@@ -163,7 +163,7 @@ mod tests {
         store
     }
 
-    /// All of it, and the largest piece.
+    /// Returns the whole output and the size of the largest chunk.
     fn written(mut list: KeyList) -> (String, usize) {
         let (mut all, mut largest) = (Vec::new(), 0);
         loop {

@@ -1,4 +1,4 @@
-//! What the handlers of the key-value store share.
+//! State shared by the key-value handlers.
 
 use std::time::Duration;
 
@@ -9,12 +9,13 @@ use raft::ProposeError;
 
 use crate::kv::{Command, KvStore, Outcome};
 
-/// After this time the outcome of a proposal counts as unknown.
+/// After this timeout, the outcome of a proposal is unknown.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// With 404, Consul's client libraries would let every candidate believe that it holds the lock.
+/// Not a 404, with which Consul's client libraries would let every candidate believe that it holds the lock.
 pub(super) const NO_SESSIONS: ApiError = ApiError::NotImplemented(
-    "there are no sessions and no locks here, so nobody holds one: whoever asks for one must not take itself for the leader; cas is supported",
+    "sessions and locks are not supported: no lock was acquired, so the client must not act as the leader; use cas \
+     instead",
 );
 
 pub(super) struct Service {
@@ -26,7 +27,7 @@ impl Service {
     /// Replicates a command and returns the state machine's response.
     pub(super) async fn propose(&self, command: &Command) -> Result<Bytes, ProposeError> {
         let bytes = command.encode();
-        // In the log it would stop every server.
+        // An undecodable command in the log would stop every server.
         if let Err(error) = Command::decode(&bytes) {
             tracing::error!(%error, "a command that cannot be decoded is not replicated");
             return Ok(Outcome::Unknown.encode());

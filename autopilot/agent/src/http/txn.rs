@@ -1,6 +1,6 @@
-//! `/v1/txn`: several operations on keys at one place in the log, all or none.
+//! `/v1/txn`: atomic transactions on keys.
 //!
-//! Unlike in Consul, a transaction that only reads goes through the log as well.
+//! Unlike in Consul, read-only transactions also go through the log.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,24 +22,24 @@ use crate::kv::command::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::kv::transaction::{Failure, Found, OPERATIONS_MAX};
 use crate::kv::{Command, Operation, TransactionOutcome};
 
-/// The largest body: a largest value in base64, and room for others beside it.
+/// Maximum body size: the largest value in base64, plus space for other operations.
 pub(super) const BODY_BYTES_MAX: usize = 1 << 20;
 
-/// The operations as they come. Not read further than the limit.
+/// The requested operations. Parsing stops at the limit.
 #[derive(Debug)]
 struct Wanted(Vec<WantedOperation>);
 
-/// One of them. Only keys and values can be changed.
+/// One requested operation. Only KV operations are supported.
 #[derive(Debug, Deserialize)]
 struct WantedOperation {
     #[serde(rename = "KV", alias = "kv", alias = "Kv")]
     kv: Option<WantedKv>,
-    /// An object among them is another operation.
+    /// The remaining fields; an object here is another kind of operation.
     #[serde(flatten)]
     others: BTreeMap<String, Value>,
 }
 
-/// Names may be in lower case, null is nothing, and what is not known does not matter: so Go reads it, and Consul with it.
+/// Parsed as Go, and so Consul, does: names may be lowercase, null means absent, and unknown fields are ignored.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct WantedKv {
@@ -62,7 +62,7 @@ struct WantedKv {
     partition: Option<String>,
 }
 
-/// Consul's answer: either list is null.
+/// Consul's response format: one of the two lists is null.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Answer {
@@ -110,7 +110,7 @@ impl<'de> Deserialize<'de> for Wanted {
     }
 }
 
-/// The keys that a request is about.
+/// Returns the keys that a request accesses, for authorization.
 pub(super) fn touched(call: &Call) -> Result<Vec<Access>, ApiError> {
     let touched = parse(&call.body)?.into_iter().map(|operation| match operation {
         Operation::Set { key, .. }
@@ -124,7 +124,7 @@ pub(super) fn touched(call: &Call) -> Result<Vec<Access>, ApiError> {
     Ok(touched.collect())
 }
 
-/// Does everything that the body asks for, or nothing.
+/// Applies the operations in the body atomically.
 pub(super) async fn run(service: Arc<Service>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let operations = parse(&call.body)?;
     if operations.iter().any(|operation| matches!(operation, Operation::Set { .. })) {
@@ -134,17 +134,18 @@ pub(super) async fn run(service: Arc<Service>, call: Arc<Call>) -> Result<Reply,
     let reply = if answer.len() < PIECE_BYTES {
         reply(&call, &answer)
     } else {
-        // Tens of thousands of keys: too much for a thread that serves others.
+        // Encoding tens of thousands of keys would block an async worker thread.
         let work = move || reply(&call, &answer);
         tokio::task::spawn_blocking(work).await.expect("writing JSON does not panic")
     };
     Ok(with_freshness(service.node.raft(), reply?))
 }
 
-/// Says what became of a transaction.
+/// Converts a transaction's outcome to an HTTP response.
 fn reply(call: &Call, answer: &Bytes) -> Result<Reply, ApiError> {
-    let outcome = TransactionOutcome::decode(answer)
-        .map_err(|error| ApiError::OutcomeUnknown(format!("the answer is damaged: {error}")))?;
+    let outcome = TransactionOutcome::decode(answer).map_err(|error| {
+        ApiError::OutcomeUnknown(format!("the transaction's response is malformed: {error}"))
+    })?;
     let (status, body) = match outcome {
         TransactionOutcome::Done(found) => {
             let results =
@@ -158,13 +159,13 @@ fn reply(call: &Call, answer: &Bytes) -> Result<Reply, ApiError> {
             (StatusCode::CONFLICT, Answer { results: None, errors: Some(errors.collect()) })
         }
         TransactionOutcome::DoneWithoutAnswer => {
-            let text =
-                "the transaction was done, but too much was read at once to answer; read what you need again";
+            let text = "the transaction was applied, but its results were dropped because too much was read \
+                 at once; repeat only the reads";
             return Err(ApiError::Failed(text.to_owned()));
         }
         TransactionOutcome::Unknown => {
             return Err(ApiError::Failed(
-                "the transaction cannot be read back, so nothing was done".to_owned(),
+                "the transaction cannot be decoded, so nothing was changed".to_owned(),
             ));
         }
     };
@@ -188,7 +189,7 @@ fn parse(body: &[u8]) -> Result<Vec<Operation>, ApiError> {
 
 fn operation(wanted: WantedOperation) -> Result<Operation, ApiError> {
     let bad = |text: String| Err(ApiError::BadRequest(text));
-    let only_kv = |found: &str| bad(format!("only KV is supported, not {found}: there is no catalog here"));
+    let only_kv = |found: &str| bad(format!("only KV is supported, not {found}: there is no catalog"));
     if let Some((name, _)) = wanted.others.iter().find(|(_, value)| value.is_object()) {
         return only_kv(&format!("{name:?}"));
     }
@@ -198,12 +199,12 @@ fn operation(wanted: WantedOperation) -> Result<Operation, ApiError> {
     if let Some(space) =
         [namespace, partition].into_iter().flatten().find(|s| !["", "default"].contains(&s.as_str()))
     {
-        return bad(format!("there are no namespaces and partitions here, so no {space:?}"));
+        return bad(format!("namespaces and partitions are not supported: {space:?}"));
     }
     if session.is_some_and(|session| !session.is_empty())
         || matches!(verb.as_str(), "lock" | "unlock" | "check-session")
     {
-        return bad(format!("{verb} is not supported with sessions: there are none here; use cas"));
+        return bad(format!("{verb} is not supported: sessions are not implemented; use cas"));
     }
     if key.len() > KEY_BYTES_MAX {
         return bad(format!("the key has {} bytes, the limit is {KEY_BYTES_MAX}", key.len()));

@@ -1,7 +1,7 @@
-//! The state in a backup, gone through record by record: to be counted, or to be taken over by a running cluster.
+//! Reads the state in a backup record by record, to inspect it or to restore it into a running cluster.
 //!
-//! A cluster takes over the keys and the autopilot configuration. What it knows of its servers stays its own: orders, tombstones,
-//! who was removed. Those of the backup are about other machines, or other times.
+//! A restore replaces the keys and the autopilot configuration. The cluster keeps its own operator overrides,
+//! tombstones and removal records, because those in the backup describe other machines or an earlier time.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -12,7 +12,7 @@ use autopilot_node::control::{ControlState, StagedBackup, StateError};
 use super::snapshot::{Records, invalid, misplaced, read_records, restore_record};
 use super::state::State;
 
-/// What one record says: a state with nothing else in it.
+/// Decodes one record into an otherwise empty state.
 fn only(record: &[u8]) -> io::Result<State> {
     let mut state = State::default();
     restore_record(&mut state, record).map_err(invalid)?;
@@ -44,7 +44,7 @@ pub(super) fn stage(state: &mut dyn Read, out: &mut dyn Write) -> Result<StagedB
     }))
 }
 
-/// How many there are of something, and their bytes.
+/// A record count and the total size in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Share {
     pub(crate) count: u64,
@@ -58,16 +58,16 @@ impl Share {
     }
 }
 
-/// What a backup consists of.
+/// Statistics on the contents of a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Contents {
-    /// By what it is, under Consul's names where it has them.
+    /// By record type, using Consul's names where they exist.
     pub(crate) kinds: BTreeMap<&'static str, Share>,
-    /// By the beginning of the key.
+    /// By key prefix.
     pub(crate) keys: BTreeMap<String, Share>,
 }
 
-/// Counts what is in the state of a backup; the keys under the name that `group` gives them, if it does.
+/// Counts the records in a backup's state. Keys are also counted under the name that `group` returns, if any.
 pub(crate) fn count(
     state: &mut dyn Read,
     group: impl Fn(&str) -> Option<String>,

@@ -1,11 +1,11 @@
-//! The commands of the replicated state and their bytes.
+//! The commands of the replicated state, and their encoding.
 //!
-//! A command is one byte of format version, one byte that names it, then its fields: integers little-endian, text and
-//! values behind a 32-bit length. A reader refuses what it does not know, every limit is checked before anything is
-//! copied, and trailing bytes are an error, so that all servers agree on what a command is.
+//! A command is a format version byte, a tag byte, and then its fields: little-endian integers, and strings and values
+//! with a 32-bit length prefix. The decoder rejects unknown input and trailing bytes, and checks every limit before it
+//! copies anything, so that all servers decode a command the same way.
 //!
-//! A server that meets a command it cannot read stops taking part. So a new form of a command, or of the ledger in one, must be
-//! read one release before any server writes it: a rolling upgrade then goes on.
+//! A server that cannot decode a command stops participating. For rolling upgrades to work, servers must be able to
+//! read a new command or ledger format one release before any server writes it.
 
 pub use autopilot_node::control::codec::{DecodeError, Outcome};
 use autopilot_node::control::codec::{Reader, put_bytes, put_cas};
@@ -20,25 +20,25 @@ use super::transaction::{self, Operation};
 
 const FORMAT: u8 = 1;
 
-/// A change of the replicated state.
+/// A change to the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// Store a value.
     Put {
-        /// Where.
+        /// The key.
         key: String,
-        /// What.
+        /// The value.
         value: Bytes,
-        /// An opaque number of the client.
+        /// An opaque number set by the client.
         flags: u64,
-        /// Only when the key was last changed at this index; 0: only when there is no such key.
+        /// Check-and-set: the required modify index, or 0 if the key must not exist.
         cas: Option<u64>,
     },
     /// Remove one key.
     Delete {
-        /// Which.
+        /// The key.
         key: String,
-        /// Only when the key was last changed at this index.
+        /// Check-and-set: the required modify index.
         cas: Option<u64>,
     },
     /// Remove all keys that start with a prefix.
@@ -48,28 +48,29 @@ pub enum Command {
     },
     /// Replace the autopilot configuration.
     SetAutopilot {
-        /// The new one.
+        /// The new configuration.
         settings: Box<AutopilotSettings>,
-        /// Only when it was last changed at this index; 0: only when there is none yet.
+        /// Check-and-set: the required modify index, or 0 if there must be no configuration yet.
         cas: Option<u64>,
     },
-    /// Remember that a person removed a server while it lived: leaders do not take this life of it back in.
+    /// Record that an operator removed a live server, so that leaders do not readmit this generation of it.
+    #[doc(alias = "exclude server")]
     KeepOut {
-        /// Which server.
+        /// The server id.
         id: String,
-        /// The number of the life that was removed; 0 forgets the removal.
+        /// The removed generation; 0 clears the record.
         life: u64,
     },
-    /// Keep what the leader's autopilot knows, orders included, for the next leader.
+    /// Store the autopilot ledger, including operator overrides, for the next leader.
     KeepLedger {
         /// The ledger as JSON.
         ledger: Bytes,
-        /// When it was made, in milliseconds since 1970 by the clock of the leader.
+        /// The creation time in Unix milliseconds, by the leader's clock.
         unix_ms: u64,
-        /// Which one it is. One that was made before the one that is kept is refused.
+        /// The ledger's version. A ledger older than the stored one is rejected.
         made: Made,
     },
-    /// Do several things, or none of them. Answered with a [`TransactionOutcome`](super::TransactionOutcome).
+    /// Apply several operations atomically. The response is a [`TransactionOutcome`](super::TransactionOutcome).
     Transaction(Vec<Operation>),
 }
 
@@ -80,10 +81,10 @@ const DELETE_PREFIX: u8 = 3;
 const TRANSACTION: u8 = 8;
 
 impl Command {
-    /// The command's bytes.
+    /// Encodes the command.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        // The log and the state keep it as it is, so it has no more room than it needs.
+        // The log and the state retain this buffer, so avoid excess capacity.
         let mut out = BytesMut::with_capacity(self.size());
         out.put_u8(FORMAT);
         match self {
@@ -132,7 +133,7 @@ impl Command {
 
     /// Returns an upper bound of the encoded size of a key-value command.
     fn size(&self) -> usize {
-        /// Lengths, numbers and what else stands beside texts and values.
+        /// The overhead of tags, lengths and integers.
         const BESIDE: usize = 32;
         match self {
             Self::Put { key, value, .. } => key.len() + value.len() + BESIDE,
@@ -144,16 +145,15 @@ impl Command {
         }
     }
 
-    /// Reads a command. Values share the bytes they are read from. Settings are read without the policy that may stand beside
-    /// them.
+    /// Decodes a command. Values share the input buffer. A policy stored with the settings is ignored.
     ///
     /// # Errors
-    /// Whatever makes the bytes something else than one whole command.
+    /// The bytes are not exactly one valid command.
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
         Self::decode_with_policy(bytes).map(|(command, _)| command)
     }
 
-    /// The same with the policy.
+    /// Like [`Self::decode`], but also returns the policy.
     pub(super) fn decode_with_policy(bytes: &Bytes) -> Result<(Self, Policy), DecodeError> {
         let mut reader = Reader::new(bytes.clone());
         reader.expect("format", FORMAT)?;

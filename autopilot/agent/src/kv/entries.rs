@@ -1,10 +1,10 @@
-//! The keys with their entries, in order: a tree of which a copy costs nothing.
+//! An ordered map of keys to entries: a persistent tree with O(1) clones.
 //!
-//! Copies share what is the same in them, so whoever reads many keys takes one and needs no lock while it works through it. A
-//! change replaces the nodes on the way to its key, or changes them in place where no copy has them.
+//! Clones share unchanged nodes, so a reader of many keys takes a clone and needs no lock. An update copies the nodes
+//! on the path to its key, or modifies them in place if they are not shared.
 //!
-//! Each node knows how many keys are below it, by which the tree is kept in balance, and the newest change among them: the
-//! index of a prefix is found as fast as a key, however many keys begin with it.
+//! Each node stores the size of its subtree, for balancing, and the subtree's highest modify index. Finding the index
+//! of a prefix is therefore as fast as a key lookup, however many keys match.
 
 pub(super) mod in_order;
 
@@ -14,12 +14,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-/// One key's value.
+/// A key's value and metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     /// The value.
     pub value: Bytes,
-    /// An opaque number of the client.
+    /// An opaque number set by the client.
     pub flags: u64,
     /// The log index at which the key was created.
     pub create_index: u64,
@@ -28,17 +28,17 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// What stands for a key that is not there.
+    /// The placeholder for a missing key.
     pub(super) const NONE: Self = Self { value: Bytes::new(), flags: 0, create_index: 0, modify_index: 0 };
 }
 
-/// One side may have this many times the keys of the other. With [`ROTATE_ONCE`] one of the two pairs for which one rotation, or
-/// a double one, is known to mend whatever a change, or a join of balanced trees, has done (Hirai and Yamamoto, 2011).
+/// The maximum weight ratio of sibling subtrees. With [`ROTATE_ONCE`], one of the two parameter pairs for which a
+/// single or double rotation is known to restore balance after an update or a join (Hirai and Yamamoto, 2011).
 const DELTA: usize = 3;
 /// See [`DELTA`].
 const ROTATE_ONCE: usize = 2;
 
-/// All keys. Cloning takes no time.
+/// All keys. Cloning is O(1).
 #[derive(Clone, Default)]
 pub(super) struct Entries {
     root: Link,
@@ -65,13 +65,13 @@ fn newest(link: &Link) -> u64 {
 }
 
 impl Node {
-    /// Brings up to date what it knows of the nodes below it.
+    /// Recomputes the subtree's size and highest modify index.
     fn sum_up(&mut self) {
         self.count = count(&self.left) + count(&self.right) + 1;
         self.newest = self.entry.modify_index.max(newest(&self.left)).max(newest(&self.right));
     }
 
-    /// The same key and entry above other nodes.
+    /// Copies this node with other children.
     fn above(&self, left: Link, right: Link) -> Arc<Self> {
         let mut node =
             Self { key: Arc::clone(&self.key), entry: self.entry.clone(), left, right, count: 0, newest: 0 };
@@ -102,20 +102,20 @@ impl Entries {
     }
 
     pub(super) fn remove(&mut self, key: &str) {
-        // Else the way to where it would be is copied for nothing.
+        // Avoid copying the path to a missing key.
         if self.get(key).is_some() {
             remove(&mut self.root, key);
         }
     }
 
-    /// Removes all keys with a prefix, however many they are, and tells how many they were.
+    /// Removes all keys with a prefix, and returns how many there were.
     pub(super) fn remove_prefix(&mut self, prefix: &str) -> usize {
         let before = self.len();
         self.root = merge(ahead_of(&self.root, prefix), behind(&self.root, prefix));
         before - self.len()
     }
 
-    /// The index of the newest change among the keys with a prefix; 0 without any.
+    /// Returns the highest modify index under a prefix, or 0 if no key matches.
     pub(super) fn newest(&self, prefix: &str) -> u64 {
         let mut at = &self.root;
         while let Some(node) = at {
@@ -131,7 +131,7 @@ impl Entries {
         0
     }
 
-    /// Everything from the first key on that is not passed over. `pass` says so of all keys up to some point, and of none after it.
+    /// Iterates from the first key for which `pass` is false. `pass` must be true up to some key and false after it.
     pub(super) fn after(&self, pass: impl Fn(&str) -> bool) -> Iter<'_> {
         let mut waiting = Vec::new();
         let mut at = &self.root;
@@ -156,7 +156,7 @@ impl Entries {
     }
 }
 
-/// Where a key is, seen from those with a prefix.
+/// The position of a key relative to a prefix range.
 enum Side {
     Ahead,
     Within,
@@ -175,7 +175,7 @@ impl Side {
     }
 }
 
-/// The newest change of what is not ahead of a prefix, where nothing is behind it.
+/// Returns the highest modify index under a prefix, in a subtree with no keys after the prefix range.
 fn newest_from(mut at: &Link, prefix: &str) -> u64 {
     let mut found = 0;
     while let Some(node) = at {
@@ -189,7 +189,7 @@ fn newest_from(mut at: &Link, prefix: &str) -> u64 {
     found
 }
 
-/// The newest change of what is not behind a prefix, where nothing is ahead of it.
+/// Returns the highest modify index under a prefix, in a subtree with no keys before the prefix range.
 fn newest_to(mut at: &Link, prefix: &str) -> u64 {
     let mut found = 0;
     while let Some(node) = at {
@@ -218,7 +218,7 @@ fn insert(at: &mut Link, key: &str, entry: Entry) {
     balance(link);
 }
 
-/// Removes a key that is there.
+/// Removes a key, which must exist.
 fn remove(at: &mut Link, key: &str) {
     let Some(link) = at else { return };
     let node = Arc::make_mut(link);
@@ -233,7 +233,7 @@ fn remove(at: &mut Link, key: &str) {
     balance(link);
 }
 
-/// Sums a node up, and rotates it where one side has too much.
+/// Recomputes a node's summary, and rotates it if it is unbalanced.
 fn balance(link: &mut Arc<Node>) {
     let node = Arc::make_mut(link);
     let (left, right) = (count(&node.left), count(&node.right));
@@ -280,7 +280,7 @@ fn rotate_right(link: &mut Arc<Node>) {
     *link = child;
 }
 
-/// A balanced tree of everything in two others with a node between them.
+/// Joins two trees and a middle node into a balanced tree.
 fn join(left: Link, middle: &Node, right: Link) -> Arc<Node> {
     match (&left, &right) {
         (Some(node), _) if node.count > DELTA * count(&right).max(1) => {
@@ -301,7 +301,7 @@ fn join(left: Link, middle: &Node, right: Link) -> Arc<Node> {
     }
 }
 
-/// The same without a node between them.
+/// Joins two trees without a middle node.
 fn merge(left: Link, mut right: Link) -> Link {
     if left.is_none() {
         return right;
@@ -322,7 +322,7 @@ fn take_first(at: &mut Link) -> Option<Arc<Node>> {
     std::mem::replace(at, rest)
 }
 
-/// What comes before the keys with a prefix.
+/// Returns the keys before the prefix range.
 fn ahead_of(at: &Link, prefix: &str) -> Link {
     let node = at.as_ref()?;
     match Side::of(&node.key, prefix) {
@@ -331,7 +331,7 @@ fn ahead_of(at: &Link, prefix: &str) -> Link {
     }
 }
 
-/// What comes after the keys with a prefix.
+/// Returns the keys after the prefix range.
 fn behind(at: &Link, prefix: &str) -> Link {
     let node = at.as_ref()?;
     match Side::of(&node.key, prefix) {
@@ -342,7 +342,7 @@ fn behind(at: &Link, prefix: &str) -> Link {
 
 /// Entries in the order of their keys.
 pub(super) struct Iter<'a> {
-    /// Nodes whose turn is still to come, the next one last. What is to the right of each follows it.
+    /// The stack of nodes to visit. Each is followed by its right subtree.
     waiting: Vec<&'a Node>,
 }
 
@@ -387,7 +387,7 @@ mod tests {
         Entry { value: Bytes::new(), flags: 0, create_index: index, modify_index: index }
     }
 
-    /// Every node is in balance and knows what is below it. Gives the height.
+    /// Checks the balance and summary of every node, and returns the height.
     pub(super) fn check(link: &Link) -> usize {
         let Some(node) = link else { return 0 };
         let height = check(&node.left).max(check(&node.right)) + 1;
@@ -420,7 +420,7 @@ mod tests {
             let mut copy = (tree.clone(), model.clone());
             for index in 1..300 {
                 let number: u32 = random.random_range(0..1000);
-                // Of one to four digits, so that some are prefixes of others.
+                // One to four digits, so that some keys are prefixes of others.
                 let key = format!("{number:o}");
                 match random.random_range(0..20) {
                     0 => {

@@ -1,7 +1,7 @@
-//! The replicated state: keys and values, the autopilot configuration, and what its last leader knew.
+//! The replicated state: keys and values, the autopilot configuration and the autopilot ledger.
 //!
-//! [`command`] is what goes through the log, `state` applies it to the `entries`, and [`transaction`] groups operations.
-//! [`store`] is what Raft drives and readers see, `snapshot` is its encoding, and `archived` reads that from a backup.
+//! [`command`] defines the log entries, `state` applies them to `entries`, and [`transaction`] groups operations.
+//! [`store`] holds the state machine and its read handle, `snapshot` encodes the state, and `archived` reads backups.
 
 pub(crate) mod archived;
 pub mod command;

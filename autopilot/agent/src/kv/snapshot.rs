@@ -1,5 +1,5 @@
-//! The bytes of a snapshot: a magic word, then records (length, bytes), the last of which holds the number of entries and their
-//! checksum. What earlier versions wrote is still read.
+//! The snapshot format: a magic number, then length-prefixed records. The last record holds the entry count and a
+//! checksum. Snapshots from earlier versions remain readable.
 
 use std::io::{self, Read, Write};
 
@@ -14,19 +14,19 @@ use super::state::State;
 
 /// The first bytes of a snapshot.
 const SNAPSHOT_MAGIC: &[u8; 8] = b"APKVSNP1";
-/// The largest record of a snapshot: one key with its value and numbers.
+/// Maximum record size: one key with its value and metadata.
 const RECORD_BYTES_MAX: usize = KEY_BYTES_MAX + VALUE_BYTES_MAX + 256;
 const RECORD_ENTRY: u8 = 1;
 // All other tags are those of `ControlState::records`.
 const RECORD_END: u8 = 3;
 
-/// What is handed on at a time when a snapshot is written, in bytes.
+/// The write buffer size, in bytes.
 const BLOCK: usize = 64 << 10;
 
-/// Records on their way out, and their checksum.
+/// Writes records and computes their checksum.
 pub(super) struct Records<W> {
     out: W,
-    /// Whole records that are still to be handed on, each behind its length.
+    /// Buffered records, each with its length prefix.
     block: BytesMut,
     checksum: crc32fast::Hasher,
 }
@@ -56,7 +56,7 @@ impl<W: Write> Records<W> {
         Ok(())
     }
 
-    /// One as it was read.
+    /// Writes an already encoded record.
     pub(super) fn copy(&mut self, record: &[u8]) -> io::Result<()> {
         self.record(|out| out.put_slice(record))
     }
@@ -121,13 +121,13 @@ pub(super) fn read(input: &mut dyn Read) -> io::Result<State> {
     Ok(state)
 }
 
-/// What the last record says.
+/// The contents of the last record.
 pub(super) struct End {
     pub(super) keys: u64,
     pub(super) kv_index: u64,
 }
 
-/// Gives each record but the last one to `take`, in order. Only with the last one it shows that all of them are whole.
+/// Passes each record except the last to `take`, in order. Their integrity is verified only at the last record.
 pub(super) fn read_records<E: From<io::Error>>(
     input: &mut dyn Read,
     mut take: impl FnMut(&[u8]) -> Result<(), E>,
@@ -135,7 +135,7 @@ pub(super) fn read_records<E: From<io::Error>>(
     let mut magic = [0; 8];
     input.read_exact(&mut magic)?;
     if magic != *SNAPSHOT_MAGIC {
-        let text = "this is no snapshot of the key-value state";
+        let text = "not a snapshot of the key-value state";
         return Err(io::Error::new(io::ErrorKind::InvalidData, text).into());
     }
     let mut checksum = crc32fast::Hasher::new();
@@ -181,7 +181,7 @@ fn read_record(input: &mut dyn Read, record: &mut Vec<u8>) -> io::Result<()> {
     input.read_exact(record)
 }
 
-/// A key with what it holds, behind the first byte of its record. The value is a copy: it may stay for as long as its key.
+/// Decodes a key and its entry from the bytes after the tag. Copies the value, which may outlive the buffer.
 fn read_entry(mut fields: &[u8]) -> Result<(&str, Entry), DecodeError> {
     let key = str::from_utf8(take_field(&mut fields, "key", KEY_BYTES_MAX)?);
     let key = key.map_err(|_| DecodeError::NotUtf8 { what: "key" })?;
@@ -199,13 +199,13 @@ fn take_field<'a>(fields: &mut &'a [u8], what: &'static str, limit: usize) -> Re
     fields.split_off(..length).ok_or(DecodeError::Short)
 }
 
-/// Why a key is refused that does not stand behind the one before it.
+/// Returns the error for a key that is out of order.
 pub(super) fn misplaced(key: &str) -> DecodeError {
-    let problem = format!("{key:?} is not behind the key before it");
+    let problem = format!("key {key:?} is out of order");
     DecodeError::Malformed { what: "the list of keys", problem }
 }
 
-/// Takes one record in.
+/// Applies one record to the state.
 pub(super) fn restore_record(state: &mut State, record: &[u8]) -> Result<(), DecodeError> {
     if let Some((&RECORD_ENTRY, fields)) = record.split_first() {
         let (key, entry) = read_entry(fields)?;
@@ -269,7 +269,7 @@ mod tests {
         for (index, wanted, kept) in [
             (1, Policy::default(), None),
             (2, policy.clone(), Some(policy)),
-            // It still stands in the log.
+            // The earlier policy is still in the log.
             (3, Policy::default(), Some(Policy::default())),
         ] {
             let command = set_autopilot(AutopilotSettings::default(), &wanted, None);
@@ -321,7 +321,7 @@ mod tests {
         autopilot_node::testing::fuzz::run(&[snapshot_bytes(&filled()), snapshot_bytes(&empty)], |bytes| {
             let mut bytes = bytes.to_vec();
             let _ = read(&mut bytes.as_slice());
-            // The same with a checksum that fits, else little of it is looked at.
+            // Repeat with a valid checksum; otherwise little of the decoder is exercised.
             mend_checksum(&mut bytes);
             if let Ok(state) = read(&mut bytes.as_slice()) {
                 let mut again = Vec::new();
@@ -331,7 +331,7 @@ mod tests {
         });
     }
 
-    /// Puts the right checksum at the end, where the records can be told apart.
+    /// Repairs the final checksum, if the record boundaries can be parsed.
     fn mend_checksum(bytes: &mut [u8]) {
         let mut checksum = crc32fast::Hasher::new();
         let mut at = SNAPSHOT_MAGIC.len();

@@ -8,26 +8,26 @@ use super::command::{Command, Outcome};
 use super::entries::{Entries, Entry};
 use super::transaction::{Failure, Found, Operation, RESULT_BYTES_MAX, RESULT_OVERHEAD, TransactionOutcome};
 
-/// Cloning it takes no time, however much it holds.
+/// Cloning is O(1) in the number of keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct State {
     pub(super) entries: Entries,
     pub(super) control: ControlState,
     /// The index of the last change of any key, deletions included.
     pub(super) kv_index: u64,
-    /// The index of the last deletion of any key, or a later one: a snapshot does not tell it.
+    /// An upper bound on the index of the last deletion; snapshots do not store the exact index.
     pub(super) deletion_index: u64,
 }
 
-/// A value that may stay for as long as its key, read from a command or record of `size` bytes: it must not keep the others
-/// alive that came with it.
+/// Prepares a value from a command or record of `size` bytes for long-term storage, so that it does not keep a much
+/// larger buffer alive.
 pub(super) fn kept(value: Bytes, size: usize) -> Bytes {
     if value.len() < size / 2 { Bytes::copy_from_slice(&value) } else { value }
 }
 
 impl State {
-    /// Makes a change, told in so many bytes, and gives the answer to it. A long one that exceeds the room is shortened; what was
-    /// done stays done, for the state must not depend on what is applied together.
+    /// Applies a command, given its encoded size, and returns the response. A large response that exceeds the budget is
+    /// shortened, but the change stands: the state must not depend on how commands are batched.
     pub(super) fn apply(
         &mut self,
         index: u64,
@@ -69,7 +69,7 @@ impl State {
         if cas.is_some_and(|wanted| wanted != known.map_or(0, |entry| entry.modify_index)) {
             return Outcome::Refused;
         }
-        // Nothing is different, so nobody is woken.
+        // The entry is unchanged, so do not wake blocking queries.
         if known.is_some_and(|entry| entry.value == value && entry.flags == flags) {
             return Outcome::Applied;
         }
@@ -98,30 +98,30 @@ impl State {
         Outcome::Applied
     }
 
-    /// The index to wait from for news below a prefix: that of the newest change there, or of a later deletion, which may have been
-    /// there too.
+    /// Returns the blocking-query index of a prefix: its highest modify index, or the index of a later deletion, which
+    /// may have been under the prefix.
     pub(super) fn index_below(&self, prefix: &str) -> u64 {
         self.entries.newest(prefix).max(self.deletion_index).max(1)
     }
 }
 
-/// A transaction under way.
+/// A transaction in progress.
 struct Transaction<'a> {
     state: &'a mut State,
     index: u64,
     /// The size of its command, in bytes.
     size: usize,
     found: Vec<Found>,
-    /// What the results may still hold, in bytes.
+    /// The remaining result budget, in bytes.
     room: usize,
 }
 
-/// Runs a transaction at an index. All servers come to the same end.
+/// Runs a transaction at an index. The result is the same on all servers.
 fn transaction(state: &mut State, index: u64, operations: Vec<Operation>, size: usize) -> TransactionOutcome {
     let before = state.clone();
     let mut running = Transaction { state, index, size, found: Vec::new(), room: RESULT_BYTES_MAX };
     let mut failures = Vec::new();
-    // As in Consul, those behind a failed one are tried too, so that one answer names all that is wrong.
+    // As in Consul, continue after a failure, so that one response lists all errors.
     for (operation, wanted) in operations.into_iter().enumerate() {
         if let Err(why) = running.step(wanted) {
             failures.push(Failure { operation, why });

@@ -1,9 +1,8 @@
-//! The state machine and the shared view that reads are served from.
+//! The state machine and the shared view that serves reads.
 //!
-//! [`KvMachine`] is given to Raft and is the only writer; [`KvStore`] is the cloneable reader. The machine changes a state of its
-//! own and then shows it, which takes no time: a state is cheap to clone. So a lock is held for a look-up at most, whatever is
-//! written or read, and never across an await. Readers that wait for a change follow a watch of the index of the last change of
-//! any key.
+//! Raft drives [`KvMachine`], the only writer; [`KvStore`] is the cloneable reader. The machine updates a private state
+//! and then publishes a cheap clone of it. The lock is therefore held for at most one lookup, and never across an
+//! await. Blocking queries watch the index of the last change to any key.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -23,14 +22,13 @@ use super::snapshot;
 use super::state::State;
 use super::view::View;
 
-/// What the answers to commands that are applied together may hold, in bytes. All of them are made before the first is
-/// given away.
+/// Maximum total bytes of the responses to one batch of commands. All are built before the first is delivered.
 pub(super) const ANSWERS_BYTES_MAX: usize = 64 << 20;
 
-/// What was read, and an index to wait for a later change from.
+/// A read result with its index for blocking queries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reading<T> {
-    /// What was read.
+    /// The result.
     pub value: T,
     /// No change after this index is missing from the value. Never 0.
     pub index: u64,
@@ -45,7 +43,7 @@ pub struct KvStore {
 }
 
 impl KvStore {
-    /// One key. The index is the one of its last change, or, when it is absent, of the last deletion of any key.
+    /// Returns one key. The index is its modify index or, if it is absent, the index of the last deletion of any key.
     #[must_use]
     pub fn get(&self, key: &str) -> Reading<Option<Entry>> {
         let state = self.shown.read();
@@ -54,13 +52,13 @@ impl KvStore {
         Reading { value, index: index.max(1) }
     }
 
-    /// The index to wait from for a change of any key with a prefix.
+    /// Returns the blocking-query index of a prefix.
     #[must_use]
     pub fn index_below(&self, prefix: &str) -> u64 {
         self.shown.read().index_below(prefix)
     }
 
-    /// What is there now below a prefix, to be worked through at leisure.
+    /// Returns a point-in-time view of a prefix, which can be iterated without a lock.
     pub(crate) fn view(&self, prefix: &str) -> Reading<View> {
         let state = self.shown.read();
         Reading { value: View::new(state.entries.clone(), prefix), index: state.index_below(prefix) }
@@ -78,8 +76,8 @@ impl KvStore {
         Reading { value, index }
     }
 
-    /// The names with a prefix, in order; with a separator each is cut behind the first one after the prefix, and equal
-    /// names appear once.
+    /// Returns the key names with a prefix, in order. With a separator, each name is truncated after the first
+    /// separator that follows the prefix, and duplicates are removed.
     #[must_use]
     pub fn keys(&self, prefix: &str, separator: Option<&str>) -> Reading<Vec<String>> {
         let Reading { value: mut view, index } = self.view(prefix);
@@ -97,30 +95,30 @@ impl KvStore {
         self.shown.read().control.autopilot.as_deref().cloned()
     }
 
-    /// What the autopilot of the last leader knew.
+    /// Returns the autopilot ledger that the last leader stored.
     #[must_use]
     pub fn ledger(&self) -> Option<KeptLedger> {
         self.shown.read().control.ledger.clone()
     }
 
-    /// Which life of this server a person removed from the cluster last, if anybody did.
+    /// Returns the generation of a server that an operator last removed, if any.
     #[must_use]
     pub fn removed_life(&self, id: &str) -> Option<u64> {
         self.shown.read().control.kept_out.get(id).copied()
     }
 
-    /// Whether a person removed this life of this server from the cluster, or a later one.
+    /// Returns whether an operator removed this generation of a server, or a later one.
     #[must_use]
     pub fn is_kept_out(&self, id: &str, life: u64) -> bool {
         self.shown.read().control.kept_out.get(id).is_some_and(|removed| life <= *removed)
     }
 
-    /// How often the state was replaced as a whole. From one time to the next its indexes may fall.
+    /// Returns the number of snapshot restores. Indexes may decrease across a restore.
     pub(crate) fn restores(&self) -> u64 {
         self.restores.load(Ordering::Acquire)
     }
 
-    /// Follows the index of the last change of any key.
+    /// Watches the index of the last change to any key.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<u64> {
         self.changed.clone()
@@ -161,10 +159,10 @@ impl KvMachine {
         (Self { state: State::default(), shown, restores, changed: sender }, store)
     }
 
-    /// Lets readers see the state as it is now.
+    /// Publishes the current state to readers.
     fn show(&self) {
         let before = std::mem::replace(&mut *self.shown.write(), self.state.clone());
-        // Outside the lock: it may be the last one to hold much that was deleted.
+        // Drop outside the lock: this may be the last reference to a lot of deleted data.
         drop(before);
         let index = self.state.kv_index;
         self.changed.send_if_modified(|known| {
@@ -177,17 +175,17 @@ impl KvMachine {
 
 impl StateMachine for KvMachine {
     /// # Panics
-    /// At a command that this version does not know.
+    /// If this version cannot decode a command.
     fn apply(&mut self, commands: &[raft::core::Entry]) -> Vec<Bytes> {
         let mut room = ANSWERS_BYTES_MAX;
         let answers = commands
             .iter()
             .map(|entry| match Command::decode_with_policy(&entry.data) {
                 Ok(command) => self.state.apply(entry.id.index.0, command, entry.data.len(), &mut room),
-                // To go on without it would make this state another one than that of the others, for ever: a snapshot
-                // hides what is missing. The server takes no part until a version that knows it is started.
+                // Skipping the command would make this state diverge permanently, and a snapshot would hide the gap.
+                // The server stops participating until it is upgraded.
                 Err(error) => panic!(
-                    "the command at index {} in the log is unknown to this version ({error}); start a newer one",
+                    "the command at index {} in the log is unknown to this version ({error}); upgrade this server",
                     entry.id.index
                 ),
             })
@@ -205,7 +203,7 @@ impl StateMachine for KvMachine {
         self.state = snapshot::read(state)?;
         self.show();
         self.restores.fetch_add(1, Ordering::Release);
-        // Whoever waits for a later index than there is now would miss it.
+        // Wake blocking queries that wait for a higher index, which would otherwise miss the restore.
         self.changed.send_modify(|_| {});
         Ok(())
     }
@@ -364,7 +362,7 @@ mod tests {
         assert_eq!(keep(&mut machine, "of an earlier leader", (3, 9)), Outcome::Refused);
         assert_eq!(store.ledger().expect("kept").ledger, "with the order");
         assert_eq!(keep(&mut machine, "of the next leader", (5, 0)), Outcome::Applied);
-        // A leader of an earlier version says nothing about when it was made.
+        // A leader of an earlier release sends no ledger version.
         assert_eq!(keep(&mut machine, "plain", (0, 0)), Outcome::Applied);
     }
 }

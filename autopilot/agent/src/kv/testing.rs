@@ -1,4 +1,4 @@
-//! What the tests of the state have in common.
+//! Shared helpers for the state machine tests.
 
 use autopilot_node::control::ControlCommand;
 use autopilot_operator::settings::{AutopilotSettings, Policy};
@@ -14,25 +14,25 @@ pub(super) fn run(machine: &mut KvMachine, index: u64, command: &Command) -> Out
     run_bytes(machine, index, command.encode())
 }
 
-/// Applies the bytes of one.
+/// Applies one encoded command.
 pub(super) fn run_bytes(machine: &mut KvMachine, index: u64, command: Bytes) -> Outcome {
     let entry = raft::core::Entry::new(EntryId::new(1, index), EntryKind::Command, command);
     Outcome::decode(&machine.apply(&[entry])[0])
 }
 
-/// A value for a key.
+/// Builds a put command.
 pub(super) fn put(key: &str, value: &'static str, cas: Option<u64>) -> Command {
     Command::Put { key: key.into(), value: value.into(), flags: 0, cas }
 }
 
-/// The bytes of a snapshot of what a machine holds.
+/// Returns an encoded snapshot of the machine.
 pub(super) fn snapshot_bytes(machine: &KvMachine) -> Vec<u8> {
     let mut bytes = Vec::new();
     machine.snapshot()(&mut bytes).expect("memory does not fail");
     bytes
 }
 
-/// The bytes of a command that sets the configuration with a policy.
+/// Encodes a command that sets the configuration with a policy.
 pub(super) fn set_autopilot(settings: AutopilotSettings, policy: &Policy, cas: Option<u64>) -> Bytes {
     ControlCommand::Configure { settings: settings.into(), policy: policy.clone().into(), cas }.encode()
 }

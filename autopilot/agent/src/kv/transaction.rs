@@ -1,7 +1,7 @@
-//! Several operations on keys at one place in the log: all of them are done, or none.
+//! Atomic transactions on keys.
 //!
-//! A transaction is one command. Its reads are made where it stands in the log, so that one that only reads is a read
-//! through the log: it rests on neither a lease nor a round of heartbeats. Each operation sees what those before it did.
+//! A transaction is one command, and its reads run at its position in the log. A read-only transaction therefore
+//! depends on neither a lease nor a heartbeat round. Each operation sees the effects of the previous ones.
 
 use autopilot_node::control::codec::{DecodeError, Outcome, Reader, put_bytes, put_cas};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -9,13 +9,13 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::entries::Entry;
 use super::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
-/// The most operations in one transaction (as in Consul).
+/// Maximum operations in one transaction (as in Consul).
 pub const OPERATIONS_MAX: usize = 128;
-/// What one transaction may read, in bytes; every server makes its answer, also where nobody waits for it.
+/// Maximum bytes that one transaction may read. Every server builds the response, even if no client waits for it.
 pub const RESULT_BYTES_MAX: usize = 2 << 20;
-/// What each result counts beyond its key and value, in bytes.
+/// Bytes charged per result in addition to its key and value.
 pub(super) const RESULT_OVERHEAD: usize = 64;
-/// The longest text of a failure, in bytes: a key, each byte of which may be shown as six, such as `\u{7f}`, and a sentence.
+/// Maximum bytes in a failure message: a sentence and a key, whose bytes may each escape to six, such as `\u{7f}`.
 const TEXT_BYTES_MAX: usize = 6 * KEY_BYTES_MAX + 256;
 
 /// One operation of a transaction.
@@ -23,18 +23,18 @@ const TEXT_BYTES_MAX: usize = 6 * KEY_BYTES_MAX + 256;
 pub enum Operation {
     /// Store a value.
     Set {
-        /// Where.
+        /// The key.
         key: String,
-        /// What.
+        /// The value.
         value: Bytes,
-        /// An opaque number of the client.
+        /// An opaque number set by the client.
         flags: u64,
-        /// Fails unless the key was last changed at this index; 0: unless there is no such key.
+        /// Check-and-set: the required modify index, or 0 if the key must not exist.
         cas: Option<u64>,
     },
     /// Remove one key.
     Delete {
-        /// Which.
+        /// The key.
         key: String,
         /// Fails if the key was last changed at another index.
         cas: Option<u64>,
@@ -46,9 +46,9 @@ pub enum Operation {
     },
     /// Read one key.
     Get {
-        /// Which.
+        /// The key.
         key: String,
-        /// Whether it fails when there is no such key.
+        /// Whether the operation fails if the key does not exist.
         required: bool,
     },
     /// Read all keys that start with a prefix.
@@ -58,20 +58,20 @@ pub enum Operation {
     },
     /// Fails unless the key was last changed at an index.
     CheckIndex {
-        /// Which.
+        /// The key.
         key: String,
-        /// The index.
+        /// The required modify index.
         index: u64,
     },
-    /// Fails if there is such a key.
+    /// Fails if the key exists.
     CheckNotExists {
-        /// Which.
+        /// The key.
         key: String,
     },
 }
 
 impl Operation {
-    /// The bytes of its texts and values.
+    /// Returns the total size of its keys and values.
     pub(super) const fn payload(&self) -> usize {
         match self {
             Self::Set { key, value, .. } => key.len() + value.len(),
@@ -85,35 +85,36 @@ impl Operation {
     }
 }
 
-/// What an operation found or left behind.
+/// The result of an operation: the entry that it read or wrote.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
     /// The key.
     pub key: String,
-    /// Its entry, without the value where it was not read; all zero where a read found nothing.
+    /// The entry. The value is omitted unless it was read; all fields are zero if a read found nothing.
     pub entry: Entry,
 }
 
-/// Why an operation undid its transaction.
+/// A failed operation, which rolled back its transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// Which one, counted from 0.
+    /// The zero-based position of the operation.
     pub operation: usize,
-    /// Why.
+    /// The error message.
     pub why: String,
 }
 
-/// What became of a transaction.
+/// The outcome of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TransactionOutcome {
-    /// Everything was done.
+    /// All operations were applied.
     Done(Vec<Found>),
-    /// Nothing was changed. No reasons are given where so much failed at once that they were left out.
+    /// Nothing was changed. The list is empty if the batch exceeded its response budget.
     RolledBack(Vec<Failure>),
-    /// Everything was done, but so much was read by many transactions at once that this answer was left out.
+    /// All operations were applied, but the results were dropped because the batch exceeded its response budget.
+    #[doc(alias = "applied without response")]
     DoneWithoutAnswer,
-    /// The command is none that this version reads back, so it was not replicated, and nothing was changed. Or the answer
-    /// is not of this version.
+    /// This version cannot decode the command, so it was not replicated and nothing was changed; or the response comes
+    /// from another version.
     Unknown,
 }
 
@@ -125,7 +126,7 @@ const GET_TREE: u8 = 5;
 const CHECK_INDEX: u8 = 6;
 const CHECK_NOT_EXISTS: u8 = 7;
 
-/// The first byte of an answer; beside those of [`Outcome`].
+/// Response tags, distinct from those of [`Outcome`].
 const DONE: u8 = 3;
 const ROLLED_BACK: u8 = 4;
 const DONE_WITHOUT_ANSWER: u8 = 5;
@@ -199,7 +200,7 @@ fn operation(reader: &mut Reader) -> Result<Operation, DecodeError> {
 }
 
 impl TransactionOutcome {
-    /// The same in a few bytes, without what was read and without reasons.
+    /// Drops the results and failure messages.
     pub(super) fn shortened(self) -> Self {
         match self {
             Self::Done(_) => Self::DoneWithoutAnswer,
@@ -208,11 +209,11 @@ impl TransactionOutcome {
         }
     }
 
-    /// The answer's bytes.
+    /// Encodes the response.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
-        let count = |length: usize| u32::try_from(length).expect("answers are limited");
+        let count = |length: usize| u32::try_from(length).expect("responses are limited");
         match self {
             Self::Done(found) => {
                 out.put_u8(DONE);
@@ -239,10 +240,10 @@ impl TransactionOutcome {
         out.freeze()
     }
 
-    /// Reads an answer.
+    /// Decodes a response.
     ///
     /// # Errors
-    /// Whatever makes the bytes something else than one whole answer.
+    /// The bytes are not exactly one valid response.
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes.clone());
         let outcome = match reader.u8()? {
@@ -374,7 +375,7 @@ mod tests {
             set("a", "3", Some(0)),
         ]));
         let shown = |value: &'static str, index| ("a".to_owned(), Bytes::from(value), index);
-        // A write shows its index, and not its value.
+        // A write returns its index but not its value.
         let expected = [
             shown("", 0),
             shown("", 1),
@@ -479,7 +480,7 @@ mod tests {
         let three = [set("a", "1", None), get("t/1"), get("t/2"), get("t/3")];
         assert_eq!(done(bed.run(&three)).len(), 4);
 
-        // As after a restart, when all that is in the log is applied at once.
+        // As after a restart, when the whole log is applied in one batch.
         let changed = [&[set("a", "2", None)], &three[1..]].concat();
         let mut entries: Vec<_> =
             [&changed[..], &three].repeat(50).into_iter().map(|run| bed.entry(run)).collect();

@@ -1,13 +1,13 @@
-//! What was there at one moment below a prefix, worked through in steps without any lock.
+//! Point-in-time views of a prefix, iterated in steps without a lock.
 
 use super::entries::{Entries, Entry};
 
-/// The keys with a prefix as they were at one moment, and how far they were worked through.
+/// A point-in-time view of the keys with a prefix, and a cursor into it.
 #[derive(Clone, Debug)]
 pub(crate) struct View {
     entries: Entries,
     prefix: String,
-    /// What was passed last.
+    /// The cursor: what was last visited.
     passed: Passed,
 }
 
@@ -17,7 +17,7 @@ enum Passed {
     Nothing,
     /// This key.
     Key(String),
-    /// All keys that begin like this.
+    /// All keys with this prefix.
     All(String),
 }
 
@@ -36,12 +36,13 @@ impl View {
         Self { entries, prefix: prefix.to_owned(), passed: Passed::Nothing }
     }
 
-    /// Whether there is no such key.
+    /// Returns whether no key has the prefix.
     pub(crate) fn is_empty(&self) -> bool {
         self.entries.below(&self.prefix).next().is_none()
     }
 
-    /// Gives entries in order, from where it stopped, until `take` wants no more after the one it got. False once there are no more.
+    /// Passes entries to `take` in order, resuming at the cursor, until it returns `false`. Returns `false` once there
+    /// are no more.
     pub(crate) fn entries(&mut self, mut take: impl FnMut(&str, &Entry) -> bool) -> bool {
         let Self { entries, prefix, passed } = self;
         let rest = entries.after(|key| key < prefix.as_str() || passed.has(key));
@@ -54,8 +55,8 @@ impl View {
         false
     }
 
-    /// Gives names in order, from where it stopped, until `take` wants no more. With a separator each is cut behind the first one after
-    /// the prefix, and given once. False once there are no more.
+    /// Like `entries`, for key names. With a separator, each name is truncated after the first separator that follows
+    /// the prefix, and duplicates are skipped.
     pub(crate) fn names(&mut self, separator: Option<&str>, mut take: impl FnMut(&str) -> bool) -> bool {
         let Some(separator) = separator.filter(|separator| !separator.is_empty()) else {
             return self.entries(|key, _| take(key));
@@ -68,7 +69,7 @@ impl View {
             };
             let cut = key[prefix.len()..].find(separator).map(|at| prefix.len() + at + separator.len());
             let name = &key[..cut.unwrap_or(key.len())];
-            // However many keys have the name in common, they are passed at once.
+            // Skip all keys that share this name in one step.
             *passed = if cut.is_some() { Passed::All(name.to_owned()) } else { Passed::Key(name.to_owned()) };
             if !take(name) {
                 return true;

@@ -1,24 +1,24 @@
-//! A tree of keys that come in order: each node is made once, where it stays.
+//! Builds a tree from sorted keys, creating each node once in its final position.
 
 use std::sync::Arc;
 
 use super::{Entries, Entry, Link, Node, join};
 
-/// Keys that came in order, as a binary counter holds its bits: full trees, each lower than the one before it.
+/// The keys so far, as perfect trees of decreasing height, like the bits of a binary counter.
 #[derive(Default)]
 pub(in crate::kv) struct InOrder {
-    /// Each has a full tree of this height on its left, and nothing on its right yet.
+    /// Each node has a perfect left subtree of this height, and no right subtree yet.
     waiting: Vec<(Node, u32)>,
 }
 
 impl InOrder {
-    /// Adds a key. False, and nothing is changed, if it is not behind the last one.
+    /// Adds a key. Returns `false` and changes nothing unless it sorts after the previous key.
     pub(in crate::kv) fn push(&mut self, key: &str, entry: Entry) -> bool {
         if self.waiting.last().is_some_and(|(last, _)| *last.key >= *key) {
             return false;
         }
         let (mut full, mut height): (Link, u32) = (None, 0);
-        // With a node between them, two full trees of the same height are one that is higher.
+        // Two perfect trees of equal height and a middle node form a taller one.
         while let Some((mut node, _)) = self.waiting.pop_if(|(_, left)| *left == height) {
             node.right = full;
             node.sum_up();
@@ -30,7 +30,7 @@ impl InOrder {
         true
     }
 
-    /// All of them.
+    /// Returns the finished tree.
     pub(in crate::kv) fn finish(self) -> Entries {
         let rest = self.waiting.into_iter().rev();
         Entries { root: rest.fold(None, |right, (mut node, _)| Some(join(node.left.take(), &node, right))) }
