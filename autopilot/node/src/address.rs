@@ -32,31 +32,31 @@ pub const HTTP_PORT: u16 = 8500;
 #[non_exhaustive]
 pub enum AddressError {
     /// The input is empty.
-    #[error("it is empty")]
+    #[error("the address is empty")]
     Empty,
     /// The host is missing.
-    #[error("it has no host")]
+    #[error("the host is missing")]
     NoHost,
     /// The host is not a valid name or IP address.
     #[error("{0:?} is neither a host name nor an IP address")]
     Host(String),
     /// The port is invalid.
-    #[error("{0:?} is not a port, a number up to 65535")]
+    #[error("{0:?} is not a valid port (0 to 65535)")]
     Port(String),
     /// The input has a path, user or other extra part.
-    #[error("it has more than a host and a port")]
+    #[error("expected only a host and a port")]
     More,
     /// An IPv6 address without brackets ends in what may be a port.
-    #[error("it may mean {0} or {1}")]
+    #[error("ambiguous address: it may mean {0} or {1}")]
     TwoMeanings(String, String),
     /// A host name was given instead of an IP address.
-    #[error("a server needs the IP address in the place of a name")]
+    #[error("expected an IP address, not a host name")]
     Name,
     /// A port was given but is not allowed.
-    #[error("the port does not belong here")]
+    #[error("a port is not allowed here")]
     IpOnly,
     /// An HTTP API URL was given instead of a gossip address.
-    #[error("that is where HTTP is answered, and the port for gossip is needed, mostly {GOSSIP_PORT}")]
+    #[error("this is the HTTP address; use the gossip port (default {GOSSIP_PORT})")]
     HttpUrl,
 }
 
@@ -249,20 +249,20 @@ mod tests {
         for (text, said) in [
             ("", "empty"),
             (" , ", "empty"),
-            ("8301", "no host"),
-            (":8301", "no host"),
-            ("http://", "no host"),
+            ("8301", "host is missing"),
+            (":8301", "host is missing"),
+            ("http://", "host is missing"),
             ("10.0.0.256", "neither"),
             ("10.0.0:8301", "neither"),
             ("a:b:8301", "neither"),
             ("[a]:8301", "neither"),
             ("[::1", "neither"),
             ("a_b!:1", "neither"),
-            ("a:port", "\"port\" is not a port"),
-            ("a:99999", "not a port"),
-            ("a:", "not a port"),
-            ("http://a:8301/v1", "more than"),
-            ("provider=aws tag_key=x", "more than"),
+            ("a:port", "\"port\" is not a valid port"),
+            ("a:99999", "not a valid port"),
+            ("a:", "not a valid port"),
+            ("http://a:8301/v1", "only a host and a port"),
+            ("provider=aws tag_key=x", "only a host and a port"),
             ("http://10.0.0.2:8500", "8301"),
             ("fd00::5:1234", "[fd00::5]:1234 or [fd00::5:1234]:8301"),
         ] {

@@ -58,7 +58,7 @@ impl Present {
         let age = u64::try_from(self.now.since(inputs.now).as_millis()).unwrap_or(u64::MAX);
         let rules = rules.and_then(|rules| serde_json::from_str(rules).ok());
         let line = Line { unix_ms: self.unix_ms.saturating_sub(age), inputs, step, rules };
-        serde_json::to_string(&line).expect("a record holds nothing that JSON cannot")
+        serde_json::to_string(&line).expect("a record is serializable as JSON")
     }
 }
 
@@ -124,7 +124,7 @@ impl Journal {
             // The file may be truncated at any point.
             self.file = None;
             if !self.failed {
-                tracing::warn!(%error, "cannot keep the rounds of autopilot for a later replay");
+                tracing::warn!(%error, "cannot record autopilot rounds for replay");
             }
         }
         self.failed = written.is_err();

@@ -96,7 +96,7 @@ async fn save(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiError>
 async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let Backups { application, membership, disk, operator, restoring } = &*backups;
     let Some(body) = call.take_upload() else {
-        return Err(ApiError::BadRequest("there is no snapshot in the request".to_owned()));
+        return Err(ApiError::BadRequest("the request contains no snapshot".to_owned()));
     };
     match membership.leader.find_leader().await? {
         // The upload is consumed, so it cannot be retried.
@@ -127,7 +127,7 @@ async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiErr
     if staged.control.policy.is_some()
         && let Some(obstacle) = earlier_version::in_the_way(membership)
     {
-        return Err(ApiError::Conflict(format!("there is a policy in the snapshot: {obstacle}")));
+        return Err(ApiError::Conflict(format!("the snapshot contains a policy: {obstacle}")));
     }
 
     let frame = staged.frame(&membership.control.state()).map_err(not_written)?;
@@ -135,7 +135,10 @@ async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiErr
     let restored = begin(&membership.raft, &meta, file, frame).await?;
     let what = if application.is_agent() { "keys" } else { "state" };
     operator.audit("restored", &by, &format!("{what} and configuration replaced by snapshot {}", meta.id));
-    tracing::warn!(snapshot = %meta.id, index = %restored.index, "restored a snapshot: its {what} and configuration replace those of the cluster");
+    tracing::warn!(
+        snapshot = %meta.id, index = %restored.index,
+        "restored a snapshot, replacing the cluster's {what} and configuration"
+    );
     Ok(Reply::empty())
 }
 

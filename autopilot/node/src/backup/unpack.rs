@@ -22,23 +22,22 @@ const TEXT_BYTES_MAX: u64 = 1 << 20;
 #[non_exhaustive]
 #[allow(missing_docs, reason = "the messages explain the variants")]
 pub enum ArchiveError {
-    #[error(
-        "this is no snapshot: it is not compressed with gzip, as archives of \"autopilot snapshot save\" are"
-    )]
+    #[error("not a snapshot: expected a gzip archive from \"autopilot snapshot save\"")]
     NoArchive,
-    #[error("the snapshot is damaged or cut off: {0}; take another copy")]
+    #[error("the snapshot is damaged or truncated: {0}; use another copy")]
     Damaged(String),
     #[error(
-        "this is a snapshot of Consul or another program, whose state means nothing here; \
-         take its keys over with \"consul kv export\" and \"autopilot kv import\""
+        "this is a snapshot of Consul or another program and cannot be restored; migrate its keys with \"consul kv \
+         export\" and \"autopilot kv import\""
     )]
     Foreign,
     #[error(
-        "the snapshot is whole, but not for this version, and was made by {by}: {why}; use that version or a newer one"
+        "the snapshot is intact, but this version cannot read it; it was created by {by}: {why}; use that version or \
+         a newer one"
     )]
     Unknown { by: String, why: String },
     /// Writing the state failed; the archive may be valid.
-    #[error("the state of the snapshot cannot be written: {0}")]
+    #[error("cannot write the snapshot's state: {0}")]
     Write(io::Error),
 }
 
@@ -64,12 +63,12 @@ pub fn unpack<T>(
     let mut archive = Archive::new(GzDecoder::new(archive));
     let mut files = archive.entries().map_err(damaged)?;
     let mut next = |name: &str| {
-        let file = files.next().ok_or_else(|| damaged(format!("it ends before {name}")))?.map_err(damaged)?;
+        let file = files.next().ok_or_else(|| damaged(format!("{name} is missing")))?.map_err(damaged)?;
         let found = file.path().map_err(damaged)?.into_owned();
         if found == Path::new(name) {
             Ok(file)
         } else {
-            Err(damaged(format!("{} stands where {name} belongs", found.display())))
+            Err(damaged(format!("found {}, expected {name}", found.display())))
         }
     };
 
@@ -82,7 +81,7 @@ pub fn unpack<T>(
 
     let state = next(STATE)?;
     if state.size() != meta.size {
-        return Err(damaged(format!("{} bytes of state stand where {} belong", state.size(), meta.size)));
+        return Err(damaged(format!("the state has {} bytes, expected {}", state.size(), meta.size)));
     }
     let mut state = Summed { from: state, sum: Context::new(&SHA256) };
     let taken = match take(&meta, &mut state) {
@@ -96,7 +95,7 @@ pub fn unpack<T>(
     let sums = self::text(&mut next(SUMS)?)?;
     check(&sums, &[(META, &sum_of_meta), (STATE, &sum_of_state)])?;
     if files.next().is_some() {
-        return Err(damaged("there is more in it than belongs there"));
+        return Err(damaged("the archive contains unexpected files"));
     }
     end(archive.into_inner())?;
     match taken {
@@ -110,7 +109,7 @@ pub fn unpack<T>(
 
 fn text(file: &mut Entry<'_, impl Read>) -> Result<Vec<u8>, ArchiveError> {
     if file.size() > TEXT_BYTES_MAX {
-        return Err(damaged("a text in it is too long"));
+        return Err(damaged("a metadata file is too large"));
     }
     let mut text = Vec::new();
     file.read_to_end(&mut text).map_err(damaged)?;
@@ -122,13 +121,13 @@ fn check(sums: &[u8], files: &[(&str, &str)]) -> Result<(), ArchiveError> {
     let sums = std::str::from_utf8(sums).map_err(damaged)?;
     for (name, sum) in files {
         if !sums.lines().any(|line| line.split_once("  ") == Some((sum, name))) {
-            return Err(damaged(format!("the checksum of {name} is another one")));
+            return Err(damaged(format!("checksum mismatch for {name}")));
         }
     }
     if sums.lines().count() == files.len() {
         Ok(())
     } else {
-        Err(damaged(format!("{SUMS} names other files")))
+        Err(damaged(format!("{SUMS} lists unexpected files")))
     }
 }
 
@@ -138,7 +137,7 @@ fn end(mut rest: GzDecoder<impl BufRead>) -> Result<(), ArchiveError> {
     let mut more = [0; 1];
     match rest.into_inner().read(&mut more) {
         Ok(0) => Ok(()),
-        Ok(_) => Err(damaged("something follows its end")),
+        Ok(_) => Err(damaged("trailing data after the archive")),
         Err(error) => Err(damaged(error)),
     }
 }

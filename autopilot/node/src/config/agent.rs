@@ -162,16 +162,14 @@ impl AgentConfig {
     pub fn load(args: &AgentArgs) -> Result<Self, ConfigError> {
         let (config, extra) = Self::load_with_extra(args, &ExtraArgs::default())?;
         if !extra.policy.is_default() {
-            wrong(
-                "autopilot.policy",
-                "has no room in AgentConfig; load it as a Setup, or set it over HTTP".to_owned(),
-            )?;
+            let message = "is not supported by AgentConfig; use Setup, or set it over HTTP";
+            wrong("autopilot.policy", message.to_owned())?;
         }
         if extra.gossip != Keyring::default() {
-            wrong("gossip", "has no room in AgentConfig; load it as a Setup".to_owned())?;
+            wrong("gossip", "is not supported by AgentConfig; use Setup".to_owned())?;
         }
         if extra.security.tls.is_some() || extra.security.tokens.is_enabled() {
-            wrong("tls", "and tokens have no room in AgentConfig; load them as a Setup".to_owned())?;
+            wrong("tls", "and tokens are not supported by AgentConfig; use Setup".to_owned())?;
         }
         Ok(config)
     }
@@ -309,11 +307,8 @@ impl AgentConfig {
             return wrong("bootstrap_expect", format!("must be at most {BOOTSTRAP_EXPECT_MAX}"));
         }
         if self.read_replica && self.bootstrap_expect > 0 {
-            return wrong(
-                "read_replica",
-                "a read replica cannot help to form a cluster; leave bootstrap_expect out and join one"
-                    .to_owned(),
-            );
+            let message = "a read replica cannot bootstrap a cluster; remove bootstrap_expect and use join";
+            return wrong("read_replica", message.to_owned());
         }
         self.validate_addresses()?;
         self.raft_tls.validate()?;
@@ -341,7 +336,9 @@ impl AgentConfig {
             if address.ip().is_unspecified() && self.advertise.is_none() {
                 return wrong(
                     key,
-                    format!("{address} binds to all interfaces; say with advertise which one the others use"),
+                    format!(
+                        "{address} binds to all interfaces; set advertise to the address that other servers use"
+                    ),
                 );
             }
         }
@@ -350,10 +347,7 @@ impl AgentConfig {
         }
         self.validate_reach()?;
         if self.raft_addr == self.http_addr && self.raft_addr.port() != 0 {
-            return wrong(
-                "http_addr",
-                format!("{} is raft_addr too; they need different ports", self.http_addr),
-            );
+            return wrong("http_addr", format!("{} is also raft_addr; use different ports", self.http_addr));
         }
         Ok(())
     }
@@ -369,7 +363,7 @@ impl AgentConfig {
             return wrong(
                 key,
                 format!(
-                    "{near} is reached from this machine only, and {other} {beyond} from others, which need both; name another address with {key}, or one for all ports with bind"
+                    "{near} is loopback but {other} {beyond} is not; peers need both, so set {key} or bind"
                 ),
             );
         }
@@ -379,7 +373,7 @@ impl AgentConfig {
             Some(target) if self.gossip_addr.ip().is_loopback() => wrong(
                 "gossip_addr",
                 format!(
-                    "{} is reached from this machine only, so {target} cannot be joined; name an address that the other servers reach with bind",
+                    "{} is loopback and cannot join {target}; set bind to an address that peers can reach",
                     self.gossip_addr
                 ),
             ),
@@ -398,11 +392,16 @@ impl AgentConfig {
                 return wrong(key, "must be at least 10ms".to_owned());
             }
         }
-        self.autopilot
-            .config()
-            .validate()
-            .map_err(|error| ConfigError::Value { key: "autopilot", message: error.to_string() })?;
-        self.raft.validate().map_err(|error| ConfigError::Value { key: "raft", message: error.to_string() })
+        self.autopilot.config().validate().or_else(|error| wrong("autopilot", error.to_string()))?;
+        // `disk_stall_limit` has no configuration key, so name the setting that the user can change.
+        let limit = self.raft.disk_stall_limit;
+        if self.raft.election_timeout > limit {
+            return wrong(
+                "raft.election_timeout",
+                format!("must be at most {limit:?}, the disk stall limit"),
+            );
+        }
+        self.raft.validate().or_else(|error| wrong("raft", error.to_string()))
     }
 }
 
@@ -421,9 +420,8 @@ fn check_new_folder(path: &Path) -> Result<(), ConfigError> {
     let Some(text) = path.to_str() else { return Ok(()) };
     let slip = text.starts_with('~') || plain(text) != text || text.chars().any(char::is_control);
     if slip && !path.exists() {
-        let text = format!(
-            "{text:?} is taken as it is, and there is no such folder; write the whole path without ~ and quotes"
-        );
+        let text =
+            format!("{text:?} does not exist and is not expanded; use the full path without ~ or quotes");
         return wrong("data_dir", text);
     }
     Ok(())
@@ -435,7 +433,7 @@ fn check_name(key: &'static str, name: &str) -> Result<(), ConfigError> {
         return wrong(key, format!("must have 1 to {NAME_BYTES_MAX} bytes, has {}", name.len()));
     }
     if name.chars().any(|c| c.is_control() || c.is_whitespace()) {
-        return wrong(key, format!("{name:?} has a blank or a control character"));
+        return wrong(key, format!("{name:?} contains whitespace or a control character"));
     }
     Ok(())
 }
@@ -626,6 +624,7 @@ mod tests {
         check_error("bootstrap_expect = 1000", &[], &["bootstrap_expect", "99"]);
         check_error("read_replica = true\nbootstrap_expect = 1", &[], &["read_replica"]);
         check_error("[raft]\nheartbeat_interval = \"1s\"", &[], &["raft", "election_timeout"]);
+        check_error("[raft]\nelection_timeout = \"6s\"", &[], &["raft.election_timeout", "at most 5s"]);
         check_error("raft_addr = \"127.0.0.1:8500\"", &[], &["http_addr"]);
         check_error("[raft]\ntls_cert = \"c.pem\"\ntls_ca = \"ca.pem\"", &[], &["raft.tls_key", "tls_ca"]);
         check_error("", &["--raft-tls-name", "raft.example"], &["raft.tls_cert"]);

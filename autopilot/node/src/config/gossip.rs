@@ -15,17 +15,18 @@ use crate::gossip::{Key, KeyError, Keyring, Plain};
 #[cfg_attr(feature = "cli", derive(clap::Args))]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct GossipSection {
-    /// Keys of gossip; the first one encrypts, each one is accepted
+    /// Gossip encryption keys; the first encrypts, all decrypt
     #[cfg_attr(feature = "cli", arg(skip))]
     #[serde(deserialize_with = "keys")]
     keys: Option<Vec<Key>>,
-    /// File with the keys of gossip, one a line: the first one encrypts, each one is accepted [default: gossip is plain]
+    /// File of gossip encryption keys, one per line; the first encrypts, all decrypt [default: no encryption]
     #[cfg_attr(
         feature = "cli",
         arg(long = "gossip-keys-file", value_name = "FILE", id = "gossip_keys_file")
     )]
     keys_file: Option<PathBuf>,
-    /// What a server with keys does with plain gossip; other than refuse only while a running cluster takes on keys [default: refuse]
+    /// How a server with keys treats plaintext gossip. Change only while migrating a cluster to gossip encryption
+    /// [default: refuse]
     #[cfg_attr(feature = "cli", arg(long = "gossip-plain", value_enum, id = "gossip_plain"))]
     plain: Option<Plain>,
 }
@@ -60,14 +61,14 @@ impl GossipSection {
             (None, None) if self.plain.is_some() => {
                 return wrong(
                     "gossip.plain",
-                    "is for servers with gossip.keys; without them all gossip is plain".to_owned(),
+                    "requires gossip.keys; without keys, gossip is not encrypted".to_owned(),
                 );
             }
             (None, None) => return Ok(Keyring::default()),
             (Some(_), Some(_)) => {
                 return wrong(
                     "gossip.keys_file",
-                    "gossip.keys are there too; leave one of the two out".to_owned(),
+                    "conflicts with gossip.keys; set only one of them".to_owned(),
                 );
             }
             (Some(keys), None) => Ok(keys),
@@ -142,7 +143,7 @@ mod tests {
         let args = GossipSection { keys_file: Some(file.clone()), plain: Some(Plain::Accept), keys: None };
         assert_eq!(ring(&two, &args), keyring(&[OTHER, KEY], Plain::Accept));
         let both = format!("keys = ['{KEY}']\nkeys_file = {file:?}");
-        assert!(ring(&both, &none).expect_err("both").contains("leave one of the two out"));
+        assert!(ring(&both, &none).expect_err("both").contains("set only one of them"));
         std::fs::write(&file, "\n").expect("written");
         assert!(ring("", &args).expect_err("a file that was cut").contains("no key"));
         std::fs::remove_file(&file).expect("there");

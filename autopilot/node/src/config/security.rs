@@ -38,23 +38,23 @@ impl SecurityConfig {
 #[derive(Clone, Debug, Default)]
 #[cfg_attr(feature = "cli", derive(clap::Args))]
 pub(crate) struct TlsArgs {
-    /// Certificate of this server, a PEM file from "autopilot tls init", for TLS at all TCP ports [default: plain TCP]
+    /// Server certificate (PEM), as from "autopilot tls init"; enables TLS on all TCP ports [default: plain TCP]
     #[cfg_attr(feature = "cli", arg(long, value_name = "FILE"))]
     tls_cert: Option<PathBuf>,
-    /// Private key of that certificate, a PEM file
+    /// Private key (PEM) of the server certificate
     #[cfg_attr(feature = "cli", arg(long, value_name = "FILE"))]
     tls_key: Option<PathBuf>,
-    /// Authority that signed the certificates of all servers, a PEM file
+    /// CA certificate (PEM) that signed all server certificates
     #[cfg_attr(feature = "cli", arg(long, value_name = "FILE"))]
     tls_ca: Option<PathBuf>,
-    /// Name that the certificates of all servers carry, and no others [default: autopilot.internal]
+    /// Name that all server certificates, and no others, contain [default: autopilot.internal]
     #[cfg_attr(feature = "cli", arg(long, value_name = "NAME"))]
     tls_name: Option<String>,
-    /// Take connections without TLS too, and go on without where another server has none; only while a running cluster
-    /// is locked [default: false]
+    /// Also accept plaintext connections, and fall back to plaintext for peers without TLS. Use only while migrating a
+    /// cluster to TLS [default: false]
     #[cfg_attr(feature = "cli", arg(long, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL"))]
     tls_optional: Option<bool>,
-    /// Ask clients for a certificate too [default: false]
+    /// Require client certificates (mTLS) [default: false]
     #[cfg_attr(feature = "cli", arg(long, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL"))]
     tls_verify_clients: Option<bool>,
 }
@@ -148,7 +148,9 @@ impl TlsSection {
                     (_, None) => "tls.key",
                     _ => "tls.ca",
                 };
-                return wrong(missing, "is missing; TLS needs cert, key and ca, on every server; make them with: autopilot tls init".to_owned());
+                let message = "is missing; TLS needs cert, key and ca on every server; \
+                               create them with: autopilot tls init";
+                return wrong(missing, message.to_owned());
             }
         };
         let name = name.unwrap_or_else(|| SERVER_NAME.to_owned());
@@ -159,7 +161,7 @@ impl TlsSection {
         if optional && verify_clients {
             return wrong(
                 "tls.verify_clients",
-                "cannot hold while tls.optional lets clients in without TLS; leave one of the two out"
+                "conflicts with tls.optional, which admits clients without TLS; set only one of them"
                     .to_owned(),
             );
         }
@@ -182,14 +184,14 @@ fn tokens(entries: Vec<TokenEntry>) -> Result<Tokens, ConfigError> {
         if tokens.known.iter().any(|token| token.name == name)
             || (name == ANONYMOUS && tokens.anonymous.is_some())
         {
-            return wrong("token.name", format!("two are named {name:?}; call one of them differently"));
+            return wrong("token.name", format!("duplicate token name {name:?}; rename one of them"));
         }
         if name == ANONYMOUS {
             if hash.is_some() || file.is_some() {
                 return wrong(
                     "token.hash",
                     format!(
-                        "{name:?} is for those who bring no token; give the one with a hash another name"
+                        "{name:?} is reserved for requests without a token; rename the entry that has a hash"
                     ),
                 );
             }
@@ -202,14 +204,14 @@ fn tokens(entries: Vec<TokenEntry>) -> Result<Tokens, ConfigError> {
             (None, None) => {
                 return wrong(
                     "token.hash",
-                    format!("is missing for {name:?}; make token and hash with: autopilot token new"),
+                    format!("is missing for {name:?}; create a token and its hash with: autopilot token new"),
                 );
             }
             (_, Some(_)) => {
                 return wrong(
                     "token.file",
                     format!(
-                        "{name:?} needs a hash and no file; only one entry, without a hash, is for what all servers send"
+                        "{name:?} needs a hash instead of a file; only the server token has a file, and it has no hash"
                     ),
                 );
             }
@@ -217,7 +219,7 @@ fn tokens(entries: Vec<TokenEntry>) -> Result<Tokens, ConfigError> {
         if tokens.known.iter().any(|token| token.hash == hash) {
             return wrong(
                 "token.hash",
-                format!("{name:?} has that of another token; leave one of the two out"),
+                format!("{name:?} has the same hash as another token; remove one of them"),
             );
         }
         tokens.known.push(Token { name, hash, rights });
@@ -229,7 +231,8 @@ fn known_hash(name: &str, text: &str) -> Result<Hash, ConfigError> {
     Hash::parse(text.trim()).ok_or_else(|| ConfigError::Value {
         key: "token.hash",
         message: format!(
-            "that of {name:?} is no SHA-256 in 64 hexadecimal digits; make token and hash with: autopilot token new"
+            "the hash of {name:?} is not a SHA-256 in 64 hexadecimal digits; create a token and its hash with: \
+             autopilot token new"
         ),
     })
 }
@@ -245,7 +248,7 @@ fn read_token(file: &Path) -> Result<Secret, ConfigError> {
     if text.len() < 32 || !text.chars().all(|c| c.is_ascii_graphic()) {
         return wrong(
             "token.file",
-            format!("{} holds no token; make one with: autopilot token new", file.display()),
+            format!("{} contains no valid token; create one with: autopilot token new", file.display()),
         );
     }
     Ok(Secret::new(text))

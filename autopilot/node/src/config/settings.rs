@@ -20,14 +20,14 @@ use crate::address::{self, GOSSIP_PORT, HTTP_PORT, RAFT_PORT};
 #[cfg_attr(feature = "cli", derive(clap::ValueEnum))]
 #[serde(rename_all = "lowercase")]
 pub enum LogLevel {
-    /// Only what needs a person.
+    /// Errors that need operator action.
     Error,
-    /// Also what may need one soon.
+    /// Also warnings.
     Warn,
-    /// Also what changed.
+    /// Also state changes.
     #[default]
     Info,
-    /// Also why.
+    /// Also diagnostic details.
     Debug,
     /// Everything.
     Trace,
@@ -40,7 +40,7 @@ pub struct AgentArgs {
     /// Read settings from this TOML file; flags override it
     #[cfg_attr(feature = "cli", arg(long, value_name = "FILE"))]
     pub config: Option<PathBuf>,
-    /// Everything that can stand in the file too.
+    /// The settings that the file can also contain.
     #[cfg_attr(feature = "cli", command(flatten))]
     pub settings: Settings,
 }
@@ -50,59 +50,59 @@ pub struct AgentArgs {
 #[cfg_attr(feature = "cli", derive(clap::Args))]
 #[serde(deny_unknown_fields, default)]
 pub struct Settings {
-    /// Name shown to people [default: the host name]
+    /// Display name of this server [default: the host name]
     #[cfg_attr(feature = "cli", arg(long, value_name = "NAME"))]
     pub node_name: Option<String>,
-    /// Identity for life [default: made once and kept in the data directory]
+    /// Permanent server id [default: generated once and stored in the data directory]
     #[cfg_attr(feature = "cli", arg(long, value_name = "ID"))]
     pub node_id: Option<String>,
-    /// Where the log, snapshots and identity are kept [default: autopilot-data]
+    /// Directory for the log, snapshots and server id [default: autopilot-data]
     #[cfg_attr(feature = "cli", arg(long, value_name = "DIR"))]
     pub data_dir: Option<PathBuf>,
-    /// Address that the three ports are opened on when they name none [default: 127.0.0.1]
+    /// Default IP address for the Raft, HTTP and gossip listeners [default: 127.0.0.1]
     #[cfg_attr(feature = "cli", arg(long, value_name = "IP", value_parser = ip))]
     #[serde(deserialize_with = "ip_text")]
     pub bind: Option<IpAddr>,
-    /// Address that the other servers are told; needed when binding to all interfaces
+    /// IP address advertised to other servers; required when binding to all interfaces
     #[cfg_attr(feature = "cli", arg(long, value_name = "IP", value_parser = ip))]
     #[serde(deserialize_with = "ip_text")]
     pub advertise: Option<IpAddr>,
-    /// Raft over TCP; port 0 picks a free one [default: BIND:8300]
+    /// Raft listen address (TCP); port 0 picks a free port [default: BIND:8300]
     #[cfg_attr(feature = "cli", arg(long, value_name = "IP:PORT", value_parser = raft_addr))]
     #[serde(deserialize_with = "raft_addr_text")]
     pub raft_addr: Option<SocketAddr>,
-    /// HTTP [default: BIND:8500]
+    /// HTTP listen address [default: BIND:8500]
     #[cfg_attr(feature = "cli", arg(long, value_name = "IP:PORT", value_parser = http_addr))]
     #[serde(deserialize_with = "http_addr_text")]
     pub http_addr: Option<SocketAddr>,
-    /// Gossip over UDP [default: BIND:8301]
+    /// Gossip listen address (UDP) [default: BIND:8301]
     #[cfg_attr(feature = "cli", arg(long, value_name = "IP:PORT", value_parser = gossip_addr))]
     #[serde(deserialize_with = "gossip_addr_text")]
     pub gossip_addr: Option<SocketAddr>,
-    /// Form a new cluster once this many servers with the same number see each other [default: 0, join only]
+    /// Bootstrap a cluster once this many servers with the same value see each other [default: 0, join only]
     #[cfg_attr(feature = "cli", arg(long, value_name = "N"))]
     pub bootstrap_expect: Option<u32>,
-    /// Gossip addresses of servers to join, with commas between them; may be repeated
+    /// Comma-separated gossip addresses of servers to join; may be repeated
     #[cfg_attr(feature = "cli", arg(long, value_name = "HOST:PORT"))]
     #[serde(deserialize_with = "one_or_many")]
     pub join: Option<Vec<String>>,
     /// Failure domain of this server
     #[cfg_attr(feature = "cli", arg(long, value_name = "ZONE"))]
     pub zone: Option<String>,
-    /// Never vote, if ReadReplicas is set in the policy of the cluster, or with the promoter read-replicas
+    /// Stay a non-voter; requires ReadReplicas in the cluster's policy, or the read-replicas promoter
     #[cfg_attr(feature = "cli", arg(long, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL"))]
     pub read_replica: Option<bool>,
     /// Metadata of this server; may be repeated
     #[cfg_attr(feature = "cli", arg(long, value_name = "KEY=VALUE", value_parser = parse_pair))]
     #[serde(deserialize_with = "pairs_of_table")]
     pub meta: Option<Vec<(String, String)>>,
-    /// Name of the datacenter; servers of different ones do not form a cluster [default: dc1]
+    /// Datacenter name; must be the same on all servers of a cluster [default: dc1]
     #[cfg_attr(feature = "cli", arg(long, value_name = "NAME"))]
     pub datacenter: Option<String>,
     /// Policy that proposes promotions [default: stable]
     #[cfg_attr(feature = "cli", arg(long, value_enum))]
     pub promoter: Option<PromoterKind>,
-    /// How much is logged [default: info]
+    /// Log level [default: info]
     #[cfg_attr(feature = "cli", arg(long, value_enum))]
     pub log_level: Option<LogLevel>,
     /// `[autopilot]`
@@ -118,7 +118,7 @@ pub struct Settings {
 #[cfg_attr(feature = "cli", derive(clap::Args))]
 #[serde(deny_unknown_fields, default)]
 pub struct AutopilotSection {
-    /// Remove servers that failed [default: true]
+    /// Remove failed servers automatically [default: true]
     #[cfg_attr(
         feature = "cli",
         arg(
@@ -128,7 +128,7 @@ pub struct AutopilotSection {
         )
     )]
     pub cleanup_dead_servers: Option<bool>,
-    /// Unhealthy without contact for this long [default: 200ms]
+    /// Time without leader contact after which a server is unhealthy [default: 200ms]
     #[cfg_attr(
         feature = "cli",
         arg(
@@ -138,19 +138,19 @@ pub struct AutopilotSection {
         )
     )]
     pub last_contact_threshold: Option<Span>,
-    /// Unhealthy when this many entries behind [default: 250]
+    /// Maximum number of log entries by which a healthy server may trail the leader [default: 250]
     #[cfg_attr(
         feature = "cli",
         arg(long = "autopilot-max-trailing-logs", value_name = "N", id = "autopilot_max_trailing_logs")
     )]
     pub max_trailing_logs: Option<u64>,
-    /// Never remove servers below this number [default: 0]
+    /// Minimum number of voters that autopilot keeps; non-voters do not count [default: 0]
     #[cfg_attr(
         feature = "cli",
         arg(long = "autopilot-min-quorum", value_name = "N", id = "autopilot_min_quorum")
     )]
     pub min_quorum: Option<u64>,
-    /// Healthy for this long before a server may vote [default: 10s]
+    /// Time a server must stay healthy before it is promoted to voter [default: 10s]
     #[cfg_attr(
         feature = "cli",
         arg(
@@ -160,25 +160,25 @@ pub struct AutopilotSection {
         )
     )]
     pub server_stabilization_time: Option<Span>,
-    /// What makes health steady, as a table; a key left out takes its default
+    /// Flap damping for health checks, as a table; omitted keys take their defaults
     #[cfg_attr(feature = "cli", arg(skip))]
     #[serde(deserialize_with = "health_table")]
     pub health: Option<HealthPolicy>,
-    /// What keeps removals from surprising, as a table; a key left out takes its default
+    /// Safeguards for server removal, as a table; omitted keys take their defaults
     #[cfg_attr(feature = "cli", arg(skip))]
     #[serde(deserialize_with = "removal_table")]
     pub removal: Option<RemovalPolicy>,
-    /// How fast members may be changed, as a table; a key left out takes its default
+    /// Rate limits for membership changes, as a table; omitted keys take their defaults
     #[cfg_attr(feature = "cli", arg(skip))]
     #[serde(deserialize_with = "changes_table")]
     pub changes: Option<ChangePolicy>,
-    /// How often health is assessed [default: 2s]
+    /// Interval between health checks [default: 2s]
     #[cfg_attr(
         feature = "cli",
         arg(long = "autopilot-update-interval", value_name = "DURATION", id = "autopilot_update_interval")
     )]
     pub update_interval: Option<Span>,
-    /// How often members are changed [default: 10s]
+    /// Interval between membership reconciliations [default: 10s]
     #[cfg_attr(
         feature = "cli",
         arg(
@@ -195,49 +195,49 @@ pub struct AutopilotSection {
 #[cfg_attr(feature = "cli", derive(clap::Args))]
 #[serde(deny_unknown_fields, default)]
 pub struct RaftSection {
-    /// How often a leader says that it lives [default: 50ms]
+    /// Interval between leader heartbeats [default: 50ms]
     #[cfg_attr(
         feature = "cli",
         arg(long = "raft-heartbeat-interval", value_name = "DURATION", id = "raft_heartbeat_interval")
     )]
     pub heartbeat_interval: Option<Span>,
-    /// Silence after which a follower campaigns [default: 400ms]
+    /// Time without leader contact after which a follower starts an election; at most 5s [default: 400ms]
     #[cfg_attr(
         feature = "cli",
         arg(long = "raft-election-timeout", value_name = "DURATION", id = "raft_election_timeout")
     )]
     pub election_timeout: Option<Span>,
-    /// Let the leader answer default reads by its lease; needs clocks that run evenly [default: true]
+    /// Serve default reads from the leader lease; requires bounded clock drift [default: true]
     #[cfg_attr(
         feature = "cli",
         arg(long = "raft-lease-reads", value_name = "BOOL", id = "raft_lease_reads")
     )]
     pub lease_reads: Option<bool>,
-    /// Entries between snapshots [default: 16384, or more where there are many keys]
+    /// Log entries between snapshots [default: 16384, or more with many keys]
     #[cfg_attr(
         feature = "cli",
         arg(long = "raft-snapshot-threshold", value_name = "N", id = "raft_snapshot_threshold")
     )]
     pub snapshot_threshold: Option<u64>,
-    /// Entries kept behind a snapshot [default: 10240]
+    /// Log entries kept after a snapshot [default: 10240]
     #[cfg_attr(
         feature = "cli",
         arg(long = "raft-trailing-logs", value_name = "N", id = "raft_trailing_logs")
     )]
     pub trailing_logs: Option<u64>,
-    /// Certificate of this server, a PEM file, for Raft over TLS; with raft-tls-key and raft-tls-ca [default: plain TCP]
+    /// Server certificate (PEM) for Raft over TLS; requires --raft-tls-key and --raft-tls-ca [default: plain TCP]
     #[cfg_attr(feature = "cli", arg(long = "raft-tls-cert", value_name = "FILE", id = "raft_tls_cert"))]
     pub tls_cert: Option<PathBuf>,
-    /// Private key of that certificate, a PEM file
+    /// Private key (PEM) of the Raft certificate
     #[cfg_attr(feature = "cli", arg(long = "raft-tls-key", value_name = "FILE", id = "raft_tls_key"))]
     pub tls_key: Option<PathBuf>,
-    /// Authority that signs the servers' certificates and no others, a PEM file
+    /// CA certificate (PEM); the CA must sign only the servers' certificates
     #[cfg_attr(feature = "cli", arg(long = "raft-tls-ca", value_name = "FILE", id = "raft_tls_ca"))]
     pub tls_ca: Option<PathBuf>,
-    /// Name that every server's certificate carries [default: the IP address of the server]
+    /// Name required in every server's certificate [default: the IP address of the server]
     #[cfg_attr(feature = "cli", arg(long = "raft-tls-name", value_name = "NAME", id = "raft_tls_name"))]
     pub tls_name: Option<String>,
-    /// Every server's certificate carries its node id too, as a DNS name or as the URI raft:ID [default: false]
+    /// Require the node id in each server's certificate, as a DNS name or the URI raft:ID [default: false]
     #[cfg_attr(feature = "cli", arg(long = "raft-tls-ids", value_name = "BOOL", id = "raft_tls_ids"))]
     pub tls_ids: Option<bool>,
 }

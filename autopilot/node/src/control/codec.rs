@@ -47,10 +47,10 @@ impl Outcome {
 #[non_exhaustive]
 pub enum DecodeError {
     /// The input is truncated.
-    #[error("the bytes end in the middle of a field")]
+    #[error("the input ends in the middle of a field")]
     Short,
     /// Bytes are left over.
-    #[error("{count} bytes are left over")]
+    #[error("{count} trailing bytes")]
     Trailing {
         /// Their number.
         count: usize,

@@ -28,12 +28,12 @@ async fn watch(guard: &DiskGuard) {
         let (data_dir, was) = (guard.config.data_dir.clone(), guard.own().is_some());
         let logged = guard.raft.metrics().borrow().bytes_since_snapshot as u64;
         let looked = tokio::task::spawn_blocking(move || look(&data_dir, logged, was)).await;
-        match looked.expect("looking at a disk does not panic") {
+        match looked.expect("the disk check does not panic") {
             Ok((look, short, kept)) => {
                 if let Err(error) = kept
                     && !std::mem::replace(&mut unkept, true)
                 {
-                    tracing::warn!(%error, "no room can be kept on this disk for the day on which it is full");
+                    tracing::warn!(%error, "cannot reserve emergency disk space");
                 }
                 *guard.own.lock() = short.then(|| {
                     let (name, left) = (&guard.config.node_name, (look.free + look.kept) >> 20);
@@ -43,7 +43,7 @@ async fn watch(guard: &DiskGuard) {
                     tell_of(guard, short);
                 }
             }
-            Err(error) => tracing::debug!(%error, "cannot see how much room the disk has"),
+            Err(error) => tracing::debug!(%error, "cannot determine the free disk space"),
         }
         tokio::time::sleep(LOOK_INTERVAL).await;
     }
@@ -52,9 +52,10 @@ async fn watch(guard: &DiskGuard) {
 fn tell_of(guard: &DiskGuard, short: bool) {
     match guard.own() {
         Some(why) if short => tracing::warn!(
-            "short of room: {why}; what adds data is refused once a quorum is, reads and deletions go on"
+            "low disk space: {why}; once no quorum has enough space, writes that add data are rejected; reads and \
+             deletes continue"
         ),
-        _ => tracing::info!("there is room on the disk again"),
+        _ => tracing::info!("disk space is no longer low"),
     }
 }
 
@@ -70,7 +71,7 @@ async fn tell(guard: &DiskGuard) {
                 .expect(Method::PUT, super::PATH, &format!("id={id}&why={}", encode(&why, "")))
                 .await
         {
-            tracing::debug!(%error, "cannot tell the leader that this disk is short of room");
+            tracing::debug!(%error, "cannot report low disk space to the leader");
         }
     }
 }
@@ -93,7 +94,7 @@ async fn tidy(guard: &DiskGuard) {
         if short.contains_key(guard.raft.id())
             && let Err(error) = guard.raft.snapshot().await
         {
-            tracing::debug!(%error, "no snapshot to make the log shorter");
+            tracing::debug!(%error, "cannot take a snapshot to compact the log");
         }
     }
 }
@@ -108,8 +109,10 @@ async fn hand_over(guard: &DiskGuard, short: &BTreeMap<ServerId, String>) {
     };
     if let Some(heir) = heir {
         match guard.raft.transfer_leadership(Some(heir.clone())).await {
-            Ok(()) => tracing::info!(%heir, "handed leadership to a server with room on its disk"),
-            Err(error) => tracing::warn!(%heir, %error, "cannot hand leadership to a server with room"),
+            Ok(()) => tracing::info!(%heir, "transferred leadership to a server with enough disk space"),
+            Err(error) => {
+                tracing::warn!(%heir, %error, "cannot transfer leadership to a server with enough disk space")
+            }
         }
     }
 }

@@ -58,7 +58,7 @@ impl DiskGuard {
             members.voters().filter_map(|voter| short.get(&voter.id)).map(String::as_str).collect();
         (members.voters_count() - without.len() < members.quorum()).then(|| {
             format!(
-                "no room for more data: {}; delete keys or make room on the disk, and writes are taken again by themselves",
+                "not enough disk space: {}; delete keys or free disk space, and writes resume automatically",
                 without.join("; ")
             )
         })

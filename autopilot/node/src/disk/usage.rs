@@ -93,7 +93,7 @@ pub(crate) fn make_room_to_start(data_dir: &Path) {
         && look.next(true) == Reserve::Goes
         && let Err(error) = Reserve::Goes.carry_out(data_dir)
     {
-        tracing::warn!(%error, "the disk is full, and the room that was kept cannot be given up");
+        tracing::warn!(%error, "the disk is full, and the reserved space cannot be released");
     }
 }
 

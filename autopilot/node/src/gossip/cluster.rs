@@ -37,7 +37,8 @@ pub(super) fn tell(identity: &mut Identity, cluster: Option<ClusterId>) {
     if size > IDENTITY_BYTES_MAX {
         identity.profile.meta.remove(KEY);
         tracing::warn!(
-            "gossip has no room to tell the others of which cluster this server is; shorten node_name, zone, datacenter or meta by {} bytes",
+            "the cluster id does not fit in this server's gossip identity; shorten node_name, zone, datacenter or \
+             meta by {} bytes",
             size - IDENTITY_BYTES_MAX
         );
     }
@@ -75,8 +76,8 @@ impl fmt::Display for Apart {
         let Self { theirs, own } = self;
         write!(
             f,
-            "it is of cluster {theirs}, this server of cluster {own}, and nothing was changed; to move a server over, stop it, clear its data \
-             directory and start it with join, or join a server of the right cluster instead"
+            "it belongs to cluster {theirs}, this server to cluster {own}; nothing was changed; to move a server, \
+             stop it, clear its data directory and start it with join, or join a server of the right cluster instead"
         )
     }
 }

@@ -36,7 +36,7 @@ pub(super) struct Driver {
 
 impl Driver {
     pub(super) fn new(socket: UdpSocket, keyring: watch::Receiver<Keyring>, gossip: Gossip) -> Self {
-        metrics::describe_counter!(REFUSED, "gossip datagrams that were refused, by reason");
+        metrics::describe_counter!(REFUSED, "rejected gossip datagrams, by reason");
         let counters =
             Refused::ALL.map(|it| (it.code(), metrics::counter!(REFUSED, "reason" => it.code()))).into();
         Self { socket, keyring, gossip, refused: None, counters, keeper: None }
@@ -99,7 +99,8 @@ impl Driver {
             .for_each(|(_, counter)| counter.increment(1));
         if self.refused.is_none_or(|last| last.elapsed() >= REFUSED_PAUSE) {
             self.refused = Some(Instant::now());
-            tracing::warn!(%from, "a gossip datagram is not heard: {refused}; if a server of this cluster sent it, compare their gossip keys");
+            tracing::warn!(%from, "rejected a gossip datagram: {refused}; if a server of this cluster sent it, \
+                 compare their gossip keys");
         }
     }
 
@@ -123,7 +124,9 @@ impl Driver {
             let mut random = [0; RANDOM_BYTES];
             if SystemRandom::new().fill(&mut random).is_err() {
                 // Never observed. Reusing the salt would expose the plaintext of both datagrams.
-                tracing::warn!("the system has no random bytes: a gossip datagram is not sent");
+                tracing::warn!(
+                    "dropped an outgoing gossip datagram: the system's random number generator failed"
+                );
                 continue;
             }
             let sealed = self.keyring.borrow().seal(random, &datagram);

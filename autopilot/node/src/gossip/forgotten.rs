@@ -15,7 +15,10 @@ pub(super) fn forget(identity: &mut Identity) {
     cluster::keep_only(&mut identity.profile);
     identity.profile.meta.insert(KEY.to_owned(), String::new());
     if identity.size() > IDENTITY_BYTES_MAX {
-        tracing::warn!(id = %identity.profile.id, "its names are too long to have it forgotten: it is shown as left");
+        tracing::warn!(
+            id = %identity.profile.id,
+            "cannot prune the member because its names are too long; it is shown as left"
+        );
         identity.profile.meta = before;
     }
 }

@@ -97,7 +97,8 @@ pub enum JoinError {
         address: SocketAddr,
     },
     /// No server responded in time.
-    #[error("no server answered at {address} within {} s; check that it is the gossip address (UDP) of a running server of the same application in datacenter {datacenter}, with the same gossip keys", JOIN_TIMEOUT.as_secs())]
+    #[error("no server responded at {address} within {} s; check that it is the gossip address (UDP) of a running \
+         server of the same application in datacenter {datacenter}, with the same gossip keys", JOIN_TIMEOUT.as_secs())]
     NoAnswer {
         /// The target address.
         address: SocketAddr,
@@ -113,7 +114,7 @@ pub enum JoinError {
         own: ClusterId,
     },
     /// The request queue is full.
-    #[error("too many requests are waiting; retry after a pause")]
+    #[error("too many pending requests; retry later")]
     Overloaded,
     /// Gossip has stopped.
     #[error("this server is shutting down")]
@@ -463,7 +464,7 @@ impl Joins {
                 Ok(found) => targets.extend(found),
                 Err(reason) => {
                     resolved = false;
-                    tracing::warn!(address = %name, %reason, "cannot resolve an address to join; will try again");
+                    tracing::warn!(address = %name, %reason, "cannot resolve a join address; will retry");
                 }
             }
         }
@@ -498,7 +499,7 @@ fn next_life(file: &Path) -> Result<u64, GossipError> {
         Ok(()) => Ok(life),
         // Deleting keys needs a running server, and the clock still raises the next generation.
         Err(error) if error.kind() == std::io::ErrorKind::StorageFull => {
-            tracing::warn!(path = %file.display(), %error, "the disk is full: starting all the same");
+            tracing::warn!(path = %file.display(), %error, "the disk is full; starting anyway");
             Ok(life)
         }
         Err(cause) => Err(GossipError::Life { path: file.display().to_string(), cause }),

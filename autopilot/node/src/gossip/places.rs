@@ -44,7 +44,10 @@ pub(super) fn load(path: &Path) -> Vec<Place> {
         Ok(places) => places,
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         Err(error) => {
-            tracing::warn!(path = %path.display(), %error, "the addresses of the other servers cannot be read; starting without them");
+            tracing::warn!(
+                path = %path.display(), %error,
+                "cannot read the saved peer addresses; starting without them"
+            );
             Vec::new()
         }
     }
@@ -54,11 +57,13 @@ fn read(path: &Path) -> io::Result<Vec<Place>> {
     let mut bytes = Vec::new();
     File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(io::Error::other(format!("it is larger than {FILE_BYTES_MAX} bytes")));
+        return Err(io::Error::other(format!("the file is larger than {FILE_BYTES_MAX} bytes")));
     }
     let Places { format, mut servers } = serde_json::from_slice::<Places<Vec<Place>>>(&bytes)?;
     if format != FORMAT {
-        return Err(io::Error::other(format!("it has the format {format}, this version knows {FORMAT}")));
+        return Err(io::Error::other(format!(
+            "the file has format {format}, this version supports {FORMAT}"
+        )));
     }
     servers.truncate(PLACES_MAX);
     Ok(servers)
@@ -83,7 +88,10 @@ pub(super) async fn keep(path: PathBuf, mut places: watch::Receiver<Arc<[Place]>
         let to = path.clone();
         let written = tokio::task::spawn_blocking(move || write(&to, &now)).await;
         if let Ok(Err(error)) = written {
-            tracing::warn!(path = %path.display(), %error, "cannot write down the addresses of the other servers; after a restart they are found by those to join only");
+            tracing::warn!(
+                path = %path.display(), %error,
+                "cannot save the peer addresses; after a restart, only the join addresses will be used"
+            );
         }
     }
 }

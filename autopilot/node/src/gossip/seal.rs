@@ -77,13 +77,13 @@ impl fmt::Debug for Key {
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub(crate) enum KeyError {
     /// The text is not a key.
-    #[error("a key is 32 bytes in base64; make one with: autopilot keygen")]
+    #[error("a key must be 32 bytes in base64; create one with: autopilot keygen")]
     Form,
     /// The list is empty, which must not silently disable encryption.
-    #[error("there is no key in the list; leave the list out, and all gossip is plain")]
+    #[error("the list has no keys; omit it to disable gossip encryption")]
     None,
     /// The list has too many keys.
-    #[error("there are more than {KEYS_MAX} keys; leave out those that no server sends with any more")]
+    #[error("more than {KEYS_MAX} keys; remove those that no server encrypts with any more")]
     TooMany,
 }
 
@@ -92,12 +92,12 @@ pub(crate) enum KeyError {
 #[cfg_attr(feature = "cli", derive(clap::ValueEnum))]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Plain {
-    /// Nothing: it seals all that it sends, and hears only what is sealed.
+    /// Send and accept only encrypted gossip.
     #[default]
     Refuse,
-    /// It hears plain gossip too.
+    /// Send encrypted gossip, and accept both kinds.
     Accept,
-    /// It sends plain gossip, and hears both.
+    /// Send plaintext gossip, and accept both kinds.
     Send,
 }
 
@@ -113,10 +113,10 @@ pub(crate) struct Keyring {
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub(super) enum Refused {
     /// It is not encrypted.
-    #[error("it is plain, and this server wants gossip sealed with a key")]
+    #[error("it is not encrypted, and this server requires gossip encryption")]
     Plain,
     /// No key decrypts it.
-    #[error("no gossip key of this server opens it")]
+    #[error("none of this server's gossip keys decrypts it")]
     Key,
 }
 

@@ -255,7 +255,7 @@ impl Gossip {
             self.join.iter().partition(|address| self.strangers.contains(**address));
         let seldom = self.unanswered.is_multiple_of(ANNOUNCES_PER_WARNING);
         if seldom && !silent.is_empty() {
-            tracing::warn!(addresses = ?silent, "no server answers at the addresses to join; still trying");
+            tracing::warn!(addresses = ?silent, "no server responds at the join addresses; still trying");
         }
         let strangers = strangers.into_iter().filter(|_| seldom);
         for address in silent.into_iter().chain(strangers) {
@@ -398,7 +398,10 @@ impl Gossip {
             let place = |twin: &Option<MemberView>| twin.as_ref().map(|twin| (twin.gossip, twin.life));
             let changed = place(known) != place(&twin);
             if let Some(twin) = twin.as_ref().filter(|_| changed) {
-                tracing::warn!(id = %twin.profile.id, name = %twin.profile.name, gossip = %twin.gossip, "another server has the id of this one; the one that came later stops if both run");
+                tracing::warn!(
+                    id = %twin.profile.id, name = %twin.profile.name, gossip = %twin.gossip,
+                    "another server has the same id; if both are running, the one that started later stops"
+                );
             }
             *known = twin;
             changed

@@ -30,18 +30,20 @@ pub(super) fn admit(security: &Security, call: &mut Call, need: Permission) -> R
     if caller.own {
         return match need {
             Permission::View | Permission::Server | Permission::OperateOrServer => Ok(()),
-            _ => Err(denied("no server asks for that by itself")),
+            _ => Err(denied("servers may not make this request on their own behalf")),
         };
     }
     let (name, rights) = match tokens.who(caller.token.as_ref()) {
         Who::Anybody => return Ok(()),
         Who::Known { name, rights } => (name, rights),
         Who::Unknown => {
-            return Err(denied("this server does not know the token; each needs its [[token]]"));
+            return Err(denied(
+                "this server does not know the token; every server needs a [[token]] entry for it",
+            ));
         }
         Who::Nobody => {
             return Err(denied(
-                "a token is needed: send one in the header X-Consul-Token, or with --token-file",
+                "a token is required; send it in the X-Consul-Token header, or use --token-file",
             ));
         }
     };
@@ -50,18 +52,21 @@ pub(super) fn admit(security: &Security, call: &mut Call, need: Permission) -> R
         Permission::Resources(touched) => {
             touched(call)?.into_iter().find(|touch| !rights.allow(touch)).map(|touch| {
                 let right = if touch.writes { "write" } else { "read" };
-                format!("{right} for a beginning of the key {:?}", touch.key)
+                format!("has no {right} permission for key {:?}", touch.key)
             })
         }
-        Permission::Operate | Permission::OperateOrServer => (!rights.operate).then(|| "operate".to_owned()),
+        Permission::Operate | Permission::OperateOrServer => {
+            (!rights.operate).then(|| "has no operate permission".to_owned())
+        }
         Permission::Everything => {
             let all = rights.allow(&Access::new(true, String::new()));
-            (!rights.operate || !all).then(|| "operate, and write for every key".to_owned())
+            (!rights.operate || !all)
+                .then(|| "needs operate permission and write permission for all keys".to_owned())
         }
-        _ => Some("to be the one of a server".to_owned()),
+        _ => Some("is not a server token".to_owned()),
     };
     if let Some(missing) = missing {
-        return Err(denied(&format!("the token {name:?} lacks {missing}")));
+        return Err(denied(&format!("token {name:?} {missing}")));
     }
     call.principal = Some(name).filter(|name| name != ANONYMOUS);
     Ok(())
@@ -113,8 +118,8 @@ pub(super) fn count(
         Ok(()) => 1,
         Err(wait) => wait.as_secs() + 1,
     };
-    let what = if crowded { "has too many connections" } else { "asks too much" };
-    let text = format!("your address {} {what}; retry after a pause, or see [limits]", visitor.from);
+    let what = if crowded { "has too many connections" } else { "exceeded the rate limit" };
+    let text = format!("your address {} {what}; retry later, or see [limits]", visitor.from);
     let reply = Reply::new(StatusCode::TOO_MANY_REQUESTS, "text/plain; charset=utf-8", text);
     let reply = reply.with_header(NOT_APPLIED, 1).with_header("retry-after", wait);
     Some(if crowded { reply.with_header("connection", "close") } else { reply })

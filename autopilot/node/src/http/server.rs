@@ -182,13 +182,13 @@ async fn serve_connection(
 
 /// The response to plain HTTP on a TLS port, as in Go's servers.
 fn speaks_https() -> Reply {
-    let text = "this server speaks HTTPS: begin its address with https://, and name the authority of its certificate";
+    let text = "this server requires HTTPS; use an https:// address and specify its CA certificate";
     Reply::new(StatusCode::BAD_REQUEST, "text/plain; charset=utf-8", text).with_header("connection", "close")
 }
 
 /// The response at the connection limit. Nothing was changed.
 fn full_house() -> Response {
-    let text = "this server has as many busy connections as it can serve; retry later or ask another server";
+    let text = "this server has reached its connection limit; retry later or use another server";
     let reply = Reply::new(StatusCode::SERVICE_UNAVAILABLE, "text/plain; charset=utf-8", text);
     reply.with_header(NOT_APPLIED, 1).with_header("retry-after", 1).into_response()
 }

@@ -47,7 +47,7 @@ impl Envelope {
         let index = entry.id.index;
         let command = ControlCommand::decode(&entry.data).map_err(|error| {
             io::Error::other(format!(
-                "this version cannot decode the control command at index {index} ({error}); start a newer one"
+                "this version cannot decode the control command at index {index} ({error}); upgrade this server"
             ))
         })?;
         self.changed = true;

@@ -55,7 +55,7 @@ impl<S: Replicated> StateMachine for Typed<S> {
             let command = decode(&entry.data).map_err(|error| {
                 let index = entry.id.index;
                 io::Error::other(format!(
-                    "this version cannot decode the command at index {index} ({error}); start a newer one"
+                    "this version cannot decode the command at index {index} ({error}); upgrade this server"
                 ))
             })?;
             // No MessagePack value is empty, so the proposer gets an error, and the cluster keeps running.

@@ -88,7 +88,7 @@ impl Newcomers {
                     Err(error) => {
                         let why = format!("cannot be added yet: {error}");
                         if self.failed(id, member.life, &why) {
-                            tracing::warn!(%id, %name, %error, "cannot add a server; will try again");
+                            tracing::warn!(%id, %name, %error, "cannot add a server; will retry");
                         }
                         why
                     }
@@ -173,9 +173,9 @@ async fn enter(
         Err(AddServerError::Removed { tombstone }) => {
             // The current holder of the address takes precedence.
             if let Some(other) = membership.raft.configuration().configuration.server_at(&address) {
-                return Err(format!("server {} has its address", other.id));
+                return Err(format!("its address is in use by server {}", other.id));
             }
-            tracing::info!(%id, removed = %tombstone.why, "a server that was removed is heard again");
+            tracing::info!(%id, removed = %tombstone.why, "a removed server is reachable again");
             autopilot.add_server(id.clone(), address.clone()).await
         }
         added => added,
@@ -194,7 +194,7 @@ async fn enter(
 fn kept_out(id: &ServerId, stone: Option<&Tombstone>) -> String {
     let by = stone.map_or_else(String::new, |stone| format!(" by {}", stone.by));
     format!(
-        "it was removed{by} on request, and stays out until it starts again or is let in with: autopilot operator autopilot readmit {id}"
+        "it was removed{by} on request; to let it rejoin, restart it or run: autopilot operator autopilot readmit {id}"
     )
 }
 

@@ -75,29 +75,43 @@ impl Outlook {
     pub(crate) fn text(&self, expect: u32) -> String {
         match self {
             Self::ClusterExists { name } => {
-                format!("{name} is part of a cluster; this server waits to be added to it")
+                format!("{name} is part of a cluster; this server is waiting to be added to it")
             }
-            Self::Ready(ids) => format!("{} servers are here to form a cluster: {}", ids.len(), ids.join(", ")),
+            Self::Ready(ids) => {
+                format!("{} servers are ready to bootstrap a cluster: {}", ids.len(), ids.join(", "))
+            }
             Self::Waiting { here, untold } => {
                 let so_far = format!(
-                    "a new cluster takes {expect} servers started with --bootstrap-expect {expect}, and only {} here",
+                    "bootstrap needs {expect} servers started with --bootstrap-expect {expect}, and only {} present",
                     several(here, "is", "are")
                 );
                 let missing = (expect as usize).saturating_sub(here.len());
                 let again = missing.min(untold.len());
                 let more = match missing - again {
                     0 => String::new(),
-                    more if again == 0 => format!("; start {more} more with --bootstrap-expect {expect}, and --join with the gossip address of one of them"),
+                    more if again == 0 => format!(
+                        "; start {more} more with --bootstrap-expect {expect}, and --join with the \
+                         gossip address of one of them"
+                    ),
                     more => format!(", and {more} more"),
                 };
                 match again {
                     0 => format!("{so_far}{more}"),
-                    _ => format!("{so_far}; {} started without it: start {again} of them again with --bootstrap-expect {expect}{more}", several(untold, "was", "were")),
+                    _ => format!(
+                        "{so_far}; {} started without it: restart {again} of them with --bootstrap-expect \
+                         {expect}{more}",
+                        several(untold, "was", "were")
+                    ),
                 }
             }
-            Self::Unanswered => "no cluster is formed before one of the servers to join answers, for they may be in one; to form the first one alone, start without --join".to_owned(),
+            Self::Unanswered => {
+                "bootstrap is waiting for a response from a join address, because those servers may \
+                 already be in a cluster; to bootstrap alone, start without --join"
+                    .to_owned()
+            }
             Self::Disagree { name, expect: other } => format!(
-                "this server was started with --bootstrap-expect {expect} and {name} with {other}; none forms a cluster until that is the same everywhere"
+                "this server was started with --bootstrap-expect {expect} and {name} with {other}; bootstrap requires \
+                 the same value on all servers"
             ),
         }
     }
@@ -119,7 +133,8 @@ pub(crate) fn why_alone(members: &[MemberView], own_id: &str) -> String {
             format!("{ONLY_JOINS}; {}", outlook(members, own_id, expect, true).text(expect))
         }
         _ => format!(
-            "{ONLY_JOINS}, and it sees no server that is part of a cluster: join one with: autopilot join ADDRESS; to form a new cluster of N servers, start each of them with --bootstrap-expect N and --join"
+            "{ONLY_JOINS}, and it sees no cluster member; join a cluster with: autopilot join ADDRESS; to bootstrap a \
+             new cluster of N servers, start each with --bootstrap-expect N and --join"
         ),
     }
 }
@@ -256,7 +271,7 @@ async fn all_agree(membership: &Membership, expect: u32, seen: &[String]) -> boo
     let question =
         Question { founder: membership.id.to_string(), life: own.life, expect, seen: seen.to_vec() };
     if let Err(objection) = agree(membership, &question) {
-        tracing::warn!("this server does not form a cluster: {objection}");
+        tracing::warn!("this server cannot bootstrap a cluster: {objection}");
         return false;
     }
     let others: Vec<MemberView> =
@@ -269,12 +284,12 @@ async fn all_agree(membership: &Membership, expect: u32, seen: &[String]) -> boo
             // Earlier versions bootstrap with exactly the expected servers, without asking.
             Some(Opinion::Unasked) if seen.len() == expect as usize => continue,
             Some(Opinion::Unasked) => {
-                "its version forms no cluster of fewer servers than are there".to_owned()
+                "its version bootstraps only with exactly the expected number of servers".to_owned()
             }
             Some(Opinion::Objects(why)) => why,
-            None => "it does not answer over HTTP".to_owned(),
+            None => "it does not respond over HTTP".to_owned(),
         };
-        tracing::warn!("no cluster is formed yet, for {} does not agree: {objection}", other.profile.name);
+        tracing::warn!("cannot bootstrap yet because {} does not agree: {objection}", other.profile.name);
         agreed = false;
     }
     // A server that misses the withdrawal stays bound, so retry until all have received it.
@@ -302,8 +317,8 @@ async fn write_first_configuration(membership: &Membership, ids: &[String]) {
     });
     let configuration = Configuration::new(servers.collect());
     match membership.raft.bootstrap(configuration).await {
-        Ok(()) => tracing::info!(servers = ?ids, "formed a new cluster"),
-        Err(error) => tracing::error!(%error, "cannot form a cluster"),
+        Ok(()) => tracing::info!(servers = ?ids, "bootstrapped a new cluster"),
+        Err(error) => tracing::error!(%error, "cannot bootstrap a cluster"),
     }
 }
 
@@ -351,9 +366,9 @@ mod tests {
     #[test]
     fn everybody_says_what_is_missing_and_where() {
         let members = [member("a", 3), member("b", 0), member("c", 0)];
-        let missing = "b, c were started without it: start 2 of them again with --bootstrap-expect 3";
+        let missing = "b, c were started without it: restart 2 of them with --bootstrap-expect 3";
         let founder = outlook(&members, "a", 3, true).text(3);
-        assert!(founder.contains("and only a is here; ") && founder.ends_with(missing), "{founder}");
+        assert!(founder.contains("and only a is present; ") && founder.ends_with(missing), "{founder}");
         let joiner = why_alone(&members, "b");
         assert!(
             joiner.starts_with("this server was started without") && joiner.ends_with(missing),

@@ -30,7 +30,7 @@ pub(crate) struct Departure {
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub(crate) enum LeaveError {
     /// The cluster needs this server. Nothing was changed, except that another may have been promoted.
-    #[error("the others need it: {reasons}")]
+    #[error("the cluster needs it: {reasons}")]
     Needed {
         /// The reasons as one line.
         reasons: String,
@@ -38,19 +38,19 @@ pub(crate) enum LeaveError {
         answer: String,
     },
     /// It is unknown whether the cluster needs this server.
-    #[error("nobody can tell whether the others can do without it: {why}")]
+    #[error("cannot determine whether it is safe to leave: {why}")]
     Unknown {
         /// The cause.
         why: String,
     },
     /// The same, because there is no leader.
-    #[error("nobody leads the cluster{why}")]
+    #[error("the cluster has no leader{why}")]
     NoLeader {
         /// The cause after a colon, or empty.
         why: String,
     },
     /// The server was stopped first. Its peers were notified that it left, and remove it once that is safe.
-    #[error("it was told to stop before that")]
+    #[error("it was stopped first")]
     Stopped,
 }
 

@@ -27,7 +27,8 @@ pub(crate) async fn found(membership: &Membership) -> String {
             && gossip_address_of(membership, address, ANSWER_WAIT).await == Some(twin.gossip)
         {
             return format!(
-                "{} at {address} has the same id, {}, and was there first; if {} is a copy of its data directory, clear it and start this server again; if both were given that --node-id, choose another",
+                "{} at {address} has the same id, {}, and started first; if {} is a copy of its data directory, clear \
+                 it and restart this server; if both have the same --node-id, choose another",
                 twin.profile.name,
                 membership.id,
                 membership.config.data_dir.display()

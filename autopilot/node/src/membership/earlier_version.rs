@@ -20,16 +20,15 @@ pub(crate) fn in_the_way(membership: &Membership) -> Option<String> {
     let advice = match (old.is_empty(), unknown.is_empty()) {
         (true, true) => return None,
         (false, _) => format!("upgrade {} first", old.join(", ")),
-        (true, false) => format!("start or remove {} first, which nobody has heard of", unknown.join(", ")),
+        (true, false) => format!("start or remove {} first (version unknown)", unknown.join(", ")),
     };
-    Some(format!("a policy is set only once every server can read it, and nothing was changed: {advice}"))
+    Some(format!("cannot set a policy until every server can read it; nothing was changed: {advice}"))
 }
 
 /// Returns why a server cannot join, if it cannot read the log.
 pub(crate) fn refusal(membership: &Membership, id: &ServerId) -> Option<&'static str> {
     let cannot_read = membership.control.state().policy.is_some()
         && membership.members.runs_earlier_version(id.as_str()) == Some(true);
-    cannot_read.then_some(
-        "its version cannot read the policy of this cluster; start a newer one with the same settings and data",
-    )
+    cannot_read
+        .then_some("its version cannot read this cluster's policy; upgrade it, keeping its settings and data")
 }

@@ -62,7 +62,8 @@ impl Promise {
             && !alive().any(|member| member.profile.id == *founder && member.life > *life)
         {
             return Err(format!(
-                "it has agreed that server {founder} forms a cluster; should that one be gone for good, start this one again"
+                "it has agreed that server {founder} bootstraps the cluster; if {founder} is permanently gone, \
+                 restart the server that agreed"
             ));
         }
         self.0 = Some((question.founder.clone(), question.life));
@@ -103,7 +104,7 @@ mod tests {
         assert_eq!(promise.give(&question("b", &all), 3, &members), Ok(()));
         assert_eq!(promise.give(&question("b", &all), 3, &members), Ok(()), "it asks again");
         let refused = promise.give(&question("a", &all), 3, &members).expect_err("b may have written");
-        assert!(refused.contains("server b forms a cluster"), "{refused}");
+        assert!(refused.contains("server b bootstraps the cluster"), "{refused}");
         promise.release("b", 2);
         assert!(promise.give(&question("a", &all), 3, &members).is_err(), "that was another life");
         promise.release("b", 1);

@@ -35,9 +35,8 @@ pub(crate) enum Opinion {
 
 /// `PUT` asks whether the founder may write the first configuration; `DELETE` withdraws.
 pub(super) async fn founding(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let question: Question = serde_json::from_slice(&call.body).map_err(|error| {
-        ApiError::BadRequest(format!("Failed to parse the question of a founder: {error}"))
-    })?;
+    let question: Question = serde_json::from_slice(&call.body)
+        .map_err(|error| ApiError::BadRequest(format!("Failed to parse the bootstrap request: {error}")))?;
     if call.method == Method::DELETE {
         membership.found.promise.lock().release(&question.founder, question.life);
         return Ok(Reply::empty());
@@ -65,7 +64,7 @@ pub(crate) async fn ask_about_founding(
     question: &Question,
     others: &[MemberView],
 ) -> BTreeMap<String, Opinion> {
-    let body = Bytes::from(serde_json::to_vec(question).expect("it holds nothing that JSON cannot"));
+    let body = Bytes::from(serde_json::to_vec(question).expect("serializable as JSON"));
     let mut answers = JoinSet::new();
     for other in others {
         let (peers, method, body) = (peers.clone(), method.clone(), body.clone());

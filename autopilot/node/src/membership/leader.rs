@@ -88,9 +88,9 @@ async fn follow_moves(membership: &Membership, autopilot: &Autopilot) {
         };
         for Move { id, from, to, .. } in &moves {
             match &made {
-                Ok(()) => tracing::info!(%id, %from, %to, "a member has another address"),
+                Ok(()) => tracing::info!(%id, %from, %to, "a member's address changed"),
                 Err(error) => {
-                    tracing::warn!(%id, %from, %to, %error, "cannot note the new address of a member yet");
+                    tracing::warn!(%id, %from, %to, %error, "cannot record a member's new address yet");
                 }
             }
         }
@@ -111,7 +111,7 @@ async fn seed_configuration(membership: &Membership) {
     }
     let policy = match earlier_version::in_the_way(membership).filter(|_| !membership.policy.is_default()) {
         Some(obstacle) => {
-            tracing::warn!("the cluster begins without the policy of the configuration file: {obstacle}");
+            tracing::warn!("the cluster starts without the policy from the configuration file: {obstacle}");
             Policy::default()
         }
         None => membership.policy.clone(),

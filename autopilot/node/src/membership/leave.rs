@@ -33,12 +33,12 @@ pub(crate) async fn leave(membership: &Arc<Membership>, force: bool) -> Result<(
             Ok(())
         }
         false => {
-            let forced_now = || Err(LeaveError::Unknown { why: "it is let go by force".to_owned() });
+            let forced_now = || Err(LeaveError::Unknown { why: "a forced leave took over".to_owned() });
             forced.run_until_cancelled(go(membership)).await.unwrap_or_else(forced_now)
         }
     };
     if let Err(error) = gone {
-        tracing::warn!("this server does not leave: {error}");
+        tracing::warn!("this server cannot leave: {error}");
         stage.send_replace(Stage::Stays);
         return Err(error);
     }
@@ -61,7 +61,7 @@ async fn go(membership: &Arc<Membership>) -> Result<(), LeaveError> {
             let wait = LEAVE_WAIT.saturating_sub(begun.elapsed());
             match requests::to_let_go(membership, wait).await {
                 Err(LeaveError::Unknown { why }) if !wait.is_zero() => {
-                    tracing::debug!(%why, "the leader did not let this server go; asking again");
+                    tracing::debug!(%why, "the leader did not accept the leave request; retrying");
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
                 answer => return answer,
@@ -69,7 +69,7 @@ async fn go(membership: &Arc<Membership>) -> Result<(), LeaveError> {
         }
     };
     let answer = tokio::time::timeout(LEAVE_TIMEOUT, until_answered).await;
-    let answer = answer.unwrap_or_else(|_| Err(LeaveError::Unknown { why: "no answer in time".to_owned() }));
+    let answer = answer.unwrap_or_else(|_| Err(LeaveError::Unknown { why: "timed out".to_owned() }));
     match answer {
         // It is not in its own configuration, and no leader contradicts that.
         Err(LeaveError::Unknown { .. } | LeaveError::NoLeader { .. })
@@ -91,10 +91,12 @@ async fn go_by_force(membership: &Arc<Membership>) {
     match tokio::time::timeout(FORCED_TIMEOUT, requests::to_remove(membership)).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => {
-            tracing::warn!(%error, "the leader did not remove this server; it will once it sees it left");
+            tracing::warn!(%error, "the leader did not remove this server; it will once gossip reports it as left");
         }
         Err(_) => {
-            tracing::warn!("the leader did not remove this server in time; it will once it sees it left");
+            tracing::warn!(
+                "the leader did not remove this server in time; it will once gossip reports it as left"
+            );
         }
     }
 }

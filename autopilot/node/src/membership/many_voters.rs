@@ -7,7 +7,9 @@ const VOTERS_MAX: usize = 7;
 pub(crate) fn note(voters: usize) -> Option<String> {
     (voters > VOTERS_MAX).then(|| {
         format!(
-            "{voters} servers vote, and more than {VOTERS_MAX} slow down every write: the leader waits for {} of them each time; start those that need not vote with --read-replica, and let the cluster heed that: autopilot operator autopilot set-config --json '{{\"Policy\": {{\"ReadReplicas\": true}}}}'",
+            "the cluster has {voters} voters; more than {VOTERS_MAX} slow down writes, because the leader waits for \
+             {} of them on each write; start the extra servers with --read-replica, and enable read replicas with: \
+             autopilot operator autopilot set-config --json '{{\"Policy\": {{\"ReadReplicas\": true}}}}'",
             voters / 2 + 1
         )
     })
@@ -42,7 +44,10 @@ mod tests {
         let mut voters = ManyVoters::default();
         assert_eq!([1, 7].map(|count| voters.news(count)), [None, None]);
         let first = voters.news(8).expect("one more than helps");
-        assert!(first.starts_with("8 servers vote") && first.contains("waits for 5 of them"), "{first}");
+        assert!(
+            first.starts_with("the cluster has 8 voters") && first.contains("waits for 5 of them"),
+            "{first}"
+        );
         assert_eq!([9, 100].map(|count| voters.news(count)), [None, None]);
         assert_eq!((voters.news(7), voters.news(8)), (None, Some(first)), "it was in order in between");
     }

@@ -29,7 +29,7 @@ pub(crate) fn why(membership: &Membership) -> Option<String> {
     }
     let removed = membership.found.removed.lock().clone();
     match removed {
-        Some(text) => Some(format!("this server is not part of its cluster any more: {text}")),
+        Some(text) => Some(format!("this server is no longer a cluster member: {text}")),
         None => voters_lost(&configuration, &members, &membership.id),
     }
 }
@@ -50,7 +50,9 @@ fn voters_lost(configuration: &Configuration, members: &[MemberView], own: &Serv
     });
     let names = names.collect::<Vec<_>>().join(", ");
     Some(format!(
-        "{quorum} of the {voters} voters are needed, and {names} cannot be reached: start what is down. Only if so many are lost for good, disks included, recover the cluster with a peers.json, as told in docs/operations.md under \"Quorum lost for good\""
+        "{quorum} of the {voters} voters are needed, and {names} cannot be reached: restart the failed servers. Only \
+         if the quorum is permanently lost, disks included, recover with peers.json; see \"Quorum lost for good\" in \
+         docs/operations.md"
     ))
 }
 

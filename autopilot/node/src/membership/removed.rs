@@ -34,12 +34,14 @@ pub(crate) async fn watch(membership: Arc<Membership>) {
         if let Some(text) = text.as_ref().filter(|text| known.as_ref() != Some(text)) {
             if ordered {
                 tracing::error!(
-                    "this server is not part of its cluster any more: {text}; it stays out until it is started again, or let in with: autopilot operator autopilot readmit {}",
+                    "this server is no longer a cluster member: {text}; to rejoin, restart it or run: autopilot \
+                     operator autopilot readmit {}",
                     membership.id
                 );
             } else {
                 tracing::warn!(
-                    "this server is not part of its cluster now: {text}; the leader takes it back in once it hears it"
+                    "this server is currently not a cluster member: {text}; the leader adds it back once it is \
+                     reachable"
                 );
             }
         }

@@ -32,15 +32,15 @@ impl Shrunk {
         let missing = removed.iter().take((before - voters).saturating_sub(waiting.len()));
         let missing: Vec<String> = missing.map(|stone| name(stone.id.as_str())).collect();
 
-        let vote = if voters == 1 { "1 server votes".to_owned() } else { format!("{voters} servers vote") };
-        let mut text = format!("{vote}, and {before} did when all were well");
+        let vote = if voters == 1 { "1 voter".to_owned() } else { format!("{voters} voters") };
+        let mut text = format!("the cluster has {vote}, down from {before}");
         if !waiting.is_empty() {
-            text += &format!("; {} will vote once stable", waiting.join(", "));
+            text += &format!("; {} will be promoted once stable", waiting.join(", "));
         }
         match missing.as_slice() {
             [] if waiting.is_empty() => text += "; add a server",
             [] => {}
-            missing => text += &format!("; start {} again, or add a server", missing.join(", ")),
+            missing => text += &format!("; restart {}, or add a server", missing.join(", ")),
         }
         Some(Self { voters, before, text })
     }
@@ -68,7 +68,9 @@ impl Watch {
         let numbers = shrunk.as_ref().map(|shrunk| (shrunk.voters, shrunk.before));
         match &shrunk {
             Some(shrunk) if numbers != self.told => tracing::warn!("{}", shrunk.text),
-            None if self.told.is_some() => tracing::info!("as many servers vote as when all were well"),
+            None if self.told.is_some() => {
+                tracing::info!("the cluster is back to its previous number of voters")
+            }
             _ => {}
         }
         (self.seen, self.told) = (seen, numbers);
@@ -107,14 +109,14 @@ mod tests {
                 removed("n9", 4, by_hand),
             ]
         };
-        let text = "3 servers vote, and 5 did when all were well; start N5, N4 again, or add a server";
+        let text = "the cluster has 3 voters, down from 5; restart N5, N4, or add a server";
         assert_eq!(told(&three, stones()).as_deref(), Some(text));
-        let text = "3 servers vote, and 5 did when all were well; N4 will vote once stable; start N5 again, or add a server";
+        let text = "the cluster has 3 voters, down from 5; N4 will be promoted once stable; restart N5, or add a server";
         assert_eq!(
             told(&three.clone().nonvoter("n4"), vec![removed("n5", 3, Actor::AUTOPILOT)]).as_deref(),
             Some(text)
         );
-        let text = "1 server votes, and 5 did when all were well; add a server";
+        let text = "the cluster has 1 voter, down from 5; add a server";
         assert_eq!(told(&Situation::new("n1"), Vec::new()).as_deref(), Some(text));
         assert_eq!(told(&three.voter("n4").voter("n5"), stones()), None);
     }

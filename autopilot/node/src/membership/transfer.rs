@@ -12,7 +12,7 @@ pub(crate) async fn to_the_fittest(raft: &Raft, autopilot: Option<&Autopilot>) -
     if let Some(autopilot) = autopilot {
         match autopilot.transfer_leadership(None).await {
             Ok(_) => return Ok(()),
-            Err(error) => tracing::warn!(%error, "autopilot did not hand leadership over"),
+            Err(error) => tracing::warn!(%error, "autopilot did not transfer leadership"),
         }
     }
     raft.transfer_leadership(None).await

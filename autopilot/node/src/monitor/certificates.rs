@@ -72,7 +72,7 @@ pub(crate) async fn reload_changed_files(monitor: Arc<SecurityMonitor>, certific
             Err(error) if refused.as_ref() == Some(&error) => {}
             Err(error) => {
                 tracing::error!(
-                    "the changed TLS files were refused, and the previous ones stay in use: {error}"
+                    "the changed TLS files were rejected, and the previous ones stay in use: {error}"
                 );
                 refused = Some(error);
             }
@@ -83,7 +83,8 @@ pub(crate) async fn reload_changed_files(monitor: Arc<SecurityMonitor>, certific
 /// Returns the warning, with the remedy.
 fn text(name: &str, id: &str, ends: u64) -> String {
     format!(
-        "the certificate of {name} ends on {}, or a CA in its chain does: replace the files, for example with those from \"autopilot tls init {id}\"",
+        "the certificate of {name} expires on {}, or a CA in its chain does: replace the files, for example with \
+         those from \"autopilot tls init {id}\"",
         date(ends)
     )
 }

@@ -84,7 +84,7 @@ impl Connector {
             }
             Err(error) => {
                 let to = url.host().unwrap_or_default();
-                tracing::warn!(to, port = url.port_u16(), %error, "no HTTPS with another server");
+                tracing::warn!(to, port = url.port_u16(), %error, "TLS handshake with a peer failed");
                 Err(error)
             }
         }
@@ -100,7 +100,7 @@ async fn secure(plain: TcpStream, certificates: &Certificates, meant: Option<Str
         if !ids.iter().any(|id| id.as_str() == meant) {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                format!("{meant} is meant, and the certificate is that of another server"),
+                format!("expected server {meant}, but the certificate belongs to another server"),
             ));
         }
     }

@@ -143,7 +143,7 @@ impl LeaderClient {
     pub(crate) fn refuse_other_clusters(&self, call: &Call) -> Result<(), ApiError> {
         match Apart::between(cluster_of(&self.raft), call.header(CLUSTER).and_then(ClusterId::parse)) {
             Some(apart) => Err(ApiError::Unavailable(format!(
-                "the server at {} refuses a request that a server of another cluster hands on: {apart}",
+                "the server at {} rejected a request forwarded from another cluster: {apart}",
                 self.own_http
             ))),
             None => Ok(()),
@@ -236,7 +236,7 @@ impl LeaderClient {
             None => request,
         };
         let request = of_cluster(request, cluster_of(&self.raft)).body(body).map_err(|error| {
-            ApiError::BadRequest(format!("the request cannot be handed to the leader: {error}"))
+            ApiError::BadRequest(format!("cannot forward the request to the leader: {error}"))
         })?;
         let exchange = async {
             let response = self.peers.send(request).await.map_err(|error| {
@@ -252,9 +252,8 @@ impl LeaderClient {
                 .map_err(|error| lost(call, to, &error.to_string()))?;
             Ok::<_, ApiError>((parts, beginning, rest))
         };
-        let (parts, body, rest) = tokio::time::timeout(within, exchange)
-            .await
-            .map_err(|_| lost(call, to, "no answer in time"))??;
+        let (parts, body, rest) =
+            tokio::time::timeout(within, exchange).await.map_err(|_| lost(call, to, "timed out"))??;
         if parts.headers.contains_key(NOT_APPLIED) {
             let text = String::from_utf8_lossy(&body).into_owned();
             return Err(
@@ -344,9 +343,9 @@ async fn begin(mut body: Incoming, enough: usize) -> Result<(Bytes, Option<Incom
 /// The error for an interrupted request: a read may be retried, and a write's outcome is unknown.
 fn lost(call: &Call, to: SocketAddr, reason: &str) -> ApiError {
     if call.method == Method::GET {
-        ApiError::Unavailable(format!("the leader at {to} did not answer: {reason}"))
+        ApiError::Unavailable(format!("the leader at {to} did not respond: {reason}"))
     } else {
-        ApiError::OutcomeUnknown(format!("the leader at {to} did not answer: {reason}"))
+        ApiError::OutcomeUnknown(format!("the leader at {to} did not respond: {reason}"))
     }
 }
 

@@ -82,7 +82,7 @@ fn stored(kept: &KeptLedger, now_unix_ms: u64) -> StoredLedger {
 #[derive(Debug, Error)]
 enum KeepError {
     /// There are too many servers or overrides. A retry fails again.
-    #[error("what autopilot knows takes {bytes} bytes, the limit is {LEDGER_BYTES_MAX}")]
+    #[error("the autopilot ledger has {bytes} bytes, the limit is {LEDGER_BYTES_MAX}")]
     TooLarge {
         /// The ledger's size.
         bytes: usize,
@@ -91,7 +91,7 @@ enum KeepError {
     #[error(transparent)]
     Propose(#[from] ProposeError),
     /// A newer ledger is stored, from a later leader or a concurrent write. A retry fails again.
-    #[error("a later one is stored")]
+    #[error("a newer ledger is already stored")]
     Overtaken,
 }
 
@@ -163,7 +163,7 @@ impl ApplicationIntegration for Integration {
         if let Err(error) = Ledger::decode(&kept.ledger) {
             // Autopilot reports this and pauses. The next ledger overwrites this one, so keep a copy for operators.
             let copy = copy_unreadable(&self.data_dir, &kept);
-            tracing::error!(%error, ?copy, "what the last leader knew cannot be read");
+            tracing::error!(%error, ?copy, "failed to decode the autopilot ledger");
         }
         Ok(Some(stored(&kept, unix_ms())))
     }

@@ -80,7 +80,7 @@ async fn hears(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, Ap
     let within = call.params.duration("within")?.unwrap_or(WITHIN).min(WITHIN_MAX);
     let member = members
         .member(&id)
-        .ok_or_else(|| ApiError::NotFound(format!("gossip knows no server with the id {id:?}")))?;
+        .ok_or_else(|| ApiError::NotFound(format!("no gossip member has the id {id:?}")))?;
     let peer = leader
         .http_of(&member)
         .ok_or_else(|| ApiError::Failed(format!("{id} advertises no HTTP address")))?;

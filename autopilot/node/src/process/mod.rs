@@ -34,7 +34,7 @@ const IMPATIENT: i32 = 130;
 pub struct Args {
     #[command(flatten)]
     setup: SetupArgs,
-    /// Stop, in order, when standard input is closed, so that no server outlives the process that started it
+    /// Shut down gracefully when standard input closes, so that the server does not outlive its parent process
     #[arg(long)]
     exit_on_stdin_close: bool,
 }

@@ -43,11 +43,11 @@ impl FromStr for Bearer {
         let usable = |c: char| c.is_ascii_graphic() && !"/\\,'\"".contains(c);
         if id.is_empty() || id.starts_with(['.', '-']) || !id.chars().all(usable) {
             return Err(format!(
-                "{id:?} cannot name a file and a server; use letters, digits, dots and hyphens"
+                "{id:?} is not valid as a file name and server id; use letters, digits, dots and hyphens"
             ));
         }
         if ["ca", "ca-key", LOCALHOST, SERVER_NAME].contains(&id) {
-            return Err(format!("{id:?} means something else here; a server needs another id"));
+            return Err(format!("{id:?} is reserved; choose another server id"));
         }
         let addresses = addresses.split(',').filter(|address| !address.is_empty());
         Ok(Self { id: id.to_owned(), addresses: addresses.map(str::to_owned).collect() })
@@ -60,10 +60,13 @@ impl FromStr for Bearer {
 #[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum MakeError {
     /// An output file exists. Nothing was written.
-    #[error("{} is there already, and nothing is overwritten; move it away, or make the others without this one", .0.display())]
+    #[error("{} already exists and is not overwritten; move it away, or omit this server", .0.display())]
     Exists(PathBuf),
     /// The CA certificate or its key is missing.
-    #[error("{} is there and {} is not; both make an authority: bring the other one, or choose another --dir", .there.display(), .missing.display())]
+    #[error(
+        "{} exists but {} is missing; a CA needs both: restore the missing file, or choose another --dir",
+        .there.display(), .missing.display()
+    )]
     HalfAnAuthority { there: PathBuf, missing: PathBuf },
     /// The existing CA cannot sign. Nothing was written.
     #[error("cannot sign with the CA in {}: {problem}", .path.display())]
@@ -120,7 +123,7 @@ pub fn make(folder: &Path, servers: &[Bearer], clients: &[Bearer], days: u32) ->
         let signed = params.signed_by(&key, &issuer).map_err(wrong)?;
         chain::verify(std::slice::from_ref(signed.der()), &roots, Usage::Client).map_err(|error| {
             unusable(format!(
-                "its certificate for {} would be refused ({error}); use the CA's own tool",
+                "its certificate for {} would be rejected ({error}); use the CA's own tool",
                 bearer.id
             ))
         })?;

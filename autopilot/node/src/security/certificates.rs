@@ -145,7 +145,8 @@ impl Certificates {
         let loaded = read(config, Some(&self.id))?;
         if has_peers && !current.trusts(&loaded.chain) {
             let message = format!(
-                "the certificate in {} is from a CA that this server has not trusted so far, so peers would refuse it; first add the new CA to the CA file of every server, or restart this server",
+                "the certificate in {} is from a CA that this server does not trust yet, so peers would reject it; \
+                 first add the new CA to the CA file of every server, or restart this server",
                 loaded.config.cert.display()
             );
             return Err(Unfit { key: section.keys()[0], message });
@@ -193,7 +194,8 @@ pub(crate) fn read(config: TlsConfig, id: Option<&ServerId>) -> Result<Loaded, U
             unfit(
                 of_key,
                 &format!(
-                    "the key in {key} is not that of the certificate in {cert}; give both files of one server"
+                    "the key in {key} does not match the certificate in {cert}; use the key and certificate of the \
+                     same server"
                 ),
             )
         }
@@ -221,7 +223,10 @@ pub(crate) fn refuse_public(key: &'static str, path: &Path) -> Result<(), Unfit>
     match std::fs::metadata(path) {
         Ok(file) if file.permissions().mode() & 0o007 != 0 => Err(Unfit {
             key,
-            message: format!("others may read {0}; keep it for the owner: chmod 600 {0}", path.display()),
+            message: format!(
+                "{0} is accessible to other users; restrict it with: chmod 600 {0}",
+                path.display()
+            ),
         }),
         // Reading the file gives the better error.
         _ => Ok(()),
@@ -238,7 +243,8 @@ fn check_names(
     let setting = if config.section == Section::Tls { "tls.name" } else { "raft.tls_name" };
     ParsedCertificate::try_from(&chain[0]).and_then(|leaf| verify_server_name(&leaf, &config.name)).map_err(|_| {
         format!(
-            "does not carry the name {shared}, which peers expect; make it with: autopilot tls init, or set another name with {setting}"
+            "does not contain the name {shared}, which peers expect; create it with: autopilot tls init, or set \
+             another name with {setting}"
         )
     })?;
     let Some(id) = id.filter(|_| config.section != Section::Raft { ids: false }) else { return Ok(()) };
@@ -250,7 +256,8 @@ fn check_names(
     }
     let names = names.into_iter().collect::<Vec<_>>().join(", ");
     Err(format!(
-        "is one of {names}, and this server has the id {id}; give it its own, as from: autopilot tls init {id}. A server that has no data yet can get another id with node_id"
+        "was issued for {names}, but this server has the id {id}; create its own with: autopilot tls init {id}. If \
+         the server has no data yet, you can change node_id instead"
     ))
 }
 

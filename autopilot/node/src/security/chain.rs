@@ -73,13 +73,14 @@ pub(crate) fn check(
     let verified = verify(chain, roots, Usage::Server).and_then(|()| verify(chain, roots, Usage::Client));
     verified.map_err(|error| match error {
         rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. }) => {
-            format!("ended on {}; make a new one, as with: autopilot tls init", date(not_after.as_secs()))
+            format!("expired on {}; create a new one, for example with: autopilot tls init", date(not_after.as_secs()))
         }
         rustls::Error::InvalidCertificate(CertificateError::NotValidYetContext { not_before, .. }) => {
             format!("is not valid before {}; check this machine's clock", date(not_before.as_secs()))
         }
         rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) => format!(
-            "is not from an authority in {ca}; add the CA that signed it there, or append the missing intermediate CA to the certificate"
+            "is not signed by a CA in {ca}; add its CA to that file, or append the missing intermediate CA to the \
+             certificate"
         ),
         rustls::Error::InvalidCertificate(
             CertificateError::UnsupportedSignatureAlgorithmContext { .. }

@@ -57,7 +57,7 @@ pub enum StartError {
     #[error(transparent)]
     Gossip(#[from] GossipError),
     /// The OS has no threads or file descriptors left for Raft.
-    #[error("cannot start the threads of Raft: {0}; raise the limits of this process or machine")]
+    #[error("cannot start the Raft threads: {0}; raise the limits of this process or machine")]
     Threads(io::Error),
     /// Raft did not start.
     #[error(transparent)]

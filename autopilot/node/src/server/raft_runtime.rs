@@ -25,7 +25,7 @@ impl RaftRuntime {
 
     /// Runs a future on this runtime, along with any tasks that it spawns.
     pub(crate) async fn run<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> T {
-        let runtime = self.runtime.as_ref().expect("it is there until this is dropped");
+        let runtime = self.runtime.as_ref().expect("the runtime is set until drop");
         runtime.spawn(work).await.expect("starting Raft does not panic")
     }
 }

@@ -17,7 +17,7 @@ fn refused(reason: impl Display) -> ReloadError {
 }
 
 pub(crate) fn log_refusal(error: &dyn Display) {
-    tracing::error!("the settings were read again, and nothing is changed: {error}");
+    tracing::error!("configuration reload failed, nothing was changed: {error}");
 }
 
 #[derive(Debug)]
@@ -75,14 +75,14 @@ impl Reloader {
             monitor.raft.reload_config(wanted).await?;
         }
         for (running, loaded) in certificates {
-            changed.push(format!("the certificate lasts until {}", date(loaded.expires)));
+            changed.push(format!("the certificate expires on {}", date(loaded.expires)));
             running.replace(loaded);
         }
         if let Some(ExtraConfig { security, gossip, .. }) = extra {
             let replaced = [
-                (monitor.security.renew_tokens(security.tokens), "there are other tokens"),
-                (monitor.security.limits.renew(security.limits), "there are other limits"),
-                (monitor.members.set_keyring(gossip), "gossip has other keys"),
+                (monitor.security.renew_tokens(security.tokens), "tokens changed"),
+                (monitor.security.limits.renew(security.limits), "limits changed"),
+                (monitor.members.set_keyring(gossip), "gossip keys changed"),
             ];
             changed.extend(
                 replaced.into_iter().filter(|(differs, _)| *differs).map(|(_, text)| text.to_owned()),
@@ -95,13 +95,13 @@ impl Reloader {
         }
         let (changed, waits) = (changed.join(", "), waits.join(", "));
         match (changed.is_empty(), waits.is_empty()) {
-            (true, true) => tracing::info!("read the configuration again: nothing is different"),
-            (false, true) => tracing::info!("read the configuration again: {changed}"),
+            (true, true) => tracing::info!("reloaded the configuration: no changes"),
+            (false, true) => tracing::info!("reloaded the configuration: {changed}"),
             (true, false) => {
-                tracing::warn!("read the configuration again; this waits for a restart: {waits}");
+                tracing::warn!("reloaded the configuration; restart required for: {waits}");
             }
             (false, false) => {
-                tracing::warn!("read the configuration again: {changed}; this waits for a restart: {waits}");
+                tracing::warn!("reloaded the configuration: {changed}; restart required for: {waits}");
             }
         }
         Ok(())
@@ -222,7 +222,8 @@ fn wait_for_restart(started: &AgentConfig, now: &AgentConfig) -> Vec<&'static st
     ];
     if different(autopilot, &now.autopilot) {
         tracing::warn!(
-            "what [autopilot] says of the cluster counts when that is formed; change it with: autopilot operator autopilot set-config"
+            "the cluster-wide settings in [autopilot] apply only at bootstrap; change them with: autopilot operator \
+             autopilot set-config"
         );
     }
     all.into_iter().filter(|(_, different)| *different).map(|(key, _)| key).collect()

@@ -108,7 +108,7 @@ impl Server {
         tokio::select! {
             // A failure has been logged.
             _ = leave::leave(&self.membership, false) => {}
-            () = hurry => tracing::warn!("told to stop; the leader removes this server once it sees it left"),
+            () = hurry => tracing::warn!("stopping now; the leader removes this server once gossip reports it as left"),
         }
         // It still leads if it is the last server, or was not allowed to leave.
         self.transfer_leadership().await;
@@ -127,9 +127,9 @@ impl Server {
             supervisor.current().map(|autopilot| autopilot.acting_as(Actor::named(config.node_name.clone())));
         match tokio::time::timeout(TRANSFER_TIMEOUT, transfer::to_the_fittest(raft, autopilot.as_ref())).await
         {
-            Ok(Ok(())) => tracing::info!("handed leadership over"),
-            Ok(Err(error)) => tracing::warn!(%error, "could not hand leadership over"),
-            Err(_) => tracing::warn!("could not hand leadership over in time"),
+            Ok(Ok(())) => tracing::info!("transferred leadership"),
+            Ok(Err(error)) => tracing::warn!(%error, "leadership transfer failed"),
+            Err(_) => tracing::warn!("leadership transfer timed out"),
         }
     }
 

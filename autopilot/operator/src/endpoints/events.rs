@@ -15,7 +15,7 @@ pub(crate) async fn events(context: Arc<Context>, call: Arc<Call>) -> Result<Rep
         return Ok(Reply::json(&call, &look()));
     };
     let _place = context.waiting.try_acquire().map_err(|_| {
-        ApiError::Busy("too many queries are waiting here; retry later or ask another server".to_owned())
+        ApiError::Busy("too many blocking queries; retry later or use another server".to_owned())
     })?;
     let mut news = context.events.watch();
     let mut leaders = context.host.runs();

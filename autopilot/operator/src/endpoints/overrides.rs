@@ -56,9 +56,8 @@ fn orders_of(hand: &Hand, now: Time) -> Orders {
 
 /// Returns the request's target server.
 fn server(context: &Context, autopilot: &Autopilot, call: &Call) -> Result<ServerId, ApiError> {
-    named(context, autopilot, call)?.ok_or_else(|| {
-        ApiError::BadRequest("Missing server: name one, by id or name, with ?server=".to_owned())
-    })
+    named(context, autopilot, call)?
+        .ok_or_else(|| ApiError::BadRequest("Missing server: specify an id or name with ?server=".to_owned()))
 }
 
 fn named(context: &Context, autopilot: &Autopilot, call: &Call) -> Result<Option<ServerId>, ApiError> {

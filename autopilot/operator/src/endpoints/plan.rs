@@ -39,7 +39,7 @@ pub(crate) async fn explain(context: Arc<Context>, call: Arc<Call>) -> Result<Re
             let stone = stones.iter().find(|stone| stone.id == id);
             let stone = stone.ok_or_else(|| {
                 ApiError::NotFound(format!(
-                    "no server that is or was a member has the id or name {:?}",
+                    "no current or former member has the id or name {:?}",
                     id.as_str()
                 ))
             })?;
@@ -55,7 +55,7 @@ fn removed(stone: &Tombstone, now: Time) -> Explained {
     let fact = Fact {
         topic: Topic::Removal.to_string(),
         code: stone.why.code().to_owned(),
-        text: format!("It was removed by {} at {when}: {}.", stone.by, stone.why),
+        text: format!("Removed by {} at {when}: {}.", stone.by, stone.why),
         earliest_in: None,
     };
     Explained { id: stone.id.to_string(), name: String::new(), facts: vec![fact] }
@@ -65,7 +65,7 @@ fn wire(explanation: Explanation, server: &ServerState, now: Time) -> Explained 
     let policy = server.details.get(NO_VOTE).map(|why| Fact {
         topic: Topic::Vote.to_string(),
         code: NO_VOTE.to_owned(),
-        text: format!("It is to have no vote by the policy {why}."),
+        text: format!("Non-voter by policy {why}."),
         earliest_in: None,
     });
     let facts = explanation.facts.into_iter().map(|fact| Fact {
@@ -96,7 +96,7 @@ pub(crate) async fn plan(context: Arc<Context>, call: Arc<Call>) -> Result<Reply
 /// Performs the steps of an approved plan that need no waiting.
 pub(crate) async fn apply(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let proposal: Proposal = serde_json::from_slice(&call.body)
-        .map_err(|error| ApiError::BadRequest(format!("the body is not a plan: {error}")))?;
+        .map_err(|error| ApiError::BadRequest(format!("invalid plan request: {error}")))?;
     match context.acting_for(&call)?.apply(proposal).await {
         Ok(report) => Ok(Reply::json(&call, &report)),
         Err(ApplyError::Request(error)) => Err(error.into()),
@@ -141,8 +141,10 @@ pub(crate) async fn inputs(context: Arc<Context>, call: Arc<Call>) -> Result<Rep
 
 /// Lists this server's journal files, from all its terms as leader.
 pub(crate) async fn parts(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let data_dir =
-        context.journal.clone().ok_or(ApiError::NotImplemented("this server records no rounds"))?;
+    let data_dir = context
+        .journal
+        .clone()
+        .ok_or(ApiError::NotImplemented("this server does not record autopilot rounds"))?;
     let listed = on_disk(move || journal::list(&data_dir)).await.map_err(|error| unreadable(&error))?;
     let parts = listed.iter().map(|part| RoundsPart {
         name: part.begun_unix_ms.to_string(),
@@ -156,10 +158,12 @@ pub(crate) async fn parts(context: Arc<Context>, call: Arc<Call>) -> Result<Repl
 /// Returns one journal file: gzip, one round per line.
 pub(crate) async fn part(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let name = call.path_after("/v1/agent/autopilot/rounds/")?;
-    let unknown = || ApiError::NotFound(format!("there are no rounds {name:?}"));
+    let unknown = || ApiError::NotFound(format!("no recorded rounds named {name:?}"));
     let begun = name.parse().map_err(|_| unknown())?;
-    let data_dir =
-        context.journal.clone().ok_or(ApiError::NotImplemented("this server records no rounds"))?;
+    let data_dir = context
+        .journal
+        .clone()
+        .ok_or(ApiError::NotImplemented("this server does not record autopilot rounds"))?;
     match on_disk(move || journal::read(&data_dir, begun)).await {
         Ok(bytes) => Ok(Reply::new(StatusCode::OK, "application/gzip", bytes)),
         Err(error) if error.kind() == ErrorKind::NotFound => Err(unknown()),
@@ -168,7 +172,7 @@ pub(crate) async fn part(context: Arc<Context>, call: Arc<Call>) -> Result<Reply
 }
 
 fn unreadable(error: &io::Error) -> ApiError {
-    ApiError::Failed(format!("the rounds kept here cannot be read: {error}"))
+    ApiError::Failed(format!("cannot read the recorded rounds: {error}"))
 }
 
 async fn on_disk<T: Send + 'static>(read: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {

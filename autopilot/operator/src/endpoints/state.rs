@@ -26,8 +26,7 @@ pub(crate) async fn configuration(context: Arc<Context>, call: Arc<Call>) -> Res
     let stale = call.params.consistency()? == Consistency::Stale;
     let stored = context.host.configuration(stale).await?.ok_or_else(|| {
         ApiError::Unavailable(
-            "autopilot has no configuration yet: no leader has been elected since the cluster was formed"
-                .to_owned(),
+            "autopilot has no configuration yet: no leader has been elected since bootstrap".to_owned(),
         )
     })?;
     let index = stored.0.modify_index.max(1);
@@ -149,7 +148,7 @@ fn alarming(call: &Call) -> Result<Option<Severity>, ApiError> {
     let named = known.into_iter().find(|severity| severity.as_str() == asked);
     named.map(Some).ok_or_else(|| {
         let names = known.map(Severity::as_str).join(", ");
-        ApiError::BadRequest(format!("Invalid severity: {asked:?} is none of {names}"))
+        ApiError::BadRequest(format!("Invalid severity: {asked:?} is not one of {names}"))
     })
 }
 

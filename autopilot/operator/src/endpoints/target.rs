@@ -38,7 +38,7 @@ impl Known {
             several => {
                 let ids = several.iter().map(|id| id.as_str()).collect::<Vec<_>>().join(", ");
                 Err(ApiError::BadRequest(format!(
-                    "{} servers are named {asked:?}: say which by its id: {ids}",
+                    "{} servers are named {asked:?}; specify one by id: {ids}",
                     several.len()
                 )))
             }
@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn a_name_that_several_servers_bear_means_none_of_them() {
         let known = known(&[("2", "n"), ("1", "n"), ("3", "m")], &[]);
-        let refused = "2 servers are named \"n\": say which by its id: 1, 2".to_owned();
+        let refused = "2 servers are named \"n\"; specify one by id: 1, 2".to_owned();
         assert_eq!(known.find("n"), Err(ApiError::BadRequest(refused)));
         assert_eq!(known.find("2"), Ok("2".into()));
     }

@@ -141,7 +141,7 @@ impl Reply {
         };
         let permit = Arc::clone(&budget.kib).try_acquire_many_owned(kib.min(budget.kib_max)).map_err(|_| {
             ApiError::Busy(
-                "too many large answers are on their way to slow clients; retry later or ask another server".to_owned(),
+                "too many large responses are being sent to slow clients; retry later or use another server".to_owned(),
             )
         })?;
         self.permit = Some(permit);

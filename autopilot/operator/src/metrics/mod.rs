@@ -45,7 +45,7 @@ pub(crate) fn report_memory() {
 }
 
 pub(crate) fn count_event(event: &Event) {
-    describe_counter!(EVENTS, "events of autopilot, by kind and reason");
+    describe_counter!(EVENTS, "autopilot events, by kind and reason");
     let labels = [("kind", event.what.to_string()), ("reason", event.reason.code().to_owned())];
     counter!(EVENTS, &labels).increment(1);
 }
@@ -72,7 +72,7 @@ pub(crate) async fn count_decisions(mut runs: watch::Receiver<Option<Autopilot>>
 }
 
 fn count_plan(plan: &Plan) {
-    describe_counter!(DECISIONS, "decisions of autopilot, by action, verdict and reason");
+    describe_counter!(DECISIONS, "autopilot decisions, by action, verdict and reason");
     for decision in &plan.decisions {
         let labels = [
             ("action", decision.action.to_string()),

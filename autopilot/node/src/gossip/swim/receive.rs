@@ -33,7 +33,10 @@ impl Gossip {
         }
         let full = self.foca.iter_membership_state().len() >= MEMBERS_MAX;
         if full && known.is_none() {
-            tracing::warn!(%from, "a gossip datagram of a stranger was dropped: {MEMBERS_MAX} members are known");
+            tracing::warn!(
+                %from,
+                "dropped a gossip datagram from an unknown server: the limit of {MEMBERS_MAX} members is reached"
+            );
             return;
         }
         let length = datagram.len() - news.len();
@@ -107,7 +110,7 @@ impl Gossip {
 
     fn speak_of(&mut self, other: &Identity, from: SocketAddr, apart: Apart) {
         if self.strangers.note([other.address, from], apart.theirs) {
-            tracing::warn!(name = %other.profile.name, gossip = %other.address, "a server is kept out: {apart}");
+            tracing::warn!(name = %other.profile.name, gossip = %other.address, "rejected a server: {apart}");
         }
     }
 
@@ -119,7 +122,7 @@ impl Gossip {
             .apply_many(down, false, &mut self.outbox)
             .and_then(|()| self.foca.handle_timer(Timer::RemoveDown(member), &mut self.outbox));
         if let Err(error) = done {
-            tracing::warn!(%error, "cannot forget a server of another cluster");
+            tracing::warn!(%error, "cannot remove a server of another cluster from gossip");
         }
         self.outbox.changed = true;
     }
@@ -149,7 +152,8 @@ impl Gossip {
             tracing::warn!(
                 remembered = remembered.life,
                 life = own.life,
-                "the others remember a later life of this server: its data directory is new and its clock was behind; it begins another life"
+                "peers remember a later generation of this server: its data directory is new and its clock was \
+                 behind; starting a new generation"
             );
             let life = remembered.life.saturating_add(1);
             self.change_identity(Identity { life, version: 0, ..own.clone() });

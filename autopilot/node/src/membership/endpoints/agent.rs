@@ -78,7 +78,7 @@ pub(super) async fn join(membership: Arc<Membership>, call: Arc<Call>) -> Result
         ))
     };
     let targets = address::gossip(&text).map_err(|(_, error)| wrong(&error))?;
-    let [target] = targets.as_slice() else { return Err(wrong(&"one server in each request")) };
+    let [target] = targets.as_slice() else { return Err(wrong(&"only one server per request")) };
     let failed = |error| ApiError::Failed(format!("Error joining {target}: {error}"));
     membership.members.join(target).await.map_err(failed)?;
     Ok(Reply::empty())
@@ -97,14 +97,14 @@ pub(super) async fn leave_cluster(membership: Arc<Membership>, call: Arc<Call>) 
         Err(LeaveError::Needed { answer, .. }) => {
             Ok(Reply::new(StatusCode::CONFLICT, "application/json", answer))
         }
-        Err(error @ LeaveError::Stopped) => {
-            Err(ApiError::Failed(format!("this server has not left: {error}; the others take it out")))
-        }
+        Err(error @ LeaveError::Stopped) => Err(ApiError::Failed(format!(
+            "this server has not left: {error}; the remaining servers will remove it"
+        ))),
         Err(error @ LeaveError::Unknown { .. }) => Err(ApiError::OutcomeUnknown(format!(
-            "this server has not left: {error}; try again, or let it go whatever that costs with ?force"
+            "this server has not left: {error}; retry, or use ?force to skip the safety checks"
         ))),
         Err(error) => Err(ApiError::Failed(format!(
-            "this server has not left: {error}; it is a member as before: try again, or let it go whatever that costs with ?force"
+            "this server has not left: {error}; it is still a member: retry, or use ?force to skip the safety checks"
         ))),
     }
 }
@@ -126,10 +126,10 @@ pub(super) async fn force_leave(
     match member.liveness {
         Liveness::Left if !prune => Ok(Reply::empty()),
         Liveness::Alive => Err(ApiError::Failed(format!(
-            "{node} is alive; stop it first, or let it leave with PUT /v1/agent/leave"
+            "{node} is alive; stop it first, or make it leave with PUT /v1/agent/leave"
         ))),
         _ if membership.members.send_away(&member.profile.id, prune) => Ok(Reply::empty()),
-        _ => Err(ApiError::Unavailable("too many requests are waiting; retry after a pause".to_owned())),
+        _ => Err(ApiError::Unavailable("too many pending requests; retry later".to_owned())),
     }
 }
 
@@ -142,7 +142,7 @@ pub(super) async fn readmit(
     let autopilot = membership.acting_for(&call)?;
     let asked = call.params.get("server").filter(|server| !server.is_empty());
     let asked = asked.ok_or_else(|| {
-        ApiError::BadRequest("Missing server: name one, by id or name, with ?server=".to_owned())
+        ApiError::BadRequest("Missing server: specify an id or name with ?server=".to_owned())
     })?;
     let id = match operator.find_server(asked) {
         // Gossip may have forgotten a server that still has a tombstone.
@@ -154,7 +154,9 @@ pub(super) async fn readmit(
     };
     let member = membership.members.member(id.as_str()).filter(|member| member.liveness == Liveness::Alive);
     let address = member.and_then(|member| member.profile.raft).ok_or_else(|| {
-        ApiError::Conflict(format!("{id} is not alive; start it: a server that starts again is let in"))
+        ApiError::Conflict(format!(
+            "{id} is not alive; start it: a restarted server is readmitted automatically"
+        ))
     })?;
     if let Some(refusal) = earlier_version::refusal(membership, &id) {
         return Err(ApiError::Conflict(refusal.to_owned()));

@@ -32,16 +32,18 @@ pub(super) async fn let_go(membership: &Membership, call: &Call, id: ServerId) -
             Ok(LeaveAnswer::Left) => {
                 // Its tombstone also excludes it, until that expires.
                 let _ = membership.keep_out(&id).await;
-                tracing::info!(%id, "took out a server that leaves");
+                tracing::info!(%id, "removed a leaving server");
                 return Ok(Reply::empty());
             }
             Ok(LeaveAnswer::Last) => {
-                tracing::info!("the last server leaves; its cluster goes on when it starts again");
+                tracing::info!("the last server is leaving; the cluster resumes when it restarts");
                 return Ok(Reply::empty());
             }
             Ok(LeaveAnswer::Leads) => match autopilot.transfer_leadership(None).await {
                 Ok(heir) => {
-                    return Err(ApiError::Unavailable(format!("{heir} leads now and takes {id} out")));
+                    return Err(ApiError::Unavailable(format!(
+                        "{heir} is now the leader and will remove {id}"
+                    )));
                 }
                 Err(error) => (refused(&error), true),
             },
@@ -53,7 +55,7 @@ pub(super) async fn let_go(membership: &Membership, call: &Call, id: ServerId) -
                 | RequestError::Cluster(ClusterError::NotLeader { .. }),
             ) => return Err(ApiError::NoLeader),
             Err(error) => (refused(&error), true),
-            Ok(other) => return Err(ApiError::Failed(format!("not understood: {other:?}"))),
+            Ok(other) => return Err(ApiError::Failed(format!("unexpected response: {other:?}"))),
         };
         if !soon || Instant::now() >= deadline {
             // The server counts as available again, and may lead.

@@ -113,10 +113,12 @@ pub(super) async fn remove_peer(membership: Arc<Membership>, call: Arc<Call>) ->
     if server.id == membership.id && state.configuration.voters().any(|voter| voter.id != membership.id) {
         // A leader that removed itself would stop before replicating the tombstone.
         transfer::to_the_fittest(&membership.raft, Some(&autopilot)).await.map_err(|error| {
-            ApiError::Failed(format!("it was not removed: it leads and cannot hand leadership over: {error}"))
+            ApiError::Failed(format!(
+                "the server was not removed: it is the leader, and the leadership transfer failed: {error}"
+            ))
         })?;
         return Err(ApiError::Unavailable(format!(
-            "server {} led and has handed leadership over; it is not removed yet: try again",
+            "server {} was the leader and has transferred leadership; it is not removed yet: try again",
             server.id
         )));
     }
@@ -140,15 +142,17 @@ pub(super) async fn transfer_leader(membership: Arc<Membership>, call: Arc<Call>
         })?;
         if server.suffrage != Suffrage::Voter {
             return Err(ApiError::Failed(format!(
-                "server {id:?} does not vote and cannot lead; wait until it is promoted"
+                "server {id:?} is a non-voter and cannot become leader; wait until it is promoted"
             )));
         }
         if server.id == membership.id {
-            return Err(ApiError::Failed(format!("server {id:?} leads already; name another voter")));
+            return Err(ApiError::Failed(format!(
+                "server {id:?} is already the leader; choose another voter"
+            )));
         }
         if let Some(reason) = autopilot.orders().await?.held_back(&server.id, autopilot.now()) {
             return Err(ApiError::Conflict(format!(
-                "server {id:?} must not lead: {reason}; it may once that is lifted or over"
+                "server {id:?} must not lead: {reason}; retry after that override is lifted or expires"
             )));
         }
     }
