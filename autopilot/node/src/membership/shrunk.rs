@@ -111,7 +111,8 @@ mod tests {
         };
         let text = "the cluster has 3 voters, down from 5; restart N5, N4, or add a server";
         assert_eq!(told(&three, stones()).as_deref(), Some(text));
-        let text = "the cluster has 3 voters, down from 5; N4 will be promoted once stable; restart N5, or add a server";
+        let text = "the cluster has 3 voters, down from 5; N4 will be promoted once stable; \
+                    restart N5, or add a server";
         assert_eq!(
             told(&three.clone().nonvoter("n4"), vec![removed("n5", 3, Actor::AUTOPILOT)]).as_deref(),
             Some(text)
