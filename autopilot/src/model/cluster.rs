@@ -1,4 +1,4 @@
-//! The cluster and the engine, as the engine tells of them.
+//! The engine's capabilities and its view of the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,18 +7,18 @@ use serde::{Deserialize, Serialize};
 
 use super::ServerStats;
 
-/// What an engine can do. The default is everything but changing several members at once.
+/// The features that a Raft engine supports. The default is all except `atomic`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Capabilities {
-    /// Members without a vote.
+    /// Non-voting members.
     pub nonvoters: bool,
-    /// Taking a vote while the member stays.
+    /// Demoting a voter to a non-voter.
     pub demotion: bool,
-    /// Handing leadership to a chosen voter.
+    /// Leadership transfer to a chosen voter.
     pub transfer: bool,
-    /// Checking a change against the configuration it was decided on.
+    /// Rejecting a change if the configuration has changed since it was planned.
     pub compare_and_set: bool,
-    /// Changing several members in one step, after which either all or none are changed.
+    /// Changing several members atomically.
     #[serde(default)]
     pub atomic: bool,
 }
@@ -32,28 +32,28 @@ impl Default for Capabilities {
 /// A cluster as one server sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ClusterView {
-    /// The server that looks.
+    /// The local server.
     pub id: ServerId,
     /// The current term.
     pub term: Term,
-    /// Who leads, as far as the server knows.
+    /// The leader, if known.
     pub leader: Option<ServerId>,
-    /// Whether the server itself leads.
+    /// Whether the local server is the leader.
     pub is_leader: bool,
     /// Whether the leader has committed an entry of its own term, before which it may not change members.
     pub ready: bool,
-    /// The configuration in force.
+    /// The current configuration.
     pub configuration: Configuration,
-    /// Where it stands in the log: the stamp for compare and set.
+    /// The log index of the configuration, used for compare-and-set.
     pub configuration_index: LogIndex,
     /// Whether it is committed. While it is not, no other change can be made.
     pub configuration_committed: bool,
     /// The last entry of the server's own log.
     pub last: EntryId,
-    /// What is measured about members. The leader's own entry holds its last durable index; without one, its
-    /// whole log counts as durable. Leave out a member that could not be measured.
+    /// Replication statistics per member. The leader's own entry holds its last durable index; without one, its
+    /// whole log counts as durable. Omit members that could not be measured.
     pub stats: BTreeMap<ServerId, ServerStats>,
-    /// To whom a snapshot is on its way, so that no progress in the log is to be expected.
+    /// The members that are receiving a snapshot, and whose logs are therefore not expected to advance.
     #[serde(default)]
     pub installing: BTreeSet<ServerId>,
 }

@@ -1,65 +1,64 @@
-//! What an engine says when it did not do what it was asked.
+//! Errors returned by a Raft engine.
 
 use raft_types::{ConfigurationError, LogIndex, ServerId};
 use thiserror::Error;
 
-/// Why an engine did not do what it was asked.
+/// A failed request to the Raft engine.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ClusterError {
-    /// Ask the leader. Certainly not applied.
+    /// This server is not the leader. Not applied; retry on the leader.
     #[error("not the leader{}", .leader.as_ref().map_or_else(String::new, |id| format!("; the leader is {id}")))]
     NotLeader {
         /// The leader, as far as the engine knows.
         leader: Option<ServerId>,
     },
-    /// The leader cannot change members yet or is handing over. Certainly not applied; retry shortly.
+    /// The leader cannot change membership yet or is transferring leadership. Not applied; retry shortly.
     #[error("the leader is not ready")]
     NotReady,
-    /// An earlier change is not committed. Certainly not applied; retry later.
+    /// An earlier change is not committed. Not applied; retry later.
     #[error("the configuration change at index {index} is not committed yet")]
     ChangeInProgress {
-        /// Where it stands.
+        /// The log index of that change.
         index: LogIndex,
     },
-    /// The configuration is not the expected one. Certainly not applied; read it and decide again.
+    /// The configuration is not the expected one. Not applied; read it and decide again.
     #[error("the configuration has changed; it now stands at index {index}")]
     ConfigurationMoved {
-        /// Where the one in force stands.
+        /// The log index of the current configuration.
         index: LogIndex,
     },
-    /// The change makes no valid configuration. Certainly not applied; a retry fails again.
+    /// The resulting configuration would be invalid. Not applied; a retry fails again.
     #[error(transparent)]
     Invalid(#[from] ConfigurationError),
-    /// The engine cannot do this. Certainly not applied; a retry fails again.
+    /// The engine does not support the operation. Not applied; a retry fails again.
     #[error("the engine cannot {what}")]
     Unsupported {
-        /// What it cannot do.
+        /// The unsupported operation.
         what: &'static str,
     },
-    /// The engine refused for a reason of its own. Certainly not applied; whether a retry helps is its
-    /// affair.
+    /// The engine rejected the request. Not applied; whether a retry helps depends on the engine.
     #[error("{reason}")]
     Refused {
-        /// What it says.
+        /// The engine's message.
         reason: String,
     },
-    /// The engine was shut down or cannot be reached. Certainly not applied; a retry is safe.
+    /// The engine is shut down or unreachable. Not applied; a retry is safe.
     #[error("the engine cannot be reached: {reason}")]
     Unavailable {
-        /// What is known about it.
+        /// The cause.
         reason: String,
     },
-    /// The change **may** have been made or may be made yet: read the configuration before anything else.
+    /// The change **may** have been applied, or may still be. Read the configuration before retrying.
     #[error("the outcome is not known: {reason}")]
     OutcomeUnknown {
-        /// What is known about it, for example that a deadline passed.
+        /// The cause, for example a timeout.
         reason: String,
     },
 }
 
 impl ClusterError {
-    /// Whether the change may have been made, or may be made yet, in spite of the error.
+    /// Returns whether the change may have been applied, or may still be, despite the error.
     #[must_use]
     pub const fn may_have_changed(&self) -> bool {
         matches!(self, Self::OutcomeUnknown { .. })

@@ -1,18 +1,18 @@
-//! Values that are copied in every round and hardly ever change.
+//! Copy-on-write storage for values that every round clones but rarely changes.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-/// A value that its clones share until one of them is changed: to clone it costs nothing, and the first
-/// change after that copies it. It is used, compared and stored like what it holds.
+/// A value shared between its clones. Cloning is cheap, and the first mutation afterwards copies the value. It
+/// dereferences, compares and serializes like `T`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct CopyOnWrite<T>(Arc<T>);
 
 impl<T> CopyOnWrite<T> {
-    /// Whether both are the same one, in the same memory.
+    /// Returns whether both share the same allocation.
     #[must_use]
     pub fn is_shared_with(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)

@@ -1,4 +1,4 @@
-//! Durations as people write them (`200ms`, `1m 30s`), for serde.
+//! Serde support for human-readable durations (`200ms`, `1m 30s`).
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<
 }
 
 fn parse<E: Error>(text: &str) -> Result<Duration, E> {
-    // To humantime 5M is five months; whoever types it means minutes.
+    // humantime reads 5M as five months, but the user almost certainly means minutes.
     if text.contains(|c: char| c.is_ascii_uppercase()) {
         return Err(E::custom(format_args!("{text:?} is not a duration: units are lower-case")));
     }
@@ -21,7 +21,7 @@ fn parse<E: Error>(text: &str) -> Result<Duration, E> {
         .map_err(|error| E::custom(format_args!("{text:?} is not a duration: {error}")))
 }
 
-/// The same for a duration that may be absent.
+/// Serde support for optional durations.
 pub(crate) mod optional {
     use super::{Deserialize, Deserializer, Duration, Serializer, parse};
 
@@ -43,7 +43,7 @@ pub(crate) mod optional {
     }
 }
 
-/// A duration for a sentence: whole milliseconds below a second, tenths of seconds below two minutes.
+/// Formats a duration for messages: whole milliseconds below a second, tenths of a second below two minutes.
 pub(crate) fn short(value: Duration) -> String {
     if value < Duration::from_secs(1) {
         return format!("{}ms", value.as_millis());

@@ -1,4 +1,4 @@
-//! What a leader knows, in the form in which it is handed to the next one.
+//! The autopilot state that one leader passes to the next.
 
 use std::time::Duration;
 
@@ -8,11 +8,11 @@ use thiserror::Error;
 
 use super::{Hand, Memory};
 
-/// The health history, the limits used up, the tombstones and the orders of a leader.
+/// Autopilot state that survives a failover: health history, rate limit usage, tombstones and operator overrides.
 ///
-/// It is stored as the bytes that [`Ledger::encode`] makes. What a later version adds must be marked
-/// `#[serde(default)]`; an earlier one does not read it, since an order that it does not understand may be
-/// among it.
+/// Stored as the output of [`Ledger::encode`]. New fields must be marked `#[serde(default)]`. Older versions reject
+/// unknown fields, because these may contain an override that they would otherwise ignore.
+#[doc(alias = "checkpoint")]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Ledger {
@@ -23,60 +23,60 @@ pub struct Ledger {
     pub(crate) hand: Hand,
 }
 
-/// A ledger is refused: the leader starts without history, and nothing else was changed. A retry fails again.
+/// A rejected ledger. The leader starts without history, and nothing else was changed. A retry fails again.
 ///
-/// Where [`LedgerError::is_unreadable`] says so, nobody can tell what was ordered.
+/// If [`LedgerError::is_unreadable`] returns true, the operator overrides are unknown.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LedgerError {
-    /// It is written in a form that this version does not read.
-    #[error("the ledger cannot be read: {why}")]
+    /// This version does not support the ledger's format.
+    #[error("failed to decode the ledger: {why}")]
     Unreadable {
-        /// What is wrong with it.
+        /// The decoding error.
         why: String,
     },
-    /// It is not what was written, or no leader can have written it.
+    /// The checksum does not match, or the contents are invalid.
     #[error("the ledger is corrupt: {what}")]
     Corrupt {
-        /// What is wrong.
+        /// The check that failed.
         what: &'static str,
     },
-    /// It is about another cluster: too few of its voters are members here.
-    #[error("the ledger is about another cluster: {members} of its {voters} voters are members here")]
+    /// The ledger belongs to another cluster: too few of its voters are members here.
+    #[error("the ledger belongs to another cluster: {members} of its {voters} voters are members here")]
     Foreign {
         /// How many of its voters are members here.
         members: usize,
-        /// How many voters it knows.
+        /// The number of voters in the ledger.
         voters: usize,
     },
-    /// It was not made by an earlier leader of this cluster.
-    #[error("the ledger was made in term {made}, this is term {current}")]
+    /// The ledger was not written by an earlier leader of this cluster.
+    #[error("the ledger is from term {made}, which is not before the current term {current}")]
     NotEarlier {
-        /// When it was made.
+        /// The term in which it was written.
         made: Term,
-        /// The present term.
+        /// The current term.
         current: Term,
     },
-    /// It knows a later configuration than the one in force, so it belongs to another history.
+    /// The ledger's configuration is newer than the current one, so it belongs to a different history.
     #[error(
-        "the ledger was made for the configuration at index {made}, the one in force stands at {current}"
+        "the ledger is for configuration index {made}, which is ahead of the current index {current}"
     )]
     Ahead {
-        /// Where its configuration stands.
+        /// The log index of the ledger's configuration.
         made: LogIndex,
-        /// Where the one in force stands.
+        /// The log index of the current configuration.
         current: LogIndex,
     },
-    /// Too much time has passed since it was made.
-    #[error("the ledger is {} old, {} is the limit", humantime::format_duration(*.age), humantime::format_duration(Ledger::AGE_MAX))]
+    /// The ledger is older than [`Ledger::AGE_MAX`].
+    #[error("the ledger is {} old; the limit is {}", humantime::format_duration(*.age), humantime::format_duration(Ledger::AGE_MAX))]
     TooOld {
-        /// How old it is, as the application says.
+        /// Its age, as reported by the application.
         age: Duration,
     },
 }
 
 impl LedgerError {
-    /// A stable name.
+    /// Returns a stable error code.
     #[must_use]
     pub const fn code(&self) -> &'static str {
         match self {
@@ -91,7 +91,7 @@ impl LedgerError {
 }
 
 impl LedgerError {
-    /// Whether nobody can tell what is in it, orders included.
+    /// Returns whether the contents, including the operator overrides, are unknown.
     #[must_use]
     pub const fn is_unreadable(&self) -> bool {
         matches!(self, Self::Unreadable { .. } | Self::Corrupt { .. })
@@ -99,15 +99,15 @@ impl LedgerError {
 }
 
 impl Ledger {
-    /// In which term it was made.
+    /// Returns the term in which the ledger was written.
     #[must_use]
     pub const fn term(&self) -> Term {
         self.term
     }
 
-    /// The oldest ledger that is taken over: within this time a server can hardly have failed and come back
-    /// unseen more than once.
+    /// The maximum age at which health history is imported. Within this time a server is unlikely to have failed
+    /// and recovered unobserved more than once.
     pub const AGE_MAX: Duration = Duration::from_secs(60);
-    /// The most servers that a ledger holds.
+    /// The maximum number of servers in a ledger.
     pub const SERVERS_MAX: usize = 65_536;
 }

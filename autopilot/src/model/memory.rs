@@ -1,4 +1,4 @@
-//! What one round hands to the next, and what is added to it when a step was performed.
+//! State carried between rounds, and its updates after a step.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,38 +12,39 @@ use super::{
     Tombstone, duration_text,
 };
 
-/// What one round hands to the next of the same run.
+/// State carried from one round to the next within a run.
+#[doc(alias = "history")]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Memory {
     /// When the first state of the run was computed.
     pub first_state_at: Option<Time>,
-    /// When the newest was.
+    /// When the latest state was computed.
     pub last_state_at: Option<Time>,
-    /// What was seen of each member, and how often those fell silent that were removed for it.
+    /// The health history of each member, and the flap counts of servers removed as unresponsive.
     pub servers: BTreeMap<ServerId, ServerMemory>,
-    /// How many servers voted, less those that autopilot has removed for their silence since.
+    /// The number of voters, less those that autopilot has since removed as unresponsive.
     pub voters: usize,
-    /// The largest number of voters that was seen all stable, which nobody has lowered on purpose since.
+    /// The largest number of voters observed all stable, less any intentional reductions since.
     pub stable_size: Option<usize>,
-    /// Until when nothing is taken away.
+    /// The current suspension of removals and demotions, if any.
     pub suspended: Option<Suspension>,
     /// When autopilot took its last steps, oldest first.
     pub changes: Vec<Time>,
-    /// When servers were removed, or lost their vote for being unhealthy, whoever asked for it; oldest first.
+    /// When servers were removed or demoted as unhealthy, automatically or on request; oldest first.
     pub removals: Vec<Time>,
-    /// When a voter was last.
+    /// When a voter was last removed or demoted as unhealthy.
     pub voter_removed_at: Option<Time>,
-    /// Who was removed; the oldest are forgotten. One that autopilot removed for its silence stays here until
-    /// it votes again, also while it is a member.
+    /// Removed servers; the oldest are evicted. A server that autopilot removed as unresponsive stays here, even
+    /// after it rejoins, until it is a voter again.
     pub tombstones: CopyOnWrite<BTreeMap<ServerId, Tombstone>>,
-    /// What was refused in the round before, so that a refusal is told once.
+    /// The refusals of the previous round, so that each is reported once.
     pub refused: Vec<Refusal>,
-    /// Which drained servers were said to be done.
+    /// The servers whose drain has been reported as complete.
     pub drained: CopyOnWrite<Vec<ServerId>>,
 }
 
-/// What was seen of one member.
+/// The health history of one member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ServerMemory {
@@ -55,17 +56,17 @@ pub struct ServerMemory {
     pub meta: Metadata,
     /// Whether it was healthy.
     pub healthy: bool,
-    /// Since when it has been like that.
+    /// When its health last changed.
     pub since: Time,
-    /// Time in its favour. If healthy: how long an earlier leader had seen it healthy before `since`. If
-    /// unhealthy: how long after `since` the application still did not report it as dead.
+    /// If healthy: how long an earlier leader had seen it healthy before `since`. If unhealthy: how long after
+    /// `since` the application still did not report it as dead.
     #[serde(with = "duration_text")]
     pub credit: Duration,
     /// The newest measurement.
     pub stats: ServerStats,
     /// When that was made, if ever.
     pub stats_at: Option<Time>,
-    /// Its last measurements, the newest in the lowest bit; 1 is one that broke a rule.
+    /// A bitmap of recent measurements, the newest in the lowest bit; 1 is a failed check.
     pub samples: u32,
     /// When the newest of them was taken, if any was.
     pub sampled_at: Option<Time>,
@@ -73,7 +74,7 @@ pub struct ServerMemory {
     pub flaps: u32,
     /// See `flaps`.
     pub flaps_at: Time,
-    /// Whether that made it count as flapping, and it has not decayed enough since.
+    /// Whether the count reached the flap limit and has not decayed enough since.
     pub flapping: bool,
     /// Whether it was ever seen healthy.
     pub proven: bool,
@@ -88,7 +89,7 @@ impl ServerMemory {
     }
 }
 
-/// Nothing is taken away for a while.
+/// A temporary suspension of removals and demotions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the names of the other fields say all")]
 pub struct Suspension {
@@ -96,18 +97,18 @@ pub struct Suspension {
     pub cause: SuspensionCause,
 }
 
-/// A refusal that was told.
+/// A refusal that has already been reported.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Refusal {
-    /// About whom.
+    /// The affected server.
     pub server: ServerId,
-    /// What was refused.
+    /// The refused action.
     pub action: Action,
-    /// Why, as a code.
+    /// The reason code.
     pub code: String,
 }
 
-/// Who performed a step, when, and to what effect.
+/// The actor, time and result of an applied step.
 #[derive(Clone, Debug)]
 #[allow(missing_docs, reason = "the names of the other fields say all")]
 pub struct Performed<'a> {
@@ -115,9 +116,9 @@ pub struct Performed<'a> {
     pub term: Term,
     pub by: &'a Actor,
     pub why: &'a Reason,
-    /// Where the configuration that came of it stands.
+    /// The log index of the resulting configuration.
     pub index: Option<LogIndex>,
-    /// In which of its lives a removed server was, if the application counts them.
+    /// The incarnation of a removed server, if the application tracks it.
     pub incarnation: Option<u64>,
 }
 
@@ -125,8 +126,8 @@ impl Memory {
     /// How many removed servers are remembered.
     pub const TOMBSTONES_MAX: usize = 256;
 
-    /// Notes that a step was performed, whoever asked for it. The rate limit counts only what autopilot did
-    /// on its own; the removal budget and the tombstones count everything.
+    /// Records an applied step. The rate limit counts only automatic steps; the removal budget and the tombstones
+    /// also count requested ones.
     pub fn performed(&mut self, step: &Step, how: &Performed<'_>) {
         if *how.by == Actor::AUTOPILOT {
             push(&mut self.changes, how.at);
@@ -134,7 +135,7 @@ impl Memory {
         match step {
             Step::Remove { id, class } => {
                 self.removed(id, class.is_voter(), how);
-                if class.is_voter() && self.is_missed(id) {
+                if class.is_voter() && self.was_unresponsive(id) {
                     self.voters = self.voters.saturating_sub(1);
                 }
             }
@@ -149,24 +150,24 @@ impl Memory {
         }
     }
 
-    /// Notes that a server was removed, whoever asked for it, and whether it voted.
+    /// Records an automatic or requested removal, and whether the server was a voter.
     pub fn removed(&mut self, id: &ServerId, voted: bool, how: &Performed<'_>) {
         self.note_removal(voted, how.at);
-        self.bury(id, how);
+        self.add_tombstone(id, how);
     }
 
-    /// Notes that a server is a member again, and tells whether it had been removed. One that was removed for
-    /// its silence alone is still known by that: it may get its vote sooner than a newcomer.
+    /// Records that a server rejoined, and returns whether it had been removed. A server removed as unresponsive
+    /// keeps its tombstone, so that it can be promoted sooner than a new server.
     pub fn readmitted(&mut self, id: &ServerId) -> bool {
         let removed = self.tombstones.contains_key(id);
-        if removed && !self.is_missed(id) {
+        if removed && !self.was_unresponsive(id) {
             self.tombstones.remove(id);
         }
         removed
     }
 
-    /// Notes that somebody does not want a server back that was removed for its silence: nobody misses it any
-    /// more. False where no such one was removed.
+    /// Makes the removal of an unresponsive server permanent, which lowers the stable size. Returns false if the
+    /// server was not removed as unresponsive.
     pub fn dismissed(&mut self, id: &ServerId, by: &Actor) -> bool {
         let Some(stone) = self.tombstones.get(id).filter(|stone| stone.is_for_silence()) else {
             return false;
@@ -178,7 +179,7 @@ impl Memory {
         true
     }
 
-    fn is_missed(&self, id: &ServerId) -> bool {
+    fn was_unresponsive(&self, id: &ServerId) -> bool {
         self.tombstones.get(id).is_some_and(Tombstone::is_for_silence)
     }
 
@@ -189,7 +190,7 @@ impl Memory {
         }
     }
 
-    fn bury(&mut self, id: &ServerId, how: &Performed<'_>) {
+    fn add_tombstone(&mut self, id: &ServerId, how: &Performed<'_>) {
         let tombstone = Tombstone {
             id: id.clone(),
             incarnation: how.incarnation,

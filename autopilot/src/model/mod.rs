@@ -1,7 +1,7 @@
-//! Plain data: what a round reads and what it decides.
+//! Plain data types: the inputs and results of a round.
 //!
-//! Nothing here reads a clock or talks to anybody. Times are [`Time`](raft_types::Time)s of the clock of the
-//! autopilot that computed them; `Autopilot::now` tells the same clock's present.
+//! This module reads no clock and does no I/O. Each [`Time`](raft_types::Time) is on the clock of the autopilot
+//! instance that computed it; `Autopilot::now` reads that clock.
 //!
 //! Read in this order: config, cluster, server, health, reason, state, decision, orders, report, memory,
 //! ledger.

@@ -1,5 +1,4 @@
-//! What people and applications tell autopilot to do and to leave: orders that stand until they are lifted or
-//! run out.
+//! Operator overrides (cordon, drain, pause, maintenance), which apply until they are lifted or expire.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -12,18 +11,18 @@ use thiserror::Error;
 
 use super::{CopyOnWrite, EventKind, Reason, duration_text};
 
-/// Who does something: autopilot itself, or whoever gave the order, by a name of the application's choice.
+/// The initiator of an action: autopilot itself, or an operator under a name that the application chooses.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Actor(Cow<'static, str>);
 
 impl Actor {
-    /// Autopilot, by its own rules.
+    /// Autopilot, acting automatically.
     pub const AUTOPILOT: Self = Self(Cow::Borrowed("autopilot"));
-    /// Somebody who asked and gave no name.
+    /// An anonymous caller.
     pub const REQUESTER: Self = Self(Cow::Borrowed("requester"));
 
-    /// Somebody with a name.
+    /// Creates a named actor.
     #[must_use]
     pub fn named(name: impl Into<Cow<'static, str>>) -> Self {
         Self(name.into())
@@ -42,38 +41,39 @@ impl fmt::Display for Actor {
     }
 }
 
-/// Who gave an order, why and when.
+/// The author, reason and time of an operator override.
+#[doc(alias = "override")]
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the names of the other fields say all")]
 pub struct Order {
     pub by: Actor,
-    /// Why, in their words; may be empty.
+    /// The operator's reason; may be empty.
     #[serde(default)]
     pub why: String,
     pub at: Time,
 }
 
-/// Autopilot changes nothing on its own for a while.
+/// A temporary pause of automatic changes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Pause {
-    /// Who, why and when.
+    /// The author, reason and time.
     #[serde(flatten)]
     pub order: Order,
-    /// Until when.
+    /// When the pause expires.
     pub until: Time,
 }
 
-/// A time in which a server, or everything, is worked on: what happens to it then is no reason to change
-/// anything.
+/// A maintenance window for one server or the whole cluster. Failures that it covers trigger no changes.
+#[doc(alias = "maintenance window")]
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the names of the other fields say all")]
 pub struct Window {
-    /// Which server; the whole cluster if absent.
+    /// The server, or `None` for the whole cluster.
     #[serde(default)]
     pub server: Option<ServerId>,
     pub from: Time,
     pub until: Time,
-    /// Who, why and when.
+    /// The author, reason and time.
     #[serde(flatten)]
     pub order: Order,
 }
@@ -85,8 +85,7 @@ impl Window {
         self.from <= now && now < self.until
     }
 
-    /// Whether it repeats the other one: same server, same person, same reason, same length, and an overlap
-    /// in time.
+    /// Returns whether the windows overlap and have the same server, author, reason and length.
     fn repeats(&self, other: &Self) -> bool {
         let order = |window: &Self| (window.order.by.clone(), window.order.why.clone());
         let lasts = |window: &Self| window.until.since(window.from);
@@ -95,37 +94,39 @@ impl Window {
     }
 }
 
-/// Everything that was ordered. Times are those of the clock of the autopilot that holds it.
+/// The set of active operator overrides. Times are on the clock of the autopilot instance that holds it.
+#[doc(alias = "overrides", alias = "operator overrides")]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Hand {
-    /// Nothing is changed on autopilot's own account.
+    /// The pause of automatic changes, if any.
     pub paused: Option<Pause>,
-    /// Who gets neither a vote nor leadership.
+    /// Servers that are neither promoted nor given leadership.
     pub cordoned: CopyOnWrite<BTreeMap<ServerId, Order>>,
-    /// Who gives both away. A drained server counts as cordoned.
+    /// Servers that give up leadership and are demoted. A drained server also counts as cordoned.
     pub drained: CopyOnWrite<BTreeMap<ServerId, Order>>,
-    /// Maintenance, past windows excluded.
+    /// Current and future maintenance windows.
     pub windows: CopyOnWrite<Vec<Window>>,
-    /// Who was told that it may stop, and until when it counts as gone.
+    /// Stop holds: the servers approved to stop, and until when each counts as down.
     pub leaving: CopyOnWrite<BTreeMap<ServerId, Time>>,
 }
 
 impl Hand {
-    /// The most orders about servers that are held, and the most windows.
+    /// The maximum number of overrides of each kind.
     pub const ORDERS_MAX: usize = 4_096;
-    /// The longest name and the longest reason, in bytes.
+    /// The maximum length of an actor name or a reason, in bytes.
     pub const TEXT_BYTES_MAX: usize = 1_024;
-    /// The longest pause and the longest and farthest window.
+    /// The maximum duration of a pause or window, and the maximum delay before a window starts.
     pub const SPAN_MAX: Duration = Duration::from_secs(365 * 86_400);
-    /// How long a server that was told that it may stop counts as gone: nobody else may stop, and no step is
-    /// taken, that needs it.
+    /// How long a server that was approved to stop counts as down. Stops and steps that depend on it are refused
+    /// during that time.
     pub const LEAVING: Duration = Duration::from_secs(60);
 
-    /// Follows an instruction. Tells whether anything is different now.
+    /// Applies an instruction and returns whether anything changed.
     ///
     /// # Errors
-    /// See [`HandError`]; nothing is changed then.
+    /// See [`HandError`]. The instruction is not applied.
+    #[doc(alias = "apply")]
     pub fn follow(&mut self, instruction: Instruction, by: &Actor, now: Time) -> Result<bool, HandError> {
         self.expire(now);
         let order = Self::order(&instruction, by, now)?;
@@ -176,12 +177,12 @@ impl Hand {
         Ok(Order { by: by.clone(), why: why.to_owned(), at: now })
     }
 
-    /// Somebody wants it back: that it was told that it may stop is over. Whether it was.
+    /// Releases the server's stop hold and returns whether it had one.
     pub(crate) fn stays(&mut self, server: &ServerId) -> bool {
         self.leaving.contains_key(server) && self.leaving.remove(server).is_some()
     }
 
-    /// An order that stands already stays as it was first given.
+    /// Adds an override. An existing one keeps its original author, reason and time.
     fn put(
         orders: &mut BTreeMap<ServerId, Order>,
         server: ServerId,
@@ -197,14 +198,14 @@ impl Hand {
         Ok(true)
     }
 
-    /// Whether this server gets neither a vote nor leadership now, by an order or because it was told that it
-    /// may stop.
+    /// Returns whether an override or a stop hold bars the server from promotion and leadership.
+    #[doc(alias = "is_blocked")]
     #[must_use]
     pub fn holds_back(&self, server: &ServerId, now: Time) -> bool {
         self.held_back(server, now).is_some()
     }
 
-    /// Why it gets neither, if so.
+    /// Returns why the server is barred from promotion and leadership, if it is.
     #[must_use]
     pub fn held_back(&self, server: &ServerId, now: Time) -> Option<Reason> {
         if let Some(Order { by, why, .. }) = self.drained.get(server) {
@@ -217,7 +218,7 @@ impl Hand {
         self.maintenance(Some(server), now).or_else(leaving)
     }
 
-    /// How much longer the server counts as gone because it was told that it may stop, if it was.
+    /// Returns the remaining time of the server's stop hold, if any.
     pub(crate) fn leaves_within(&self, server: &ServerId, now: Time) -> Option<Duration> {
         self.leaving.get(server).filter(|until| now < **until).map(|until| until.since(now))
     }
@@ -228,7 +229,7 @@ impl Hand {
         Some(Reason::Paused { by: order.by.clone(), why: order.why.clone(), left: until.since(now) })
     }
 
-    /// The maintenance of this server, or of the whole cluster, that is under way and lasts longest.
+    /// Returns the open maintenance window that ends last, for this server or (with `None`) the whole cluster.
     pub(crate) fn maintenance(&self, server: Option<&ServerId>, now: Time) -> Option<Reason> {
         let open = self.windows.iter().filter(|w| w.server.as_ref() == server && w.is_open(now));
         let last = open.max_by_key(|window| window.until)?;
@@ -236,12 +237,12 @@ impl Hand {
         Some(Reason::Maintenance { by, why, left: last.until.since(now) })
     }
 
-    /// Drops what has run out.
+    /// Removes expired overrides and stop holds.
     pub fn expire(&mut self, now: Time) {
         if self.paused.as_ref().is_some_and(|pause| pause.until <= now) {
             self.paused = None;
         }
-        // Looked at first, because a change may copy them.
+        // Check first, because a mutation may copy the collection.
         if self.windows.iter().any(|window| window.until <= now) {
             self.windows.retain(|window| now < window.until);
         }
@@ -250,7 +251,7 @@ impl Hand {
         }
     }
 
-    /// Whether no order stands.
+    /// Returns whether there are no overrides or stop holds.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.paused.is_none()
@@ -265,54 +266,54 @@ fn check_span(lasts: Duration) -> Result<(), HandError> {
     if lasts.is_zero() || lasts > Hand::SPAN_MAX { Err(HandError::Span) } else { Ok(()) }
 }
 
-/// What can be ordered.
+/// A request to set or lift an operator override.
+#[doc(alias = "override request")]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "order", rename_all = "kebab-case")]
 #[non_exhaustive]
 #[allow(missing_docs, reason = "the names of the other fields say all")]
 pub enum Instruction {
-    /// The server gets neither a vote nor leadership. It keeps what it has.
+    /// Bars the server from promotion and leadership. It keeps its current role.
     Cordon {
-        /// Which server; it need not be a member.
+        /// The server; it need not be a member.
         server: ServerId,
         why: String,
     },
-    /// Lifts that, and a word that it may stop.
+    /// Lifts that override, and releases any stop hold on the server.
     Uncordon { server: ServerId },
-    /// The server gives leadership and its vote away, as soon as that is safe, and gets neither back.
+    /// Transfers leadership away from the server and demotes it as soon as that is safe. It regains neither role.
     Drain {
-        /// Which server; it need not be a member.
+        /// The server; it need not be a member.
         server: ServerId,
         why: String,
     },
-    /// Lifts that, and a word that it may stop.
+    /// Lifts that override, and releases any stop hold on the server.
     Undrain { server: ServerId },
-    /// Autopilot changes nothing on its own for a while; requests are served. Takes the place of an earlier
-    /// pause.
+    /// Pauses automatic changes; explicit requests are still served. Replaces an earlier pause.
     Pause {
-        /// For how long; more than nothing and at most [`Hand::SPAN_MAX`].
+        /// The duration: greater than zero and at most [`Hand::SPAN_MAX`].
         #[serde(with = "duration_text")]
         lasts: Duration,
         why: String,
     },
-    /// Ends that.
+    /// Ends the pause.
     Resume,
-    /// Sets a maintenance window. Takes the place of one that overlaps it and is the same otherwise: an order
-    /// that is given again, because its answer was lost, is one order.
+    /// Schedules a maintenance window. Replaces an overlapping window that is otherwise identical, so a retry after
+    /// a lost response is safe.
     Schedule {
-        /// Which server; the whole cluster if absent.
+        /// The server, or `None` for the whole cluster.
         server: Option<ServerId>,
         /// When it begins, at most [`Hand::SPAN_MAX`] from now.
         #[serde(with = "duration_text")]
         starts_in: Duration,
-        /// For how long; more than nothing and at most [`Hand::SPAN_MAX`].
+        /// The duration: greater than zero and at most [`Hand::SPAN_MAX`].
         #[serde(with = "duration_text")]
         lasts: Duration,
         why: String,
     },
-    /// Takes back all windows of this server, or those of the whole cluster.
+    /// Cancels all windows of this server, or all cluster-wide windows.
     Unschedule {
-        /// Which server; the whole cluster if absent.
+        /// The server, or `None` for the whole cluster.
         server: Option<ServerId>,
     },
 }
@@ -328,7 +329,7 @@ impl Instruction {
         }
     }
 
-    /// The server that it is about, if it is about one.
+    /// Returns the affected server, if any.
     #[must_use]
     pub const fn server(&self) -> Option<&ServerId> {
         match self {
@@ -341,7 +342,7 @@ impl Instruction {
         }
     }
 
-    /// What a timeline calls it.
+    /// Returns the event kind for the timeline.
     #[must_use]
     pub const fn event(&self) -> EventKind {
         match self {
@@ -356,7 +357,7 @@ impl Instruction {
         }
     }
 
-    /// Why, for a timeline.
+    /// Returns the reason for the timeline.
     #[must_use]
     pub fn reason(&self, by: &Actor) -> Reason {
         let (by, why) = (by.clone(), self.why().to_owned());
@@ -372,53 +373,55 @@ impl Instruction {
     }
 }
 
-/// An order is refused. Nothing was changed; a retry of the same order fails again.
+/// A rejected operator override. Nothing was changed; a retry of the same request fails again.
+#[doc(alias = "OverrideError")]
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum HandError {
-    /// Too many orders stand. Lift some first.
-    #[error("{} orders stand, which is the limit", Hand::ORDERS_MAX)]
+    /// There are too many active overrides. Lift some first.
+    #[error("too many operator overrides: the limit is {}", Hand::ORDERS_MAX)]
     TooMany,
     /// The name or the reason is too long.
-    #[error("a name or reason of {bytes} bytes is too long, {} is the limit", Hand::TEXT_BYTES_MAX)]
+    #[error("a name or reason of {bytes} bytes is too long; the limit is {}", Hand::TEXT_BYTES_MAX)]
     TooLong {
-        /// How long it is.
+        /// The length in bytes.
         bytes: usize,
     },
-    /// The time is empty or too long.
-    #[error("it must last for more than nothing and at most {} days", Hand::SPAN_MAX.as_secs() / 86_400)]
+    /// The duration is zero, or the duration or start delay is too long.
+    #[error("the duration must be greater than zero and at most {} days", Hand::SPAN_MAX.as_secs() / 86_400)]
     Span,
 }
 
-/// Whether a server may be stopped now.
+/// The result of a safe-to-stop check.
+#[doc(alias = "StopResponse")]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StopAnswer {
-    /// Who was asked about.
+    /// The server that was checked.
     pub server: ServerId,
-    /// Whether it may.
+    /// Whether it is safe to stop.
     pub safe: bool,
-    /// How many voters may fail once it has stopped, if it may.
+    /// The failure tolerance after the stop, if the stop is safe.
     pub failure_tolerance: usize,
     /// Every reason against it; none if it is safe.
     pub reasons: Vec<Reason>,
 }
 
-/// What became of the wish of a server to leave.
+/// The result of a request to leave the cluster.
+#[doc(alias = "LeaveResponse")]
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LeaveAnswer {
-    /// It is no member any more.
+    /// The server is no longer a member.
     Left,
-    /// No other server is there. It stays the one member, and finds its cluster and its data when it starts
-    /// again.
+    /// It is the last server. It remains the only member, so it recovers its cluster and data on restart.
     Last,
-    /// It may go, and leads: once leadership is handed over, the next leader takes it out.
+    /// It may leave, but is the leader. After a leadership transfer, the next leader removes it.
     Leads,
-    /// Its vote would be missed. It is a member as before.
+    /// The quorum depends on it, so it remains a member.
     Needed {
         /// Why, with the numbers.
         reason: Reason,
-        /// Whether that may change within seconds: a server joins or catches up, or answers again.
+        /// Whether that may change within seconds, because a server is joining, catching up or recovering.
         soon: bool,
     },
 }

@@ -1,4 +1,4 @@
-//! What is said about one server: by the application, and by the engine.
+//! Per-server data reported by the application and by the engine.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -13,31 +13,30 @@ use super::duration_text;
 
 /// A server as the application knows it, for example from gossip.
 ///
-/// Whether it votes or leads is not asked here: roles come from the engine alone, so that an application that
-/// is late or wrong about them cannot mislead a decision.
+/// Raft roles come only from the engine, so stale or wrong application data about them cannot affect a decision.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct KnownServer {
-    /// Who it is; the same id as in the Raft configuration.
+    /// The server id, as in the Raft configuration.
     pub id: ServerId,
-    /// A name for people. May be empty.
+    /// A display name. May be empty.
     #[serde(default)]
     pub name: Arc<str>,
-    /// Where the application believes it to be. The address in the Raft configuration wins where they differ.
+    /// The address known to the application. The address in the Raft configuration takes precedence.
     pub address: ServerAddress,
     /// The version of the software it runs; empty when unknown.
     #[serde(default)]
     pub version: Arc<str>,
     /// Whether it is alive as far as the application can tell.
     pub node_status: NodeStatus,
-    /// What promoters look at, for example `zone` or `read_replica`.
+    /// Metadata for promoters, for example `zone` or `read_replica`.
     #[serde(default)]
     pub meta: Metadata,
-    /// Which of its lives this is, if the application counts them: higher with every start.
+    /// A number that increases with every start of the server, if the application tracks one.
     #[serde(default)]
     pub incarnation: Option<u64>,
 }
 
-/// What an application says about a server, by key. Shared, so that passing it on costs nothing.
+/// Key-value metadata about a server. Cheap to clone.
 pub type Metadata = Arc<BTreeMap<String, String>>;
 
 impl KnownServer {
@@ -56,7 +55,7 @@ impl KnownServer {
     }
 }
 
-/// Whether the application takes a server to be alive.
+/// A server's liveness according to the application.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum NodeStatus {
@@ -67,12 +66,12 @@ pub enum NodeStatus {
     Alive,
     /// Down.
     Failed,
-    /// Gone on purpose, or never heard of.
+    /// Left gracefully, or unknown to the application.
     Left,
 }
 
 impl NodeStatus {
-    /// The word on the wire.
+    /// Returns the serialized name.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -90,16 +89,16 @@ impl fmt::Display for NodeStatus {
     }
 }
 
-/// What a server is within Raft, as the leader sees it.
+/// A server's Raft role, as the leader sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RaftState {
     /// Not a member.
     #[default]
     None,
-    /// Leads.
+    /// The leader.
     Leader,
-    /// Votes.
+    /// A voting follower.
     Voter,
     /// Receives the log and does not vote.
     #[serde(rename = "non-voter")]
@@ -109,7 +108,7 @@ pub enum RaftState {
 }
 
 impl RaftState {
-    /// The word on the wire.
+    /// Returns the serialized name.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -128,7 +127,7 @@ impl fmt::Display for RaftState {
     }
 }
 
-/// What a promoter wants a server to be. Open, because promoters may have roles of their own.
+/// The role that a promoter assigns to a server. Promoters may define their own.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct NodeType(Cow<'static, str>);
@@ -140,18 +139,18 @@ impl NodeType {
     pub const READ_REPLICA: Self = Self(Cow::Borrowed("read-replica"));
     /// Votes for its redundancy zone.
     pub const ZONE_VOTER: Self = Self(Cow::Borrowed("zone-voter"));
-    /// Stands by for its zone's voter.
+    /// Standby for its zone's voter.
     pub const ZONE_STANDBY: Self = Self(Cow::Borrowed("zone-standby"));
     /// Votes although its zone has a voter, because another zone has none.
     pub const ZONE_EXTRA_VOTER: Self = Self(Cow::Borrowed("zone-extra-voter"));
 
-    /// A type of a promoter's own.
+    /// Creates a custom node type.
     #[must_use]
     pub fn new(name: impl Into<Cow<'static, str>>) -> Self {
         Self(name.into())
     }
 
-    /// The word on the wire.
+    /// Returns the serialized name.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -170,7 +169,7 @@ impl fmt::Display for NodeType {
     }
 }
 
-/// What the leader measured about one server.
+/// The leader's replication statistics for one server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ServerStats {
     /// How long ago the leader last heard from it; zero for the leader itself, `None` when it never did.
@@ -182,11 +181,11 @@ pub struct ServerStats {
     pub last_index: LogIndex,
 }
 
-/// What other servers say about one that the leader does not hear from.
+/// Reports from other servers about a server that the leader cannot reach.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Witnesses {
-    /// How many of them call it dead.
+    /// How many report it as dead.
     pub dead: usize,
-    /// How many of them hear from it.
+    /// How many can reach it.
     pub alive: usize,
 }

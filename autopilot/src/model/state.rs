@@ -1,4 +1,4 @@
-//! The cluster as one round saw it.
+//! The cluster state computed by one round.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -13,8 +13,7 @@ use super::{
     Severity,
 };
 
-/// The cluster as one round saw it. The default is the state of an autopilot that does not run: empty, not
-/// healthy.
+/// The cluster state computed by one round. The default, empty and unhealthy, is the state of a stopped autopilot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
     /// When it was computed.
@@ -23,38 +22,37 @@ pub struct State {
     pub first_state_at: Time,
     /// The Raft term in which it was computed.
     pub term: Term,
-    /// Whether every member is healthy, those without a vote included (the compatible meaning), and the
-    /// engine reports no alarm.
+    /// Whether every member is healthy, including non-voters (as in Consul), and the engine reports no alarm.
     pub healthy: bool,
-    /// How bad it is, members without a vote weighing less.
+    /// The overall severity. Unhealthy non-voters weigh less than unhealthy voters.
     pub severity: Severity,
-    /// How many voters may fail before the cluster stops.
+    /// How many voters can fail without loss of quorum.
     pub failure_tolerance: usize,
-    /// How many servers may fail one after the other, with time to replace each, before the cluster stops.
+    /// How many servers can fail one after another without loss of quorum, given time to replace each.
     pub optimistic_failure_tolerance: usize,
-    /// The same by failure domain, where the promoter tells domains apart.
+    /// The failure tolerance by failure domain, if the promoter reports domains.
     #[serde(default)]
     pub domain_tolerance: Option<DomainTolerance>,
-    /// The largest number of voters that was seen all stable, which nobody has lowered on purpose since.
+    /// The largest number of voters observed all stable, less any intentional reductions since.
     #[serde(default)]
     pub stable_size: Option<usize>,
     /// How many voters make a quorum.
     pub quorum: usize,
-    /// Which member leads; none while the leader is no member, as one that is taking itself out.
+    /// The leader; `None` if it is not a member, for example while it removes itself.
     pub leader: Option<ServerId>,
-    /// Who votes: the leader first, then as [`server_order`] has it.
+    /// The voters: the leader first, then in [`server_order`].
     pub voters: Vec<ServerId>,
     /// The last entry of the leader's log, if there is a leader to compare with.
     pub last: EntryId,
-    /// Where the configuration stands in the log: the stamp that a change is checked against.
+    /// The log index of the configuration, used for compare-and-set.
     pub configuration_index: LogIndex,
     /// Whether that configuration is committed.
     pub configuration_committed: bool,
     /// How long a server must be healthy before it may vote.
     pub server_stabilization_time: Duration,
-    /// The policy that judged it.
+    /// The name of the promoter.
     pub promoter: String,
-    /// What the policy adds about the cluster.
+    /// Cluster details from the promoter.
     #[serde(default)]
     pub details: BTreeMap<String, String>,
     /// Every member of the configuration.
@@ -69,7 +67,7 @@ impl State {
     /// the status it derives from a state agrees with its decisions.
     pub const MIN_QUORUM: &str = "min-quorum";
 
-    /// Whether nothing is known, because autopilot does not run or has not seen the cluster yet.
+    /// Returns whether the state is empty, because autopilot is stopped or has not observed the cluster yet.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.servers.is_empty()
@@ -81,7 +79,7 @@ impl State {
         self.servers.get(id)
     }
 
-    /// The members that report a value for this metadata key, by that value, each group in the order of ids.
+    /// Groups the members that have this metadata key by its value. Each group is sorted by id.
     #[must_use]
     pub fn by_metadata(&self, key: &str) -> BTreeMap<&str, Vec<&ServerState>> {
         let mut groups: BTreeMap<&str, Vec<&ServerState>> = BTreeMap::new();
@@ -97,7 +95,7 @@ impl State {
     #[must_use]
     pub fn healthy_voters_count(&self) -> usize {
         let healthy = |id: &ServerId| self.server(id).is_some_and(ServerState::is_healthy_voter);
-        // The leader comes first however it is; after it, all who are healthy come before the others.
+        // The leader is first regardless of health; after it, healthy voters precede unhealthy ones.
         let (first, others) = self.voters.split_at(self.voters.len().min(1));
         usize::from(first.iter().any(healthy)) + others.partition_point(healthy)
     }
@@ -106,11 +104,11 @@ impl State {
 /// One member of the configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServerState {
-    /// Who it is.
+    /// The server id.
     pub id: ServerId,
-    /// Its name for people, the last one that the application gave it; empty when it never did.
+    /// The last display name reported by the application; empty if there was none.
     pub name: Arc<str>,
-    /// Where the Raft configuration says it is.
+    /// Its address in the Raft configuration.
     pub address: ServerAddress,
     /// The version it runs, the last that the application reported; empty when unknown.
     pub version: Arc<str>,
@@ -118,16 +116,16 @@ pub struct ServerState {
     pub meta: Metadata,
     /// Whether the application knows it. A member that it does not know is stale.
     pub known: bool,
-    /// Whether it is alive, as the application says; left when the application does not know it.
+    /// Its liveness according to the application; `Left` if the application does not know it.
     pub node_status: NodeStatus,
     /// Whether it counts towards quorums.
     pub suffrage: Suffrage,
-    /// What it is within Raft.
+    /// Its Raft role.
     pub raft_state: RaftState,
-    /// Until when it counts as joining, and is not removed, if nothing more arrives there.
+    /// Until when it counts as joining, and is protected from removal, if it makes no further progress.
     #[serde(default)]
     pub joining_until: Option<Time>,
-    /// What the promoter wants it to be.
+    /// The role that the promoter assigns to it.
     pub node_type: NodeType,
     /// The newest measurement, which may be some rounds old.
     pub stats: ServerStats,
@@ -135,18 +133,18 @@ pub struct ServerState {
     pub stats_at: Option<Time>,
     /// Whether it is healthy, since when, and why not.
     pub health: ServerHealth,
-    /// From when on it counts as stable if it stays healthy; [`Time::NEVER`] while it is unhealthy.
+    /// When it becomes stable if it stays healthy; [`Time::NEVER`] while it is unhealthy.
     pub stable_at: Time,
-    /// Until when it counts as flapping and gets no vote.
+    /// Until when it counts as flapping and is not promoted.
     #[serde(default)]
     pub flapping_until: Option<Time>,
-    /// How often it turned unhealthy lately, in thousandths, older times counting less.
+    /// Its decaying count of transitions to unhealthy, in thousandths.
     #[serde(default)]
     pub flaps: u32,
-    /// Why it does not vote yet; `None` for a voter. During a round the promoter sees only whether `may_vote`
-    /// or an order rules the server out, and sees that for voters too.
+    /// Why it is not a voter yet; `None` for a voter. During a round the promoter sees only whether `may_vote` or
+    /// an operator override rules the server out, and sees that for voters too.
     pub blocked_by: Option<BlockedBy>,
-    /// What the promoter adds about it.
+    /// Server details from the promoter.
     #[serde(default)]
     pub details: BTreeMap<String, String>,
 }
@@ -163,7 +161,7 @@ impl ServerState {
         self.suffrage == Suffrage::Voter
     }
 
-    /// Whether it leads.
+    /// Whether it is the leader.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         self.raft_state == RaftState::Leader
@@ -175,13 +173,13 @@ impl ServerState {
         self.is_voter() && self.health.healthy
     }
 
-    /// Whether it votes, is healthy, and no measurement speaks against that yet.
+    /// Whether it is a healthy voter whose latest measurement passed every check.
     #[must_use]
     pub fn is_undoubted_voter(&self) -> bool {
         self.is_healthy_voter() && self.health.doubts.is_empty()
     }
 
-    /// Whether it is a healthy member without a vote whose probation is over.
+    /// Whether it is a healthy non-voter whose stabilization time has passed.
     #[must_use]
     pub fn is_promotable(&self, now: Time) -> bool {
         self.raft_state == RaftState::Nonvoter && self.is_stable(now)
@@ -193,14 +191,13 @@ impl ServerState {
         self.health.healthy && now >= self.stable_at
     }
 
-    /// For how long it counts as joining yet, if it does.
+    /// Returns how much longer it counts as joining, if it does.
     #[must_use]
     pub fn joining_for(&self, now: Time) -> Option<Duration> {
         self.joining_until.map(|until| until.since(now)).filter(|left| !left.is_zero())
     }
 
-    /// Its place in [`server_order`], as far as ids do not decide: the group, whether it is unhealthy, and
-    /// for how long it has been as it is.
+    /// The sort key for [`server_order`]: role, health, and time in that health state.
     const fn rank(&self) -> (u8, bool, u64) {
         let group = match self.raft_state {
             RaftState::Leader => 0,
@@ -225,8 +222,8 @@ impl ServerState {
     }
 }
 
-/// The order of lists: the leader, then voters, then the others; within a group the healthy ones first, those
-/// healthy for longest leading and those unhealthy for longest trailing; then by id.
+/// Sorts servers: the leader, then voters, then the rest. Within a group, healthy servers come first (longest
+/// healthy first), then unhealthy ones (longest unhealthy last). Ties are broken by id.
 ///
 /// The order of hashicorp/raft-autopilot's `SortServers`.
 #[must_use]

@@ -1,4 +1,4 @@
-//! Policies: who should vote. A promoter wishes, `core::safety` decides what is allowed.
+//! Promotion policies. A promoter proposes changes, and `core::safety` decides which are allowed.
 
 mod stable;
 
@@ -12,7 +12,8 @@ pub use stable::StablePromoter;
 
 use crate::model::{Config, DeadClass, Hand, NodeType, ServerState, State};
 
-/// A policy. Pure: the answer depends on the arguments alone, so that a recorded round can be decided again.
+/// A policy that chooses the voters. It must be pure (results depend only on the arguments), so that recorded
+/// rounds can be replayed.
 ///
 /// Only the name and [`Promoter::changes`] are required. Test one with
 /// `autopilot::testing::promoter_conformance`.
@@ -20,8 +21,8 @@ pub trait Promoter: Send + Sync + 'static {
     /// A short name for decisions and logs.
     fn name(&self) -> &str;
 
-    /// Who should get the vote, who should lose it, and who should lead. Wishes: each is checked, at most one
-    /// becomes a step, and the others are asked for again in the next round.
+    /// Proposes promotions, demotions and a leadership transfer. Each proposal is checked and at most one becomes a
+    /// step; the promoter is called again in the next round.
     fn changes(&self, input: &PromoterInput<'_>) -> Changes;
 
     /// Whether this server could ever vote. Default: every server could.
@@ -30,43 +31,41 @@ pub trait Promoter: Send + Sync + 'static {
         true
     }
 
-    /// What this server is meant to be. Default: [`NodeType::VOTER`].
+    /// Returns the server's intended role. Default: [`NodeType::VOTER`].
     fn node_type(&self, server: &ServerState, state: &State) -> NodeType {
         let _ = (server, state);
         NodeType::VOTER
     }
 
-    /// Which of the dead members must stay for now, each with a sentence why. Default: none.
+    /// Returns the dead members that must not be removed yet, each with a reason. Default: none.
     fn keep_failed(&self, input: &PromoterInput<'_>, dead: &DeadServers) -> BTreeMap<ServerId, String> {
         let _ = (input, dead);
         BTreeMap::new()
     }
 
-    /// How many servers may fail one after the other, with time to replace each. Default (`None`): the
-    /// failure tolerance and one for each healthy member that does not vote and may.
+    /// Returns how many servers can fail one after another, given time to replace each. Default (`None`): the
+    /// failure tolerance plus the number of healthy non-voters that may be promoted.
     fn optimistic_failure_tolerance(&self, state: &State) -> Option<usize> {
         let _ = state;
         None
     }
 
-    /// In which failure domain, such as a zone or a rack, this server stands: what is lost together. Default:
-    /// unknown. Every round asks it of everybody, so the name is borrowed: from the server's metadata, or
-    /// from the promoter.
+    /// Returns the server's failure domain, such as a zone or a rack. Default: unknown. Every round calls this for
+    /// every server, so the name is borrowed from the server's metadata or from the promoter.
     fn failure_domain<'a>(&'a self, server: &'a ServerState) -> Option<&'a str> {
         let _ = server;
         None
     }
 
-    /// What to tell people about this server. Default: nothing.
+    /// Returns details about the server to show to operators. Default: none.
     fn server_details(&self, server: &ServerState, state: &State) -> BTreeMap<String, String> {
         let _ = (server, state);
         BTreeMap::new()
     }
 
-    /// [`Promoter::node_type`] and [`Promoter::server_details`] of all servers, in the order of their ids. Each
-    /// entry holds what some earlier round said; whatever is not written again stands. Default: asks both of
-    /// each server. With thousands of servers it pays to look at what they share once, and to leave alone what
-    /// is right already.
+    /// Fills in [`Promoter::node_type`] and [`Promoter::server_details`] for all servers, in id order. Entries hold
+    /// values from an earlier round, which remain unless overwritten. Default: calls both methods for each server.
+    /// With thousands of servers, override it to compute shared data once and skip entries that are up to date.
     fn describe(&self, state: &State, servers: &mut [Description]) {
         for (server, said) in state.servers.values().zip(servers) {
             said.node_type = self.node_type(server, state);
@@ -74,30 +73,30 @@ pub trait Promoter: Send + Sync + 'static {
         }
     }
 
-    /// What to tell people about the cluster. Default: nothing.
+    /// Returns details about the cluster to show to operators. Default: none.
     fn state_details(&self, state: &State) -> BTreeMap<String, String> {
         let _ = state;
         BTreeMap::new()
     }
 
-    /// How it is set, as a text from which the program can make the same promoter again. It is recorded with
-    /// each round ([`RecordedRound`](crate::RecordedRound)), for a replay. Default: nothing.
+    /// Returns the promoter's settings, as text from which the application can rebuild it. They are recorded with
+    /// each round ([`RecordedRound`](crate::RecordedRound)) for replay. Default: none.
     fn settings(&self) -> Option<String> {
         None
     }
 }
 
-/// What a promoter may look at.
+/// The input to a promoter.
 #[derive(Clone, Copy, Debug)]
 pub struct PromoterInput<'a> {
     /// The time of the round.
     pub now: Time,
-    /// The tunables in force.
+    /// The current configuration.
     pub config: &'a Config,
     /// The cluster, with health, roles and node types filled in.
     pub state: &'a State,
-    /// What was ordered. It is heeded whatever a promoter wishes; one that has a choice asks
-    /// [`Hand::holds_back`].
+    /// The operator overrides. They are enforced whatever the promoter proposes; use [`Hand::holds_back`] to choose
+    /// among eligible servers.
     pub hand: &'a Hand,
 }
 
@@ -109,57 +108,58 @@ impl PromoterInput<'_> {
     }
 }
 
-/// What a promoter says of one server.
+/// A promoter's description of one server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Description {
-    /// What it is meant to be.
+    /// The intended role.
     pub node_type: NodeType,
-    /// What to tell people about it.
+    /// Details to show to operators.
     pub details: BTreeMap<String, String>,
 }
 
 /// The dead members by class.
 pub type DeadServers = BTreeMap<DeadClass, BTreeSet<ServerId>>;
 
-/// What a promoter wants, in the order in which it wants it.
+/// The changes that a promoter proposes, in order of priority.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Changes {
-    /// Who should get the vote.
+    /// The servers to promote.
     pub promotions: Vec<Wish>,
-    /// Who should lose it.
+    /// The servers to demote.
     pub demotions: Vec<Wish>,
-    /// Who should lead instead of the leader.
+    /// The target of a leadership transfer.
     pub leader: Option<Wish>,
 }
 
 impl Changes {
-    /// Wishes that a member gets its vote.
+    /// Proposes promoting a non-voter.
     pub fn promote(&mut self, id: &ServerId, reason: impl Into<String>) {
         self.promotions.push(Wish { server: id.clone(), reason: reason.into() });
     }
 
-    /// Wishes that a voter loses its vote.
+    /// Proposes demoting a voter.
     pub fn demote(&mut self, id: &ServerId, reason: impl Into<String>) {
         self.demotions.push(Wish { server: id.clone(), reason: reason.into() });
     }
 
-    /// Wishes that another voter leads.
+    /// Proposes transferring leadership to a voter.
     pub fn transfer_to(&mut self, id: &ServerId, reason: impl Into<String>) {
         self.leader = Some(Wish { server: id.clone(), reason: reason.into() });
     }
 
-    /// Whether everything should stay as it is.
+    /// Returns whether no change is proposed.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.promotions.is_empty() && self.demotions.is_empty() && self.leader.is_none()
     }
 }
 
-/// One wish of a promoter.
+/// One change proposed by a promoter.
+#[doc(alias = "proposed change")]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wish {
-    /// Who it is about.
+    /// The affected server.
     pub server: ServerId,
     /// Why, as a sentence without a full stop.
     pub reason: String,

@@ -1,8 +1,8 @@
 use super::{Changes, Promoter, PromoterInput};
 use crate::model::duration_text::short;
 
-/// The default policy: whoever is healthy for long enough votes. It never takes a vote and never moves
-/// leadership.
+/// The default policy: promotes every server that has been healthy for the stabilization time. It never demotes a
+/// voter or transfers leadership.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StablePromoter;
 

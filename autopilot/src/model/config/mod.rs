@@ -1,7 +1,7 @@
-//! The tunables of autopilot.
+//! Autopilot configuration.
 //!
-//! The plain ones carry the names and defaults of Consul's autopilot configuration. The groups beside them
-//! are what the plain rules lack; [`Config::reference`] switches all of that off.
+//! The top-level settings have Consul's names and defaults. The nested groups extend Consul's rules;
+//! [`Config::reference`] disables the extensions.
 
 mod policies;
 
@@ -15,44 +15,42 @@ use super::duration_text;
 
 pub use policies::{ChangePolicy, HealthPolicy, RemovalPolicy};
 
-/// How autopilot judges servers. The names and defaults are those of Consul's autopilot configuration.
+/// Autopilot configuration. The names and defaults match Consul's.
 ///
-/// In text formats durations are written as people write them, for example `200ms` or `1m 30s`.
+/// Text formats use human-readable durations, for example `200ms` or `1m 30s`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Whether dead servers are removed without being asked. Default: true.
+    /// Whether dead servers are removed automatically. Default: true.
     pub cleanup_dead_servers: bool,
     /// A server that the leader has not heard from for longer is unhealthy. Default: 200 ms; at least 1 ms.
     ///
-    /// Below twice the heartbeat interval, healthy servers look unhealthy now and then and their probation
-    /// starts over each time; far above it, a dead server keeps counting as healthy for that long.
+    /// Below twice the heartbeat interval, healthy servers occasionally look unhealthy, which restarts their
+    /// stabilization time. A much higher value delays failure detection.
     #[serde(with = "duration_text")]
     pub last_contact_threshold: Duration,
     /// A server whose log is further behind the leader's, in entries, is unhealthy. Default: 250.
     ///
-    /// Below what is in flight under load, healthy servers look unhealthy; far above, a server gets its vote
-    /// long before it can help to commit anything.
+    /// If this is below the number of entries in flight under load, healthy servers look unhealthy. If it is much
+    /// higher, a server is promoted long before it can help to commit entries.
     pub max_trailing_logs: u64,
-    /// Autopilot never takes a step that leaves fewer voters than this. Default: 0, none configured: then the
-    /// largest size that was seen stable is the floor for removals, see [`RemovalPolicy::floor_from_size`].
+    /// Autopilot never reduces the number of voters below this. Default: 0 (unset), in which case the largest
+    /// stable size observed is the floor for removals; see [`RemovalPolicy::floor_from_size`].
     ///
-    /// Above the number of voters, no dead voter is ever removed.
+    /// If this exceeds the number of voters, dead voters are never removed.
     pub min_quorum: usize,
-    /// How long a server must be healthy without a break before it gets its vote, and, unless
-    /// [`RemovalPolicy`] says otherwise, how long one that did not leave on purpose must be dead before it is
-    /// removed. Default: 10 s.
+    /// How long a server must be continuously healthy before it is promoted. Unless [`RemovalPolicy`] overrides it,
+    /// also how long a server that did not leave gracefully must be dead before it is removed. Default: 10 s.
     ///
-    /// Zero promotes at once, also servers that come and go; very long delays the replacement of a failed
-    /// voter. A voter that autopilot removed for its silence need not wait where more may fail once it votes
-    /// again.
+    /// Zero promotes immediately, even unstable servers; a long time delays the replacement of a failed voter. A
+    /// voter that autopilot removed as unresponsive skips the wait if promoting it raises the failure tolerance.
     #[serde(with = "duration_text")]
     pub server_stabilization_time: Duration,
-    /// What makes health steady.
+    /// Health evaluation and flap damping.
     pub health: HealthPolicy,
-    /// What keeps removals from surprising.
+    /// Limits on automatic removals.
     pub removal: RemovalPolicy,
-    /// How fast members may be changed.
+    /// Rate limit for membership changes.
     pub changes: ChangePolicy,
 }
 
@@ -89,8 +87,8 @@ impl Config {
         (self.health != reference).then_some(timeout)
     }
 
-    /// The plain rules of hashicorp/raft-autopilot: one sample decides about health, a dead voter goes once
-    /// it has been dead for `server_stabilization_time`, down to the quorum, and nothing limits how often.
+    /// Returns the rules of hashicorp/raft-autopilot: one sample decides health, a voter is removed after being
+    /// dead for `server_stabilization_time` as long as a quorum remains, and there are no rate limits.
     #[must_use]
     pub fn reference() -> Self {
         Self {
@@ -101,10 +99,10 @@ impl Config {
         }
     }
 
-    /// Checks that the values make sense.
+    /// Validates the configuration.
     ///
     /// # Errors
-    /// Names the first value that does not.
+    /// Reports the first invalid value.
     pub fn validate(&self) -> Result<(), ConfigError> {
         if self.last_contact_threshold < Self::LAST_CONTACT_THRESHOLD_MIN {
             return Err(ConfigError::LastContactThreshold { value: self.last_contact_threshold });
@@ -115,14 +113,14 @@ impl Config {
     }
 }
 
-/// What is wrong with a [`Config`]. Nothing was changed; a retry fails again.
+/// An invalid [`Config`]. Nothing was changed; a retry fails again.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ConfigError {
     /// With a shorter threshold every server would always be unhealthy.
     #[error("last_contact_threshold must be at least 1ms, not {}", humantime::format_duration(*.value))]
     LastContactThreshold {
-        /// The refused value.
+        /// The rejected value.
         value: Duration,
     },
     /// The value is outside the range that is documented at the field.
@@ -132,12 +130,12 @@ pub enum ConfigError {
         field: &'static str,
         /// The range.
         range: &'static str,
-        /// The refused value.
+        /// The rejected value.
         value: String,
     },
 }
 
-/// Refuses a value that is out of its range.
+/// Returns [`ConfigError::OutOfRange`] unless `fits`.
 fn within(
     fits: bool,
     field: &'static str,

@@ -1,4 +1,4 @@
-//! The groups of tunables beyond the plain ones.
+//! Settings that extend Consul's autopilot configuration.
 
 use std::time::Duration;
 
@@ -9,51 +9,49 @@ use crate::model::duration_text;
 
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// What keeps health from flapping and from being taken at its word when the looker itself is in doubt.
+/// Health settings: flap damping, and safeguards for when the leader's own observations are unreliable.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct HealthPolicy {
-    /// A healthy server turns unhealthy when so many of its last `samples` measurements broke a rule.
-    /// Default: 2; from 1 to `samples`.
+    /// A healthy server becomes unhealthy when this many of its last `samples` measurements fail a check. Default:
+    /// 2; from 1 to `samples`.
     ///
-    /// 1 lets a single late heartbeat cost a server its probation; `samples` hides one that is late half of
-    /// the time. What the application says about a server counts at once.
+    /// With 1, a single late heartbeat restarts the stabilization time; with `samples`, a server that is late half
+    /// of the time goes unnoticed. A status reported by the application takes effect immediately.
     pub bad_samples: u32,
-    /// How many measurements are looked back on. Default: 3; from 1 to 32.
+    /// The number of recent measurements considered. Default: 3; from 1 to 32.
     pub samples: u32,
-    /// An unhealthy server must be within this part of `last_contact_threshold` and `max_trailing_logs` to be
-    /// healthy again, in percent. Default: 75; from 1 to 100.
+    /// To recover, an unhealthy server must be within this percentage of `last_contact_threshold` and
+    /// `max_trailing_logs`. Default: 75; from 1 to 100.
     ///
-    /// 100 lets a server at the limit go back and forth; below the heartbeat interval as a part of
-    /// `last_contact_threshold`, nobody recovers.
+    /// With 100, a server at the limit can flap. If the reduced `last_contact_threshold` is below the heartbeat
+    /// interval, no server recovers.
     pub recovery_percent: u32,
-    /// A server that turned unhealthy so often counts as flapping and gets no vote until the count has
-    /// decayed to half of this. Default: 3; from 0, which is never, to 1,000.
+    /// A server that becomes unhealthy this many times is flapping, and is not promoted until the count has decayed
+    /// to half of this. Default: 3; from 0 (disabled) to 1,000.
     pub flap_limit: u32,
-    /// After this time such a count is half of what it was. Default: 5 min; from 1 s to a day.
+    /// The half-life of the flap count. Default: 5 min; from 1 s to a day.
     #[serde(with = "duration_text")]
     pub flap_half_life: Duration,
-    /// How long nothing is removed or demoted after the leader was paused, its clock jumped, or it was cut
-    /// off from most servers. Default: 10 s; 0 is not at all; at most a day.
+    /// How long removals and demotions are suspended after the leader's process was paused, its clock jumped, or it
+    /// was partitioned from most servers. Default: 10 s; 0 disables it; at most a day.
     ///
-    /// Too short, and what a leader finds after waking up from a pause, everybody silent, is taken for their
-    /// death.
+    /// If this is too short, a leader that resumes from a pause mistakes the missing responses for server failures.
     #[serde(with = "duration_text")]
     pub suspension: Duration,
-    /// A member that has never been healthy counts as joining, and is not removed, for this long after the
-    /// last sign of progress: entries arriving, or a snapshot being on its way. Default: 30 s; 0 is not at
-    /// all; at most a day.
+    /// A member that has never been healthy counts as joining, and is not removed, for this long after it last made
+    /// progress (new entries or a snapshot transfer). Default: 30 s; 0 disables it; at most a day.
     #[serde(with = "duration_text")]
     pub joining: Duration,
-    /// How many other servers must call a server dead before it is removed, or loses its vote while the
-    /// application does not call it alive. Default: 0, nobody is asked; at most 1,000. The application
-    /// gathers their word, see `ApplicationIntegration::witnesses`.
+    /// How many other servers must confirm a failure before the server is removed, or is demoted while the
+    /// application does not report it as alive. Default: 0 (disabled); at most 1,000. The application collects the
+    /// reports; see `ApplicationIntegration::witnesses`.
     pub witnesses: usize,
 }
 
 impl HealthPolicy {
-    /// One sample decides, nobody counts flaps, nothing is suspended, joining members are ordinary ones.
-    /// Exactly these values also turn off stall detection and write probes.
+    /// Returns the rules of hashicorp/raft-autopilot: one sample decides health, with no flap damping, suspension
+    /// or protection for joining members. Exactly these values also turn off stall detection and write probes.
     #[must_use]
     pub const fn reference() -> Self {
         Self {
@@ -103,53 +101,53 @@ impl Default for HealthPolicy {
     }
 }
 
-/// What keeps removals from surprising. Only what autopilot does on its own is limited; a person who asks may
-/// do more, except to cost the quorum or go below `min_quorum`.
+/// Limits on automatic removals. Operator requests may exceed them, but cannot break the quorum or go below
+/// `min_quorum`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RemovalPolicy {
-    /// Where `min_quorum` is 0, whether the largest number of voters that was seen all stable is the floor: a
-    /// dead voter then stays until another server votes in its place. Default: true.
+    /// If `min_quorum` is 0, whether the largest stable number of voters observed is the floor. A dead voter then
+    /// stays until its replacement is promoted. Default: true.
     ///
-    /// A voter that a person removes or demotes, that leaves on purpose, or that the promoter demotes lowers
-    /// the floor. A leader that has seen no stable size yet takes the voters of the configuration, an even
-    /// number for one less: that is how a cluster looks in the midst of a replacement.
+    /// The floor drops when an operator removes or demotes a voter, a voter leaves gracefully, or the promoter
+    /// demotes one. A leader that has not observed a stable size yet uses the number of configured voters, minus
+    /// one if it is even, because an even number suggests a replacement in progress.
     pub floor_from_size: bool,
-    /// Whether a dead voter goes only when as many voters stay as there were when all were stable, whatever
-    /// `min_quorum` allows. Default: false.
+    /// Whether a dead voter is removed only if the stable number of voters remains, even if `min_quorum` allows
+    /// fewer. Default: false.
     pub only_when_replaced: bool,
-    /// Whether a stable member without a vote takes the place of a dead voter in a single step, where the
-    /// engine can change several members at once. Default: true.
+    /// Whether a stable non-voter replaces a dead voter in a single step, if the engine supports atomic changes of
+    /// several members. Default: true.
     pub swap: bool,
-    /// How long a voter must be dead. Default: 30 s; absent: `server_stabilization_time`. At most 365 days.
+    /// How long a voter must be dead before it is removed. Default: 30 s; if unset, `server_stabilization_time`. At
+    /// most 365 days.
     ///
-    /// Shorter than a restart, and every restart costs a vote.
+    /// If this is shorter than a restart, every restart removes a voter.
     #[serde(with = "duration_text::optional")]
     pub voter_after: Option<Duration>,
-    /// The same for a member without a vote. Default: absent.
+    /// Like `voter_after`, for non-voters. Default: unset.
     #[serde(with = "duration_text::optional")]
     pub nonvoter_after: Option<Duration>,
-    /// The same for a member that the promoter says must never vote, such as a read replica. Default: absent.
+    /// Like `voter_after`, for members that the promoter never lets vote, such as read replicas. Default: unset.
     #[serde(with = "duration_text::optional")]
     pub replica_after: Option<Duration>,
-    /// How many servers may lose their membership, or their vote for being unhealthy, within `window`, for
-    /// whatever cause: what a person asks for is counted and not held back. Default: 5; 0 is without limit;
-    /// at most 256.
+    /// How many servers may be removed, or demoted as unhealthy, within `window`. Operator requests are counted but
+    /// never delayed. Default: 5; 0 is unlimited; at most 256.
     ///
     /// A server counts once. Neither the budget nor `cool_down` delays the replacement of an unhealthy voter.
     pub budget: usize,
     /// See `budget`. Default: 10 min; from 1 s to a day.
     #[serde(with = "duration_text")]
     pub window: Duration,
-    /// How long after a voter lost its membership, or its vote for being unhealthy, the next may. Default: 10
-    /// s; at most a day.
+    /// The minimum time between two removals of voters, or demotions of unhealthy voters. Default: 10 s; at most a
+    /// day.
     #[serde(with = "duration_text")]
     pub cool_down: Duration,
 }
 
 impl RemovalPolicy {
-    /// Dead servers go after `server_stabilization_time`, as far as the quorum and `min_quorum` allow, all at
-    /// once.
+    /// Returns the rules of hashicorp/raft-autopilot: dead servers are removed after `server_stabilization_time`,
+    /// limited only by the quorum and `min_quorum`.
     #[must_use]
     pub const fn reference() -> Self {
         Self {
@@ -198,12 +196,12 @@ impl Default for RemovalPolicy {
     }
 }
 
-/// How fast autopilot changes members on its own, removals included.
+/// Rate limit for automatic membership changes, including removals.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ChangePolicy {
-    /// How many steps it takes within `window`. Default: 30; 0 is without limit; at most 256. Steps that
-    /// replace an unhealthy voter are counted but never delayed.
+    /// The maximum number of steps within `window`. Default: 30; 0 is unlimited; at most 256. Steps that replace an
+    /// unhealthy voter are counted but never delayed.
     pub max: usize,
     /// See `max`. Default: 1 min; from 1 s to a day.
     #[serde(with = "duration_text")]
@@ -211,7 +209,7 @@ pub struct ChangePolicy {
 }
 
 impl ChangePolicy {
-    /// Without limit.
+    /// Returns a policy without a rate limit.
     #[must_use]
     pub const fn reference() -> Self {
         Self { max: 0, window: Duration::from_secs(60) }
