@@ -1,4 +1,4 @@
-//! What adding a server takes, and whether members may make room for a newcomer that has their address.
+//! Plans the addition of a server, including the eviction of members that have its address.
 
 use raft_types::{Configuration, ServerAddress, ServerId, Suffrage};
 
@@ -7,16 +7,16 @@ use super::removal::silent_for;
 use super::safety::Safety;
 use crate::model::{Reason, State};
 
-/// What adding a server takes.
+/// The changes needed to add a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AddPlan {
-    /// It is there already.
+    /// It is already a member at this address.
     Unchanged,
-    /// First the removals, then the change.
+    /// Apply the removals, then add the server.
     Change {
-        /// Members with its address under another id, those that vote first.
+        /// Other members with the same address, voters first.
         removals: Vec<ServerId>,
-        /// Whether it is to be added as a voter, because it is one and only moves.
+        /// Whether to add it as a voter, because it already is one and only its address changes.
         as_voter: bool,
         /// Whether it is a member already.
         member: bool,
@@ -28,23 +28,23 @@ pub enum AddPlan {
 pub enum AddRefusal {
     /// Too many voters have its address.
     TooManyRemovals {
-        /// How many.
+        /// The number of voters that would be removed.
         would_remove: usize,
-        /// How many may go.
+        /// The number of voters that may be removed.
         allowed: usize,
     },
     /// The leader has its address.
     AddressOfLeader {
-        /// Who leads.
+        /// The leader.
         leader: ServerId,
     },
 }
 
-/// What adding a server takes, after the guard of hashicorp/raft-autopilot: at most as many voters go as may
-/// fail. The leader never goes, and where nobody has to go nothing is held against the newcomer.
+/// Plans the addition of a server, with the guard of hashicorp/raft-autopilot: it evicts no more voters than may
+/// fail. The leader is never evicted, and an addition that evicts no member is always allowed.
 ///
 /// # Errors
-/// When more would have to go than may.
+/// Fails if the leader or too many voters would have to be removed.
 pub fn plan_add(
     configuration: &Configuration,
     leader: Option<&ServerId>,
@@ -72,14 +72,14 @@ pub fn plan_add(
     })
 }
 
-/// Judges the members that [`plan_add`] would remove, one after the other: without each of them the
-/// healthy voters must be a quorum, and no vote may be taken below `min_quorum`.
+/// Checks, in order, the removals that [`plan_add`] requires: after each, the healthy voters must form a quorum,
+/// and no voter may be removed below `min_quorum`.
 ///
-/// Where nobody asked for the newcomer (`unasked`), whoever answers the leader stays as well: an address is a
-/// claim, and the one that answers has shown whose it is.
+/// If the addition is automatic (`unasked`), a member that still responds to the leader is not evicted either: the
+/// response proves that it owns the address.
 ///
 /// # Errors
-/// Who must stay, and why.
+/// The member that must stay, and the reason.
 pub fn may_evict(
     inputs: &Inputs,
     state: &State,

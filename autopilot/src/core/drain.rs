@@ -1,4 +1,4 @@
-//! Servers that give their vote and leadership away, because it was ordered.
+//! Drains servers: transfers leadership away from them and demotes them.
 
 use raft_types::ServerId;
 
@@ -7,19 +7,19 @@ use super::plan::Candidate;
 use super::safety::Safety;
 use crate::model::{Action, Order, Reason, ServerState, State, Step, server_order};
 
-/// Whether a drained server has neither vote nor leadership.
+/// Returns whether the drain is complete: the server is neither a voter nor the leader.
 pub(super) fn is_drained(state: &State, server: &ServerId) -> bool {
     state.server(server).is_none_or(|server| !server.is_voter() && !server.is_leader())
 }
 
-/// What is left to do for the drained servers: hand leadership over first, then give up the vote.
+/// Returns the next step for each drained server: first a leadership transfer, then a demotion.
 pub(super) fn drains(inputs: &Inputs, state: &State, safety: &Safety<'_>) -> Vec<Candidate> {
     let mut candidates = Vec::new();
     for (id, Order { by, why, .. }) in &inputs.hand.drained {
         let Some(server) = state.server(id).filter(|_| !is_drained(state, id)) else { continue };
         let reason = Reason::Drained { by: by.clone(), why: why.clone() };
         if server.is_leader() {
-            candidates.push(hand_over(inputs, state, safety, reason));
+            candidates.push(transfer_leadership(inputs, state, safety, reason));
             continue;
         }
         let judged = safety.demotion(server).map(|()| (Step::Demote { id: id.clone() }, reason));
@@ -28,9 +28,9 @@ pub(super) fn drains(inputs: &Inputs, state: &State, safety: &Safety<'_>) -> Vec
     candidates
 }
 
-fn hand_over(inputs: &Inputs, state: &State, safety: &Safety<'_>, reason: Reason) -> Candidate {
+fn transfer_leadership(inputs: &Inputs, state: &State, safety: &Safety<'_>, reason: Reason) -> Candidate {
     let action = Action::Transfer;
-    match (fittest(inputs, state, safety), &state.leader) {
+    match (best_successor(inputs, state, safety), &state.leader) {
         (Some(id), _) => {
             Candidate { server: id.clone(), action, judged: Ok((Step::Transfer { id }, reason)) }
         }
@@ -41,15 +41,15 @@ fn hand_over(inputs: &Inputs, state: &State, safety: &Safety<'_>, reason: Reason
     }
 }
 
-/// Who should lead if this leader does not: the voter that has been healthy for longest and is not held back
-/// by an order.
+/// Returns the best target for a leadership transfer: the voter that has been healthy for longest and is not barred
+/// by an operator override.
 #[must_use]
 pub fn successor(inputs: &Inputs, state: &State) -> Option<ServerId> {
     let config = inputs.config.clone().unwrap_or_default();
-    fittest(inputs, state, &Safety::new(inputs, &config, state))
+    best_successor(inputs, state, &Safety::new(inputs, &config, state))
 }
 
-fn fittest(inputs: &Inputs, state: &State, safety: &Safety<'_>) -> Option<ServerId> {
+fn best_successor(inputs: &Inputs, state: &State, safety: &Safety<'_>) -> Option<ServerId> {
     let free = |server: &ServerState| !inputs.hand.holds_back(&server.id, inputs.now);
     let fit = |server: &&ServerState| safety.transfer(server).is_ok() && free(server);
     state.servers.values().filter(fit).min_by(|a, b| server_order(a, b)).map(|server| server.id.clone())

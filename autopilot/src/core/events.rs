@@ -1,4 +1,4 @@
-//! What is new since the round before.
+//! Derives events from the difference between two rounds.
 
 use raft_types::ServerId;
 
@@ -7,17 +7,17 @@ use super::reuse::Walk;
 use super::{drain, suspension};
 use crate::model::{EventKind, Memory, Plan, Reason, Refusal, ServerState, State, Verdict};
 
-/// Compares the round with the one before, and notes in `memory` what has been told.
+/// Compares this round with the previous one, and records in `memory` which events were reported.
 pub(super) fn events(inputs: &Inputs, state: &State, plan: &Plan, memory: &mut Memory) -> Vec<News> {
     let mut before = Walk::new(&inputs.memory.servers);
     let turned = |server: &&ServerState| {
         before.find(&server.id).is_some_and(|before| before.healthy != server.health.healthy)
     };
-    let mut news: Vec<News> = state.servers.values().filter(turned).map(turn).collect();
+    let mut events: Vec<News> = state.servers.values().filter(turned).map(health_change).collect();
     let suspended = |memory: &Memory| suspension::reason(memory.suspended, inputs.now);
     if let (None, Some(reason)) = (suspended(&inputs.memory), suspended(memory)) {
         let server = state.leader.clone().unwrap_or_else(|| inputs.view.id.clone());
-        news.push(News { what: EventKind::Suspended, server, reason });
+        events.push(News { what: EventKind::Suspended, server, reason });
     }
     let done = |id: &&ServerId| drain::is_drained(state, id) && !state.is_empty();
     let drained: Vec<ServerId> = inputs.hand.drained.keys().filter(done).cloned().collect();
@@ -27,14 +27,14 @@ pub(super) fn events(inputs: &Inputs, state: &State, plan: &Plan, memory: &mut M
     };
     for server in memory.drained.iter().filter(|id| !inputs.memory.drained.contains(id)) {
         let (server, reason) = (server.clone(), Reason::DrainDone);
-        news.push(News { what: EventKind::DrainDone, server, reason });
+        events.push(News { what: EventKind::DrainDone, server, reason });
     }
-    refusals(inputs, plan, memory, &mut news);
-    news
+    refusals(inputs, plan, memory, &mut events);
+    events
 }
 
-/// A turn of health.
-fn turn(server: &ServerState) -> News {
+/// Returns the event for a change of health.
+fn health_change(server: &ServerState) -> News {
     let (what, reason) = match server.health.reasons.first() {
         None => (EventKind::BecameHealthy, Reason::Healthy),
         Some(reason) => (EventKind::BecameUnhealthy, Reason::Health(reason.clone())),
@@ -42,16 +42,16 @@ fn turn(server: &ServerState) -> News {
     News { what, server: server.id.clone(), reason }
 }
 
-/// A refusal is told once, and again when its reason is another.
-fn refusals(inputs: &Inputs, plan: &Plan, memory: &mut Memory, news: &mut Vec<News>) {
+/// Reports each refusal once, and again if its reason changes.
+fn refusals(inputs: &Inputs, plan: &Plan, memory: &mut Memory, events: &mut Vec<News>) {
     let mut refused = Vec::new();
     for decision in plan.decisions.iter().filter(|decision| decision.verdict == Verdict::Refused) {
         let (server, action) = (decision.server.clone(), decision.action);
         refused.push(Refusal { server, action, code: decision.reason.code().to_owned() });
-        let told = refused.last().is_some_and(|refusal| inputs.memory.refused.binary_search(refusal).is_ok());
-        if !told {
+        let reported = refused.last().is_some_and(|refusal| inputs.memory.refused.binary_search(refusal).is_ok());
+        if !reported {
             let (server, reason) = (decision.server.clone(), decision.reason.clone());
-            news.push(News { what: EventKind::Refused, server, reason });
+            events.push(News { what: EventKind::Refused, server, reason });
         }
     }
     refused.sort_unstable();

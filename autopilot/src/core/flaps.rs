@@ -1,9 +1,8 @@
-//! How often a server turned unhealthy lately: a count that decays, as in the damping of flapping routes (RFC
-//! 2439).
+//! Flap damping: a decaying count of each server's transitions to unhealthy, like route flap damping (RFC 2439).
 //!
-//! Each time adds a thousand. The count halves with every half-life, in a straight line within one, so that
-//! no two machines differ by rounding. At the limit the server counts as flapping, until half of the limit is
-//! left.
+//! Each transition adds 1,000. The count halves every half-life and is interpolated linearly in between, so
+//! rounding is the same on all machines. A server is flapping from when the count reaches the limit until it has
+//! decayed to half of the limit.
 
 use std::time::Duration;
 
@@ -11,13 +10,13 @@ use raft_types::Time;
 
 use crate::model::{HealthPolicy, ServerMemory};
 
-/// What one turn to the worse adds.
+/// The penalty for one transition to unhealthy.
 const ONE: u32 = 1_000;
 
-/// The count is cut off here, a thousand times, so that it can always be added to.
+/// The cap on the count, just above the highest limit, which prevents overflow.
 const COUNT_MAX: u32 = 1_001 * ONE;
 
-/// The count after some time.
+/// Returns the count after `elapsed` of decay.
 fn decayed(count: u32, elapsed: Duration, half_life: Duration) -> u32 {
     let (elapsed, half_life) = (elapsed.as_nanos(), half_life.as_nanos().max(1));
     let Ok(halvings) = u32::try_from(elapsed / half_life) else { return 0 };
@@ -26,7 +25,7 @@ fn decayed(count: u32, elapsed: Duration, half_life: Duration) -> u32 {
     count - u32::try_from(lost).unwrap_or(count)
 }
 
-/// How long it takes until no more than `goal` is left.
+/// Returns how long the count takes to decay to `goal`.
 fn time_until(mut count: u32, goal: u32, half_life: Duration) -> Duration {
     let mut time = Duration::ZERO;
     while count > goal && count > 0 {
@@ -41,7 +40,7 @@ fn time_until(mut count: u32, goal: u32, half_life: Duration) -> Duration {
     time
 }
 
-/// Brings the count up to date and adds a turn to the worse, if there was one.
+/// Applies decay, and adds the penalty if the server became unhealthy.
 pub(super) fn update(seen: &mut ServerMemory, policy: &HealthPolicy, now: Time, turned_bad: bool) {
     if seen.flaps == 0 && !turned_bad {
         return;
@@ -50,16 +49,16 @@ pub(super) fn update(seen: &mut ServerMemory, policy: &HealthPolicy, now: Time, 
     let count = decayed(seen.flaps, now.since(seen.flaps_at), half_life);
     let count = if turned_bad { count.saturating_add(ONE).min(COUNT_MAX) } else { count };
     let limit = policy.flap_limit.saturating_mul(ONE);
-    // Rounded: between the times that count a little has decayed already.
+    // Round to the nearest penalty, because the count decays a little between transitions.
     let reached = limit > 0 && count + ONE / 2 >= limit;
-    // Rewritten only where something was added, so that rounding does not add up.
+    // Store the count only after a penalty or at zero, so that rounding errors do not accumulate.
     if turned_bad || count == 0 {
         (seen.flaps, seen.flaps_at) = (count, now);
     }
     seen.flapping = reached || (seen.flapping && limit > 0 && count > limit / 2);
 }
 
-/// Writes the decayed count down as of now, for a reader that does not share the clock.
+/// Stores the count as decayed at `now`, for a reader with a different clock.
 pub(super) fn settle(seen: &mut ServerMemory, policy: &HealthPolicy, now: Time) {
     seen.flaps = decayed(seen.flaps, now.since(seen.flaps_at), policy.flap_half_life);
     seen.flaps_at = now;

@@ -1,5 +1,4 @@
-//! The steps to the policy's goal, computed without taking any: each round's step is played on paper, and
-//! where only time is in the way the clock of the paper moves on.
+//! Dry run: simulates rounds to find the steps to the policy's goal, advancing a simulated clock over waits.
 
 use std::fmt;
 use std::time::Duration;
@@ -12,21 +11,22 @@ use super::progress;
 use crate::model::{Action, Actor, Performed, PlannedStep, Step, duration_text};
 use crate::promoter::Promoter;
 
-/// What autopilot would do from here on if every server stayed as it is.
+/// A dry-run plan: the steps that autopilot would take if no server's condition changed.
+#[doc(alias = "plan", alias = "dry run")]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal {
     /// When it was made.
     pub at: Time,
     /// The Raft term it is valid in.
     pub term: Term,
-    /// The stamp of the configuration it starts from; on any other it is refused.
+    /// The log index of the starting configuration. The proposal is rejected on any other.
     pub configuration_index: LogIndex,
-    /// How many voters may fail now.
+    /// The current failure tolerance.
     pub failure_tolerance: usize,
     /// The steps in order.
     pub steps: Vec<ProposedStep>,
-    /// Whether the steps end where nothing more is wanted. Otherwise there were too many to follow, or
-    /// leadership moves, and the new leader decides.
+    /// Whether the steps reach the goal. False if there are too many, or if leadership is transferred and the next
+    /// leader decides the rest.
     pub complete: bool,
 }
 
@@ -36,29 +36,28 @@ pub struct ProposedStep {
     /// What to do and why.
     #[serde(flatten)]
     pub planned: PlannedStep,
-    /// How long after the proposal was made it may be taken, at the earliest.
+    /// The earliest time for the step, relative to the proposal.
     #[serde(with = "duration_text")]
     pub wait: Duration,
-    /// How many voters may fail before it.
+    /// The failure tolerance before the step.
     pub tolerance_before: usize,
-    /// How many may fail while it is under way, when neither the configuration before nor the one after is
-    /// certain.
+    /// The failure tolerance during the step, when either configuration may take effect.
     pub tolerance_during: usize,
-    /// How many may fail after it.
+    /// The failure tolerance after the step.
     pub tolerance_after: usize,
 }
 
 impl Proposal {
-    /// The most steps that are followed.
+    /// The maximum number of simulated steps.
     pub const STEPS_MAX: usize = 64;
 
-    /// Follows the rounds from these inputs on. What is switched off for autopilot itself is proposed too: a
-    /// person decides about a proposal.
+    /// Simulates rounds from these inputs. Ignores a pause and disabled reconciliation, because an operator decides
+    /// whether to apply the proposal.
     #[must_use]
     pub fn compute(inputs: &Inputs, promoter: &dyn Promoter) -> Self {
-        let mut paper = Inputs { mode: Mode::Reconcile, reconciliation_enabled: true, ..inputs.clone() };
-        paper.hand.paused = None;
-        let mut round = Round::run(&paper, promoter);
+        let mut simulated = Inputs { mode: Mode::Reconcile, reconciliation_enabled: true, ..inputs.clone() };
+        simulated.hand.paused = None;
+        let mut round = Round::run(&simulated, promoter);
         let mut proposal = Self {
             at: inputs.now,
             term: inputs.term,
@@ -67,16 +66,16 @@ impl Proposal {
             steps: Vec::new(),
             complete: false,
         };
-        // Each turn takes a step or moves the clock on; without either the goal is reached.
+        // Each iteration takes a step or advances the clock; if it does neither, the goal is reached.
         for _ in 0..Self::STEPS_MAX * 2 {
             match (&round.plan.step, round.next_wake) {
                 (Some(_), _) if proposal.steps.len() == Self::STEPS_MAX => return proposal,
                 (Some(planned), _) => {
                     let planned = planned.clone();
-                    let changed = perform(&mut paper, &planned.step);
+                    let changed = perform(&mut simulated, &planned.step);
                     proposal.steps.push(ProposedStep {
                         planned,
-                        wait: paper.now.since(inputs.now),
+                        wait: simulated.now.since(inputs.now),
                         tolerance_before: round.state.failure_tolerance,
                         tolerance_during: round.state.failure_tolerance,
                         tolerance_after: round.state.failure_tolerance,
@@ -85,21 +84,21 @@ impl Proposal {
                         return proposal;
                     }
                 }
-                (None, Some(wake)) => pass_time(&mut paper, wake),
+                (None, Some(wake)) => pass_time(&mut simulated, wake),
                 (None, None) => {
                     proposal.complete = true;
                     return proposal;
                 }
             }
             let stepped = round.plan.step.is_some();
-            paper.memory = std::mem::take(&mut round.memory);
-            // The clock of the paper jumps, and that is no reason to doubt what is seen on it.
-            paper.memory.last_state_at = Some(paper.now);
-            paper.memory.servers.values_mut().filter(|seen| seen.healthy).for_each(progress::reset);
+            simulated.memory = std::mem::take(&mut round.memory);
+            // A jump of the simulated clock must not trigger a suspension.
+            simulated.memory.last_state_at = Some(simulated.now);
+            simulated.memory.servers.values_mut().filter(|seen| seen.healthy).for_each(progress::reset);
             if let (true, Some(last)) = (stepped, proposal.steps.last()) {
-                note(&mut paper, &last.planned);
+                record_step(&mut simulated, &last.planned);
             }
-            round = Round::run(&paper, promoter);
+            round = Round::run(&simulated, promoter);
             if let (true, Some(last)) = (stepped, proposal.steps.last_mut()) {
                 last.tolerance_after = round.state.failure_tolerance;
                 last.tolerance_during = last.tolerance_before.min(last.tolerance_after);
@@ -114,44 +113,44 @@ impl Proposal {
     }
 }
 
-/// Moves the clock of the paper on: whoever is silent stays so, and everybody else goes on answering.
-fn pass_time(paper: &mut Inputs, wake: Time) {
-    let limit = paper.config.as_ref().map_or(Duration::ZERO, |config| config.last_contact_threshold);
-    let passed = wake.since(paper.now);
-    paper.now = wake;
-    let measured = paper.fetched.iter_mut().flat_map(|fetched| fetched.values_mut());
-    let contacts = paper.view.stats.values_mut().chain(measured).filter_map(|s| s.last_contact.as_mut());
+/// Advances the simulated clock. Unresponsive servers stay unresponsive, and the others keep responding.
+fn pass_time(simulated: &mut Inputs, wake: Time) {
+    let limit = simulated.config.as_ref().map_or(Duration::ZERO, |config| config.last_contact_threshold);
+    let passed = wake.since(simulated.now);
+    simulated.now = wake;
+    let measured = simulated.fetched.iter_mut().flat_map(|fetched| fetched.values_mut());
+    let contacts = simulated.view.stats.values_mut().chain(measured).filter_map(|s| s.last_contact.as_mut());
     contacts.filter(|contact| **contact > limit).for_each(|c| *c = c.saturating_add(passed));
 }
 
-/// Plays a change on paper. False when it cannot be played, as a transfer cannot: what follows is another
-/// leader's.
-fn perform(paper: &mut Inputs, step: &Step) -> bool {
+/// Applies a step to the simulated configuration. Returns false if it cannot be simulated, as with a transfer,
+/// after which another leader decides.
+fn perform(simulated: &mut Inputs, step: &Step) -> bool {
     if step.action() == Action::Transfer {
         return false;
     }
-    let Ok(configuration) = step.apply(&paper.view.configuration) else { return false };
-    paper.view.configuration = configuration;
+    let Ok(configuration) = step.apply(&simulated.view.configuration) else { return false };
+    simulated.view.configuration = configuration;
     true
 }
 
-fn note(paper: &mut Inputs, planned: &PlannedStep) {
+fn record_step(simulated: &mut Inputs, planned: &PlannedStep) {
     let how = Performed {
-        at: paper.now,
-        term: paper.term,
+        at: simulated.now,
+        term: simulated.term,
         by: &Actor::AUTOPILOT,
         why: &planned.reason,
         index: None,
         incarnation: None,
     };
-    paper.memory.performed(&planned.step, &how);
+    simulated.memory.performed(&planned.step, &how);
 }
 
 impl fmt::Display for Proposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "On the configuration at index {}, where {} may fail:",
+            "Plan for configuration index {} (failure tolerance {}):",
             self.configuration_index, self.failure_tolerance
         )?;
         for (number, proposed) in self.steps.iter().enumerate() {
@@ -164,16 +163,16 @@ impl fmt::Display for Proposal {
             };
             write!(
                 f,
-                "\n{}. {}, {wait}: {}\n   may fail: {before} before, {during} during, {after} after",
+                "\n{}. {}, {wait}: {}\n   failure tolerance: {before} before, {during} during, {after} after",
                 number + 1,
                 planned.step,
                 planned.reason
             )?;
         }
         match (self.steps.is_empty(), self.complete) {
-            (true, true) => f.write_str("\nNothing is to be done."),
-            (false, true) => f.write_str("\nThen nothing more is to be done."),
-            (_, false) => f.write_str("\nWhat comes then cannot be told yet."),
+            (true, true) => f.write_str("\nNo changes needed."),
+            (false, true) => f.write_str("\nNo further changes needed."),
+            (_, false) => f.write_str("\nFurther steps cannot be predicted yet."),
         }
     }
 }

@@ -1,13 +1,11 @@
-//! Hashes that are the same on every machine and for every run: of the inputs of a round, and of stored
-//! bytes.
+//! Hashes of round inputs and stored bytes that are stable across machines and runs.
 
 use std::hash::{Hash, Hasher};
 
 use super::inputs::Inputs;
 use crate::model::InputsHash;
 
-/// FNV-1a with 64 bits: short, without state of the process, and good enough to tell a few thousand records
-/// apart.
+/// 64-bit FNV-1a: short, unseeded, and good enough to distinguish a few thousand records.
 struct Fnv(u64);
 
 impl Fnv {
@@ -26,7 +24,7 @@ impl Hasher for Fnv {
         }
     }
 
-    // The order of bytes and the width must not be the machine's.
+    // Use a fixed byte order and width on every platform.
     fn write_u16(&mut self, value: u16) {
         self.write(&value.to_le_bytes());
     }
@@ -55,7 +53,7 @@ pub(super) fn fnv(bytes: &[u8]) -> u64 {
     hasher.finish()
 }
 
-/// A hash of anything, the same everywhere.
+/// Returns a platform-independent hash of the value.
 fn stable_hash(value: &impl Hash) -> u64 {
     let mut hasher = Fnv(Fnv::OFFSET);
     value.hash(&mut hasher);
@@ -63,7 +61,7 @@ fn stable_hash(value: &impl Hash) -> u64 {
 }
 
 impl Inputs {
-    /// The hash that an [`Event`](crate::Event) carries: it finds the record of the round that decided it.
+    /// Returns the hash by which an [`Event`](crate::Event) refers to the recorded round that produced it.
     #[must_use]
     pub fn hash_of_all(&self) -> InputsHash {
         InputsHash(stable_hash(self))

@@ -1,9 +1,8 @@
-//! The health rules: which hold for one server, since when it has been as it is, and from when on that
-//! counts.
+//! Per-server health checks, and the time from which a server counts as stable.
 //!
-//! What the application says counts at once. What is measured counts once enough of the last measurements
-//! agree, and an unhealthy server must do better than one that is healthy. With `HealthPolicy::reference`
-//! both are the plain rules of hashicorp/raft-autopilot.
+//! A status from the application takes effect immediately. A failed measurement takes effect once enough recent
+//! samples agree, and recovery uses stricter limits. `HealthPolicy::reference` gives the rules of
+//! hashicorp/raft-autopilot.
 
 use std::time::Duration;
 
@@ -22,22 +21,22 @@ pub(super) struct Sample {
     pub(super) at: Option<Time>,
 }
 
-/// What every server is judged by in one round, worked out once.
+/// The thresholds for all servers, computed once per round.
 pub(super) struct Thresholds<'a> {
     inputs: &'a Inputs,
     policy: &'a HealthPolicy,
-    /// What a healthy log must be close to.
+    /// The end of the leader's log.
     pub(super) leader: Option<EntryId>,
     limits: Limits,
-    /// The limits for those who were unhealthy, and must do better.
+    /// The stricter limits that an unhealthy server must meet to recover.
     recovery: Limits,
-    /// Looks in quicker succession are one measurement.
+    /// Samples closer together than this count as one.
     apart: Duration,
-    /// Which of the remembered measurements count.
+    /// Selects the stored samples that count.
     mask: u32,
 }
 
-/// How far a server may be from the leader.
+/// How far a server may lag behind the leader.
 #[derive(Clone, Copy)]
 struct Limits {
     last_contact: Duration,
@@ -45,7 +44,7 @@ struct Limits {
 }
 
 impl Limits {
-    /// A part of the configured limits, in percent.
+    /// Returns the given percentage of the configured limits.
     fn of(config: &Config, percent: u32) -> Self {
         let behind = u128::from(config.max_trailing_logs) * u128::from(percent) / 100;
         Self {
@@ -84,7 +83,7 @@ fn leader_log(inputs: &Inputs) -> Option<EntryId> {
     (last.term != Term(0) && last.index != LogIndex::ZERO).then_some(last)
 }
 
-/// This round's measurement, or else the newest one remembered. The leader knows its own log best.
+/// Returns this round's measurement, or else the latest stored one. The leader uses its own log.
 pub(super) fn sample(
     inputs: &Inputs,
     is_me: bool,
@@ -107,8 +106,8 @@ pub(super) fn sample(
     Sample { stats, at }
 }
 
-/// Judges one server, into `health`. `seen` is what was seen of it before, and is brought up to date;
-/// `before` tells whether anything was. `fault` is a stall or an unreachable leader, and counts at once.
+/// Evaluates one server into `health` and updates its history, `seen`. `before` is whether it had any history.
+/// `fault` is a stall or an unreachable leader, and takes effect immediately.
 pub(super) fn judge(
     by: &Thresholds<'_>,
     status: NodeStatus,
@@ -132,12 +131,12 @@ pub(super) fn judge(
         note_sample(by, seen, !doubts.is_empty());
         sampled_verdict(seen, policy, was_healthy, doubts.is_empty())
     };
-    // Beside another reason there is no doubt left.
+    // If the server is unhealthy for any reason, its doubts become reasons too.
     if verdict.is_some() || fault.is_some() || !reasons.is_empty() {
         reasons.extend(verdict.flatten());
         reasons.append(doubts);
     }
-    // Silence already explains a lack of progress.
+    // A lack of contact already explains a lack of progress.
     if !reasons.iter().any(HealthReason::is_silence) {
         reasons.extend(fault);
     }
@@ -148,7 +147,7 @@ pub(super) fn judge(
     if !healthy && matches!(status, NodeStatus::Alive | NodeStatus::Unknown) {
         seen.credit = now.since(seen.since);
     }
-    // A leader that has lost its place says nothing about the others.
+    // The loss of the leader is not a flap of the other servers.
     let turned_bad =
         was_healthy == Some(true) && !healthy && !matches!(reasons.first(), Some(HealthReason::NoLeader));
     flaps::update(seen, policy, now, turned_bad);
@@ -165,7 +164,7 @@ pub(super) fn unreachable(inputs: &Inputs, id: &ServerId, status: NodeStatus) ->
         .then(|| HealthReason::Unreachable { failed: dead, of: dead.saturating_add(alive) })
 }
 
-/// What counts at once: without a leader, by the word of the application, or without a measurement.
+/// Adds the reasons that take effect immediately: no leader, the application's status, or no recent measurement.
 fn reported_reasons(
     by: &Thresholds<'_>,
     status: NodeStatus,
@@ -188,7 +187,7 @@ fn reported_reasons(
     }
 }
 
-/// The rules that this measurement breaks.
+/// Adds the checks that this measurement fails.
 fn measured(leader: Option<EntryId>, limits: Limits, stats: &ServerStats, reasons: &mut Vec<HealthReason>) {
     let limit = limits.last_contact;
     match stats.last_contact {
@@ -209,7 +208,7 @@ fn measured(leader: Option<EntryId>, limits: Limits, stats: &ServerStats, reason
     }
 }
 
-/// Remembers whether this measurement was good. Looks in quick succession count as one: the newest of them.
+/// Records whether this sample failed. Of samples in quick succession, only the newest counts.
 fn note_sample(by: &Thresholds<'_>, seen: &mut ServerMemory, bad: bool) {
     let now = by.inputs.now;
     let quick = seen.sampled_at.is_some_and(|at| now.since(at) < by.apart);
@@ -222,7 +221,7 @@ fn note_sample(by: &Thresholds<'_>, seen: &mut ServerMemory, bad: bool) {
     seen.samples = (seen.samples | u32::from(bad)) & by.mask;
 }
 
-/// Whether the last measurements make the server unhealthy, and what is to be said if the newest is good.
+/// Returns `Some` if the recent samples make the server unhealthy, with a reason if the newest sample passed.
 fn sampled_verdict(
     seen: &ServerMemory,
     policy: &HealthPolicy,
@@ -232,7 +231,7 @@ fn sampled_verdict(
     let bad = seen.samples.count_ones();
     let enough = bad >= policy.bad_samples;
     match was_healthy {
-        // Nothing is known about it yet: what is seen counts.
+        // Without history, the first sample decides.
         None => (!good).then_some(None),
         Some(true) if !enough => None,
         Some(false) if good && !enough => None,
@@ -243,8 +242,8 @@ fn sampled_verdict(
     }
 }
 
-/// Until when the server counts as joining: a member without a vote that was never seen healthy, as long as
-/// entries arrive, or a snapshot is on its way and it answers.
+/// Returns until when the server counts as joining. This applies to a non-voter that has never been healthy, while
+/// it receives entries, or receives a snapshot and responds.
 pub(super) fn joining_until(
     by: &Thresholds<'_>,
     id: &ServerId,
@@ -257,7 +256,7 @@ pub(super) fn joining_until(
         return None;
     }
     let arrived = before.is_none_or(|before| seen.stats.last_index > before);
-    // The leader sends a snapshot again and again, also to one that is dead.
+    // The leader keeps resending snapshots, even to a dead server.
     let answers = seen.stats.last_contact.is_some_and(|contact| contact <= policy.joining);
     if arrived || (answers && inputs.view.installing.contains(id)) {
         seen.progress_at = Some(inputs.now);
@@ -265,12 +264,11 @@ pub(super) fn joining_until(
     seen.progress_at.map(|at| at + policy.joining).filter(|until| *until > inputs.now)
 }
 
-/// From when on a server counts as stable.
+/// Returns when the server becomes stable.
 ///
-/// A new leader has measured nobody for long. Servers that vote already are taken at their word if they are
-/// healthy within the first stabilisation time of the run, so that a change of leaders alone unsettles
-/// nothing; a server without a vote has to be watched for the whole time, by this leader or by one whose
-/// ledger it has taken over.
+/// A new leader has no health history. Existing voters are stable immediately if they are healthy within the first
+/// stabilization time of the run, so that a failover alone changes nothing. A non-voter must be observed for the
+/// full time, by this leader or by one whose ledger it imported.
 pub(super) fn stable_at(
     seen: &ServerMemory,
     policy: &HealthPolicy,

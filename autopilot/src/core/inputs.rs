@@ -1,4 +1,4 @@
-//! What goes into a round and what comes out: complete, so that a recorded round can be run again.
+//! The inputs and outputs of a round. The inputs are complete, so a recorded round can be replayed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,72 +11,73 @@ use crate::model::{
     State, Step, Witnesses, duration_text,
 };
 
-/// Everything that a round may look at.
+/// All inputs of a round.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Inputs {
-    /// The present.
+    /// The current time.
     pub now: Time,
     /// The term in which this run was started. In any other term nothing is changed.
     pub term: Term,
-    /// The tunables; without any the defaults judge and nothing is changed.
+    /// The configuration. Without one, health uses the defaults and no changes are made.
     pub config: Option<Config>,
-    /// What the engine can do.
+    /// The engine's capabilities.
     pub capabilities: Capabilities,
-    /// What the engine says.
+    /// The engine's view of the cluster.
     pub view: ClusterView,
-    /// What the application says.
+    /// The servers that the application knows.
     pub known: KnownServers,
-    /// What the application measured, if it measures: replaces the engine's measurements.
+    /// The application's measurements, if any. They replace the engine's.
     pub fetched: Option<BTreeMap<ServerId, ServerStats>>,
-    /// How old a measurement may be.
+    /// The maximum age of a measurement.
     #[serde(with = "duration_text")]
     pub stats_age_max: Duration,
     /// What kind of round it is.
     pub mode: Mode,
-    /// When members may be changed next, if this round may not and if that can be told.
+    /// The time of the next reconciliation, if this round is not one and the time is known.
     pub next_reconcile: Option<Time>,
     /// Whether autopilot may change members on its own.
     pub reconciliation_enabled: bool,
-    /// The steps that failed a moment ago.
+    /// Steps that failed recently.
     #[serde(default)]
     pub cool_downs: Vec<CoolDown>,
-    /// What was ordered.
+    /// The operator overrides.
     #[serde(default)]
     pub hand: Hand,
-    /// Why nobody knows yet what was ordered under an earlier leader, if so: then nothing is changed.
+    /// Why the previous leader's overrides have not been read yet, if so. No changes are made until they are.
     #[serde(default)]
     pub orders_unread: Option<String>,
-    /// What other servers say about those that the leader does not hear from, if anybody was asked.
-    /// The leader's own entry counts the followers that can and cannot connect to it.
+    /// Witness reports about servers that the leader cannot reach, if any were requested. The leader's own entry
+    /// counts the followers that can and cannot connect to it.
     #[serde(default)]
     pub witnesses: BTreeMap<ServerId, Witnesses>,
-    /// The promoter that does not answer, if it does not: then none is asked. Everybody is judged, nobody
-    /// gets a vote by its wish, and nobody is removed, since it may have wanted to keep all.
+    /// Set if the promoter is unresponsive. It is then not called. Health is still evaluated, but it proposes no
+    /// promotions, and no server is removed, because the promoter might have kept it.
     #[serde(default)]
     pub silent_promoter: Option<SilentPromoter>,
-    /// What the round before left behind; the default for the first round of a run.
+    /// The state from the previous round; the default value in the first round of a run.
     pub memory: Memory,
 }
 
-/// A promoter that does not answer.
+/// An unresponsive promoter.
+#[doc(alias = "unresponsive promoter")]
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SilentPromoter {
     /// Its name.
     pub name: String,
-    /// What is wrong with it.
+    /// A description of the fault.
     pub fault: String,
 }
 
-/// What a round is for.
+/// The kind of round.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Mode {
-    /// Look and explain; choose no step.
+    /// Observe and explain, but choose no step.
     #[default]
     Watch,
     /// Choose the step that is due.
     Reconcile,
-    /// Choose a removal, because somebody asked for it.
+    /// Choose a removal, on request.
     Prune,
 }
 
@@ -85,7 +86,7 @@ pub enum Mode {
 pub struct KnownServers {
     /// By id.
     pub servers: BTreeMap<ServerId, KnownServer>,
-    /// Why this is not this round's answer, if it is not: then it is an earlier one, or empty.
+    /// The error, if the application failed to respond this round. `servers` is then an earlier response, or empty.
     pub error: Option<String>,
 }
 
@@ -100,32 +101,33 @@ impl FromIterator<KnownServer> for KnownServers {
 #[allow(missing_docs, reason = "the names of the other fields say all")]
 pub struct CoolDown {
     pub step: Step,
-    /// From when on it may be tried again.
+    /// When it may be retried.
     pub until: Time,
     pub error: String,
 }
 
-/// What a round found and decided.
+/// The result of a round.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Round {
-    /// The cluster.
+    /// The cluster state.
     pub state: State,
-    /// What to do about it.
+    /// The decisions and the chosen step.
     pub plan: Plan,
-    /// What is new since the round before.
+    /// The events since the previous round.
     pub events: Vec<News>,
-    /// For the next round.
+    /// The state to pass to the next round.
     pub memory: Memory,
-    /// The earliest moment at which something may change by the mere passing of time.
+    /// The earliest time at which a timer may change the result.
     pub next_wake: Option<Time>,
 }
 
-/// Something that a round noticed.
+/// An event detected by a round.
+#[doc(alias = "event")]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the names of the other fields say all")]
 pub struct News {
     pub what: EventKind,
-    /// About whom.
+    /// The affected server.
     pub server: ServerId,
     pub reason: Reason,
 }

@@ -1,4 +1,4 @@
-//! What has to happen before a server that wants to leave may go.
+//! Decides what must happen before a server can leave gracefully.
 
 use raft_types::{ServerAddress, ServerId};
 
@@ -6,32 +6,32 @@ use super::inputs::Inputs;
 use super::safety::Safety;
 use crate::model::{NodeStatus, Reason, ServerState, State, server_order};
 
-/// The next thing to do for a server that wants to leave.
+/// The next action for a server that wants to leave.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names of the other fields say all")]
 pub enum Leave {
-    /// Nothing: it is no member.
+    /// None: it is not a member.
     Gone,
-    /// Nothing: it votes alone, and no other server is there. It stays the one member, so that it finds its
-    /// cluster again when it starts.
+    /// None: it is the only voter and no other server is available. It remains a member, so that it recovers its
+    /// cluster on restart.
     Last,
-    /// The others go on without it: it may be taken out, once it does not lead.
+    /// It can be removed once it is not the leader.
     Free,
-    /// Its vote would be missed, and this member can have one. Its probation, if it has one, is cut short.
+    /// Promote this member first, without waiting for its stabilization time.
     Replace { id: ServerId, address: ServerAddress },
-    /// Its vote would be missed.
+    /// The quorum depends on it.
     Needed {
         reason: Reason,
-        /// Whether that may change within seconds: a server joins or catches up, or answers again.
+        /// Whether that may change within seconds, because a server is joining, catching up or recovering.
         soon: bool,
     },
 }
 
-/// Judges the wish of a server to leave. The voters that stay must be a quorum of what they then are; who is
-/// in doubt, or was told that it may stop, does not count. Members without a vote go at any time.
-/// If the departure would leave an even number of voters or fewer than three, a standby is promoted first.
+/// Checks a server's request to leave. The remaining healthy voters must form a quorum of the new configuration;
+/// voters in doubt or approved to stop do not count. A non-voter only needs the cluster to have a quorum. If the
+/// departure would leave an even number of voters or fewer than three, a standby is promoted first.
 ///
-/// `min_quorum` does not hold against it: that is about the dead, and whoever lets a server leave means it.
+/// `min_quorum` does not apply: it guards against failures, and leaving is intentional.
 #[must_use]
 pub fn leave(inputs: &Inputs, state: &State, server: &ServerId) -> Leave {
     let Some(leaver) = state.server(server) else { return Leave::Gone };
@@ -39,27 +39,27 @@ pub fn leave(inputs: &Inputs, state: &State, server: &ServerId) -> Leave {
     let safety = Safety::new(inputs, &config, state);
     let others = || state.servers.values().filter(|other| other.id != *server);
     let fit = |other: &&ServerState| may_vote(inputs, other) && safety.replacement(other).is_ok();
-    let heir = others().filter(fit).min_by(|a, b| server_order(a, b));
-    let replace = heir.map(|heir| Leave::Replace { id: heir.id.clone(), address: heir.address.clone() });
+    let standby = others().filter(fit).min_by(|a, b| server_order(a, b));
+    let replace = standby.map(|standby| Leave::Replace { id: standby.id.clone(), address: standby.address.clone() });
     let Err(reason) = safety.parting(leaver) else {
         let staying = state.voters.len().saturating_sub(1);
         let missed = leaver.is_healthy_voter() && (staying < 3 || staying.is_multiple_of(2));
         return replace.filter(|_| missed).unwrap_or(Leave::Free);
     };
-    let newcomer = comes(inputs, state);
-    if !newcomer && leaver.is_voter() && !others().any(|other| other.is_voter() || is_there(other)) {
+    let newcomer = has_pending_join(inputs, state);
+    if !newcomer && leaver.is_voter() && !others().any(|other| other.is_voter() || is_available(other)) {
         return Leave::Last;
     }
     let soon = newcomer || others().any(|other| recovers(inputs, other));
     replace.unwrap_or(Leave::Needed { reason, soon })
 }
 
-const fn is_there(server: &ServerState) -> bool {
+const fn is_available(server: &ServerState) -> bool {
     matches!(server.node_status, NodeStatus::Alive | NodeStatus::Unknown)
 }
 
-/// Whether a server is there that is no member yet and will be one.
-fn comes(inputs: &Inputs, state: &State) -> bool {
+/// Returns whether a live server is about to become a member.
+fn has_pending_join(inputs: &Inputs, state: &State) -> bool {
     let stones = &inputs.memory.tombstones;
     inputs.known.servers.values().any(|known| {
         known.node_status == NodeStatus::Alive
@@ -68,7 +68,7 @@ fn comes(inputs: &Inputs, state: &State) -> bool {
     })
 }
 
-/// Whether nothing but its health and time keeps a member from voting.
+/// Returns whether only its health or stabilization time keeps a non-voter from being promoted.
 fn may_vote(inputs: &Inputs, server: &ServerState) -> bool {
     let never = server.blocked_by.as_ref().is_some_and(|blocked| {
         let reason = &blocked.reason;
@@ -78,11 +78,11 @@ fn may_vote(inputs: &Inputs, server: &ServerState) -> bool {
     !server.is_voter() && !never && !inputs.hand.holds_back(&server.id, inputs.now)
 }
 
-/// Whether this one may count in a moment, or be gone, as it does not now.
+/// Returns whether the server may soon count towards the quorum, or soon be gone.
 fn recovers(inputs: &Inputs, server: &ServerState) -> bool {
     let goes = inputs.hand.leaves_within(&server.id, inputs.now).is_some();
     let may_count = if server.is_voter() { !server.is_undoubted_voter() } else { may_vote(inputs, server) };
-    is_there(server) && (goes || may_count)
+    is_available(server) && (goes || may_count)
 }
 
 #[cfg(test)]

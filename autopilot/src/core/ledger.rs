@@ -1,9 +1,8 @@
-//! What a leader knows, handed to the next one: the application stores it and gives it back.
+//! Exports and imports the ledger, which the application stores for the next leader.
 //!
-//! Two leaders share no clock. So all times in a ledger are distances from the moment at which it was made,
-//! and a leader that takes it over counts as if that moment were now: nothing is credited for the time in
-//! between. How long that was only the application can say, and what is older than [`Ledger::AGE_MAX`] is
-//! refused.
+//! Leaders share no clock, so all times in a ledger are relative to its creation. The importing leader treats that
+//! moment as now, and gives no health credit for the time in between. Only the application knows the ledger's age;
+//! health history older than [`Ledger::AGE_MAX`] is rejected.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,25 +15,25 @@ use crate::model::{
 };
 use raft_types::{ServerId, Time};
 
-/// The moment at which a ledger was made, on its own clock: far enough from both ends for any distance.
+/// The creation time on the ledger's own clock, far enough from both ends of the range for any offset.
 const ORIGIN: Time = Time::from_nanos(u64::MAX / 4);
 
-/// How every stored ledger of this form begins.
+/// The prefix of every ledger in this format.
 const HEAD: &str = "autopilot ledger 1 ";
 
-/// What a new leader takes over.
+/// The state that a new leader imports from a ledger.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Takeover {
-    /// For the first round.
+    /// The memory for the first round.
     pub memory: Memory,
-    /// The orders that stand.
+    /// The active operator overrides.
     pub hand: Hand,
-    /// Why the health history is not part of it, if it is not.
+    /// Why the health history was rejected, if it was.
     pub refused: Option<LedgerError>,
 }
 
 impl Ledger {
-    /// Writes down what a leader knows.
+    /// Creates a ledger from the leader's current state.
     #[must_use]
     pub fn export(state: &State, memory: &Memory, hand: &Hand, config: &Config, now: Time) -> Self {
         let mut memory = memory.clone();
@@ -57,8 +56,8 @@ impl Ledger {
         }
     }
 
-    /// Whether an earlier ledger of the same run tells all that this one does, but for the history of health.
-    /// Where writes are dear, this one need not be stored then.
+    /// Returns whether this ledger differs from an earlier one of the same run only in health history. If writes
+    /// are expensive, it then need not be stored.
     #[must_use]
     pub fn adds_only_health_to(&self, earlier: &Self) -> bool {
         let lasting =
@@ -68,57 +67,54 @@ impl Ledger {
             && self.memory.changes.len() <= earlier.memory.changes.len()
     }
 
-    /// The bytes to store: a line with a check of the rest, and the rest as JSON.
+    /// Encodes the ledger as a header line with a checksum, followed by JSON.
     ///
     /// # Panics
-    /// Never: a ledger holds nothing that JSON cannot.
+    /// Never: every field serializes to JSON.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let body = serde_json::to_vec(self).expect("a ledger holds nothing that JSON cannot");
+        let body = serde_json::to_vec(self).expect("a ledger always serializes to JSON");
         let mut bytes = format!("{HEAD}{:016x}\n", fnv(&body)).into_bytes();
         bytes.extend(body);
         bytes
     }
 
-    /// Reads stored bytes.
+    /// Decodes the output of [`Ledger::encode`].
     ///
     /// # Errors
-    /// [`LedgerError::Unreadable`] for what another version wrote in another form, [`LedgerError::Corrupt`]
-    /// for what is not what was written.
+    /// [`LedgerError::Unreadable`] for an unsupported format, [`LedgerError::Corrupt`] for damaged data.
     pub fn decode(bytes: &[u8]) -> Result<Self, LedgerError> {
         let unreadable = |why: String| LedgerError::Unreadable { why };
         let Some(rest) = bytes.strip_prefix(HEAD.as_bytes()) else {
-            return Err(unreadable(String::from("it does not begin as one of this version does")));
+            return Err(unreadable(String::from("unknown header or format version")));
         };
-        let short = LedgerError::Corrupt { what: "it ends in its first line" };
+        let short = LedgerError::Corrupt { what: "truncated header" };
         let end = rest.iter().position(|byte| *byte == b'\n').ok_or(short)?;
         let (check, body) = (&rest[..end], &rest[end + 1..]);
         if format!("{:016x}", fnv(body)).as_bytes() != check {
-            return Err(LedgerError::Corrupt { what: "the check does not fit" });
+            return Err(LedgerError::Corrupt { what: "checksum mismatch" });
         }
         serde_json::from_slice(body).map_err(|error| unreadable(error.to_string()))
     }
 
-    /// Takes it over for a run that starts with these inputs. `age` is how long ago it was made at most, as
-    /// far as the application can tell.
+    /// Imports the ledger for a run that starts with these inputs. `age` is the application's upper bound on its
+    /// age.
     ///
-    /// Where the run has looked at the cluster already, what it saw stands, and no credit for health is added
-    /// to it.
+    /// If the run has already observed the cluster, its observations take precedence and get no health credit.
     ///
-    /// A ledger that is too old, not of an earlier term, or of a time when fewer than half of its voters were
-    /// members here, still tells what does not depend on health: the orders, who was removed, how large the
-    /// cluster was, and what is used up of the limits.
+    /// If the ledger is too old, is not from an earlier term, or fewer than half of its voters are members, only
+    /// its health history is dropped. Overrides, tombstones, the stable size and rate limit usage are still
+    /// imported.
     ///
     /// # Errors
-    /// When it is corrupt, or about another cluster: none of its voters is a member here. See
+    /// Fails if the ledger is corrupt, or belongs to another cluster (none of its voters is a member). See
     /// [`LedgerError`].
     pub fn import(&self, inputs: &Inputs, age: Duration) -> Result<Takeover, LedgerError> {
         self.import_between(inputs, age, age)
     }
 
-    /// The same where the application can only tell how long ago it was made at least and at most. By the
-    /// latter it is too old or not; its orders and limits lose only the time that has certainly passed, so
-    /// that none ends before its time.
+    /// Like [`Ledger::import`], for an age between `at_least` and `age`. The upper bound decides whether the ledger
+    /// is too old. Overrides and limits age by the lower bound, so that none expires early.
     ///
     /// # Errors
     /// As for [`Ledger::import`].
@@ -141,9 +137,9 @@ impl Ledger {
         };
         let mut memory = match inputs.memory.last_state_at {
             None => memory,
-            Some(_) => beside(inputs, memory),
+            Some(_) => merge_history(inputs, memory),
         };
-        // An earlier leader has told of those who are gone.
+        // An earlier leader already reported the drains of servers that are no longer members.
         let gone = |id: &&ServerId| inputs.view.configuration.server(id).is_none();
         memory.drained = hand.drained.keys().filter(gone).cloned().collect::<Vec<_>>().into();
         Ok(Takeover { memory, hand, refused })
@@ -152,7 +148,7 @@ impl Ledger {
     fn history(&self, now: Time) -> Memory {
         let mut memory = self.memory.clone();
         for seen in memory.servers.values_mut() {
-            // How long a dead one has been dead is for this leader to see.
+            // This leader must measure for itself how long a server has been dead.
             seen.credit = match seen.healthy {
                 true => seen.credit.saturating_add(ORIGIN.since(seen.since)),
                 false => Duration::ZERO,
@@ -160,14 +156,14 @@ impl Ledger {
             (seen.since, seen.stats_at, seen.sampled_at) = (ORIGIN, None, None);
             progress::reset(seen);
         }
-        // This leader is not ill because the last one was.
+        // The previous leader's suspension does not apply to this one.
         (memory.first_state_at, memory.last_state_at, memory.suspended) = (None, None, None);
         shift_memory(&mut memory, ORIGIN, now);
         memory
     }
 
-    /// What it tells where it is not believed about health. `present` is the present on its clock, at the
-    /// earliest.
+    /// Returns the memory without health history. `present` is a lower bound on the current time, on the ledger's
+    /// clock.
     fn without_health(&self, inputs: &Inputs, present: Time) -> Memory {
         let mut memory = Memory {
             changes: self.memory.changes.clone(),
@@ -178,7 +174,7 @@ impl Ledger {
             voters: self.memory.voters,
             ..Memory::default()
         };
-        // First, because a clock that has just begun cannot tell earlier times apart.
+        // Do this before shifting: a clock that has just started cannot represent earlier times.
         forget_limits(&mut memory, &inputs.config.clone().unwrap_or_default(), present);
         shift_memory(&mut memory, present, inputs.now);
         memory
@@ -186,8 +182,8 @@ impl Ledger {
 
     fn check_identity(&self, inputs: &Inputs) -> Result<(), LedgerError> {
         self.check_bounds()?;
-        // Voters come and go between two ledgers. One that is left is enough for the orders: what is ordered
-        // about strangers does no harm, and what is lost nobody gives again.
+        // Voters change between ledgers. One common voter is enough to import the overrides: those for unknown
+        // servers are harmless, whereas lost ones would not be set again.
         match self.members(inputs) {
             0 => Err(LedgerError::Foreign { members: 0, voters: self.voters.len() }),
             _ => Ok(()),
@@ -226,7 +222,7 @@ impl Ledger {
         }
         let orders = [hand.cordoned.len(), hand.drained.len(), hand.windows.len(), hand.leaving.len()];
         if orders.iter().any(|count| *count > Hand::ORDERS_MAX) {
-            return corrupt("too many orders");
+            return corrupt("too many overrides");
         }
         if memory.changes.len().max(memory.removals.len()) > CHANGES_REMEMBERED_MAX {
             return corrupt("too many changes");
@@ -234,13 +230,13 @@ impl Ledger {
         let past = memory.servers.values().map(|seen| seen.since).chain(memory.changes.iter().copied());
         let mut past = past.chain(memory.removals.iter().copied());
         if past.any(|at| at > ORIGIN) {
-            return corrupt("something is said to have happened after it was made");
+            return corrupt("a recorded event is later than the ledger itself");
         }
         let ends = hand.windows.iter().map(|window| window.until);
         let ends = ends.chain(hand.leaving.values().copied());
         let mut ends = ends.chain(hand.paused.iter().map(|pause| pause.until));
         if ends.any(|until| until.since(ORIGIN) > Hand::SPAN_MAX * 2) {
-            return corrupt("an order lasts for longer than any may");
+            return corrupt("an override exceeds the maximum duration");
         }
         Ok(())
     }
@@ -254,8 +250,8 @@ fn forget_limits(memory: &mut Memory, config: &Config, now: Time) {
     memory.voter_removed_at = memory.voter_removed_at.filter(|at| now.since(*at) < config.removal.cool_down);
 }
 
-/// What the run remembers already, and beside it what an earlier leader left that no look can tell.
-fn beside(inputs: &Inputs, left: Memory) -> Memory {
+/// Merges into the run's memory the parts of the ledger that cannot be observed.
+fn merge_history(inputs: &Inputs, left: Memory) -> Memory {
     let mut memory = inputs.memory.clone();
     for (id, seen) in left.servers {
         let Some(own) = memory.servers.get_mut(&id) else { continue };
@@ -274,7 +270,7 @@ fn beside(inputs: &Inputs, left: Memory) -> Memory {
     memory.voter_removed_at = memory.voter_removed_at.max(left.voter_removed_at);
     memory.stable_size = memory.stable_size.max(left.stable_size);
     for (id, stone) in &left.tombstones {
-        // A member was wanted again since.
+        // Skip servers that have rejoined since.
         let room = memory.tombstones.len() < Memory::TOMBSTONES_MAX;
         if room && inputs.view.configuration.server(id).is_none() {
             memory.tombstones.entry(id.clone()).or_insert_with(|| stone.clone());
@@ -283,7 +279,7 @@ fn beside(inputs: &Inputs, left: Memory) -> Memory {
     memory
 }
 
-/// Moves a moment from one clock to another on which `from` is called `to`.
+/// Converts a time to another clock, on which `from` corresponds to `to`.
 fn shift(at: &mut Time, from: Time, to: Time) {
     *at = if *at >= from { to + at.since(from) } else { to - from.since(*at) };
 }

@@ -1,12 +1,12 @@
-//! How few voters there may be, and how fast autopilot may go.
+//! The minimum number of voters, and rate limits.
 //!
-//! `min_quorum` holds for every vote that is taken away. Without being asked, autopilot also keeps a dead
-//! voter while fewer would be left than the largest number that was seen all stable, unless it is configured
-//! to remove it: then it is missed, and that number stays. When a person, a promoter or a server that leaves
-//! lowers the number of voters, the number follows.
+//! `min_quorum` applies to every demotion and removal of a voter. In addition, autopilot keeps a dead voter if
+//! removing it would leave fewer voters than the stable size (the largest number observed all stable). If it is
+//! configured to remove the voter anyway, the stable size is unchanged. The stable size drops when an operator, a
+//! promoter or a graceful leave reduces the number of voters.
 //!
-//! All steps together have a rate. Removals have a budget and a cool-down, whatever their cause. Repairs
-//! are exempt from all three.
+//! All steps share a rate limit. Removals, whatever their cause, also have a budget and a cool-down. Repairs are
+//! exempt from all three.
 
 use std::time::Duration;
 
@@ -15,20 +15,20 @@ use raft_types::Time;
 use super::inputs::Inputs;
 use crate::model::{Config, Reason, ServerState, State, Step};
 
-/// Whether so many voters may be left.
+/// Checks the remaining number of voters against `min_quorum`.
 pub(super) fn min_quorum(config: &Config, voters: usize) -> Result<(), Reason> {
     let min_quorum = config.min_quorum;
     if voters < min_quorum { Err(Reason::MinQuorum { voters, min_quorum }) } else { Ok(()) }
 }
 
-/// The size to be remembered after this round.
+/// Returns the stable size after this round.
 pub(super) fn stable_size(inputs: &Inputs, state: &State) -> Option<usize> {
     let before = inputs.memory.stable_size;
     if !inputs.view.is_leader {
         return before;
     }
     let voters = state.voters.len();
-    // A removal that is not committed yet may be autopilot's own, and is not noted yet.
+    // An uncommitted removal may be autopilot's own, which has not been recorded yet.
     let fewer = match state.configuration_committed {
         true => inputs.memory.voters.saturating_sub(voters),
         false => 0,
@@ -41,8 +41,8 @@ pub(super) fn stable_size(inputs: &Inputs, state: &State) -> Option<usize> {
     }
 }
 
-/// The size that a removal is measured against. Without one, the configuration is all there is; an even
-/// number of voters then means that a replacement is under way.
+/// Returns the floor for removals. Without a stable size it uses the configuration, where an even number of voters
+/// means that a replacement is in progress.
 const fn size(stable_size: Option<usize>, voters: usize) -> usize {
     match stable_size {
         Some(size) => size,
@@ -50,7 +50,7 @@ const fn size(stable_size: Option<usize>, voters: usize) -> usize {
     }
 }
 
-/// Whether a dead voter may go without being asked for, as far as the number of voters is concerned.
+/// Checks whether the number of voters allows the automatic removal of a dead voter.
 pub(super) fn may_shrink(config: &Config, state: &State) -> Result<(), Reason> {
     let voters = state.voters.len();
     let size = size(state.stable_size, voters);
@@ -61,7 +61,7 @@ pub(super) fn may_shrink(config: &Config, state: &State) -> Result<(), Reason> {
     if config.removal.only_when_replaced {
         return Err(Reason::NotReplaced { voters: left, size });
     }
-    // A configured minimum takes the place of what was seen.
+    // A configured minimum overrides the observed size.
     if config.removal.floor_from_size && config.min_quorum == 0 {
         return Err(Reason::Floor { voters: left, size });
     }
@@ -102,20 +102,20 @@ fn wait(times: &[Time], max: usize, window: Duration, now: Time) -> Option<Durat
     if max == 0 {
         return None;
     }
-    // The one that has to leave the window for the next to fit in.
+    // The entry that must leave the window before another fits.
     let pivot = times.len().checked_sub(max).and_then(|at| times.get(at))?;
     let left = (*pivot + window).since(now);
     (!left.is_zero()).then_some(left)
 }
 
-/// Why autopilot may take no step at all now.
+/// Returns the reason if the rate limit blocks all steps.
 pub(super) fn rate(inputs: &Inputs, config: &Config) -> Option<Reason> {
     let policy = &config.changes;
     let left = wait(&inputs.memory.changes, policy.max, policy.window, inputs.now)?;
     Some(Reason::RateLimit { left, max: policy.max, window: policy.window })
 }
 
-/// Why autopilot may not remove another server, or take its vote for being unhealthy, now.
+/// Checks the budget and cool-down for removing a server or demoting it as unhealthy.
 pub(super) fn removal_pace(
     inputs: &Inputs,
     config: &Config,

@@ -1,15 +1,14 @@
-//! The pure round: everything it may look at comes in as [`Inputs`], everything it decides goes out as a
-//! [`Round`].
+//! The pure decision logic: each round maps [`Inputs`] to a [`Round`].
 //!
-//! Order of a round: health (is each server healthy) → state → returning (who is back and missed) →
-//! suspension (may what is seen be trusted) → wishes, drain, removal and swap (what could be done, judged by
-//! safety and limits) → plan (at most one step) → why each server does not vote yet → events. Nothing here
-//! reads a clock, asks anybody or performs anything.
+//! Stages of a round: health → state → returning (rejoined voters) → suspension (whether the leader's observations
+//! are reliable) → proposed changes, drain, removal and swap (candidate steps, checked by safety and limits) → plan (at
+//! most one step) → the reason why each non-voter is not promoted → events. This module reads no clock and does no
+//! I/O.
 //!
-//! [`Run`] carries what one round leaves to the next. Before the driver performs a step, it checks
-//! [`Conditions`] for alarms and confirms the step with a [`Probe`].
+//! [`Run`] carries state between rounds. Before the driver performs a step, it checks [`Conditions`] for alarms and
+//! confirms the step with a [`Probe`].
 //!
-//! Not here: gathering the inputs and performing the step, which are the driver's.
+//! The driver gathers the inputs and performs the step.
 
 mod add;
 mod conditions;
@@ -21,7 +20,6 @@ mod flaps;
 mod forecast;
 mod hash;
 mod health;
-mod holds;
 mod inputs;
 mod leave;
 mod ledger;
@@ -30,6 +28,7 @@ mod plan;
 mod policy;
 mod probe;
 mod progress;
+mod proposed_changes;
 pub(crate) mod removal;
 mod replay;
 mod returning;
@@ -39,10 +38,10 @@ mod safe_to_stop;
 mod safety;
 mod shortfall;
 mod state;
+mod stop_holds;
 mod suspension;
 mod swap;
 mod tolerance;
-mod wishes;
 
 pub use add::{AddPlan, AddRefusal, may_evict, plan_add};
 pub use conditions::Conditions;
@@ -66,14 +65,14 @@ use crate::promoter::{Promoter, PromoterInput};
 impl Round {
     /// Runs one round. The same inputs always give the same round.
     ///
-    /// A promoter that panics is reported in the plan, and its wishes count as none. One that is known not to
-    /// answer ([`Inputs::silent_promoter`]) is not asked.
+    /// A promoter panic is reported in the plan, and its proposals are treated as empty. An unresponsive promoter
+    /// ([`Inputs::silent_promoter`]) is not called.
     #[must_use]
     pub fn run(inputs: &Inputs, promoter: &dyn Promoter) -> Self {
         Self::run_with(inputs, promoter, &mut Spare::default())
     }
 
-    /// The same, in the memory of what an earlier round left behind and nobody needs any more.
+    /// Like [`Round::run`], but reuses the allocations in `spare`.
     #[must_use]
     pub fn run_with(inputs: &Inputs, promoter: &dyn Promoter, spare: &mut Spare) -> Self {
         let mut policy = match &inputs.silent_promoter {
@@ -107,7 +106,7 @@ fn consider(
     policy: &mut Policy<'_>,
 ) -> Considered {
     let state = input.state;
-    let wanted = wishes::wishes(inputs, input, safety, policy);
+    let wanted = proposed_changes::candidates(inputs, input, safety, policy);
     let removals = removal::removals(inputs, input, safety, policy);
     let swap = swap::swap(inputs, input.config, state, safety, &wanted, &removals);
     let mut wishes: Vec<_> = evacuate::transfer(inputs, state).into_iter().chain(swap).collect();

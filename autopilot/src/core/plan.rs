@@ -1,4 +1,4 @@
-//! Chooses at most one of the judged candidates and tells what became of the others.
+//! Chooses at most one candidate step and records a decision for each of the others.
 
 use std::collections::BTreeMap;
 
@@ -28,15 +28,15 @@ impl Candidate {
     }
 }
 
-/// What is considered, in this order.
+/// The candidate steps, in order of priority.
 pub(super) struct Considered {
-    /// A vote that changes hands, orders, and the promoter's wishes.
+    /// Evacuation of the leader, swaps, drains and the promoter's proposals.
     pub(super) wishes: Vec<Candidate>,
     /// Dead members.
     pub(super) removals: Vec<Candidate>,
 }
 
-/// Considers the wishes first, then the removals; the first that may be done is done.
+/// Chooses the first permitted candidate, considering removals last.
 pub(super) fn plan(
     inputs: &Inputs,
     config: &Config,
@@ -53,7 +53,7 @@ pub(super) fn plan(
         decisions: Vec::new(),
     };
     if let (Some(reason), Some(leader)) = (policy.fault(), &state.leader) {
-        // A fault is about no server in particular; the leader is the one that runs the promoter.
+        // A fault concerns no particular server, so attribute it to the leader, which runs the promoter.
         let (server, action) = (leader.clone(), Action::Promote);
         plan.decisions.push(Decision { server, action, verdict: Verdict::Refused, reason });
     }
@@ -84,7 +84,7 @@ pub(super) fn plan(
     plan
 }
 
-/// Why nothing may be changed without being asked.
+/// Returns the reason if automatic changes are blocked.
 fn unasked_gate(inputs: &Inputs) -> Option<Reason> {
     if !inputs.reconciliation_enabled {
         return Some(Reason::ReconciliationDisabled);
@@ -93,7 +93,7 @@ fn unasked_gate(inputs: &Inputs) -> Option<Reason> {
     hand.pause(now).or_else(|| hand.maintenance(None, now))
 }
 
-/// Why nobody may change members in this round, requests included.
+/// Returns the reason if all changes are blocked, including requested ones.
 fn gate(inputs: &Inputs) -> Option<Reason> {
     let view = &inputs.view;
     if !view.is_leader || view.term != inputs.term {
@@ -123,7 +123,7 @@ fn consider(
 ) {
     let Candidate { server, action, judged } = candidate;
     let (verdict, reason) = match judged {
-        // Only time stands in the way.
+        // The obstacle expires by itself.
         Err(reason) if reason.left().is_some() => (Verdict::Deferred, reason),
         Err(reason) => (Verdict::Refused, reason),
         Ok((step, reason)) => {
@@ -149,7 +149,7 @@ fn cooling_down(inputs: &Inputs, cool: &CoolDown) -> Reason {
     Reason::CoolDown { left: cool.until.since(inputs.now), error: cool.error.clone() }
 }
 
-/// Writes down why each server does not vote yet; returns when the first of them may, by the passing of time.
+/// Sets `blocked_by` for every server, and returns the earliest time at which one of the waits ends.
 pub(super) fn blocked(
     inputs: &Inputs,
     servers: &mut BTreeMap<ServerId, ServerState>,
@@ -158,7 +158,7 @@ pub(super) fn blocked(
     policy: &mut Policy<'_>,
 ) -> Option<Time> {
     let promotions = plan.decisions.iter().filter(|decision| decision.action == Action::Promote);
-    // The first decision about a server stands; a repeated name is only a complaint.
+    // The first decision about a server counts; later ones only report a duplicate proposal.
     let decided: BTreeMap<&ServerId, &Decision> = promotions.rev().map(|d| (&d.server, d)).collect();
     let mut first = None;
     for server in servers.values_mut() {
@@ -205,7 +205,7 @@ fn blocked_by(
     };
     let reason = match (&decided.verdict, &decided.reason) {
         (Verdict::Chosen, _) => Reason::NextRound,
-        // The step that comes first gives it the vote of another.
+        // The chosen step is a swap that promotes this server.
         (_, Reason::OneStepAtATime { first }) if *first == server.id => Reason::NextRound,
         (Verdict::Deferred | Verdict::Refused, reason) => reason.clone(),
     };

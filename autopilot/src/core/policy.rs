@@ -1,5 +1,4 @@
-//! The promoter behind a guard: a panic is caught and reported, and the default answer stands in. The same
-//! for one that gives no answer at all.
+//! Isolates promoter faults: a panic or an unresponsive promoter is reported, and default results are used.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -11,10 +10,10 @@ use crate::model::{Reason, ServerState, State};
 use crate::promoter::{Changes, DeadServers, Description, Promoter, PromoterInput};
 
 pub(super) struct Policy<'a> {
-    /// `None` where it does not answer.
+    /// `None` if the promoter is unresponsive.
     promoter: Option<&'a dyn Promoter>,
     name: Arc<str>,
-    /// The first panic of the round, or why it does not answer.
+    /// The first panic of the round, or why the promoter is unresponsive.
     fault: Option<String>,
 }
 
@@ -25,12 +24,12 @@ impl<'a> Policy<'a> {
         policy
     }
 
-    /// In the place of a promoter that does not answer.
+    /// Creates a stand-in for an unresponsive promoter.
     pub(super) fn absent(name: &str, fault: &str) -> Self {
         Self { promoter: None, name: Arc::from(name), fault: Some(fault.to_owned()) }
     }
 
-    /// What is to be said of a promoter that does not answer, if it does not.
+    /// Returns the fault if the promoter is unresponsive.
     pub(super) fn absence(&self) -> Option<Reason> {
         self.fault().filter(|_| self.promoter.is_none())
     }
@@ -39,12 +38,12 @@ impl<'a> Policy<'a> {
         &self.name
     }
 
-    /// What is to be said about a panic or a missing answer, if there was one.
+    /// Returns the fault if the promoter panicked or is unresponsive.
     pub(super) fn fault(&self) -> Option<Reason> {
         self.fault.as_ref().map(|fault| self.wrong(fault.clone()))
     }
 
-    /// A complaint about this promoter.
+    /// Returns a [`Reason::PromoterFault`] for this promoter.
     pub(super) fn wrong(&self, fault: impl Into<String>) -> Reason {
         Reason::PromoterFault { promoter: self.name.clone(), fault: fault.into() }
     }
@@ -53,13 +52,13 @@ impl<'a> Policy<'a> {
         self.ask(|promoter| promoter.changes(input)).unwrap_or_default()
     }
 
-    /// A promoter that does not say so gives nobody a vote.
+    /// Returns false if the promoter fails.
     pub(super) fn may_vote(&mut self, server: &ServerState) -> bool {
         self.ask(|promoter| promoter.may_vote(server)).unwrap_or(false)
     }
 
-    /// Of all servers at once. Where that panics, each is asked about on its own, so that one that the
-    /// promoter cannot describe takes nothing from the others.
+    /// Describes all servers in one call. If that panics, describes each separately, so that a panic for one server
+    /// does not affect the others.
     pub(super) fn describe(&mut self, state: &State, servers: &mut [Description]) {
         if self.ask(|promoter| promoter.describe(state, servers)).is_some() {
             return;
@@ -70,8 +69,8 @@ impl<'a> Policy<'a> {
         }
     }
 
-    /// `None` when the promoter did not say: then nothing may be removed, since it may have wanted to keep
-    /// all.
+    /// Returns `None` if the promoter fails. No server may be removed then, because the promoter might have kept
+    /// it.
     pub(super) fn keep_failed(
         &mut self,
         input: &PromoterInput<'_>,
@@ -97,7 +96,7 @@ impl<'a> Policy<'a> {
 
     fn ask<T>(&mut self, question: impl FnOnce(&'a dyn Promoter) -> T) -> Option<T> {
         let promoter = self.promoter?;
-        // A promoter is pure, so nothing half-changed can be seen after its panic.
+        // A promoter is pure, so a panic leaves no inconsistent state.
         match catch_unwind(AssertUnwindSafe(|| question(promoter))) {
             Ok(answer) => Some(answer),
             Err(panic) => {

@@ -1,4 +1,4 @@
-//! Which dead members could be removed, and why the others stay.
+//! Decides which dead members can be removed, and why the others stay.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,12 +19,12 @@ use crate::promoter::{DeadServers, PromoterInput};
 #[derive(Clone, Debug)]
 pub(super) struct Removal {
     pub(super) candidate: Candidate,
-    /// What kind of dead it is and why its vote may be given to another server, if it may.
+    /// Its class and the cause, if another server may replace it in a swap.
     pub(super) replaceable: Option<(DeadClass, Reason)>,
 }
 
-/// The dead members: those that the application does not know (stale), and those that it reports as down or
-/// gone (failed). A member of which it cannot tell is in neither.
+/// Returns the dead members: those that the application does not know (stale), and those that it reports as failed
+/// or left (failed). Members with unknown status are in neither class.
 pub(crate) fn dead(state: &State) -> DeadServers {
     let mut dead = DeadServers::new();
     for server in state.servers.values() {
@@ -36,7 +36,7 @@ pub(crate) fn dead(state: &State) -> DeadServers {
     dead
 }
 
-/// The removals, in the order of [`DeadClass`], and the reasons why doubtful members stay.
+/// Returns the removal candidates in [`DeadClass`] order, and refusals for members of unknown status.
 pub(super) fn removals(
     inputs: &Inputs,
     input: &PromoterInput<'_>,
@@ -61,7 +61,7 @@ pub(super) fn removals(
     }
     let is_dead = |id: &ServerId| dead.values().any(|ids| ids.contains(id));
     for id in general.keep.iter().flat_map(|keep| keep.keys()).filter(|id| !is_dead(id)) {
-        removals.push(refused(id, policy.wrong("it keeps a server that is not a dead member")));
+        removals.push(refused(id, policy.wrong("keep_failed returned a server that is not a dead member")));
     }
     removals
 }
@@ -70,11 +70,11 @@ fn refused(server: &ServerId, reason: Reason) -> Removal {
     Removal { candidate: Candidate::refused(server, Action::Remove, reason), replaceable: None }
 }
 
-/// What holds for all removals of a round.
+/// The conditions shared by all removals of a round.
 struct General {
     doubt: Option<Reason>,
     switched_off: bool,
-    /// `None` when the promoter did not say.
+    /// `None` if the promoter failed.
     keep: Option<BTreeMap<ServerId, String>>,
 }
 
@@ -88,7 +88,7 @@ fn judge(
     class: DeadClass,
 ) -> Removal {
     let asked = inputs.mode == Mode::Prune;
-    // Its own word is enough; nobody has to wonder where it is.
+    // A requested removal or a graceful leave needs no confirmation.
     let trusted = asked || left_on_purpose(server);
     let may_go = may_go(inputs, general, server, policy);
     let numbers = safety.removal(server).and_then(|()| match trusted || !server.is_voter() {
@@ -157,12 +157,12 @@ fn may_go(
         return Err(Reason::CleanupDisabled);
     }
     let Some(keep) = &general.keep else {
-        return Err(policy.wrong("it did not say whom to keep"));
+        return Err(policy.wrong("keep_failed returned no result"));
     };
     if let Some(text) = keep.get(&server.id) {
         return Err(Reason::KeptByPolicy { promoter: policy.name().clone(), text: text.clone() });
     }
-    // The people who work on it know that it is down.
+    // Downtime is expected during maintenance.
     inputs.hand.maintenance(Some(&server.id), inputs.now).map_or(Ok(()), Err)
 }
 
@@ -170,7 +170,7 @@ fn joining(inputs: &Inputs, server: &ServerState) -> Result<(), Reason> {
     server.joining_for(inputs.now).map_or(Ok(()), |left| Err(Reason::Joining { left }))
 }
 
-/// Whether enough others agree, where others are to be asked.
+/// Checks that enough witnesses confirm the failure, if witnesses are required.
 fn corroborated(inputs: &Inputs, config: &Config, server: &ServerState) -> Result<(), Reason> {
     let required = config.health.witnesses;
     let Witnesses { dead, alive } = inputs.witnesses.get(&server.id).copied().unwrap_or_default();
@@ -180,10 +180,10 @@ fn corroborated(inputs: &Inputs, config: &Config, server: &ServerState) -> Resul
     Err(Reason::NotCorroborated { dead, alive, required })
 }
 
-/// Whether the server has been dead for long enough. A restart, a lost gossip message and a member that the
-/// application has yet to hear of all look like death for a moment; how long to wait depends on what a return
-/// is worth. A server that answered the leader within that time is not dead: an application that is blind or
-/// wrong for longer must not cost a live server its place.
+/// Checks that the server has been dead for the grace period. A restart, a lost gossip message and a member that
+/// the application has not discovered yet all briefly look like failures; the period depends on the server's role.
+/// A server that responded to the leader within the period is not dead, so wrong application data cannot remove a
+/// live server.
 fn grace(
     inputs: &Inputs,
     input: &PromoterInput<'_>,
@@ -209,8 +209,8 @@ fn grace(
     }
 }
 
-/// How long ago it last answered the leader, as the engine saw it and as it was measured; for ever if it
-/// never did.
+/// Returns the time since the server last responded to the leader, the shorter of the engine's value and the
+/// measured one; `Duration::MAX` if it never did.
 pub(super) fn silent_for(inputs: &Inputs, server: &ServerState) -> Duration {
     let engine = inputs.view.stats.get(&server.id).and_then(|stats| stats.last_contact);
     let age = |at| inputs.now.since(at);
@@ -219,8 +219,8 @@ pub(super) fn silent_for(inputs: &Inputs, server: &ServerState) -> Duration {
     engine.into_iter().chain(measured).min().unwrap_or(Duration::MAX)
 }
 
-/// Why what the application says must not be trusted with a removal, if so: what it does not say proves
-/// nothing when it did not answer, knows nobody, or misses the one server that is certainly there.
+/// Returns why the application's server list is too unreliable for removals, if it is: the call failed, or the list
+/// is empty or lacks the leader.
 fn application_doubt(inputs: &Inputs, state: &State) -> Option<Reason> {
     if let Some(error) = &inputs.known.error {
         return Some(Reason::ApplicationError { error: error.clone() });

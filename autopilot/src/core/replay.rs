@@ -1,4 +1,4 @@
-//! Recorded rounds, decided again: would another configuration or another promoter have done something else?
+//! Replays recorded rounds, to show whether another configuration or promoter would have decided differently.
 
 use std::borrow::Borrow;
 use std::sync::Arc;
@@ -10,45 +10,45 @@ use super::inputs::{Inputs, Mode, Round};
 use crate::model::{BlockedBy, Config, Decision, Memory, PlannedStep};
 use crate::promoter::Promoter;
 
-/// One round as it was.
+/// A recorded round.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// What went into it.
+    /// The round's inputs.
     pub inputs: Inputs,
     /// The step that it chose, if any.
     pub step: Option<PlannedStep>,
 }
 
-/// One round as it was, with the policy that decided it.
+/// A recorded round, with the settings of its promoter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RecordedRound {
     /// The round.
     pub record: Arc<Record>,
-    /// How the policy was set, if it says so ([`Promoter::settings`]).
+    /// The promoter's settings, if it reports them ([`Promoter::settings`]).
     pub settings: Option<Arc<str>>,
 }
 
-/// One round decided again.
+/// The result of replaying one round.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplayedRound {
-    /// When the round was.
+    /// The time of the round.
     pub at: Time,
-    /// What it was for.
+    /// The kind of round.
     pub mode: Mode,
-    /// The step that was chosen then.
+    /// The step that was originally chosen.
     pub then: Option<PlannedStep>,
     /// The step that is chosen in the replay.
     pub replayed: Option<PlannedStep>,
-    /// What the replay decided about the servers of both steps.
+    /// The replay's decisions about the servers of both steps.
     pub decisions: Vec<Decision>,
-    /// What keeps the server of the step that was chosen then from voting in the replay, if it does not vote.
+    /// Why the server of the original step is not a voter in the replay, if it is not.
     #[serde(default)]
     pub blocked_by: Option<BlockedBy>,
 }
 
 impl ReplayedRound {
-    /// Whether the replay does something else.
+    /// Returns whether the replay chose a different step.
     #[must_use]
     pub fn differs(&self) -> bool {
         let step = |planned: &Option<PlannedStep>| planned.as_ref().map(|planned| planned.step.clone());
@@ -56,15 +56,13 @@ impl ReplayedRound {
     }
 }
 
-/// Decides every record again, in order, under the configuration that `under` makes of the recorded one:
-/// `Config::clone` for the same, `|_| config.clone()` for another. Rounds that were decided under different
-/// policies are for [`Replay`].
+/// Replays the records in order. `under` maps each recorded configuration to the one to use: `Config::clone` for
+/// the same, `|_| config.clone()` for another. Use [`Replay`] for rounds that were decided by different promoters.
 ///
-/// Each round sees the cluster as it was then, also after a round in which the replay would have done
-/// something else: what the cluster would have become cannot be known. So what was done counts, with the
-/// limits that it used up. Health history is carried from round to round by the replay's own judgement, so
-/// records must be consecutive; where a new run of autopilot begins among them, or a ledger is taken over, it
-/// starts afresh.
+/// Each round sees the cluster as recorded, even after the replay chose a different step, because the effect of
+/// that step is unknown. The original steps therefore count, including against the rate limits. The replay computes
+/// its own health history, so records must be consecutive. The history restarts where a new run begins or a ledger
+/// is imported.
 #[must_use]
 pub fn replay<R: Borrow<Record>>(
     records: impl IntoIterator<Item = R>,
@@ -75,15 +73,14 @@ pub fn replay<R: Borrow<Record>>(
     records.into_iter().map(|record| replay.decide(record.borrow(), &under, promoter)).collect()
 }
 
-/// Decides recorded rounds again one by one, each under its own configuration and policy. What is said of
-/// [`replay`] holds here too.
+/// Replays rounds one at a time, each with its own configuration and promoter. See [`replay`] for the semantics.
 #[derive(Debug, Default)]
 pub struct Replay {
     history: Option<History>,
 }
 
 impl Replay {
-    /// Decides the next record, under what `under` makes of its configuration.
+    /// Replays the next record, with its configuration mapped by `under`.
     #[must_use]
     pub fn decide(
         &mut self,
@@ -92,7 +89,7 @@ impl Replay {
         promoter: &dyn Promoter,
     ) -> ReplayedRound {
         let mut inputs = record.inputs.clone();
-        if let Some(history) = self.history.take().filter(|history| history.goes_on(&inputs.memory)) {
+        if let Some(history) = self.history.take().filter(|history| history.continues_in(&inputs.memory)) {
             inputs.memory = history.within(&inputs.memory);
         }
         inputs.config = inputs.config.as_ref().map(under);
@@ -111,19 +108,18 @@ impl Replay {
     }
 }
 
-/// What a round left behind.
+/// The memory after a round.
 #[derive(Debug)]
 struct History {
-    /// As it was recorded, by its own configuration.
+    /// Under the recorded configuration.
     recorded: Memory,
-    /// As the replay judges.
+    /// Under the replay's configuration.
     own: Memory,
 }
 
 impl History {
-    /// Whether the next record begins with what this one left behind: the same run, and nothing from
-    /// elsewhere.
-    fn goes_on(&self, next: &Memory) -> bool {
+    /// Returns whether the next record continues from this one: the same run, with no ledger imported in between.
+    fn continues_in(&self, next: &Memory) -> bool {
         let about_health = |memory: &Memory| (memory.first_state_at, memory.stable_size);
         // A probe moves the stall timer between two rounds.
         let servers = |memory: &Memory| {
@@ -134,14 +130,14 @@ impl History {
         about_health(&self.recorded) == about_health(next) && servers(&self.recorded) == servers(next)
     }
 
-    /// The replay's judgement, and what was done before the next record. Where the replay judged as it was
-    /// judged then, that is what the next record begins with, to the last detail.
+    /// Combines the replay's health history with the steps actually taken before the next record. If the replay
+    /// matched the recording, returns the next record's memory unchanged.
     fn within(self, next: &Memory) -> Memory {
         if self.own == self.recorded {
             return next.clone();
         }
         Memory {
-            // Later than the last look by the time in which the run was busy.
+            // Includes the time for which the run was busy after the last round.
             last_state_at: next.last_state_at,
             // Without those that were removed since.
             voters: next.voters,

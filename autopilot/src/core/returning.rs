@@ -1,11 +1,11 @@
-//! Who is back: a member without a vote that autopilot had removed for its silence.
+//! Fast promotion of non-voters that rejoined after autopilot removed them as unresponsive.
 //!
-//! A newcomer has to show that it stays before it votes. Who is back was here before and has its data, so it
-//! votes at once where more servers may fail then. With an even number of voters that risks nothing: should
-//! it fall silent again, the quorum is what it was. With an odd number it takes two who are back.
+//! A new server must wait out the stabilization time. A returning server already has its data, so it is promoted
+//! immediately if that raises the failure tolerance. With an even number of voters this is free of risk: if it
+//! fails again, the failure tolerance is what it was. With an odd number, two servers must have returned.
 //!
-//! One that comes and goes is counted as flapping, also over its removals, and then waits like everybody
-//! else. Where nobody counts that, nobody is trusted sooner.
+//! Flap counts survive removal, and a flapping server waits like any other. If flap damping is disabled, so is fast
+//! promotion.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,10 +18,10 @@ use crate::model::{
     Config, CopyOnWrite, Memory, RaftState, Reason, ServerMemory, ServerState, State, Tombstone,
 };
 
-/// For how long after its return, and after it became healthy, the vote of a server is waited for.
+/// How long after a returning server rejoins, or becomes healthy, reconciliation runs early for it.
 const AWAITED: Duration = Duration::from_secs(5);
 
-/// Those who are back, healthy or not yet.
+/// Returns the returning servers, healthy or not.
 fn back<'a>(memory: &'a Memory, config: &Config, state: &'a State) -> impl Iterator<Item = &'a ServerState> {
     let flaps_count = config.health.flap_limit > 0;
     let removed = memory.tombstones.values().filter(move |stone| flaps_count && stone.is_for_silence());
@@ -30,22 +30,22 @@ fn back<'a>(memory: &'a Memory, config: &Config, state: &'a State) -> impl Itera
     removed.filter_map(|stone| state.server(&stone.id)).filter(waits)
 }
 
-/// Those of them who could vote now.
+/// Returns the returning servers that could be promoted now.
 fn fit<'a>(inputs: &'a Inputs, config: &Config, state: &'a State) -> impl Iterator<Item = &'a ServerState> {
     back(&inputs.memory, config, state)
         .filter(|server| server.health.healthy && !inputs.hand.holds_back(&server.id, inputs.now))
 }
 
-/// Whether more servers may fail once all who are back vote beside the others.
-const fn are_missed(voters: usize, back: usize) -> bool {
+/// Returns whether promoting all returning servers raises the failure tolerance.
+const fn raises_tolerance(voters: usize, back: usize) -> bool {
     back > 0 && (voters.is_multiple_of(2) || back > 1)
 }
 
-/// Lets those count as stable at once whose votes are missed.
+/// Marks returning servers as stable if promoting them raises the failure tolerance.
 pub(super) fn trust(inputs: &Inputs, config: &Config, policy: &mut Policy<'_>, state: &mut State) {
     let fit = fit(inputs, config, state).filter(|server| policy.may_vote(server));
     let fit: Vec<ServerId> = fit.map(|server| server.id.clone()).collect();
-    if !are_missed(state.voters.len(), fit.len()) {
+    if !raises_tolerance(state.voters.len(), fit.len()) {
         return;
     }
     for id in &fit {
@@ -55,7 +55,7 @@ pub(super) fn trust(inputs: &Inputs, config: &Config, policy: &mut Policy<'_>, s
     }
 }
 
-/// Why this server gets its vote without a probation, if that is so.
+/// Returns why this server skips the stabilization time, if it does.
 pub(super) fn reason(
     inputs: &Inputs,
     config: &Config,
@@ -73,15 +73,14 @@ pub(super) fn reason(
     Some(Reason::Returned { before: state.failure_tolerance, after })
 }
 
-/// Whether a server came back a moment ago whose vote is missed, so that the next look should not wait for
-/// its turn.
+/// Returns whether a needed server has just returned, so that the next reconciliation should run early.
 pub(super) fn is_awaited(memory: &Memory, config: &Config, state: &State, now: Time) -> bool {
     let lately = |server: &&ServerState| now.since(server.health.stable_since) < AWAITED;
     let back: Vec<&ServerState> = back(memory, config, state).collect();
-    are_missed(state.voters.len(), back.len()) && back.iter().any(lately)
+    raises_tolerance(state.voters.len(), back.len()) && back.iter().any(lately)
 }
 
-/// Who is remembered as removed. A server that votes again is not missed any more.
+/// Returns the tombstones, without those of returning servers that are voters again.
 pub(super) fn tombstones(before: &Memory, state: &State) -> CopyOnWrite<BTreeMap<ServerId, Tombstone>> {
     let mut stones = before.tombstones.clone();
     let votes = |stone: &Tombstone| {
@@ -93,7 +92,7 @@ pub(super) fn tombstones(before: &Memory, state: &State) -> CopyOnWrite<BTreeMap
     stones
 }
 
-/// What is remembered of those who were removed for their silence: how often they fell silent.
+/// Keeps the flap counts of servers that were removed as unresponsive.
 pub(super) fn remember(inputs: &Inputs, state: &State, servers: &mut BTreeMap<ServerId, ServerMemory>) {
     let before = &inputs.memory;
     let away = before.tombstones.values().filter(|stone| stone.is_for_silence());

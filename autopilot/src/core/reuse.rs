@@ -1,8 +1,7 @@
-//! What makes a round cheap where hardly anything changes: the maps of earlier rounds are filled again instead
-//! of built, and the inputs are read side by side instead of searched for every server.
+//! Makes steady-state rounds cheap: refills the maps of earlier rounds instead of allocating, and iterates the
+//! inputs in step instead of looking up each server.
 //!
-//! A round of 100 servers takes 25 µs instead of 62 that way. Nothing here decides anything: a round is the
-//! same whatever is spare.
+//! This takes a round of 100 servers from 62 µs to 25 µs. It never affects the result.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, btree_map};
@@ -16,8 +15,9 @@ use crate::model::{
     State,
 };
 
-/// What earlier rounds left behind and nobody needs any more. It is filled again; what it says is not looked
-/// at. A round uses it up: whoever wants the next one to be as cheap puts something in again.
+/// Allocations from earlier rounds, for reuse. Their contents are ignored. A round consumes them, so refill this
+/// before the next round.
+#[doc(alias = "buffers")]
 #[derive(Clone, Debug, Default)]
 pub struct Spare {
     /// A state, of any round.
@@ -26,8 +26,8 @@ pub struct Spare {
     pub memory: Memory,
 }
 
-/// The members in the order of their ids. Of one that is named twice, as a decoded configuration may, the
-/// last entry counts.
+/// Returns the members sorted by id. If an id occurs twice, as it may in a decoded configuration, the last entry
+/// wins.
 pub(super) fn by_id(servers: &[Server]) -> Vec<&Server> {
     let entries = servers.iter().enumerate();
     let mut order: Vec<_> = entries.map(|(at, server)| (&server.id, Reverse(at))).collect();
@@ -36,7 +36,7 @@ pub(super) fn by_id(servers: &[Server]) -> Vec<&Server> {
     order.into_iter().map(|(_, Reverse(at))| &servers[at]).collect()
 }
 
-/// A map with a value for each member: the spare one, if it is about the same members, with whatever it says.
+/// Returns a map with a value for each member. Reuses `spare`, with its stale values, if it has the same keys.
 pub(super) fn refill<T>(
     spare: &mut BTreeMap<ServerId, T>,
     members: &[&Server],
@@ -49,7 +49,7 @@ pub(super) fn refill<T>(
     members.iter().map(|member| (member.id.clone(), blank(member))).collect()
 }
 
-/// A member of which nothing is known yet.
+/// Returns the initial state of a member.
 pub(super) fn blank(member: &Server) -> ServerState {
     ServerState {
         id: member.id.clone(),
@@ -74,7 +74,7 @@ pub(super) fn blank(member: &Server) -> ServerState {
     }
 }
 
-/// Makes both the same shared value. To count it again takes longer than to see that they are.
+/// Clones `from` into `to` unless they are the same `Arc`. Comparing pointers is cheaper than updating the count.
 pub(super) fn share<T: ?Sized>(to: &mut Arc<T>, from: &Arc<T>) {
     if !Arc::ptr_eq(to, from) {
         *to = Arc::clone(from);
@@ -91,10 +91,10 @@ pub(super) fn copy(to: &mut ServerMemory, from: &ServerMemory) {
     (to.samples, to.sampled_at) = (from.samples, from.sampled_at);
     (to.flaps, to.flaps_at, to.flapping) = (from.flaps, from.flaps_at, from.flapping);
     (to.proven, to.progress_at) = (from.proven, from.progress_at);
-    debug_assert_eq!(to, from, "a field is forgotten");
+    debug_assert_eq!(to, from, "a field was not copied");
 }
 
-/// Finds the values of ids that are asked for in their order, in one walk through the map.
+/// Looks up ids in ascending order with a single pass over the map.
 pub(super) struct Walk<'a, T>(Peekable<btree_map::Iter<'a, ServerId, T>>);
 
 impl<'a, T> Walk<'a, T> {
@@ -103,7 +103,7 @@ impl<'a, T> Walk<'a, T> {
     }
 
     pub(super) fn find(&mut self, id: &ServerId) -> Option<&'a T> {
-        // Most are the very id that is asked for, which shows without reading it.
+        // Usually the next key is the requested id, which the equality check detects without reading the string.
         while self.0.next_if(|(at, _)| *at != id && *at < id).is_some() {}
         self.0.next_if(|(at, _)| *at == id).map(|(_, value)| value)
     }

@@ -1,13 +1,12 @@
-//! One run of autopilot, from the start in a term to the stop: what is carried from round to round. It reads
-//! no clock and asks nobody; whoever drives it (the driver over tokio, or a simulator) gathers, performs and
-//! keeps the time.
+//! The state of one autopilot run, from its start in a term until it stops. It reads no clock and does no I/O: the
+//! caller (the tokio driver or a simulator) gathers inputs, performs steps and supplies the time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use raft_types::{LogIndex, ServerId, Term, Time};
 
-use super::holds::Holds;
+use super::stop_holds::Holds;
 use super::inputs::{CoolDown, Inputs, KnownServers, Mode};
 use super::probe::Probe;
 use super::{evacuate, progress, returning};
@@ -16,28 +15,25 @@ use crate::model::{
     Performed, Plan, ServerState, ServerStats, State, Step, Witnesses,
 };
 
-/// How many update intervals a measurement, or an answer of the application, may be old.
+/// The maximum age of a measurement or an application response, in update intervals.
 const ROUNDS_OLD_MAX: u32 = 3;
-/// How many reconcile intervals a step that failed has to wait at least, so that other steps get their turn.
+/// The minimum number of reconcile intervals before a failed step is retried, so that other steps get a turn.
 const COOL_DOWN_INTERVALS: u32 = 2;
-/// How many steps may be waiting after a failure: far more than can fail within the time that each waits.
-/// Beyond that the one that has waited for longest waits no more.
+/// The maximum number of cool-downs, far more than can accumulate within one. Beyond it the oldest is dropped.
 const COOL_DOWNS_MAX: usize = 64;
 /// The bounds of the time between two periodic probes, which otherwise is the reconcile interval.
 const PROBE_INTERVAL_MIN: Duration = Duration::from_secs(5);
 const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
-/// What one run carries from round to round.
+/// The state that one autopilot run carries between rounds.
 ///
-/// A round goes so: [`Run::mode`] says what is due; the application's answers go in with [`Run::heard`];
-/// [`Run::inputs`] makes the inputs of [`Round::run`](super::Round::run), with the memory in them; the
-/// round's memory goes back into
-/// [`Run::memory`]; after a round that was due, [`Run::reconciled`]; what became of its step, with
-/// [`Run::performed`] or
+/// For each round, get the mode from [`Run::mode`], pass the application's responses to [`Run::heard`], and call
+/// [`Round::run`](super::Round::run) with [`Run::inputs`]. Store the round's memory in [`Run::memory`]. After a
+/// reconciliation, call [`Run::reconciled`], and report the outcome of its step with [`Run::performed`] or
 /// [`Run::failed`].
 #[derive(Clone, Debug)]
 pub struct Run {
-    /// What the last round left behind. Empty while a round is under way.
+    /// The memory from the last round. Empty while a round is in progress.
     pub memory: Memory,
     term: Term,
     update: Duration,
@@ -53,25 +49,25 @@ pub struct Run {
     charged: BTreeMap<ServerId, Time>,
 }
 
-/// What the engine, the people and the application said for one round, beside what [`Run::heard`] took.
+/// The inputs gathered for one round, other than those passed to [`Run::heard`].
 #[derive(Clone, Debug)]
 pub struct Gathered {
-    /// What the engine shows.
+    /// The engine's view of the cluster.
     pub view: ClusterView,
-    /// What it can do.
+    /// The engine's capabilities.
     pub capabilities: Capabilities,
-    /// What the application measured, if it measures.
+    /// The application's measurements, if any.
     pub fetched: Option<BTreeMap<ServerId, ServerStats>>,
-    /// What other servers say, if anybody was asked.
+    /// Witness reports, if any were requested.
     pub witnesses: BTreeMap<ServerId, Witnesses>,
-    /// What was ordered.
+    /// The operator overrides.
     pub hand: Hand,
     /// Whether autopilot may change members on its own.
     pub reconciliation_enabled: bool,
 }
 
 impl Run {
-    /// A run that begins `now` in `term`. It looks every `update` and may act every `reconcile`.
+    /// Starts a run in `term` that polls every `update` and reconciles every `reconcile`.
     #[must_use]
     pub fn new(term: Term, now: Time, update: Duration, reconcile: Duration) -> Self {
         Self {
@@ -96,19 +92,19 @@ impl Run {
         self.term
     }
 
-    /// How old a measurement, or an answer of the application, may be: three rounds.
+    /// Returns the maximum age of a measurement or an application response: three update intervals.
     #[must_use]
     pub const fn age_max(&self) -> Duration {
         self.update.saturating_mul(ROUNDS_OLD_MAX)
     }
 
-    /// What the next round is for.
+    /// Returns the mode of the next round.
     #[must_use]
     pub fn mode(&self, now: Time) -> Mode {
         if now >= self.next_reconcile { Mode::Reconcile } else { Mode::Watch }
     }
 
-    /// A round in which members could be changed is over; the next one is an interval away.
+    /// Records a reconciliation and schedules the next one an interval later.
     pub fn reconciled(&mut self, now: Time) {
         self.next_reconcile = now + self.reconcile;
     }
@@ -118,8 +114,7 @@ impl Run {
         self.next_reconcile = now;
     }
 
-    /// Whether a server came back a moment ago whose vote is missed: members should be changed before it is
-    /// time again.
+    /// Returns whether a needed server has just rejoined, so that the next reconciliation should run early.
     #[must_use]
     pub fn awaits_vote(&self, state: &State, now: Time) -> bool {
         self.config.as_ref().is_some_and(|config| returning::is_awaited(&self.memory, config, state, now))
@@ -156,9 +151,10 @@ impl Run {
         self.holds.end(hand, state, &self.known)
     }
 
-    /// Takes what the application answered. `config` is `None` when it did not answer or with something
-    /// unusable: then the last one stands. Servers that it did not tell stand for a few rounds, with the
-    /// error beside them.
+    /// Records the application's responses. `config` is `None` if the call failed or the result was invalid; the
+    /// previous configuration then stays. If `known` is an error, the previous server list is kept for a few
+    /// rounds, together with the error.
+    #[doc(alias = "record_responses")]
     pub fn heard(
         &mut self,
         now: Time,
@@ -179,22 +175,23 @@ impl Run {
         }
     }
 
-    /// The configuration that the application gave last, if any.
+    /// Returns the latest configuration from the application, if any.
     #[must_use]
     pub const fn config(&self) -> Option<&Config> {
         self.config.as_ref()
     }
 
-    /// The servers that the application knows, as it told last.
+    /// Returns the latest server list from the application.
     #[must_use]
     pub const fn known(&self) -> &KnownServers {
         &self.known
     }
 
-    /// The inputs of a round. They take the memory along; whoever runs the round gives it back.
+    /// Builds the inputs of a round. This moves [`Run::memory`] into them; the caller must store the round's memory
+    /// back.
     ///
-    /// `asked_at` is when the first question of this round was put, not when the last answer came: nothing
-    /// that is judged by time may count time in which nobody looked.
+    /// `asked_at` is when the round's first request was sent, not when the last response arrived, so that timers
+    /// never count unobserved time.
     pub fn inputs(&mut self, asked_at: Time, mode: Mode, gathered: Gathered) -> Inputs {
         self.bridge_no_gap(asked_at);
         let Gathered { view, capabilities, fetched, witnesses, hand, reconciliation_enabled } = gathered;
@@ -219,16 +216,14 @@ impl Run {
         }
     }
 
-    /// Notes how long the run was busy with a change of its own or with storing its ledger. It did not look
-    /// in that time, and it did not stand still. The caller reports at most the deadline of such work:
-    /// anything beyond that is a pause.
+    /// Records time spent on a change or on storing the ledger, so that it is not mistaken for a process pause. The
+    /// caller reports at most the timeout of that work; any excess counts as a pause.
     pub fn was_busy(&mut self, busy: Duration) {
         self.memory.last_state_at = self.memory.last_state_at.map(|at| at + busy);
     }
 
-    /// After standing still for longer than a measurement may be old, nobody can be said to have been
-    /// healthy, or dead, without a break: every server is watched anew (a suspended machine, a stopped
-    /// process).
+    /// Restarts all health timers after a pause (a suspended machine or stopped process) longer than the maximum
+    /// measurement age, because no server is then known to have been continuously healthy or dead.
     fn bridge_no_gap(&mut self, now: Time) {
         if self.memory.last_state_at.is_some_and(|at| now.since(at) > self.age_max()) {
             self.memory.first_state_at = None;
@@ -237,14 +232,13 @@ impl Run {
         }
     }
 
-    /// Whether a decision is too old to be carried out: what it rests on was seen more than an update
-    /// interval ago.
+    /// Returns whether the plan is too old to apply: its inputs are more than an update interval old.
     #[must_use]
     pub fn is_outdated(&self, plan: &Plan, now: Time) -> bool {
         now.since(plan.at) > self.update
     }
 
-    /// Notes that a step was performed.
+    /// Records an applied step.
     pub fn performed(&mut self, step: &Step, how: &Performed<'_>) {
         match step {
             Step::Demote { id } if self.memory.servers.get(id).is_some_and(|seen| !seen.healthy) => {
@@ -257,7 +251,7 @@ impl Run {
         self.memory.performed(step, how);
     }
 
-    /// Notes that a server was removed on request, and whether it was a voter.
+    /// Records a requested removal, and whether the server was a voter.
     pub fn removed(&mut self, id: &ServerId, voted: bool, how: &Performed<'_>) {
         self.refund(id);
         self.memory.removed(id, voted, how);
@@ -272,11 +266,11 @@ impl Run {
         self.charged.retain(|_, at| removals.contains(at));
     }
 
-    /// Notes that a step failed. It waits then, unless the engine only says that things moved on: the next
-    /// round sees that.
+    /// Records a failed step and starts its cool-down, unless the error only reports a leadership or configuration
+    /// state that the next round will see.
     ///
-    /// It waits for two intervals, and for one more for each other step that waits: so however many steps
-    /// fail every time, a round comes in which all of them wait, and it is the turn of another.
+    /// The cool-down is two intervals, plus one for each other step in cool-down. However many steps keep failing,
+    /// there is then a round in which all of them wait and another step gets its turn.
     pub fn failed(&mut self, now: Time, step: &Step, error: &ClusterError) {
         if matches!((step, error), (Step::Swap { .. }, ClusterError::Unsupported { .. })) {
             // The same replacement is made in two steps instead.
@@ -294,13 +288,13 @@ impl Run {
     }
 }
 
-/// What an engine is told to compare a change with.
+/// Returns the expected configuration index for a change, if the engine supports compare-and-set.
 #[must_use]
 pub fn expected(decided_on: LogIndex, capabilities: Capabilities) -> Option<LogIndex> {
     capabilities.compare_and_set.then_some(decided_on)
 }
 
-/// Whether the same step should wait after this.
+/// Returns whether this error starts a cool-down.
 const fn waits(error: &ClusterError) -> bool {
     !matches!(
         error,
@@ -311,10 +305,11 @@ const fn waits(error: &ClusterError) -> bool {
     )
 }
 
-/// Whether every member that the application calls alive has answered this leader: before that nothing is
-/// known about its contact, and of a voter not where its log ends, which says nothing about the server. The
-/// first look of a run waits for it, not for long. What an earlier leader left makes of the silence a doubt
-/// and no reason yet, and it is silence all the same.
+/// Returns whether every member that the application reports as alive has responded to this leader. Until then, a
+/// server's last contact and a voter's log position are unknown, which says nothing about its health. The first
+/// round of a run waits briefly for this. Doubts count too, because imported history turns a missing response into
+/// a doubt.
+#[doc(alias = "all_responded")]
 #[must_use]
 pub fn everybody_answered(state: &State) -> bool {
     let answered = |server: &ServerState| {
@@ -370,7 +365,7 @@ mod tests {
         for second in [0, 2, 4] {
             assert_eq!(look(&mut run, &joiner, begin + SECOND * second).plan.step, None);
         }
-        // The process stood still for a minute; the leader leads on.
+        // The process was paused for a minute, and is still the leader.
         assert_eq!(look(&mut run, &joiner, begin + SECOND * 64).plan.step, None);
         assert_eq!(look(&mut run, &joiner, begin + SECOND * 66).plan.step, None);
         for second in [68, 70, 72] {
@@ -393,7 +388,7 @@ mod tests {
         }
     }
 
-    /// Two joiners whose promotion fails every time leave the third its turn.
+    /// Two promotions that always fail do not starve a third.
     #[test]
     fn steps_that_always_fail_leave_others_their_turn() {
         let situation = Situation::new("a").nonvoter("b").nonvoter("c").nonvoter("d");

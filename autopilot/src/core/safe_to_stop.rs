@@ -1,14 +1,13 @@
-//! Whether a server may be stopped: the question of a person before a restart, or of an autoscaler before it
-//! takes a machine away.
+//! The safe-to-stop check, for an operator before a restart or an autoscaler before it terminates a machine.
 
 use raft_types::{ServerId, Time};
 
 use crate::model::{Hand, Reason, State, StopAnswer};
 
-/// Answers for a state and the orders that stand. Safe means: it does not lead, no change is under way, and
-/// the healthy voters that stay, without those in doubt and those that were told so a moment ago, are a
-/// quorum of the configuration in force. After a yes the caller must add the server to [`Hand::leaving`],
-/// which has room for it.
+/// Checks whether the server can be stopped. It must not be the leader, no change may be in progress, and the
+/// remaining healthy voters, excluding those in doubt or approved to stop, must form a quorum of the current
+/// configuration. After an approval the caller must add the server to [`Hand::leaving`], which is then known to
+/// have capacity.
 #[must_use]
 pub fn safe_to_stop(state: &State, hand: &Hand, server: &ServerId, now: Time) -> StopAnswer {
     let leaving = |id: &ServerId| hand.leaves_within(id, now).is_some();
@@ -28,7 +27,7 @@ pub fn safe_to_stop(state: &State, hand: &Hand, server: &ServerId, now: Time) ->
         if member.is_voter() && hand.drained.contains_key(server) {
             reasons.push(Reason::Draining);
         }
-        // Without a vote it is missed by nobody, even while the cluster has no quorum.
+        // Stopping a non-voter is harmless, even if the cluster has no quorum.
         if member.is_voter() && healthy < state.quorum {
             reasons.push(Reason::QuorumAfter { healthy, quorum: state.quorum });
             for other in state.voters.iter().filter(|id| *id != server) {

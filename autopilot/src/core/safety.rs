@@ -1,20 +1,19 @@
-//! What may be done: the last word over every promoter and every rule.
+//! Safety checks, which override every promoter and rule.
 //!
-//! Invariants, each for every single step:
-//! * the healthy voters of the configuration before are a quorum of it, and those of the configuration after
-//!   are a quorum of that; so the step can be committed, and the cluster can go on afterwards;
-//! * a voter in doubt, which may have died a moment ago, and one that was told that it may stop are not
-//!   counted on where a vote is taken away;
-//! * the leader is not demoted; `removal` sees to it that it is not removed either;
-//! * no vote is taken away below `min_quorum`;
-//! * a vote goes only to a healthy member whose probation is over, or whose vote is missed: another member
-//!   leaves, or this one is back after it was removed for its silence;
-//! * two votes change hands in one step only where the engine makes both changes or none;
-//! * members without a vote are never counted, neither for nor against.
+//! Invariants for every step:
+//! * the healthy voters form a quorum of both the old and the new configuration, so the step can commit and the
+//!   cluster stays available;
+//! * when a voter is demoted or removed, voters in doubt (which may have just failed) and voters approved to stop
+//!   do not count;
+//! * the leader is never demoted, and `removal` ensures that it is never removed;
+//! * no demotion or removal leaves fewer than `min_quorum` voters;
+//! * only a healthy member is promoted, and only after its stabilization time, unless it replaces a leaving member
+//!   or is needed after rejoining (see `returning`);
+//! * a swap is used only if the engine applies both changes atomically;
+//! * non-voters never count, for or against.
 //!
-//! Since fewer than half of the voters can be unhealthy under the first rule, no sequence of removals takes
-//! half of the voters of the configuration that it started from, which is the reference library's minority
-//! budget.
+//! Under the first rule fewer than half of the voters can be unhealthy, so no sequence of removals takes half of
+//! the original voters. This matches the minority limit of hashicorp/raft-autopilot.
 
 use raft_types::Time;
 
@@ -22,7 +21,7 @@ use super::inputs::Inputs;
 use super::limits;
 use crate::model::{Capabilities, Config, Hand, RaftState, Reason, ServerState, State};
 
-/// Judges steps against one state.
+/// Checks steps against one state.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Safety<'a> {
     now: Time,
@@ -31,7 +30,7 @@ pub(super) struct Safety<'a> {
     hand: &'a Hand,
     voters: usize,
     healthy_voters: usize,
-    /// Those of them who will certainly be there in a moment.
+    /// The healthy voters that are neither in doubt nor approved to stop.
     lasting_voters: usize,
 }
 
@@ -43,30 +42,29 @@ impl<'a> Safety<'a> {
         Self { now, config, capabilities, hand, voters, healthy_voters, lasting_voters }
     }
 
-    /// Whether the member may get its vote.
+    /// Checks whether the member may be promoted.
     pub(super) fn promotion(&self, server: &ServerState) -> Result<(), Reason> {
         match server.raft_state {
             RaftState::Staging => return Err(Reason::IsStaging),
             RaftState::Leader | RaftState::Voter | RaftState::None => return Err(Reason::AlreadyVoter),
             RaftState::Nonvoter => {}
         }
-        fit(server)?;
+        check_health(server)?;
         if !server.is_stable(self.now) {
             return Err(self.probation(server));
         }
         self.replacement(server)
     }
 
-    /// Whether the member may get the vote that is missed when another one leaves. There is no time for a
-    /// probation then.
+    /// Checks whether the member may be promoted to replace a leaving voter, without the stabilization time.
     pub(super) fn replacement(&self, server: &ServerState) -> Result<(), Reason> {
-        fit(server)?;
+        check_health(server)?;
         self.quorum_before()?;
         quorum_after(self.voters + 1, self.healthy_voters + 1)
     }
 
-    /// Whether the others go on without a server that leaves. It is there itself until it is taken out,
-    /// whatever it was told.
+    /// Checks whether the cluster keeps its quorum after this server leaves. The server stays up until it is
+    /// removed, even if it was approved to stop.
     pub(super) fn parting(&self, server: &ServerState) -> Result<(), Reason> {
         if !server.is_voter() {
             return self.quorum_before();
@@ -75,7 +73,7 @@ impl<'a> Safety<'a> {
         quorum_after(self.voters.saturating_sub(1), others)
     }
 
-    /// Whether the voter may lose its vote.
+    /// Checks whether the voter may be demoted.
     pub(super) fn demotion(&self, server: &ServerState) -> Result<(), Reason> {
         if server.is_leader() {
             return Err(Reason::IsLeader);
@@ -92,12 +90,12 @@ impl<'a> Safety<'a> {
         self.vote_lost(server)
     }
 
-    /// Whether the dead member, which does not lead, may be taken out.
+    /// Checks whether the dead member, which is not the leader, may be removed.
     pub(super) fn removal(&self, server: &ServerState) -> Result<(), Reason> {
         if server.is_voter() { self.vote_lost(server) } else { self.quorum_before() }
     }
 
-    /// Whether the member may get the vote of the other in the same step.
+    /// Checks whether `newcomer` may replace the voter `loser` in a single step.
     ///
     /// While the change is under way both configurations must agree, so the healthy voters must be a quorum
     /// of each.
@@ -115,7 +113,7 @@ impl<'a> Safety<'a> {
         quorum_after(self.voters, self.lasting_voters + 1 - usize::from(self.lasts(loser)))
     }
 
-    /// Whether the server may be asked to lead.
+    /// Checks whether leadership may be transferred to the server.
     pub(super) fn transfer(&self, server: &ServerState) -> Result<(), Reason> {
         if server.is_leader() {
             return Err(Reason::IsLeader);
@@ -124,13 +122,13 @@ impl<'a> Safety<'a> {
             return Err(Reason::NotVoter);
         }
         if !self.capabilities.transfer {
-            return Err(Reason::Unsupported { what: String::from("hand over leadership") });
+            return Err(Reason::Unsupported { what: String::from("transfer leadership") });
         }
-        fit(server)?;
+        check_health(server)?;
         self.quorum_before()
     }
 
-    /// How long the healthy server has to wait for its vote yet.
+    /// Returns the remaining wait before the healthy server can be promoted.
     pub(super) fn probation(&self, server: &ServerState) -> Reason {
         if let Some(until) = server.flapping_until.filter(|until| *until > self.now) {
             return Reason::Flapping { left: until.since(self.now), count: server.flaps };
@@ -141,7 +139,7 @@ impl<'a> Safety<'a> {
         }
     }
 
-    /// Whether the member may make room for a newcomer; later ones are then judged as if it had.
+    /// Checks whether the member may be evicted for a new server. Later checks assume that it was.
     pub(super) fn eviction(&mut self, server: &ServerState) -> Result<(), Reason> {
         if !server.is_voter() {
             return self.quorum_before();
@@ -169,20 +167,20 @@ impl<'a> Safety<'a> {
         self.quorum(self.healthy_voters)
     }
 
-    /// Whether so many are a quorum of the configuration in force.
+    /// Checks that `healthy` voters form a quorum of the current configuration.
     fn quorum(&self, healthy: usize) -> Result<(), Reason> {
         let quorum = self.voters / 2 + 1;
         if healthy < quorum { Err(Reason::NoQuorum { healthy, quorum }) } else { Ok(()) }
     }
 }
 
-/// Whether this is a healthy voter, not in doubt, that nobody told that it may stop.
+/// Returns whether this is a healthy voter that is neither in doubt nor approved to stop.
 fn lasts(hand: &Hand, server: &ServerState, now: Time) -> bool {
     server.is_undoubted_voter() && hand.leaves_within(&server.id, now).is_none()
 }
 
-fn fit(server: &ServerState) -> Result<(), Reason> {
-    // What is in doubt is no time for more responsibility.
+fn check_health(server: &ServerState) -> Result<(), Reason> {
+    // A server in doubt is neither promoted nor given leadership.
     match server.health.reasons.first().or(server.health.doubts.first()) {
         Some(reason) => Err(Reason::Health(reason.clone())),
         None => Ok(()),

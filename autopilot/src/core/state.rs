@@ -1,4 +1,4 @@
-//! Puts the state together from what the engine, the application and the promoter say.
+//! Builds the cluster state from the engine's, the application's and the promoter's data.
 
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -17,7 +17,7 @@ use crate::model::{
 };
 use crate::promoter::Description;
 
-/// The state without what depends on decisions (`blocked_by`), and what is remembered of each server.
+/// Returns the state, without the final `blocked_by` (which depends on decisions), and each server's history.
 pub(super) fn state(
     inputs: &Inputs,
     config: &Config,
@@ -38,9 +38,9 @@ pub(super) fn state(
     let mut servers = reuse::refill(&mut spare.state.servers, &members, reuse::blank);
     let mut remembered = reuse::refill(&mut spare.memory.servers, &members, |_| ServerMemory::default());
     for ((member, server), seen) in members.iter().zip(servers.values_mut()).zip(remembered.values_mut()) {
-        look_at(member, &mut sources, server, seen);
+        evaluate_member(member, &mut sources, server, seen);
     }
-    // No promoter sees what one said before.
+    // Hide the previous round's details from the promoter.
     let said = servers.values_mut().map(|server| take(&mut server.details));
     let mut said: Vec<Description> =
         said.map(|details| Description { details, ..Description::default() }).collect();
@@ -71,7 +71,7 @@ pub(super) fn state(
     (state, remembered)
 }
 
-/// Shows the promoter which servers `may_vote` or an order rules out, so that a policy wrapped in another one
+/// Shows the promoter which servers `may_vote` or an override rules out, so that a policy wrapped in another one
 /// can choose among the rest. Returns how many servers may vote.
 fn mark_blocked(inputs: &Inputs, state: &mut State, policy: &mut Policy<'_>) -> usize {
     let mut eligible = 0;
@@ -87,7 +87,7 @@ fn mark_blocked(inputs: &Inputs, state: &mut State, policy: &mut Policy<'_>) -> 
     eligible
 }
 
-/// What the members are judged by. They are looked up in the order of their ids.
+/// The data from which members are evaluated. Lookups must be in id order.
 struct Sources<'a> {
     inputs: &'a Inputs,
     config: &'a Config,
@@ -98,8 +98,8 @@ struct Sources<'a> {
     before: Walk<'a, ServerMemory>,
 }
 
-/// Fills in one member, and what is remembered of it.
-fn look_at(member: &Server, sources: &mut Sources<'_>, server: &mut ServerState, seen: &mut ServerMemory) {
+/// Updates one member's state and history.
+fn evaluate_member(member: &Server, sources: &mut Sources<'_>, server: &mut ServerState, seen: &mut ServerMemory) {
     let id = &member.id;
     let (known, measured) = (sources.known.find(id), sources.measured.find(id));
     let before = sources.before.find(id);
@@ -109,7 +109,7 @@ fn look_at(member: &Server, sources: &mut Sources<'_>, server: &mut ServerState,
         Some(before) => reuse::copy(seen, before),
         None => *seen = ServerMemory::default(),
     }
-    // A member that the application does not know has left as far as it is concerned.
+    // A member that the application does not know counts as left.
     let node_status = known.map_or(NodeStatus::Left, |server| server.node_status);
     let sample = health::sample(inputs, view.id == *id, measured, before);
     let progress = Progress::measure(inputs, config, thresholds.leader, id, &sample.stats);
@@ -118,8 +118,7 @@ fn look_at(member: &Server, sources: &mut Sources<'_>, server: &mut ServerState,
     health::judge(thresholds, node_status, &sample, fault, seen, before.is_some(), &mut server.health);
     (seen.stats, seen.stats_at) = (ServerStats { last_index: progress.durable, ..sample.stats }, sample.at);
     if let Some(known) = known {
-        // A member that the application forgets later keeps its name, so that people know who it was, and its
-        // metadata, by which a promoter tells what it was.
+        // If the application forgets a member, keep its name for operators and its metadata for the promoter.
         share(&mut seen.name, &known.name);
         share(&mut seen.version, &known.version);
         share(&mut seen.meta, &known.meta);
@@ -144,7 +143,7 @@ fn look_at(member: &Server, sources: &mut Sources<'_>, server: &mut ServerState,
     let required = config.server_stabilization_time;
     server.stable_at = health::stable_at(seen, policy, votes, *first_state_at, required);
     (server.flapping_until, server.flaps) = (flaps::until(seen, policy), seen.flaps);
-    // What depends on the promoter and on decisions comes later.
+    // The promoter and the plan fill these in later.
     (server.node_type, server.blocked_by) = (NodeType::VOTER, None);
 }
 
@@ -166,7 +165,7 @@ fn summarise(state: &mut State) {
     };
 }
 
-/// What the promoter adds. It sees the state without its own additions, whatever the order of the servers.
+/// Adds the promoter's descriptions. It sees the state without them, so the order of servers does not matter.
 fn describe(inputs: &Inputs, state: &mut State, policy: &mut Policy<'_>, said: &mut [Description]) {
     policy.describe(state, said);
     for (server, said) in state.servers.values_mut().zip(said) {
@@ -182,14 +181,13 @@ fn describe(inputs: &Inputs, state: &mut State, policy: &mut Policy<'_>, said: &
     let (standbys, by_domain) = tolerance::judge(inputs, state, policy);
     state.domain_tolerance = by_domain;
     state.optimistic_failure_tolerance = policy.optimistic_failure_tolerance(state).unwrap_or_else(|| {
-        // Without a quorum nobody can be promoted any more.
+        // Without a quorum no server can be promoted.
         let working = state.healthy_voters_count() >= state.quorum;
         state.failure_tolerance + if working { standbys } else { 0 }
     });
 }
 
-/// What the next round must know. Servers that are no members any more are forgotten, but for those that are
-/// missed.
+/// Returns the memory for the next round. Former members are dropped, except those removed as unresponsive.
 pub(super) fn memory(
     inputs: &Inputs,
     state: &State,

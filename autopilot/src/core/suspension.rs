@@ -1,7 +1,7 @@
-//! When what the leader sees must not be trusted with taking anything away.
+//! Suspends removals and demotions while the leader's observations are unreliable.
 //!
-//! A leader that stood still for a while, or whose network failed, finds everybody silent although it is the
-//! one that is ill. It waits until it has looked around again.
+//! To a leader that was paused or partitioned, every other server looks unresponsive. It therefore waits for fresh
+//! observations.
 
 use raft_types::Time;
 
@@ -26,7 +26,7 @@ pub(super) fn judge(inputs: &Inputs, config: &Config, state: &State) -> Option<S
     Some(before.filter(|before| before.until >= new.until).unwrap_or(new))
 }
 
-/// Between two looks lies more time than a measurement may be old, or time went backwards.
+/// Returns whether the time since the last round exceeds the maximum measurement age, or the clock went backwards.
 fn stood_still(inputs: &Inputs) -> bool {
     inputs
         .memory
@@ -34,7 +34,7 @@ fn stood_still(inputs: &Inputs) -> bool {
         .is_some_and(|last| inputs.now < last || inputs.now.since(last) > inputs.stats_age_max)
 }
 
-/// Too few voters are in contact for a quorum, or most of the other members fell silent lately.
+/// Returns whether the leader lacks contact with a quorum, or recently lost contact with most other members.
 fn cut_off(inputs: &Inputs, config: &Config, state: &State) -> bool {
     let servers = || state.servers.values();
     let hearing = servers().filter(|server| server.is_voter() && in_contact(inputs, config, server)).count();
@@ -42,20 +42,20 @@ fn cut_off(inputs: &Inputs, config: &Config, state: &State) -> bool {
     hearing < state.quorum || silent * 2 > state.servers.len().saturating_sub(1)
 }
 
-/// Whether the leader hears from it.
+/// Returns whether the leader has recent contact with the server.
 fn in_contact(inputs: &Inputs, config: &Config, server: &ServerState) -> bool {
     server.stats.last_contact.is_some_and(|contact| contact <= config.last_contact_threshold)
         && server.stats_at.is_some_and(|at| inputs.now.since(at) <= inputs.stats_age_max)
 }
 
-/// Whether another server than this one fell silent within the span of a suspension.
+/// Returns whether this is another server that became unresponsive within the suspension period.
 fn fell_silent(inputs: &Inputs, config: &Config, server: &ServerState) -> bool {
     let health = &server.health;
     let recently = inputs.now.since(health.stable_since) < config.health.suspension;
     recently && health.reasons.iter().any(HealthReason::is_silence) && server.id != inputs.view.id
 }
 
-/// Why nothing may be taken away now.
+/// Returns the reason if a suspension is active.
 pub(super) fn reason(suspended: Option<Suspension>, now: Time) -> Option<Reason> {
     let suspension = suspended.filter(|s| s.until > now)?;
     Some(Reason::Suspended { cause: suspension.cause, left: suspension.until.since(now) })

@@ -1,8 +1,7 @@
-//! Hands one vote on in a single step, so that the number of voters stays the same in between.
+//! Replaces a voter in a single step, so that the number of voters never changes.
 //!
-//! Where the engine cannot change two members at once, the newcomer is promoted first and the dead voter goes
-//! next. The number of failures that the cluster survives in between is the same in either order; this one
-//! keeps the floor.
+//! If the engine cannot change two members atomically, the replacement is promoted first and the dead voter is
+//! removed next. The failure tolerance in between is the same in either order, but this one respects the floor.
 
 use raft_types::ServerId;
 
@@ -12,10 +11,10 @@ use super::removal::{Removal, witnessed};
 use super::safety::Safety;
 use crate::model::{Action, Config, DeadClass, Reason, ServerState, State, Step};
 
-/// The swap that is due, if the engine can do it: the first server that may get a vote takes that of the
-/// first that should lose one.
+/// Returns the next swap, if the engine supports swaps: the first promotable server replaces the first outgoing
+/// voter.
 ///
-/// First those that are drained, then unfit ones that the promoter wants to demote, then the dead.
+/// Outgoing voters are, in order: drained ones, unhealthy ones that the promoter wants to demote, and dead ones.
 pub(super) fn swap(
     inputs: &Inputs,
     config: &Config,
@@ -41,19 +40,19 @@ pub(super) fn swap(
     Some(Candidate { server: id, action: Action::Swap, judged: Ok((step, reason)) })
 }
 
-/// Who should lose a vote.
-struct Loser<'a> {
+/// The outgoing voter of a swap.
+struct Outgoing<'a> {
     id: &'a ServerId,
     why: String,
-    /// If it is dead and should go altogether.
+    /// Set if it is dead, and is to be removed rather than demoted.
     class: Option<DeadClass>,
 }
 
-fn drained<'a>(inputs: &'a Inputs, state: &'a State) -> impl Iterator<Item = Loser<'a>> {
+fn drained<'a>(inputs: &'a Inputs, state: &'a State) -> impl Iterator<Item = Outgoing<'a>> {
     let votes = |id: &&ServerId| state.server(id).is_some_and(ServerState::is_voter);
     inputs.hand.drained.keys().filter(votes).filter_map(|id| {
         let why = inputs.hand.held_back(id, inputs.now)?.to_string();
-        Some(Loser { id, why, class: None })
+        Some(Outgoing { id, why, class: None })
     })
 }
 
@@ -62,14 +61,14 @@ fn unfit<'a>(
     config: &'a Config,
     state: &'a State,
     wishes: &'a [Candidate],
-) -> impl Iterator<Item = Loser<'a>> {
+) -> impl Iterator<Item = Outgoing<'a>> {
     let may_lose = |server: &ServerState| !server.health.healthy && witnessed(inputs, config, server).is_ok();
     let unfit = move |id: &ServerId| state.server(id).is_some_and(may_lose);
     wishes.iter().filter(move |wish| wish.action == Action::Demote && unfit(&wish.server)).filter_map(
         |wish| {
             let why = match &wish.judged {
                 Ok((_, why)) => why.to_string(),
-                // What speaks against it is only that there would be one voter fewer.
+                // The demotion was refused only because it would leave one voter fewer.
                 Err(
                     Reason::MinQuorum { .. }
                     | Reason::QuorumAfter { .. }
@@ -78,16 +77,16 @@ fn unfit<'a>(
                 ) => state.server(&wish.server)?.health.reasons.first()?.to_string(),
                 Err(_) => return None,
             };
-            Some(Loser { id: &wish.server, why, class: None })
+            Some(Outgoing { id: &wish.server, why, class: None })
         },
     )
 }
 
-/// The dead go altogether: they cannot show any more that they understand such a change, as those who stay
-/// must.
-fn dead(removals: &[Removal]) -> impl Iterator<Item = Loser<'_>> {
+/// Dead voters are removed rather than demoted: remaining members must show that they support such a change, and a
+/// dead one cannot.
+fn dead(removals: &[Removal]) -> impl Iterator<Item = Outgoing<'_>> {
     removals.iter().filter_map(|removal| {
         let (class, why) = removal.replaceable.as_ref()?;
-        Some(Loser { id: &removal.candidate.server, why: why.to_string(), class: Some(*class) })
+        Some(Outgoing { id: &removal.candidate.server, why: why.to_string(), class: Some(*class) })
     })
 }

@@ -1,4 +1,4 @@
-//! How many failures the cluster survives: of servers, and of whole failure domains.
+//! Computes failure tolerance, in servers and in failure domains.
 
 use std::collections::BTreeMap;
 
@@ -6,8 +6,8 @@ use super::inputs::Inputs;
 use super::policy::Policy;
 use crate::model::{DomainState, DomainTolerance, State};
 
-/// How many members stand by, healthy and without a vote that they may have; and how many failure domains may
-/// be lost, where any member is in one.
+/// Returns the number of standbys (healthy non-voters that may be promoted) and, if any member has a failure
+/// domain, the tolerance by domain.
 pub(super) fn judge(
     inputs: &Inputs,
     state: &State,
@@ -42,7 +42,7 @@ fn by_domain(state: &State, mut domains: BTreeMap<String, DomainState>, alone: u
     for domain in domains.values_mut() {
         domain.expendable = healthy - domain.healthy_voters >= state.quorum;
     }
-    // Only a domain with healthy voters can take any away.
+    // Only the loss of a domain with healthy voters affects the quorum.
     let mut sizes: Vec<usize> = domains.values().map(|domain| domain.healthy_voters).collect();
     sizes.extend(std::iter::repeat_n(1, alone));
     sizes.retain(|size| *size > 0);
@@ -52,7 +52,7 @@ fn by_domain(state: &State, mut domains: BTreeMap<String, DomainState>, alone: u
     DomainTolerance { worst, best, domains }
 }
 
-/// How many of the groups may go, in this order, while a quorum stays.
+/// Returns how many groups can fail, in this order, while a quorum remains.
 fn lost<'a>(mut healthy: usize, quorum: usize, sizes: impl Iterator<Item = &'a usize>) -> usize {
     let mut groups = 0;
     for size in sizes {

@@ -1,4 +1,4 @@
-//! What the promoter wishes, in the order in which it is considered, each judged.
+//! Checks the promoter's proposed changes and orders them by priority.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ use crate::promoter::{Changes, PromoterInput, Wish};
 ///
 /// Without `removal.swap` the order is that of hashicorp/raft-autopilot: with an odd number of voters, one
 /// unhealthy voter is demoted first.
-pub(super) fn wishes(
+pub(super) fn candidates(
     inputs: &Inputs,
     input: &PromoterInput<'_>,
     safety: &Safety<'_>,
@@ -30,7 +30,7 @@ pub(super) fn wishes(
             let (promoter, node_type) = (policy.name().clone(), server.node_type.clone());
             return Err(Reason::NeverVotes { promoter, node_type });
         }
-        free(inputs, server)?;
+        check_overrides(inputs, server)?;
         safety.promotion(server)?;
         Ok(Step::Promote { id: server.id.clone(), address: server.address.clone() })
     });
@@ -44,7 +44,7 @@ pub(super) fn wishes(
         Ok(Step::Demote { id: server.id.clone() })
     });
     let transfer = judge(input.state, policy, Action::Transfer, leader.as_slice(), |_, server| {
-        free(inputs, server)?;
+        check_overrides(inputs, server)?;
         safety.transfer(server)?;
         // A preferred leader that keeps failing would otherwise get leadership back every time.
         if server.flapping_until.is_some_and(|until| until > inputs.now) {
@@ -55,7 +55,7 @@ pub(super) fn wishes(
     let mut ordered = Vec::new();
     if !input.config.removal.swap && input.state.voters.len() % 2 == 1 {
         let unhealthy = |id: &ServerId| input.state.server(id).is_some_and(|server| !server.health.healthy);
-        // The order follows what is wanted, not what is safe: safety judges each in its turn.
+        // Order by intent; the safety checks apply to each candidate separately.
         let sensible = |candidate: &Candidate| {
             !matches!(
                 candidate.judged,
@@ -72,7 +72,7 @@ pub(super) fn wishes(
     ordered
 }
 
-/// Says of a server that is back why it gets its vote so soon.
+/// Replaces the reason for the promotion of a returning server, to explain why it is early.
 fn explained(inputs: &Inputs, input: &PromoterInput<'_>, mut candidate: Candidate) -> Candidate {
     let server = input.state.server(&candidate.server);
     if let (Ok((_, why)), Some(server)) = (&mut candidate.judged, server)
@@ -83,8 +83,8 @@ fn explained(inputs: &Inputs, input: &PromoterInput<'_>, mut candidate: Candidat
     candidate
 }
 
-/// Refuses a server that is held back by an order.
-fn free(inputs: &Inputs, server: &ServerState) -> Result<(), Reason> {
+/// Refuses a server that an operator override bars.
+fn check_overrides(inputs: &Inputs, server: &ServerState) -> Result<(), Reason> {
     inputs.hand.held_back(&server.id, inputs.now).map_or(Ok(()), Err)
 }
 
@@ -100,12 +100,12 @@ fn judge(
     for wish in wishes {
         let id = &wish.server;
         if !seen.insert(id) {
-            let fault = policy.wrong("it names the server twice");
+            let fault = policy.wrong("it proposed the same change twice");
             candidates.push(Candidate::refused(id, action, fault));
             continue;
         }
         let Some(server) = state.server(id) else {
-            let fault = policy.wrong("it names a server that is no member");
+            let fault = policy.wrong("it proposed a change for a server that is not a member");
             candidates.push(Candidate::refused(id, action, fault));
             continue;
         };

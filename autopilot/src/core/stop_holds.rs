@@ -1,6 +1,7 @@
-//! Ends the hold that a yes from `safe_to_stop` places, once the server has restarted and is healthy again.
+//! Releases the stop hold that an approval from `safe_to_stop` places, once the server has restarted and is
+//! healthy.
 //!
-//! Health alone is not enough: the server is also healthy between the yes and its stop.
+//! Health alone is not enough: the server is also healthy between the approval and its stop.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,7 @@ pub(super) struct Holds(BTreeMap<ServerId, Hold>);
 
 #[derive(Clone, Copy, Debug)]
 struct Hold {
-    /// Identifies the hold: another yes starts a new one.
+    /// Identifies the hold: another approval starts a new one.
     until: Time,
     /// The server's incarnation when the hold was first observed.
     incarnation: Option<u64>,
@@ -37,7 +38,7 @@ impl Holds {
             hold.incarnation = hold.incarnation.or(incarnation);
             let silent = |reason: &HealthReason| matches!(reason, HealthReason::LastContact { .. });
             hold.was_down |= health.reasons.iter().any(silent);
-            // Silence may be a network fault, so it only counts where the application reports no incarnations.
+            // Lost contact may be a network fault, so it only counts if the application reports no incarnations.
             let restarted =
                 if incarnation.is_some() { incarnation > hold.incarnation } else { hold.was_down };
             if restarted && health.healthy && health.doubts.is_empty() {
