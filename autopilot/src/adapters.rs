@@ -18,17 +18,15 @@ impl Cluster for Raft {
     }
 
     fn weak(&self) -> Option<Arc<dyn Cluster>> {
-        // With the only handle, the caller wants the server to run for as long as autopilot does.
+        // If this is the only handle, the caller wants the server to run as long as autopilot does.
         (!self.is_only_handle()).then(|| Arc::new(self.downgrade()) as Arc<dyn Cluster>)
     }
 
     async fn view(&self) -> Result<ClusterView, ClusterError> {
-        // One snapshot of the metrics, so that the parts belong together.
+        // Use a single snapshot of the metrics, so that the view is consistent.
         let metrics = self.metrics().borrow().clone();
         if metrics.storage_failed {
-            return Err(ClusterError::Unavailable {
-                reason: "the store of this server has failed".to_owned(),
-            });
+            return Err(ClusterError::Unavailable { reason: "this server's storage has failed".to_owned() });
         }
         Ok(view(self.id(), &metrics, Self::now(self)))
     }
@@ -86,7 +84,7 @@ impl Cluster for Raft {
     }
 }
 
-/// Ends with the server: each call holds it for as long as it lasts.
+/// Does not keep the server running, except for the duration of each call.
 #[async_trait]
 impl Cluster for WeakRaft {
     fn capabilities(&self) -> Capabilities {
@@ -148,7 +146,7 @@ impl Cluster for WeakRaft {
     }
 }
 
-/// The error along with what the engine knows besides: why a server that is to vote does not answer.
+/// Converts the error. If a promotion target has not caught up, adds its last replication failure.
 fn explained(raft: &Raft, error: ChangeError) -> ClusterError {
     if let ChangeError::NotCaughtUp { server, .. } = &error
         && let Some(why) =
@@ -216,10 +214,10 @@ impl From<ChangeError> for ClusterError {
             ChangeError::ConfigurationMoved { index } => Self::ConfigurationMoved { index },
             ChangeError::Invalid(error) => Self::Invalid(error),
             ChangeError::NotSpoken { .. } => Self::Unsupported {
-                what: "change several members in one step, since one of them never said it can",
+                what: "change several members in one step, because a member has not advertised support",
             },
             ChangeError::Stopped => Self::Unavailable { reason },
-            // Whatever else the engine says, it says too whether the change may have been made.
+            // Every other error says whether the change may have been applied.
             other if other.may_be_applied() => Self::OutcomeUnknown { reason },
             _ => Self::Refused { reason },
         }
@@ -242,7 +240,7 @@ impl From<TransferError> for ClusterError {
             TransferError::NotLeader { leader } => Self::NotLeader { leader: leader.map(|peer| peer.id) },
             TransferError::InProgress | TransferError::RestoreInProgress => Self::NotReady,
             TransferError::InvalidTarget => Self::Refused { reason },
-            // The target may campaign yet. Of what is added later nothing is known here.
+            // The target may still start an election. The outcome of variants added later is unknown too.
             _ => Self::OutcomeUnknown { reason },
         }
     }

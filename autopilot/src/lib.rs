@@ -1,5 +1,5 @@
-//! Keeps a Raft cluster healthy by itself: servers join without a vote, get it once they are stable, and are
-//! removed when they are gone, never at the price of quorum, and every decision tells its reason.
+//! Automatic membership management for Raft clusters. Servers join as non-voters, are promoted once they are
+//! stable, and are removed when they are dead. No change puts quorum at risk, and every decision has a reason.
 //!
 //! ```text
 //!   application ── who should be there, who is alive ──┐
@@ -9,12 +9,12 @@
 //!      └─────── one step, on the configuration it was decided on ◀── plan: at most one step, and why
 //! ```
 //!
-//! * [`core`] is the pure round: [`Inputs`] in, [`State`] and [`Plan`] out.
-//! * A [`Promoter`] is the policy: who should vote. [`StablePromoter`] is the default.
-//! * [`Cluster`] is the engine and [`ApplicationIntegration`] the application.
-//! * `Autopilot` (feature `tokio`) runs it; `supervise` does so for as long as this server leads.
+//! * [`core`] computes one round as a pure function from [`Inputs`] to a [`State`] and a [`Plan`].
+//! * A [`Promoter`] is the policy that selects the voters. [`StablePromoter`] is the default.
+//! * [`Cluster`] connects the consensus engine, and [`ApplicationIntegration`] connects the application.
+//! * `Autopilot` (feature `tokio`) runs the rounds. `supervise` runs it while this server is the leader.
 //!
-//! Read in this order: model, promoter, core, ports, driver.
+//! Suggested reading order for the source: model, promoter, core, ports, driver.
 //!
 //! # Start when this server leads
 //!
@@ -45,7 +45,7 @@
 //! # fn main() {}
 //! ```
 //!
-//! # A policy of your own
+//! # Write a custom policy
 //!
 //! ```
 //! use autopilot::testing::{Situation, promoter_conformance};
@@ -75,7 +75,7 @@
 //! assert_eq!(round.plan.step.unwrap().step.to_string(), "promote server n3 at n3.test:8300");
 //! ```
 //!
-//! # Health, and the reasons
+//! # Query health and its reasons
 //!
 //! ```
 //! # #[cfg(feature = "tokio")]

@@ -1,7 +1,7 @@
-//! What autopilot needs from the outside: an engine to watch and change, and an application to ask.
+//! The traits that autopilot calls: the consensus engine and the embedding application.
 //!
-//! Every call is made with a deadline and from a task of its own, so that an implementation that hangs or
-//! panics delays autopilot and is reported, and never stops it. A call may be dropped at any await.
+//! Every call has a timeout and runs isolated from the autopilot task. An implementation that hangs or panics
+//! is reported and delays autopilot, but never stops it. A call may be cancelled at any await point.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,31 +19,31 @@ use crate::promoter::Promoter;
 /// The consensus engine of this server.
 #[async_trait]
 pub trait Cluster: Send + Sync + 'static {
-    /// What the engine can do. Everything but changing several members at once, unless overridden.
+    /// Returns the operations that the engine supports. Default: all except atomic multi-member changes.
     fn capabilities(&self) -> Capabilities {
         Capabilities::default()
     }
 
-    /// The same engine by a handle that does not keep it running, for one that stops when its last handle is
-    /// dropped: autopilot holds that one instead of this, so that it ends with the engine. Default: there is
-    /// none, and this one is held.
+    /// Returns a weak handle, for an engine that stops when its last handle is dropped. Autopilot then holds
+    /// the weak handle, so it does not keep the engine running. Default: `None`, and autopilot holds `self`.
     fn weak(&self) -> Option<Arc<dyn Cluster>> {
         None
     }
 
-    /// The cluster as this server sees it, at one moment: the parts must belong together.
+    /// Returns a consistent snapshot of this server's view of the cluster.
     ///
     /// # Errors
-    /// Nothing is changed by asking; any error may be retried.
+    /// The call has no side effects, so a retry is safe.
     async fn view(&self) -> Result<ClusterView, ClusterError>;
 
-    /// Returns once the state machine of this server holds everything that was committed before it began to
-    /// lead. Asked when a run begins, on the leader, and again until it succeeds: only then is the
-    /// application asked for what it may keep in its replicated state, the ledger and its configuration.
-    /// Default: at once, for an engine that tells of its leadership no earlier than that.
+    /// Waits until this server has applied everything that was committed before it became the leader.
+    ///
+    /// Called on the leader when a run starts, and retried until it succeeds. Only then does autopilot load the
+    /// ledger and the configuration, which the application may keep in its replicated state. The default
+    /// returns immediately, which suits an engine that reports leadership only once it has caught up.
     ///
     /// # Errors
-    /// Nothing is changed by asking; any error may be retried.
+    /// The call has no side effects, so a retry is safe.
     async fn caught_up(&self) -> Result<(), ClusterError> {
         Ok(())
     }
@@ -76,9 +76,8 @@ pub trait Cluster: Send + Sync + 'static {
         Ok(Vec::new())
     }
 
-    /// Leaves the joint configuration in force, if there is one. Called when a committed joint configuration
-    /// lasts from one round to the next. The default does nothing, for an engine that always finishes a change
-    /// by itself.
+    /// Leaves the current joint configuration, if any. Called when a committed joint configuration lasts from
+    /// one round to the next. The default does nothing, for an engine that always finishes a change by itself.
     ///
     /// # Errors
     /// As for [`Cluster::add_nonvoter`]. Autopilot tries again in the next round.
@@ -86,14 +85,13 @@ pub trait Cluster: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Adds a member without a vote, or changes a member's address. Returns where the committed configuration
-    /// stands.
+    /// Adds a non-voter, or changes a member's address. Returns the log index of the committed configuration.
     ///
-    /// `expected` is the configuration index that the change was decided on; on any other the change must be
-    /// refused with [`ClusterError::ConfigurationMoved`]. `None` skips the check.
+    /// `expected` is the configuration index that the change was based on. If the current index differs, the
+    /// change must be rejected with [`ClusterError::ConfigurationMoved`]. `None` skips the check.
     ///
     /// # Errors
-    /// [`ClusterError::may_have_changed`] tells whether the change may take effect nonetheless.
+    /// [`ClusterError::may_have_changed`] says whether the change may still take effect.
     async fn add_nonvoter(
         &self,
         id: ServerId,
@@ -101,7 +99,7 @@ pub trait Cluster: Send + Sync + 'static {
         expected: Option<LogIndex>,
     ) -> Result<LogIndex, ClusterError>;
 
-    /// Gives a member its vote, or changes a voter's address. See [`Cluster::add_nonvoter`].
+    /// Promotes a member to voter, or changes a voter's address. See [`Cluster::add_nonvoter`].
     ///
     /// # Errors
     /// As for [`Cluster::add_nonvoter`].
@@ -112,26 +110,25 @@ pub trait Cluster: Send + Sync + 'static {
         expected: Option<LogIndex>,
     ) -> Result<LogIndex, ClusterError>;
 
-    /// Takes a member's vote; it stays a member. See [`Cluster::add_nonvoter`].
+    /// Demotes a voter to non-voter. See [`Cluster::add_nonvoter`].
     ///
     /// # Errors
     /// As for [`Cluster::add_nonvoter`].
     async fn demote_voter(&self, id: ServerId, expected: Option<LogIndex>) -> Result<LogIndex, ClusterError>;
 
-    /// Takes a member out. See [`Cluster::add_nonvoter`].
+    /// Removes a member. See [`Cluster::add_nonvoter`].
     ///
     /// # Errors
     /// As for [`Cluster::add_nonvoter`].
     async fn remove_server(&self, id: ServerId, expected: Option<LogIndex>)
     -> Result<LogIndex, ClusterError>;
 
-    /// Makes several changes in one step, after which either all are made or none. Asked only of an engine
-    /// whose
-    /// [`Capabilities::atomic`] says so. See [`Cluster::add_nonvoter`].
+    /// Applies several membership changes atomically. Called only if [`Capabilities::atomic`] is set. See
+    /// [`Cluster::add_nonvoter`].
     ///
     /// # Errors
-    /// As for [`Cluster::add_nonvoter`]. [`ClusterError::Unsupported`] where some member does not understand
-    /// such a change: then members are changed one at a time, and it is tried again later.
+    /// As for [`Cluster::add_nonvoter`]. [`ClusterError::Unsupported`] if a member does not support atomic
+    /// changes: autopilot then changes one member at a time, and tries an atomic change again later.
     async fn change_members(
         &self,
         changes: Vec<ConfigurationChange>,
@@ -141,62 +138,62 @@ pub trait Cluster: Send + Sync + 'static {
         Err(ClusterError::Unsupported { what: "change several members in one step" })
     }
 
-    /// Hands leadership to another voter and returns when this server no longer leads.
+    /// Transfers leadership to another voter. Returns when this server is no longer the leader.
     ///
     /// # Errors
-    /// Members are never changed by this. After any error this server may or may not lead.
+    /// Membership is never changed. After an error this server may or may not be the leader.
     async fn transfer_leadership(&self, to: ServerId) -> Result<(), ClusterError>;
 }
 
-/// Any error of an application.
+/// An error returned by the application.
 pub type ApplicationError = Box<dyn std::error::Error + Send + Sync>;
 
-/// The application that embeds autopilot: it knows who should be there and who is alive.
+/// The application that embeds autopilot. It reports which servers should exist and which are alive.
 #[async_trait]
 pub trait ApplicationIntegration: Send + Sync + 'static {
-    /// The tunables now in force. Without any, the state is computed with the defaults and nothing is
-    /// changed.
+    /// Returns the current autopilot configuration. With `None`, autopilot computes the state with the defaults
+    /// and makes no changes.
     async fn config(&self) -> Option<Config>;
 
-    /// The policy of the next round, for an application whose policy changes while it runs. It decides the
-    /// whole round, and proposals from the same look. Default (`None`): the one that the builder was given.
+    /// Returns the policy for the next round, for an application that changes policy at runtime. It applies to
+    /// the whole round and to proposals based on the same observation. Default: `None`, which selects the
+    /// builder's promoter.
     ///
-    /// While there is no answer the last one stands. Before the first one nobody gets or loses a vote.
+    /// If the call fails, the previous policy stays in use. No server is promoted or demoted until it has
+    /// succeeded once.
     async fn promoter(&self) -> Option<Arc<dyn Promoter>> {
         None
     }
 
-    /// Every server that the application knows, alive or not, members or not.
+    /// Returns every server that the application knows, including dead servers and non-members.
     ///
     /// # Errors
-    /// While this fails the last answer serves for a few rounds and nothing is removed.
+    /// While this fails, autopilot reuses the last result for a few rounds and removes no servers.
     async fn known_servers(&self) -> Result<Vec<KnownServer>, ApplicationError>;
 
-    /// Tells of a new state. Called after every round, and after the step that it decided, and with an empty
-    /// state on stop; never under a lock.
+    /// Receives each new state. Called after every round, after the round's step, and with an empty state on
+    /// stop. Never called while a lock is held.
     async fn notify_state(&self, state: &Arc<State>) {
         let _ = state;
     }
 
-    /// Tells that autopilot removed this failed server from the configuration, so that the application
-    /// forgets it.
+    /// Reports that autopilot removed this failed server from the configuration, so the application can forget it.
     ///
-    /// Told once. An application that does not get to it need not worry: a server that is no member means
-    /// nothing to autopilot.
+    /// Called once, without retries. A missed call is harmless, because autopilot ignores non-members.
     async fn remove_failed_server(&self, server: &KnownServer) {
         let _ = server;
     }
 
-    /// Tells what happened since the last call, oldest first: changes, orders, refusals, turns of health.
-    /// Called at most once a round. What an application that hangs or panics was to be told is not told
-    /// again.
+    /// Receives the events since the last call, oldest first: membership changes, operator overrides, refusals
+    /// and health transitions. Called at most once per round. Events are not redelivered if the call hangs or
+    /// panics.
     async fn notify_events(&self, events: &[Event]) {
         let _ = events;
     }
 
-    /// Whether other servers hear from these, which the leader takes for dead. Asked only while
-    /// [`HealthPolicy::witnesses`](crate::HealthPolicy::witnesses) is not 0. Default: nobody says anything,
-    /// so nobody dead is removed.
+    /// Returns whether other servers can reach these servers, which the leader considers dead. Called only if
+    /// [`HealthPolicy::witnesses`](crate::HealthPolicy::witnesses) is not 0. The default returns no witnesses,
+    /// so no dead server is removed under that setting.
     async fn witnesses(&self, silent: &[ServerId]) -> BTreeMap<ServerId, Witnesses> {
         let _ = silent;
         BTreeMap::new()
@@ -209,52 +206,52 @@ pub trait ApplicationIntegration: Send + Sync + 'static {
         None
     }
 
-    /// The ledger that [`ApplicationIntegration::store_ledger`] stored last, by whichever leader. Asked when
-    /// a run begins to lead, and not before the engine says that everything committed by then is applied
-    /// ([`Cluster::caught_up`]): so an application that keeps it in its replicated state answers from there.
-    /// Default: none, and the run starts without history.
+    /// Loads the last ledger that any leader saved with [`ApplicationIntegration::store_ledger`].
+    ///
+    /// Called when a run starts on the leader, after [`Cluster::caught_up`] has succeeded, so the application
+    /// can read it from its replicated state. Default: `None`, and the run starts without history.
     ///
     /// # Errors
-    /// When the application cannot tell now. It is asked again in every round; until it says what there is,
-    /// or that there is none, nothing is stored, orders are refused and nothing is changed that was not asked
-    /// for.
+    /// If the ledger is currently unavailable. The call is retried in every round. Until it succeeds, autopilot
+    /// stores no ledger, rejects operator overrides and makes no automatic changes.
     async fn load_ledger(&self) -> Result<Option<StoredLedger>, ApplicationError> {
         Ok(None)
     }
 
-    /// Stores what this leader knows where the next one finds it, for example in the replicated state
-    /// machine, and returns once it is there. Called after every round that may change members, and before an
-    /// order, an answer that a server may stop, or a removal on request is acknowledged. One call is made at
-    /// a time; one that was given up must not take the place of a later one when it gets there after all.
-    /// Default: stores nothing, and what was ordered ends with the leader.
+    /// Stores the ledger where the next leader can load it, for example in the replicated state machine, and
+    /// returns once it is stored.
+    ///
+    /// Called after every reconcile, and before autopilot acknowledges an operator override, a positive
+    /// safe-to-stop check or a requested removal. Calls are made one at a time. A cancelled call that completes
+    /// late must not overwrite a later one. The default stores nothing, so overrides are lost on failover.
     ///
     /// # Errors
-    /// When it is not stored, or nobody can tell. The asker of an order is told so, and it is tried again
-    /// with the next.
+    /// If the ledger was not stored, or the outcome is unknown. The caller of an override gets the error, and
+    /// the next override retries the store.
     async fn store_ledger(&self, ledger: &Arc<Ledger>) -> Result<(), ApplicationError> {
         let _ = ledger;
         Ok(())
     }
 
-    /// Measures the members in the application's own way and replaces the engine's measurements with that.
-    /// The default keeps the engine's.
+    /// Returns the application's own server statistics, which replace the engine's. Default: `None`, which
+    /// keeps the engine's.
     async fn fetch_server_stats(&self, servers: &[KnownServer]) -> Option<BTreeMap<ServerId, ServerStats>> {
         let _ = servers;
         None
     }
 }
 
-/// A ledger as the application kept it.
+/// An encoded ledger and its age, as loaded by the application.
 #[derive(Clone, Debug)]
 pub struct StoredLedger {
-    /// The ledger, as [`Ledger::encode`] made it. Whether it can be read is not the application's affair:
-    /// what cannot is reported, and autopilot pauses itself until somebody has seen to the orders in it.
+    /// The output of [`Ledger::encode`]. The application need not validate it: if decoding fails, autopilot
+    /// reports the error and pauses until an operator has reapplied the overrides and resumed it.
     pub ledger: Vec<u8>,
-    /// How long ago it was made, at most, by whatever clock the application has for that. An application that
-    /// cannot tell must give an age beyond [`Ledger::AGE_MAX`], so that it is refused.
+    /// An upper bound on the ledger's age, by any clock that the application has. If the age is unknown, use a
+    /// value above [`Ledger::AGE_MAX`], so that the ledger is rejected.
     pub age: Duration,
-    /// How long ago it was made, at least: by so much are its orders nearer to their end. An application that
-    /// cannot tell gives zero, and orders last longer rather than end before their time.
+    /// A lower bound on the ledger's age, which is subtracted from the remaining time of its overrides. If the
+    /// age is unknown, use zero, so that overrides expire late rather than early.
     pub age_min: Duration,
 }
 

@@ -1,4 +1,4 @@
-//! How an autopilot is put together and started.
+//! Configures and starts autopilot.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,33 +11,32 @@ use tokio_util::sync::CancellationToken;
 
 use super::handle::{Autopilot, Shared};
 use super::ports::{CallSlots, Ports};
-use super::task::{Published, Shown, Task};
+use super::task::{Published, Subscriptions, Task};
 use crate::model::Actor;
 use crate::ports::{ApplicationIntegration, Cluster};
 use crate::promoter::{Promoter, StablePromoter};
 
-/// How many requests may wait. Requests are made by people and by joining servers, so few are ever under way.
+/// The capacity of the request queue. Only operators and joining servers send requests, so few are ever pending.
 const COMMANDS_MAX: usize = 64;
 
-/// How often the task looks and acts, and how long it waits for others.
+/// Autopilot's intervals and timeouts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Intervals {
     /// How often the state is computed. Default: 2 s.
     pub update: Duration,
-    /// How often members may be changed. Default: 10 s. After a performed step the next one may follow at the
-    /// next update, so that work of several steps does not take this long for each.
+    /// How often membership may be changed. Default: 10 s. After a successful step, the next may follow at the
+    /// next update, so a sequence of steps does not wait this long for each.
     pub reconcile: Duration,
-    /// How long one question to the engine, the application or the promoter may take. Default: half of
-    /// `update`.
+    /// The timeout for one query to the engine, the application or the promoter. Default: half of `update`.
     pub query: Duration,
-    /// How long one change of members may take. Default: 5 s. After that its outcome counts as unknown.
+    /// The timeout for one membership change, after which its outcome is unknown. Default: 5 s.
     pub change: Duration,
 }
 
 impl Intervals {
-    /// No interval is shorter than this; a zero would spin.
+    /// The shortest interval. Zero would cause a busy loop.
     pub const MIN: Duration = Duration::from_millis(1);
-    /// No interval is longer than this: a year.
+    /// The longest interval: one year.
     pub const MAX: Duration = Duration::from_secs(365 * 86_400);
 
     fn within_bounds(self) -> Self {
@@ -62,8 +61,8 @@ impl Default for Intervals {
     }
 }
 
-/// Puts an [`Autopilot`] together. Can be started more than once, one run after the other; clones count as
-/// one builder.
+/// Configures and starts an [`Autopilot`]. A builder can be started repeatedly, but has one run at a time.
+/// Clones count as the same builder.
 #[derive(Clone)]
 pub struct Builder {
     cluster: Arc<dyn Cluster>,
@@ -72,7 +71,7 @@ pub struct Builder {
     intervals: Intervals,
     reconciliation: bool,
     clock: Clock,
-    /// Kept from run to run: a call that blocks its thread outlives the run that made it.
+    /// Shared between runs, because a call that blocks its thread outlives the run that made it.
     slots: Arc<CallSlots>,
     /// The run that was started last.
     last: Arc<Mutex<Option<Autopilot>>>,
@@ -102,15 +101,15 @@ impl Builder {
         }
     }
 
-    /// The policy; [`StablePromoter`] unless set.
+    /// Sets the promotion policy. Default: [`StablePromoter`].
     #[must_use]
     pub fn promoter(mut self, promoter: impl Promoter) -> Self {
         self.promoter = Arc::new(promoter);
         self
     }
 
-    /// How often the state is computed; a question may take half of that. Default: 2 s; shorter than
-    /// [`Intervals::MIN`] counts as that, longer than [`Intervals::MAX`] as that.
+    /// Sets how often the state is computed, and the query timeout to half of that. Default: 2 s. Clamped
+    /// between [`Intervals::MIN`] and [`Intervals::MAX`].
     #[must_use]
     pub fn update_interval(mut self, interval: Duration) -> Self {
         self.intervals.update = interval;
@@ -118,34 +117,34 @@ impl Builder {
         self
     }
 
-    /// How often members may be changed. Default: 10 s; shorter than [`Intervals::MIN`] counts as that,
-    /// longer than
-    /// [`Intervals::MAX`] as that.
+    /// Sets how often membership may be changed. Default: 10 s. Clamped between [`Intervals::MIN`] and
+    /// [`Intervals::MAX`].
     #[must_use]
     pub fn reconcile_interval(mut self, interval: Duration) -> Self {
         self.intervals.reconcile = interval;
         self
     }
 
-    /// All intervals and deadlines at once.
+    /// Sets all intervals and timeouts.
     #[must_use]
     pub fn intervals(mut self, intervals: Intervals) -> Self {
         self.intervals = intervals;
         self
     }
 
-    /// Whether it changes members on its own from the start. Default: true. On a server that does not lead,
-    /// or that should only watch, switch it off. A run that does not lead takes no orders, and neither reads
-    /// nor stores the ledger.
+    /// Sets whether automatic changes are enabled at start. Default: true. Disable them on a follower, or to
+    /// monitor only. A run on a follower accepts no operator overrides, and neither loads nor stores the
+    /// ledger.
     #[must_use]
     pub fn reconciliation(mut self, enabled: bool) -> Self {
         self.reconciliation = enabled;
         self
     }
 
-    /// The clock that every rule judges by; [`Clock::system`] unless set, which goes on while the machine is
-    /// suspended. After a leap of it nothing is taken away for `health.suspension`. The intervals are timers
-    /// of the runtime, and so are deadlines: a test on a paused clock gives the runtime's,
+    /// Sets the clock that all rules use. Default: [`Clock::system`], which keeps running while the machine is
+    /// suspended. After a clock jump, no server is demoted or removed for `health.suspension`.
+    ///
+    /// Intervals and timeouts always use the runtime's timers, so a test with paused time should pass
     /// [`runtime_clock`](crate::testing::runtime_clock).
     #[must_use]
     pub fn clock(mut self, clock: Clock) -> Self {
@@ -153,12 +152,12 @@ impl Builder {
         self
     }
 
-    /// Starts in `term`: in any other term, and on a server that does not lead, nothing is decided. Returns
-    /// with the first state computed, or after a second without it.
+    /// Starts autopilot for `term`. It makes decisions only while this server is the leader in that term.
+    /// Returns once the first state is computed, or after one second.
     ///
-    /// A builder has one run at a time: an earlier one is stopped first, and waited for. Two builders on one
-    /// engine do not know of each other: the engine still makes every change on the configuration it was
-    /// decided on, and each run has its own limits and audit.
+    /// Any earlier run of this builder is stopped and awaited first. Two builders on one engine do not
+    /// coordinate: the engine still applies each change only to the configuration it was based on, but each run
+    /// has its own limits and audit log.
     ///
     /// # Panics
     /// Outside a tokio runtime with time enabled.
@@ -168,7 +167,7 @@ impl Builder {
             before.stop().await;
         }
         let (requests, received) = mpsc::channel(COMMANDS_MAX);
-        let (published, Shown { state, plan, status, hand, findings }) = Published::new();
+        let (published, Subscriptions { state, plan, status, hand, findings }) = Published::new();
         let shared = Arc::new(Shared {
             term,
             epoch: self.clock.now(),

@@ -1,5 +1,5 @@
-//! Changes that the engine is asked for, until their outcome is known. Each ends in an event: made, failed,
-//! or outcome unknown.
+//! Submits changes to the engine and tracks them until their outcome is known. Each results in an event:
+//! completed, failed or outcome unknown.
 
 use std::time::Duration;
 
@@ -15,56 +15,55 @@ use crate::model::{
     Step,
 };
 
-/// What a change was decided on.
+/// The state that a change is based on.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Basis {
-    /// The configuration.
+    /// The configuration index.
     pub(super) index: LogIndex,
-    /// The record of the look.
+    /// The hash of the round's inputs.
     pub(super) inputs: Option<InputsHash>,
 }
 
-/// What was asked for.
+/// A membership or leadership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Change {
-    /// What a round decided.
+    /// A step chosen by a round.
     Step(Step),
-    /// A member goes because somebody says so; `voted` if it has the vote until then.
+    /// A requested removal. `voted` is true if the member was a voter.
     Remove { id: ServerId, voted: bool },
-    /// A server becomes a member, or has another address.
+    /// A new member, or an address change.
     Add { id: ServerId, address: ServerAddress, as_voter: bool },
-    /// Another server leads because somebody says so.
+    /// A requested leadership transfer.
     Transfer(ServerId),
 }
 
-/// A change that the engine was asked for.
+/// A change with its reason, actor and basis.
 #[derive(Clone, Debug)]
-pub(super) struct Asked {
+pub(super) struct ChangeRequest {
     pub(super) change: Change,
     pub(super) reason: Reason,
     pub(super) by: Actor,
     pub(super) basis: Basis,
 }
 
-impl Asked {
-    /// Whether it is too late for it to be made: another configuration than the one it was decided on is
-    /// committed.
+impl ChangeRequest {
+    /// Whether the outcome is final, because a configuration newer than its basis is committed.
     fn is_decided(&self, view: &ClusterView) -> bool {
         view.configuration_committed && view.configuration_index > self.basis.index
     }
 }
 
-/// The change that is under way, and who waits for it although this run may end before the answer is there.
+/// The change in flight, and the caller to reply to even if this run stops first.
 #[derive(Debug)]
-pub(super) struct UnderWay {
-    asked: Asked,
-    waits: Option<Reply<ServerId, RequestError>>,
+pub(super) struct InFlight {
+    asked: ChangeRequest,
+    reply: Option<Reply<ServerId, RequestError>>,
 }
 
-/// How many changes of unknown outcome are watched for.
+/// How many changes with an unknown outcome are tracked.
 const UNSETTLED_MAX: usize = 64;
-/// How often a run that ends looks who leads.
-const HEIR_PAUSE: Duration = Duration::from_millis(20);
+/// How often a stopping run polls for the new leader.
+const NEW_LEADER_POLL: Duration = Duration::from_millis(20);
 
 impl Change {
     const fn server(&self) -> &ServerId {
@@ -74,7 +73,7 @@ impl Change {
         }
     }
 
-    /// Who would be no member any more, or would have lost its vote.
+    /// The server that this change removes or demotes.
     const fn loser(&self) -> Option<&ServerId> {
         match self {
             Self::Step(step) => step.loser(),
@@ -83,7 +82,7 @@ impl Change {
         }
     }
 
-    /// Whether the cluster looks as it does after this.
+    /// Whether the view reflects this change.
     fn shows(&self, view: &ClusterView) -> bool {
         let configuration = &view.configuration;
         match self {
@@ -102,7 +101,7 @@ impl Change {
         }
     }
 
-    /// Whether the cluster looks the same after both, so that nobody can tell which of them was made.
+    /// Whether both changes have the same effect, so that a view cannot tell them apart.
     fn repeats(&self, other: &Self) -> bool {
         match (self.removes(), other.removes()) {
             (Some(one), Some(other)) => one == other,
@@ -127,55 +126,55 @@ fn votes(configuration: &Configuration, id: &ServerId) -> bool {
 }
 
 impl Task {
-    /// Asks the engine for a change and waits for the outcome, which is told. `None` as the index: leadership
-    /// moved, and no configuration came of it.
-    pub(super) async fn change(&mut self, asked: Asked) -> Result<Option<LogIndex>, ClusterError> {
-        self.under_way = Some(UnderWay { asked, waits: None });
-        self.carry_out().await
+    /// Submits a change, waits for the outcome and emits its event. Returns `None` for a leadership transfer,
+    /// which creates no configuration entry.
+    pub(super) async fn change(&mut self, asked: ChangeRequest) -> Result<Option<LogIndex>, ClusterError> {
+        self.in_flight = Some(InFlight { asked, reply: None });
+        self.submit().await
     }
 
-    /// The same for leadership, which ends this run more often than not before the engine has answered: who
-    /// waits is answered even then.
-    pub(super) async fn hand_over(&mut self, asked: Asked, waits: Reply<ServerId, RequestError>) {
-        self.under_way = Some(UnderWay { asked, waits: Some(waits) });
-        // Who waits was told.
-        let _ = self.carry_out().await;
+    /// Like [`Task::change`], for a leadership transfer. A transfer usually stops this run before the engine
+    /// responds, and the caller gets a reply even then.
+    pub(super) async fn change_leader(&mut self, asked: ChangeRequest, reply: Reply<ServerId, RequestError>) {
+        self.in_flight = Some(InFlight { asked, reply: Some(reply) });
+        // The outcome has already been sent to the caller.
+        let _ = self.submit().await;
     }
 
-    async fn carry_out(&mut self) -> Result<Option<LogIndex>, ClusterError> {
-        let Some(UnderWay { asked, .. }) = &self.under_way else { return Ok(None) };
-        tracing::info!(change = ?asked.change, reason = %asked.reason, by = %asked.by, "asking for a change");
+    async fn submit(&mut self) -> Result<Option<LogIndex>, ClusterError> {
+        let Some(InFlight { asked, .. }) = &self.in_flight else { return Ok(None) };
+        tracing::info!(change = ?asked.change, reason = %asked.reason, by = %asked.by, "submitting a change");
         let begun = self.now();
         let outcome = self.ports.perform(asked.change.clone(), asked.basis.index).await;
         self.was_busy(begun, self.ports.intervals.change);
-        if let Some(UnderWay { asked, waits }) = self.under_way.take() {
-            self.conclude(asked, waits, &outcome).await;
+        if let Some(InFlight { asked, reply }) = self.in_flight.take() {
+            self.conclude(asked, reply, &outcome).await;
         }
         outcome
     }
 
     async fn conclude(
         &mut self,
-        asked: Asked,
-        waits: Option<Reply<ServerId, RequestError>>,
+        asked: ChangeRequest,
+        reply: Option<Reply<ServerId, RequestError>>,
         outcome: &Result<Option<LogIndex>, ClusterError>,
     ) {
         let server = asked.change.server().clone();
         match outcome {
-            Ok(index) => self.made(asked, *index).await,
+            Ok(index) => self.on_completed(asked, *index).await,
             Err(error) => self.failed(asked, error),
         }
-        if let Some(waits) = waits {
+        if let Some(reply) = reply {
             let answer = outcome.clone().map(|_| server);
-            // An asker that went away is no reason to stop half way.
-            let _ = waits.send(answer.map_err(Into::into));
+            // The caller may have gone.
+            let _ = reply.send(answer.map_err(Into::into));
         }
     }
 
-    /// Tells of a change that was made, and remembers it.
-    async fn made(&mut self, asked: Asked, index: Option<LogIndex>) {
-        let Asked { change, reason, by, basis } = asked;
-        // Otherwise an earlier try would show as made, too.
+    /// Records a completed change and emits its event.
+    async fn on_completed(&mut self, asked: ChangeRequest, index: Option<LogIndex>) {
+        let ChangeRequest { change, reason, by, basis } = asked;
+        // Otherwise an earlier attempt would be reported as completed too.
         self.unsettled.retain(|other| !other.change.repeats(&change));
         let gone = change.loser().and_then(|id| self.known_server(id));
         let incarnation = gone.as_ref().and_then(|server| server.incarnation);
@@ -192,9 +191,9 @@ impl Task {
                 EventKind::Removed
             }
             Change::Add { id, .. } => {
-                // A server that is added does not stop, even if it was told that it may.
+                // Adding a server cancels its safe-to-stop hold.
                 if self.hand.stays(id) {
-                    self.show_hand();
+                    self.publish_overrides();
                 }
                 let moved = self.shared.state.borrow().server(id).is_some();
                 match self.run.memory.readmitted(id) && !moved {
@@ -208,22 +207,21 @@ impl Task {
             self.forget_orders(&stones);
         }
         let event = self.event(what, change.server().clone(), reason);
-        self.tell(Event { actor: by, decided_on: Some(basis.index), index, inputs: basis.inputs, ..event });
+        self.emit(Event { actor: by, decided_on: Some(basis.index), index, inputs: basis.inputs, ..event });
         let (Change::Step(Step::Remove { class, .. } | Step::Swap { class: Some(class), .. }), Some(server)) =
             (change, gone)
         else {
             return;
         };
         if class.is_failed() {
-            // Only now: an application that forgets a server which is still a member would see it come back
-            // as stale.
+            // Only after the removal: if the application forgot a current member, it would reappear as stale.
             self.ports.forget(server).await;
         }
     }
 
-    /// Tells of a change that failed. One that may have been made nonetheless is watched for.
-    fn failed(&mut self, asked: Asked, error: &ClusterError) {
-        let Asked { change, by, basis, .. } = &asked;
+    /// Emits the event for a failed change, and tracks the change if it may still take effect.
+    fn failed(&mut self, asked: ChangeRequest, error: &ClusterError) {
+        let ChangeRequest { change, by, basis, .. } = &asked;
         tracing::warn!(?change, %error, "the change failed");
         let event = self.event(
             EventKind::Failed,
@@ -231,11 +229,11 @@ impl Task {
             Reason::EngineRefused { error: error.to_string() },
         );
         let actor = by.clone();
-        self.tell(Event { actor, decided_on: Some(basis.index), inputs: basis.inputs, ..event });
+        self.emit(Event { actor, decided_on: Some(basis.index), inputs: basis.inputs, ..event });
         if let Change::Step(step) = change {
             self.run.failed(self.now(), step, error);
         }
-        // Where leadership went ends this run, or shows to nobody.
+        // Transfers are not tracked: one that succeeds stops this run, and one that fails leaves no trace.
         let watched = error.may_have_changed() && !change.moves_leadership();
         if watched {
             self.unsettled.retain(|other| !other.change.repeats(&asked.change));
@@ -245,36 +243,35 @@ impl Task {
         }
     }
 
-    /// Tells of the changes of unknown outcome that show to have been made after all. What does not show once
-    /// it is decided will not be made any more.
+    /// Reports tracked changes that turn out to have completed. Drops those that can no longer take effect.
     pub(super) async fn settle(&mut self, view: &ClusterView) {
         for asked in std::mem::take(&mut self.unsettled) {
             match (asked.is_decided(view), asked.change.shows(view)) {
-                (true, true) => self.made(asked, Some(view.configuration_index)).await,
+                (true, true) => self.on_completed(asked, Some(view.configuration_index)).await,
                 (true, false) => {}
                 (false, _) => self.unsettled.push(asked),
             }
         }
     }
 
-    /// This run ends: what became of the changes so far is told as far as one more look can tell.
-    pub(super) async fn settle_last(&mut self) {
-        if self.under_way.is_none() && self.unsettled.is_empty() {
+    /// On stop, resolves outstanding changes as far as one last view allows.
+    pub(super) async fn settle_on_stop(&mut self) {
+        if self.in_flight.is_none() && self.unsettled.is_empty() {
             return;
         }
         let view = self.last_view().await;
-        if let Some(UnderWay { asked, waits }) = self.under_way.take() {
+        if let Some(InFlight { asked, reply }) = self.in_flight.take() {
             let outcome = match &view {
                 Some(view) if asked.change.moves_leadership() && asked.change.shows(view) => Ok(None),
                 Some(view) if asked.is_decided(view) && asked.change.shows(view) => {
                     Ok(Some(view.configuration_index))
                 }
                 _ => {
-                    let reason = String::from("this server stopped leading meanwhile");
+                    let reason = String::from("this server lost leadership during the change");
                     Err(ClusterError::OutcomeUnknown { reason })
                 }
             };
-            self.conclude(asked, waits, &outcome).await;
+            self.conclude(asked, reply, &outcome).await;
         }
         if let Some(view) = view {
             self.settle(&view).await;
@@ -283,10 +280,10 @@ impl Task {
 }
 
 impl Task {
-    /// What the engine shows at the end. The new leader is heard of a moment after the old one has stood
-    /// down, so where leadership was being handed over it is waited for, not for long.
+    /// Returns the engine's view on stop. During a leadership transfer it waits briefly for the new leader,
+    /// which becomes known shortly after this server steps down.
     async fn last_view(&self) -> Option<ClusterView> {
-        let moves = self.under_way.as_ref().is_some_and(|change| change.asked.change.moves_leadership());
+        let moves = self.in_flight.as_ref().is_some_and(|change| change.asked.change.moves_leadership());
         let deadline = Instant::now() + self.ports.intervals.query;
         loop {
             let view = self.ports.view().await.ok()?;
@@ -294,15 +291,15 @@ impl Task {
             if !moves || heard || Instant::now() >= deadline {
                 return Some(view);
             }
-            tokio::time::sleep(HEIR_PAUSE).await;
+            tokio::time::sleep(NEW_LEADER_POLL).await;
         }
     }
 
-    /// Performs the step of the newest plan on the configuration it was decided on, and waits for the
-    /// outcome. The step is deferred, with the reason, unless [`Task::clear`] allows it.
+    /// Executes the step of the latest plan against the configuration it was based on, and waits for the
+    /// outcome. The step is deferred, with the reason, unless [`Task::check_step`] allows it.
     ///
     /// # Errors
-    /// Why it was not made, as far as anybody can tell.
+    /// Why the step was deferred or failed. It may still take effect if the engine's outcome is unknown.
     pub(super) async fn execute(
         &mut self,
         plan: &Plan,
@@ -310,27 +307,28 @@ impl Task {
         by: &Actor,
     ) -> Result<Option<LogIndex>, Reason> {
         let PlannedStep { step, reason } = planned;
-        if let Err(refusal) = self.clear(plan, &step, by).await {
-            tracing::warn!(%step, reason = %refusal, "a step is not taken");
-            self.put_off(&refusal);
+        if let Err(refusal) = self.check_step(plan, &step, by).await {
+            tracing::warn!(%step, reason = %refusal, "step deferred");
+            self.defer_step(&refusal);
             return Err(refusal);
         }
         if matches!(reason, Reason::LeaderUnhealthy { .. }) {
             // The next leader must know that this server failed, or a policy may move leadership straight back.
-            self.keep_history().await;
+            self.store_history().await;
         }
         let inputs = self.records.newest().map(|record| record.inputs.hash_of_all());
         let basis = Basis { index: plan.configuration_index, inputs };
-        let made = self.change(Asked { change: Change::Step(step), reason, by: by.clone(), basis }).await;
+        let made =
+            self.change(ChangeRequest { change: Change::Step(step), reason, by: by.clone(), basis }).await;
         made.map_err(|error| Reason::EngineRefused { error: error.to_string() })
     }
 
     /// Makes the last checks before a step: there is no alarm, the plan is recent, and a probe confirms it.
-    async fn clear(&mut self, plan: &Plan, step: &Step, by: &Actor) -> Result<(), Reason> {
+    async fn check_step(&mut self, plan: &Plan, step: &Step, by: &Actor) -> Result<(), Reason> {
         self.check_plan(plan)?;
         let state = self.shared.state.borrow().clone();
         if let Err(refusal) = self.confirm(&state, step).await {
-            self.tell(self.event(EventKind::Refused, step.id().clone(), refusal.clone()));
+            self.emit(self.event(EventKind::Refused, step.id().clone(), refusal.clone()));
             // Another standby may be able to take over.
             if state.healthy_voters_count() < state.voters.len() {
                 self.reconcile_soon();
@@ -344,7 +342,7 @@ impl Task {
         let mode = self.records.newest().map_or(Mode::Watch, |record| record.inputs.mode);
         let again = match mode == Mode::Reconcile && *by != Actor::AUTOPILOT {
             true => self.approved_round().await.map(|round| round.plan.into()),
-            false => self.consider(mode).await,
+            false => self.plan_round(mode).await,
         };
         let again = again.map_err(|error| Reason::EngineRefused { error: error.to_string() })?;
         let index = again.configuration_index;

@@ -1,4 +1,4 @@
-//! What the handle asks of the task.
+//! Requests from a handle to the task.
 
 use std::sync::Arc;
 
@@ -14,24 +14,24 @@ use crate::model::{
 
 pub(super) type Reply<T, E> = oneshot::Sender<Result<T, E>>;
 
-/// A server that is to be a member.
+/// A request to add a server.
 #[derive(Debug)]
 pub(super) struct Join {
     pub(super) id: ServerId,
     pub(super) address: ServerAddress,
-    /// Whether somebody wants it, so that an earlier removal does not count; and otherwise which of its lives
-    /// it is.
+    /// `Ok` for an explicit request, which overrides an earlier removal. `Err` with the server's incarnation if
+    /// it joins by itself.
     pub(super) wanted: Result<(), Option<u64>>,
 }
 
-/// A request, by whom, and where its answer goes.
+/// A command and the actor that sent it.
 #[derive(Debug)]
 pub(super) struct Request {
     pub(super) by: Actor,
     pub(super) command: Command,
 }
 
-/// A request and where its answer goes. An asker that went away is no reason to stop half way.
+/// An operation and its reply channel. The operation runs to completion even if the caller has gone.
 #[derive(Debug)]
 pub(super) enum Command {
     AddServer { join: Join, reply: Reply<AddServerOutcome, AddServerError> },

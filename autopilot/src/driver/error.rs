@@ -1,39 +1,37 @@
-//! Why a request to a running autopilot failed.
+//! Errors returned by requests to a running autopilot.
 
 use raft_types::{LogIndex, ServerId, Term};
 use thiserror::Error;
 
 use crate::model::{ClusterError, HandError, Reason, Tombstone};
 
-/// Why a request was not taken up or not answered.
+/// An error that any request can return.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
-#[allow(missing_docs, reason = "the names of the other fields say all")]
+#[allow(missing_docs, reason = "the other fields are self-explanatory")]
 pub enum RequestError {
-    /// Autopilot does not run here, usually because this server does not lead. Nothing was changed.
+    /// Autopilot is not running, usually because this server is not the leader. Nothing was changed.
     #[error("autopilot is not running on this server")]
     NotRunning,
-    /// Too many requests are waiting. Nothing was changed; retry after a pause.
-    #[error("too many requests are waiting")]
+    /// The request queue is full. Nothing was changed; retry after a delay.
+    #[error("too many pending requests")]
     Overloaded,
-    /// Autopilot was stopped while the request was under way. Something may have been changed: look before a
-    /// retry.
+    /// Autopilot was stopped during the request. A change may have been made, so check the state before retrying.
     #[error("autopilot was stopped while the request was under way")]
     Stopped,
-    /// The engine failed. [`ClusterError::may_have_changed`] tells about changes.
+    /// The engine failed. [`ClusterError::may_have_changed`] says whether a change may have been made.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
-    /// What an earlier leader left, orders and removals included, is not read yet. Nothing was changed; retry
-    /// after a pause: it is asked for again in every round.
-    #[error("what an earlier leader left is not read yet, retry later: {why}")]
+    /// The previous leader's ledger, which holds overrides and tombstones, is not loaded yet. Nothing was
+    /// changed; retry after a delay. Autopilot tries to load it in every round.
+    #[error("the autopilot ledger is not loaded yet, retry later: {why}")]
     LedgerUnread { why: String },
-    /// What was asked for is done here, and the application did not store it for the next leader: it may end
-    /// with this one. A retry is safe, changes nothing that is done, and stores it.
-    #[error("it is done, but it is not stored for the next leader, so ask again: {why}")]
+    /// The request took effect on this leader, but the application failed to store the ledger, so the effect
+    /// may be lost on failover. A retry is safe: it is idempotent and stores the ledger.
+    #[error("the request took effect but was not stored for the next leader; retry it: {why}")]
     NotStored { why: String },
-    /// The promoter panicked or did not answer in time. Nothing was changed; a retry is safe, and of use once
-    /// it answers.
-    #[error("the promoter gave no answer: {fault}")]
+    /// The promoter panicked or timed out. Nothing was changed; a retry is safe.
+    #[error("the promoter failed: {fault}")]
     Promoter {
         /// What went wrong.
         fault: String,
@@ -49,48 +47,48 @@ pub enum AddServerError {
     Request(#[from] RequestError),
     /// The address belongs to other voters, and removing them would cost the quorum. Nothing was changed.
     #[error(
-        "adding server {id} would first remove {would_remove} voters with the same address, {allowed} may go"
+        "adding server {id} would remove {would_remove} voters with the same address; the limit is {allowed}"
     )]
     TooManyRemovals {
-        /// Who was to be added.
+        /// The server to add.
         id: ServerId,
         /// How many voters have its address.
         would_remove: usize,
-        /// How many may go.
+        /// How many voters may be removed.
         allowed: usize,
     },
     /// The address belongs to the leader under another id. Nothing was changed.
     #[error("server {id} has the address of the leader {leader}")]
     AddressOfLeader {
-        /// Who was to be added.
+        /// The server to add.
         id: ServerId,
-        /// Who leads.
+        /// The current leader.
         leader: ServerId,
     },
-    /// A member has the address and must not make room for it. Nothing was changed; a retry may succeed once
-    /// that member has moved, is gone, or is not needed any more.
-    #[error("server {id} has the address of server {server}, which stays: {reason}")]
+    /// Another member has the address and cannot be removed. Nothing was changed; a retry may succeed once that
+    /// member has changed address, is gone, or is no longer needed.
+    #[error("server {id} has the address of server {server}, which cannot be removed: {reason}")]
     AddressTaken {
-        /// Who was to be added.
+        /// The server to add.
         id: ServerId,
-        /// Who has the address.
+        /// The member that has the address.
         server: ServerId,
-        /// Why it stays.
+        /// Why that member cannot be removed.
         reason: Reason,
     },
-    /// It was removed and comes by itself. Nothing was changed; a retry fails again until somebody adds it,
-    /// or it starts again and says so by a higher incarnation.
+    /// A removed server tried to rejoin by itself. Nothing was changed; retries fail until the server is added
+    /// explicitly or restarts with a higher incarnation.
     #[error("server {} was removed by {}: {}", .tombstone.id, .tombstone.by, .tombstone.why)]
     Removed {
-        /// When, by whom and why.
+        /// The record of the removal.
         tombstone: Box<Tombstone>,
     },
     /// Servers with the same address were removed, and then the engine failed. A retry is safe.
     #[error("removed {} with the same address, then failed: {source}", list(.removed))]
     PartlyDone {
-        /// Who was removed.
+        /// The servers that were removed.
         removed: Vec<ServerId>,
-        /// What failed.
+        /// The engine's error.
         source: ClusterError,
     },
 }
@@ -101,14 +99,15 @@ impl From<ClusterError> for AddServerError {
     }
 }
 
-/// Why an order was not taken. Nothing was changed.
+/// Why an operator override was rejected. Nothing was changed.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(alias = "OverrideError")]
 pub enum OrderError {
     /// The request itself failed.
     #[error(transparent)]
     Request(#[from] RequestError),
-    /// The order cannot be taken.
+    /// The override is not acceptable.
     #[error(transparent)]
     Refused(#[from] HandError),
 }
@@ -120,10 +119,10 @@ pub enum RemoveServerError {
     /// The request itself failed.
     #[error(transparent)]
     Request(#[from] RequestError),
-    /// It is no member. Nothing was changed.
+    /// The server is not a member. Nothing was changed.
     #[error("server {id} is not in the configuration")]
     NotMember {
-        /// Who was to be removed.
+        /// The server to remove.
         id: ServerId,
     },
 }
@@ -134,27 +133,25 @@ impl From<ClusterError> for RemoveServerError {
     }
 }
 
-/// Why a proposal was not performed. Nothing was changed.
+/// Why a proposal was not applied. Nothing was changed.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ApplyError {
     /// The request itself failed.
     #[error(transparent)]
     Request(#[from] RequestError),
-    /// It was made for another configuration. Make a new one and look at it.
-    #[error(
-        "the proposal was made for the configuration at index {proposed}, the one in force stands at {current}"
-    )]
+    /// The configuration has changed since the proposal was made. Create and review a new one.
+    #[error("the proposal was made for configuration index {proposed}, but the current index is {current}")]
     Stale {
-        /// What it was made for.
+        /// The configuration index of the proposal.
         proposed: LogIndex,
-        /// What is in force.
+        /// The current configuration index.
         current: LogIndex,
     },
-    /// It was made in another term. Make a new one and look at it.
-    #[error("the proposal was made in term {proposed}, this is term {current}")]
+    /// The proposal was made in another term. Create and review a new one.
+    #[error("the proposal was made in term {proposed}, but the current term is {current}")]
     OtherTerm {
-        /// When it was made.
+        /// The term of the proposal.
         proposed: Term,
         /// The term of this run.
         current: Term,
@@ -167,8 +164,7 @@ impl From<ClusterError> for ApplyError {
     }
 }
 
-/// Why the removal of dead servers could not even be judged. What was removed before the error is in the
-/// events.
+/// Why dead server cleanup could not be evaluated. Removals made before the error appear in the events.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PruneError {

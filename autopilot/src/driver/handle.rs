@@ -20,11 +20,11 @@ use crate::ports::{ApplicationIntegration, Cluster};
 /// Whether autopilot runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
-    /// It does not, and holds no state.
+    /// Not running, and holding no state.
     NotRunning,
-    /// It watches, and acts unless that is switched off.
+    /// Monitoring the cluster, and making changes unless reconciliation is disabled.
     Running,
-    /// It was told to stop and is about to.
+    /// A stop was requested and has not completed.
     ShuttingDown,
 }
 
@@ -35,8 +35,8 @@ pub struct Autopilot {
     pub(super) by: Actor,
 }
 
-/// When every run begins, by its own clock: so late that what an earlier leader left lies before it, however
-/// old it is.
+/// The start time of every run on its own clock. It is late enough that all times in an inherited ledger,
+/// however old, can lie before it.
 const BEGIN: Time = Time::from_millis(Hand::SPAN_MAX.as_secs() * 1_000 * 10);
 
 /// What the handles share with the task: channels and flags only.
@@ -44,7 +44,7 @@ const BEGIN: Time = Time::from_millis(Hand::SPAN_MAX.as_secs() * 1_000 * 10);
 pub(super) struct Shared {
     pub(super) term: Term,
     pub(super) clock: Clock,
-    /// Its moment that everything else knows as [`BEGIN`].
+    /// The reading of `clock` that corresponds to [`BEGIN`].
     pub(super) epoch: Time,
     pub(super) cancel: CancellationToken,
     pub(super) reconciliation: AtomicBool,
@@ -73,29 +73,29 @@ impl fmt::Debug for Autopilot {
 }
 
 impl Autopilot {
-    /// Prepares an autopilot for this engine and this application. Either may be an `Arc` that is shared.
+    /// Returns a builder for this engine and application. Either may be a shared `Arc`.
     ///
-    /// Given a clone of a `raft::Raft`, it does not keep the server running: that stops with the last handle
-    /// of the program, and with it ends what [`supervise`](crate::supervise()) has started. An application
-    /// that needs the server holds a `raft::WeakRaft`; a `raft::Raft` in it is a handle of the program. Given
-    /// the only handle there is, it keeps it.
+    /// A clone of a `raft::Raft` is held weakly: the server stops when the program drops its last handle, and
+    /// [`supervise`](crate::supervise()) then stops too. If `application` needs the server, it should hold a
+    /// `raft::WeakRaft`, since a `raft::Raft` keeps the server running. If `cluster` is the only handle,
+    /// autopilot holds it strongly.
     pub fn builder(cluster: impl Cluster, application: impl ApplicationIntegration) -> Builder {
         Builder::new(Arc::new(cluster), Arc::new(application))
     }
 
-    /// The newest state; empty after a stop. Waits for nothing.
+    /// Returns the latest state without blocking. Empty after a stop.
     #[must_use]
     pub fn state(&self) -> Arc<State> {
         self.shared.state.borrow().clone()
     }
 
-    /// Follows the state. The channel closes when autopilot has stopped.
+    /// Subscribes to state changes. The channel closes when autopilot has stopped.
     #[must_use]
     pub fn state_changes(&self) -> watch::Receiver<Arc<State>> {
         self.shared.state.clone()
     }
 
-    /// What the last round decided; empty after a stop.
+    /// Returns the plan of the last round. Empty after a stop.
     #[must_use]
     pub fn last_plan(&self) -> Arc<Plan> {
         self.shared.plan.borrow().clone()
@@ -108,35 +108,35 @@ impl Autopilot {
         self.shared.findings.borrow().clone()
     }
 
-    /// Follows what happens from now on. A reader that is more than [`Autopilot::EVENTS_MAX`] events behind
-    /// misses the oldest and is told how many.
+    /// Subscribes to new events. A receiver that lags by more than [`Autopilot::EVENTS_MAX`] events loses the
+    /// oldest and gets an error with their count.
     #[must_use]
     pub fn events(&self) -> broadcast::Receiver<Event> {
         self.shared.events.subscribe()
     }
 
-    /// How many events are held for slow readers.
+    /// How many events are buffered for slow receivers.
     pub const EVENTS_MAX: usize = 256;
 
-    /// The health of one member, if it is one.
+    /// Returns a server's health, or `None` if it is not a member.
     #[must_use]
     pub fn server_health(&self, id: &ServerId) -> Option<ServerHealth> {
         self.shared.state.borrow().server(id).map(|server| server.health.clone())
     }
 
-    /// The present on the clock of [`State::at`] and the other times.
+    /// Returns the current time on the clock used for [`State::at`] and all other timestamps.
     #[must_use]
     pub fn now(&self) -> Time {
         self.shared.now()
     }
 
-    /// The Raft term in which it was started. In any other it decides nothing.
+    /// Returns the Raft term of this run. It makes no decisions in any other term.
     #[must_use]
     pub fn term(&self) -> Term {
         self.shared.term
     }
 
-    /// Whether it runs.
+    /// Returns whether autopilot is running.
     #[must_use]
     pub fn status(&self) -> Status {
         let status = *self.shared.status.borrow();
@@ -146,25 +146,25 @@ impl Autopilot {
         status
     }
 
-    /// Lets it change members on its own again. Requests such as [`Autopilot::add_server`] are not affected.
+    /// Enables automatic changes. Requests such as [`Autopilot::add_server`] are not affected.
     pub fn enable_reconciliation(&self) {
         self.shared.reconciliation.store(true, Ordering::Relaxed);
     }
 
-    /// Makes it watch only: no promotion, demotion, removal or transfer on its own.
+    /// Disables automatic promotions, demotions, removals and leadership transfers. Monitoring continues.
     pub fn disable_reconciliation(&self) {
         self.shared.reconciliation.store(false, Ordering::Relaxed);
     }
 
-    /// Whether it changes members on its own.
+    /// Returns whether automatic changes are enabled.
     #[must_use]
     pub fn is_reconciliation_enabled(&self) -> bool {
         self.shared.reconciliation.load(Ordering::Relaxed)
     }
 
-    /// Adds a server without a vote; it gets its vote when the promoter finds it fit. A known id at a new
-    /// address keeps its suffrage and gets the address; members with the same address under another id are
-    /// removed first, as far as the quorum allows.
+    /// Adds a server as a non-voter; the promoter decides when to promote it. An existing member keeps its
+    /// suffrage and gets the new address. Other members with the same address are removed first, if quorum
+    /// allows.
     ///
     /// # Errors
     /// See [`AddServerError`]. Dropping the future does not undo anything.
@@ -174,15 +174,15 @@ impl Autopilot {
         address: impl Into<ServerAddress>,
     ) -> Result<AddServerOutcome, AddServerError> {
         let (id, address) = (id.into(), address.into());
-        self.ask(|reply| Command::AddServer { join: Join { id, address, wanted: Ok(()) }, reply }).await
+        self.call(|reply| Command::AddServer { join: Join { id, address, wanted: Ok(()) }, reply }).await
     }
 
-    /// Adds a server that comes by itself, and not because somebody wants it. Otherwise like
-    /// [`Autopilot::add_server`]: but one that was removed stays out, and is told by whom and why, until
-    /// somebody adds it or it has started again, which shows by a higher `incarnation`.
+    /// Adds a server that joins by itself. Like [`Autopilot::add_server`], except that a removed server is
+    /// rejected with its tombstone until it is added explicitly or restarts with a higher `incarnation`.
     ///
     /// # Errors
     /// See [`AddServerError`]. Dropping the future does not undo anything.
+    #[doc(alias = "join")]
     pub async fn admit(
         &self,
         id: impl Into<ServerId>,
@@ -190,78 +190,75 @@ impl Autopilot {
         incarnation: Option<u64>,
     ) -> Result<AddServerOutcome, AddServerError> {
         let join = Join { id: id.into(), address: address.into(), wanted: Err(incarnation) };
-        self.ask(|reply| Command::AddServer { join, reply }).await
+        self.call(|reply| Command::AddServer { join, reply }).await
     }
 
-    /// Removes a member because somebody says so: no rule but the engine's own stands against it. Returns
-    /// where the configuration without it stands. One that autopilot removed already for its silence is not
-    /// missed any more.
+    /// Removes a member on request. Only the engine's own checks apply. Returns the log index of the new
+    /// configuration. If autopilot has already removed the server as dead, it stops counting the server as
+    /// missing.
     ///
     /// # Errors
     /// See [`RemoveServerError`]. Dropping the future does not undo anything.
     pub async fn remove_server(&self, id: impl Into<ServerId>) -> Result<LogIndex, RemoveServerError> {
         let id = id.into();
-        self.ask(|reply| Command::RemoveServer { id, reply }).await
+        self.call(|reply| Command::RemoveServer { id, reply }).await
     }
 
-    /// Hands leadership to another voter because somebody says so: to the one named, or to the healthy one
-    /// that serves best and is not held back by an order. Returns to whom, once this server no longer leads.
-    /// The transfer is refused unless the target and a quorum persist a test write.
+    /// Transfers leadership to `to`, or else to the most suitable healthy voter that no operator override
+    /// excludes. Returns the target once this server is no longer the leader. The transfer is refused unless
+    /// the target and a quorum persist a test write.
     ///
     /// # Errors
-    /// See [`RequestError`]. Members are never changed by this. After an error this server may or may not
-    /// lead. Dropping the future does not undo anything.
+    /// See [`RequestError`]. Membership is never changed. After an error this server may or may not be the
+    /// leader. Dropping the future does not undo anything.
     pub async fn transfer_leadership(&self, to: Option<ServerId>) -> Result<ServerId, RequestError> {
-        self.ask(|reply| Command::Transfer { to, reply }).await
+        self.call(|reply| Command::Transfer { to, reply }).await
     }
 
-    /// Removes every dead server that may go, one after the other, now, also while automatic removal or
-    /// reconciliation is switched off; all rules of safety hold. Tells who went and why the others stay.
+    /// Removes all eligible dead servers now, one at a time, even if automatic removal or reconciliation is
+    /// disabled. All safety rules apply. Reports the removed servers, and why the others were kept.
     ///
     /// # Errors
     /// See [`PruneError`]. Dropping the future does not undo anything.
     pub async fn remove_dead_servers(&self) -> Result<PruneReport, PruneError> {
-        self.ask(|reply| Command::RemoveDead { reply }).await
+        self.call(|reply| Command::RemoveDead { reply }).await
     }
 
-    /// Looks at the cluster now instead of at the next interval and returns the state. Nothing is kept of it:
-    /// neither
-    /// [`Autopilot::state`] nor what the next round decides is different for it.
+    /// Computes a fresh state now. This affects neither [`Autopilot::state`] nor the decisions of the next round.
     ///
     /// # Errors
     /// See [`RequestError`]. Cancel safe.
     pub async fn compute_state(&self) -> Result<Arc<State>, RequestError> {
-        self.ask(|reply| Command::ComputeState { reply }).await
+        self.call(|reply| Command::ComputeState { reply }).await
     }
 
-    /// Why a member is as it is, by the last round: its health, its vote, whether it stays. `None` for a
-    /// server that is no member, and after a stop. Waits for nothing.
+    /// Explains a member's health, suffrage and removal status as of the last round, without blocking. Returns
+    /// `None` for a non-member, and after a stop.
     #[must_use]
     pub fn explain(&self, server: &ServerId) -> Option<Explanation> {
         explain(&self.state(), &self.last_plan(), server)
     }
 
-    /// Computes the steps to the policy's goal from a fresh look, and takes none.
+    /// Computes the steps to the policy's goal from a fresh observation, without executing them (a dry run).
     ///
     /// # Errors
     /// See [`RequestError`]. Cancel safe.
     pub async fn plan(&self) -> Result<Proposal, RequestError> {
-        self.ask(|reply| Command::Plan { reply }).await
+        self.call(|reply| Command::Plan { reply }).await
     }
 
-    /// Performs the steps of a proposal that need no waiting, also while reconciliation is switched off. Each
-    /// must be the very step that a round on a fresh look takes, so that all rules hold; at the first that is
-    /// not, it ends.
+    /// Executes the steps of a proposal that are due now, even if reconciliation is disabled. Each step must
+    /// match the one that a fresh round chooses, so all safety rules apply. Stops at the first mismatch.
     ///
     /// # Errors
     /// See [`ApplyError`]: nothing was changed. Dropping the future does not undo anything.
     pub async fn apply(&self, proposal: Proposal) -> Result<ApplyReport, ApplyError> {
         let proposal = Box::new(proposal);
-        self.ask(|reply| Command::Apply { proposal, reply }).await
+        self.call(|reply| Command::Apply { proposal, reply }).await
     }
 
-    /// The last rounds of this run, oldest first, for [`replay`](crate::replay): at most 1,024, fewer in
-    /// clusters of more than 32 servers and while thousands of orders change.
+    /// Returns the latest rounds of this run, oldest first, for [`replay`](crate::replay). At most 1,024 are
+    /// kept; fewer with more than 32 servers, or while a set of thousands of overrides keeps changing.
     ///
     /// # Errors
     /// See [`RequestError`]. Cancel safe.
@@ -269,45 +266,45 @@ impl Autopilot {
         Ok(self.recorded_rounds().await?.into_iter().map(|round| round.record).collect())
     }
 
-    /// The same rounds, each with how its policy was set, for a [`Replay`](crate::Replay) of rounds that were
-    /// not all decided under one.
+    /// Like [`Autopilot::records`], with each round's policy settings, for a [`Replay`](crate::Replay) that
+    /// spans policy changes.
     ///
     /// # Errors
     /// See [`RequestError`]. Cancel safe.
     pub async fn recorded_rounds(&self) -> Result<Vec<RecordedRound>, RequestError> {
-        self.ask(|reply| Command::Records { reply }).await
+        self.call(|reply| Command::Records { reply }).await
     }
 
-    /// How many servers vote, asked of the engine now.
+    /// Queries the engine for the current number of voters.
     ///
     /// # Errors
     /// See [`RequestError`]. Cancel safe.
     pub async fn voters_count(&self) -> Result<usize, RequestError> {
-        self.ask(|reply| Command::VotersCount { reply }).await
+        self.call(|reply| Command::VotersCount { reply }).await
     }
 
-    /// Stops it and waits until it has stopped: no step is taken afterwards, and the state is empty. Bounded,
-    /// also with an engine or an application that hangs. May be called more than once; cancel safe.
+    /// Stops autopilot and waits until it has stopped. No step is taken afterwards, and the state is empty. The
+    /// wait is bounded even if the engine or the application hangs. Idempotent and cancel safe.
     ///
-    /// A change that the engine was asked for a moment ago may still take effect.
+    /// A change that was already submitted to the engine may still take effect.
     pub async fn stop(&self) {
         self.shared.cancel.cancel();
         self.ended().await;
     }
 
-    /// Waits until it does not run any more, for whatever reason.
+    /// Waits until the task has exited, for any reason.
     pub(super) async fn ended(&self) {
         let mut status = self.shared.status.clone();
-        // An error means that the task is gone, which is what is waited for.
+        // An error also means that the task has exited.
         let _ = status.wait_for(|status| *status == Status::NotRunning).await;
     }
 
-    /// Whether somebody told it to stop.
+    /// Returns whether a stop was requested.
     pub(super) fn was_stopped(&self) -> bool {
         self.shared.cancel.is_cancelled()
     }
 
-    pub(super) async fn ask<T, E: From<RequestError>>(
+    pub(super) async fn call<T, E: From<RequestError>>(
         &self,
         command: impl FnOnce(oneshot::Sender<Result<T, E>>) -> Command,
     ) -> Result<T, E> {

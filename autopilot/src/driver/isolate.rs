@@ -1,9 +1,8 @@
-//! Runs what others wrote where it can hold nothing up: each turn of it on a thread for blocking work, with a
-//! deadline.
+//! Isolates calls into user code: each poll runs on a blocking thread, and each call has a timeout.
 //!
-//! A call that waits as it should is dropped when its time is up. One that blocks its thread cannot be
-//! stopped from outside: it keeps that thread until it comes back, and no other call of its kind is begun
-//! until then. So there are at most as many such threads as there are kinds of calls.
+//! A call that yields is dropped on timeout. A call that blocks its thread cannot be cancelled: it keeps the
+//! thread until it returns, and no other call of its kind starts until then. So at most one thread is blocked
+//! per kind of call.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,43 +13,42 @@ use tokio::sync::{Mutex, Notify};
 use tokio::task::{JoinError, spawn_blocking};
 use tokio_util::task::AbortOnDropHandle;
 
-/// Why a call gave no answer.
+/// Why a call did not return a result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum CallError {
     /// The deadline passed.
     TimedOut(Duration),
     /// The implementation panicked.
     Panicked(String),
-    /// An earlier call still blocks its thread, so this one was not begun.
+    /// An earlier call still blocks its thread, so this one was not started.
     Blocked,
 }
 
 impl fmt::Display for CallError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::TimedOut(after) => write!(f, "no answer within {}", humantime::format_duration(*after)),
+            Self::TimedOut(after) => write!(f, "timed out after {}", humantime::format_duration(*after)),
             Self::Panicked(text) => write!(f, "panicked: {text}"),
-            Self::Blocked => f.write_str("an earlier call has not come back"),
+            Self::Blocked => f.write_str("an earlier call is still blocked"),
         }
     }
 }
 
-/// Calls of one kind, of which one is under way at a time.
+/// Serializes calls of one kind.
 #[derive(Debug, Default)]
 pub(super) struct CallSlot {
-    /// Held by the call that is under way.
+    /// Held by the call in progress.
     turn: Arc<Mutex<()>>,
 }
 
 impl CallSlot {
-    /// Runs a call, so that neither a panic nor a missing await point reaches the caller. Dropping the future
-    /// drops the call.
+    /// Runs a call so that it can neither panic nor block the caller. Dropping the future cancels the call.
     pub(super) async fn call<T: Send + 'static>(
         &self,
         deadline: Duration,
         call: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, CallError> {
-        // A call that was dropped while it ran comes back in a moment, unless it blocks.
+        // A call that was cancelled during a poll releases the slot soon, unless it blocks.
         let held = tokio::time::timeout(deadline / 4, self.turn.clone().lock_owned()).await;
         let held = held.map_err(|_| CallError::Blocked)?;
         let call = async move {
@@ -58,7 +56,7 @@ impl CallSlot {
             drop(held);
             answer
         };
-        match tokio::time::timeout(deadline, in_turns(call)).await {
+        match tokio::time::timeout(deadline, poll_isolated(call)).await {
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(error)) => Err(CallError::Panicked(error.to_string())),
             Err(_) => Err(CallError::TimedOut(deadline)),
@@ -66,8 +64,8 @@ impl CallSlot {
     }
 }
 
-/// Polls a future on threads for blocking work. In between it lies here, where it can be dropped.
-async fn in_turns<F>(future: F) -> Result<F::Output, JoinError>
+/// Polls a future on blocking threads. Between polls this function owns the future, so it can be dropped.
+async fn poll_isolated<F>(future: F) -> Result<F::Output, JoinError>
 where
     F: Future<Output: Send> + Send + 'static,
 {
@@ -87,7 +85,7 @@ where
     }
 }
 
-/// Remembers a waking that comes while the future is polled.
+/// Retains a wakeup that arrives during a poll.
 struct Woken(Notify);
 
 impl Wake for Woken {
@@ -122,8 +120,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_call_that_blocks_is_left_and_the_next_one_waits_for_it() {
-        // Long enough for a thread to begin on a busy machine: a call that has not begun is dropped and
-        // blocks nobody.
+        // Long enough for a thread to start on a busy machine. A call that has not started is dropped and
+        // blocks nothing.
         let deadline = DEADLINE * 100;
         let slot = CallSlot::default();
         let (release, released) = mpsc::channel::<()>();

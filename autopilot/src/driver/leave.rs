@@ -1,8 +1,8 @@
-//! Members that leave because they want to.
+//! Graceful leave.
 
 use raft_types::ServerId;
 
-use super::changes::{Asked, Change};
+use super::changes::{Change, ChangeRequest};
 use super::error::RequestError;
 use super::handle::Autopilot;
 use super::task::Task;
@@ -14,31 +14,32 @@ use crate::model::{Actor, ClusterError, LeaveAnswer, Reason, Step};
 const STEPS_MAX: usize = 5;
 
 impl Autopilot {
-    /// Takes a member out that wants to leave, if the others go on without it. Where its vote would be
-    /// missed, a healthy member gets one first, without a probation. A leader is not taken out: hand
-    /// leadership over after [`LeaveAnswer::Leads`], and ask the next one.
+    /// Gracefully removes a member, if the cluster can continue without it. If its vote is needed, a healthy
+    /// non-voter is promoted first, without the stabilization time. The leader is not removed: after
+    /// [`LeaveAnswer::Leads`], transfer leadership and call this on the new leader.
     ///
     /// # Errors
     /// See [`RequestError`]. A retry is safe. Dropping the future does not undo anything.
     pub async fn leave(&self, server: impl Into<ServerId>) -> Result<LeaveAnswer, RequestError> {
         let id = server.into();
-        self.ask(|reply| Command::Leave { id, reply }).await
+        self.call(|reply| Command::Leave { id, reply }).await
     }
 
-    /// A server that wanted to leave, or was told that it may stop, stays: it may vote and lead, and others
-    /// count on it.
+    /// Cancels a server's pending leave or safe-to-stop hold. It is eligible to vote and lead, and counts as
+    /// available again.
     ///
     /// # Errors
     /// See [`RequestError`]. A retry is safe. Dropping the future does not undo anything.
+    #[doc(alias = "cancel_leave")]
     pub async fn stay(&self, server: impl Into<ServerId>) -> Result<(), RequestError> {
         let id = server.into();
-        self.ask(|reply| Command::Stay { id, reply }).await
+        self.call(|reply| Command::Stay { id, reply }).await
     }
 }
 
 impl Task {
     pub(super) async fn leave(&mut self, id: ServerId, by: &Actor) -> Result<LeaveAnswer, RequestError> {
-        // Others may have been told that they may stop.
+        // The ledger may contain safe-to-stop holds for other servers.
         self.ready().await?;
         for _ in 0..STEPS_MAX {
             let decided = self.decide().await?;
@@ -61,17 +62,18 @@ impl Task {
                 Leave::Needed { reason, soon } => return Ok(LeaveAnswer::Needed { reason, soon }),
                 Leave::Replace { id: heir, address } => {
                     let step = Step::Promote { id: heir, address };
-                    let reason = Reason::Replaces { server: id.clone(), why: String::from("it leaves") };
+                    let reason = Reason::Replaces { server: id.clone(), why: String::from("it is leaving") };
                     let basis = decided.basis()?;
-                    self.change(Asked { change: Change::Step(step), reason, by: by.clone(), basis }).await?;
+                    self.change(ChangeRequest { change: Change::Step(step), reason, by: by.clone(), basis })
+                        .await?;
                 }
                 Leave::Free if decided.leads(&id) => {
                     // The next leader must not give leadership back.
-                    self.release(id, by).await?;
+                    self.place_hold(id, by).await?;
                     return Ok(LeaveAnswer::Leads);
                 }
                 Leave::Free => {
-                    self.take_out(id, &decided, by).await?;
+                    self.remove_member(id, &decided, by).await?;
                     return Ok(LeaveAnswer::Left);
                 }
             }
@@ -82,10 +84,10 @@ impl Task {
     pub(super) async fn stay(&mut self, id: &ServerId) -> Result<(), RequestError> {
         self.ready().await?;
         if self.hand.stays(id) {
-            self.show_hand();
+            self.publish_overrides();
             self.unstored = true;
         }
-        self.keep_orders().await
+        self.store_overrides().await
     }
 }
 

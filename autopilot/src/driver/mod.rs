@@ -1,7 +1,7 @@
-//! The running autopilot: a handle, and one task behind it that gathers, runs a round and performs its step.
+//! The autopilot runtime: a handle, and one task that gathers inputs, runs a round and executes its step.
 //!
-//! Nothing here decides; see `core`. The handle talks to the task by a bounded channel and reads what the
-//! task publishes; no lock is shared between them.
+//! All decisions are made in `core`. Handles send requests to the task over a bounded channel and read what it
+//! publishes. They share no lock with it.
 
 #![allow(
     clippy::disallowed_methods,

@@ -1,4 +1,4 @@
-//! The operator's hand: orders that stand, and the questions that go with them.
+//! Operator overrides ("orders": cordon, drain, pause and maintenance windows), and related queries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,25 +16,26 @@ use crate::model::{
 };
 
 impl Autopilot {
-    /// This handle under a name: what is asked through it is attributed to that name in events and orders.
-    /// Without a name it is [`Actor::REQUESTER`]. The name is not checked; that is for whoever lets people
-    /// in.
+    /// Returns a handle whose requests are attributed to `by` in events and overrides. The default actor is
+    /// [`Actor::REQUESTER`]. The name is not verified; authentication is up to the caller.
     #[must_use]
     pub fn acting_as(&self, by: Actor) -> Self {
         Self { shared: self.shared.clone(), by }
     }
 
-    /// Gives an order; it stands until it is lifted or runs out, also across leaders if the application
-    /// stores the ledger. Returns the orders that stand then, once the application has stored them. To give
-    /// one again adds none: a cordon or a drain stays as it was given, a pause and a window begin anew.
+    /// Applies an operator override. It lasts until it is lifted or expires, and survives failover if the
+    /// application stores the ledger. Returns the active overrides once they are stored.
+    ///
+    /// Repeating a cordon or drain leaves the original in place. Repeating a pause or window restarts it.
     ///
     /// # Errors
     /// See [`OrderError`]. Dropping the future does not undo anything.
+    #[doc(alias = "override")]
     pub async fn order(&self, instruction: Instruction) -> Result<Arc<Hand>, OrderError> {
-        self.ask(|reply| Command::Order { instruction, reply }).await
+        self.call(|reply| Command::Order { instruction, reply }).await
     }
 
-    /// The server gets neither a vote nor leadership; it keeps what it has.
+    /// Excludes a server from promotions and leadership transfers. It keeps its current role.
     ///
     /// # Errors
     /// As for [`Autopilot::order`].
@@ -54,9 +55,8 @@ impl Autopilot {
         self.order(Instruction::Uncordon { server: server.into() }).await
     }
 
-    /// The server gives away leadership and then its vote, as soon as each is safe, and gets neither back.
-    /// The event
-    /// [`EventKind::DrainDone`] tells when that is done; [`Autopilot::safe_to_stop`] answers in between.
+    /// Moves leadership off a server and then demotes it, each as soon as it is safe. It regains neither while
+    /// it is drained. [`EventKind::DrainDone`] reports completion; until then, use [`Autopilot::safe_to_stop`].
     ///
     /// # Errors
     /// As for [`Autopilot::order`].
@@ -68,7 +68,7 @@ impl Autopilot {
         self.order(Instruction::Drain { server: server.into(), why: why.into() }).await
     }
 
-    /// Lifts [`Autopilot::drain`]: the server may vote again when its turn comes.
+    /// Lifts [`Autopilot::drain`], which makes the server eligible for promotion again.
     ///
     /// # Errors
     /// As for [`Autopilot::order`].
@@ -76,7 +76,7 @@ impl Autopilot {
         self.order(Instruction::Undrain { server: server.into() }).await
     }
 
-    /// Changes nothing on its own account for so long, and goes on by itself. Requests are served.
+    /// Suspends automatic changes for `lasts`, then resumes them. Explicit requests are still served.
     ///
     /// # Errors
     /// As for [`Autopilot::order`].
@@ -92,17 +92,19 @@ impl Autopilot {
         self.order(Instruction::Resume).await
     }
 
-    /// Returns the active orders, including those that earlier leaders stored.
+    /// Returns the active operator overrides, including those that earlier leaders stored.
     ///
     /// # Errors
-    /// See [`RequestError`]; [`RequestError::LedgerUnread`] while those are not known yet. Cancel safe.
+    /// See [`RequestError`]; [`RequestError::LedgerUnread`] until the ledger is loaded. Cancel safe.
+    #[doc(alias = "overrides")]
     pub async fn orders(&self) -> Result<Arc<Hand>, RequestError> {
-        self.ask(|reply| Command::Orders { reply }).await
+        self.call(|reply| Command::Orders { reply }).await
     }
 
-    /// Returns the active orders as of the last round, without waiting. It is empty after a stop, and after
-    /// a failover until the ledger has been read: see [`Autopilot::orders`].
+    /// Returns the active operator overrides as of the last round, without blocking. Empty after a stop, and
+    /// after a failover until the ledger is loaded: see [`Autopilot::orders`].
     #[must_use]
+    #[doc(alias = "overrides")]
     pub fn hand(&self) -> Arc<Hand> {
         self.shared.hand.borrow().clone()
     }
@@ -110,42 +112,44 @@ impl Autopilot {
     /// Returns whether this server may be stopped now. The remaining voters must persist a test write, so the
     /// call can take as long as [`Config::stall_timeout`](crate::Config::stall_timeout).
     ///
-    /// A yes places a hold, which the application has stored by then: the server counts as gone until it has
-    /// restarted and is healthy, or for [`Hand::LEAVING`]. Two concurrent callers cannot break the quorum.
+    /// A positive result places a hold, which is stored before the call returns: the server counts as down
+    /// until it has restarted and is healthy, or for [`Hand::LEAVING`]. Two concurrent callers cannot break the
+    /// quorum.
     ///
     /// # Errors
-    /// See [`RequestError`]; also on a server that does not lead. Dropping the future does not undo anything.
+    /// See [`RequestError`]. Fails on a follower. Dropping the future does not undo anything.
     pub async fn safe_to_stop(&self, server: impl Into<ServerId>) -> Result<StopAnswer, RequestError> {
         let id = server.into();
-        self.ask(|reply| Command::SafeToStop { id, reply }).await
+        self.call(|reply| Command::SafeToStop { id, reply }).await
     }
 
-    /// Who was removed, by whom and why: at most [`Memory::TOMBSTONES_MAX`](crate::Memory::TOMBSTONES_MAX).
+    /// Returns the removed servers, each with the actor and the reason: at most
+    /// [`Memory::TOMBSTONES_MAX`](crate::Memory::TOMBSTONES_MAX).
     ///
     /// # Errors
     /// See [`RequestError`]. Cancel safe.
     pub async fn tombstones(&self) -> Result<Vec<Tombstone>, RequestError> {
-        self.ask(|reply| Command::Tombstones { reply }).await
+        self.call(|reply| Command::Tombstones { reply }).await
     }
 
-    /// The last changes and orders of this run, oldest first: at most [`Autopilot::AUDIT_MAX`].
+    /// Returns the audit log of this run: the last [`Autopilot::AUDIT_MAX`] changes and overrides, oldest first.
     ///
     /// # Errors
     /// See [`RequestError`]. Cancel safe.
     pub async fn audit(&self) -> Result<Vec<Arc<Event>>, RequestError> {
-        self.ask(|reply| Command::Audit { reply }).await
+        self.call(|reply| Command::Audit { reply }).await
     }
 
-    /// How many changes and orders are held for [`Autopilot::audit`].
+    /// How many entries [`Autopilot::audit`] keeps.
     pub const AUDIT_MAX: usize = 1_024;
 
-    /// What this leader knows, for the next one; the application is given the same to store after every
-    /// reconcile.
+    /// Returns the ledger, the state that this leader passes on to the next. The application receives the same
+    /// ledger to store after every reconcile.
     ///
     /// # Errors
     /// See [`RequestError`]. Cancel safe.
     pub async fn ledger(&self) -> Result<Ledger, RequestError> {
-        self.ask(|reply| Command::Ledger { reply }).await
+        self.call(|reply| Command::Ledger { reply }).await
     }
 }
 
@@ -161,13 +165,13 @@ impl Task {
         self.expire_orders();
         if self.hand.follow(instruction, by, self.now())? {
             let server = about.unwrap_or_else(|| self.leader());
-            self.tell(Event { actor: by.clone(), ..self.event(what, server, reason) });
-            // Lifting an order, or a drain, may give something to do.
+            self.emit(Event { actor: by.clone(), ..self.event(what, server, reason) });
+            // A drain or a lifted override may make a step possible.
             self.reconcile_soon();
-            self.show_hand();
+            self.publish_overrides();
             self.unstored = true;
         }
-        self.keep_orders().await?;
+        self.store_overrides().await?;
         Ok(Arc::new(self.hand.clone()))
     }
 
@@ -177,22 +181,22 @@ impl Task {
         by: &Actor,
     ) -> Result<StopAnswer, RequestError> {
         self.ready().await?;
-        self.look(Mode::Watch).await?;
+        self.observe(Mode::Watch).await?;
         self.expire_orders();
-        let answer = self.judge_stop(&server).await?;
+        let answer = self.check_stop(&server).await?;
         if answer.safe {
-            self.release(server, by).await?;
+            self.place_hold(server, by).await?;
         }
         Ok(answer)
     }
 
-    /// Decides on the latest round, and confirms a yes with a probe.
-    async fn judge_stop(&mut self, server: &ServerId) -> Result<StopAnswer, RequestError> {
+    /// Decides from the latest round, and confirms a positive result with a probe.
+    async fn check_stop(&mut self, server: &ServerId) -> Result<StopAnswer, RequestError> {
         let (shared, hand) = (self.shared.clone(), self.hand.clone());
         let state = shared.state.borrow().clone();
         let mut answer = safe_to_stop(&state, &hand, server, self.now());
         let Some(member) = state.server(server) else { return Ok(answer) };
-        // The answer reports the remaining tolerance, so voters beyond the quorum get time to respond too.
+        // The result includes the remaining tolerance, so voters beyond the quorum get time to respond too.
         let enough = |probe: &Probe| {
             let waited = shared.now().since(probe.began()) > Probe::SLOW;
             let all = state.voters.iter().all(|id| probe.has_persisted(id));
@@ -205,7 +209,7 @@ impl Task {
             && let Some(probe) = self.probe(enough).await
         {
             if self.now().since(state.at) > Probe::SLOW {
-                self.look(Mode::Watch).await?;
+                self.observe(Mode::Watch).await?;
             }
             answer = probe.safe_to_stop(&shared.state.borrow(), &self.hand, server, self.now());
         }
@@ -220,28 +224,28 @@ impl Task {
     pub(super) fn end_holds(&mut self, state: &State) {
         for server in self.run.end_holds(&mut self.hand, state) {
             tracing::info!(%server, "the server is back and healthy; its safe-to-stop hold has ended");
-            self.show_hand();
+            self.publish_overrides();
             // The next leader would not know of the restart. A reconcile stores the ledger.
             self.unstored = true;
             self.reconcile_soon();
         }
     }
 
-    /// From now on the server counts as one that goes.
-    pub(super) async fn release(&mut self, server: ServerId, by: &Actor) -> Result<(), RequestError> {
+    /// Places a safe-to-stop hold, so that the server counts as down.
+    pub(super) async fn place_hold(&mut self, server: ServerId, by: &Actor) -> Result<(), RequestError> {
         let until = self.now() + Hand::LEAVING;
         self.hand.leaving.insert(server.clone(), until);
         let state = self.shared.state.borrow().clone();
         self.end_holds(&state);
         let released = self.event(EventKind::Released, server, Reason::Requested);
-        self.tell(Event { actor: by.clone(), ..released });
-        self.show_hand();
-        // The next leader must know, or it lets another one go as well.
+        self.emit(Event { actor: by.clone(), ..released });
+        self.publish_overrides();
+        // The next leader must know of the hold, or it could let a second server stop.
         self.unstored = true;
-        self.keep_orders().await
+        self.store_overrides().await
     }
 
-    /// Drops the orders that have run out, and says so about a pause.
+    /// Removes expired overrides, and emits an event if a pause has expired.
     pub(super) fn expire_orders(&mut self) {
         let now = self.now();
         let pause = self.hand.paused.clone();
@@ -250,14 +254,14 @@ impl Task {
             let left = pause.until.since(now);
             let reason = Reason::Paused { by: pause.order.by, why: pause.order.why, left };
             let server = self.leader();
-            self.tell(self.event(EventKind::Resumed, server, reason));
+            self.emit(self.event(EventKind::Resumed, server, reason));
         }
-        self.show_hand();
+        self.publish_overrides();
     }
 
-    /// Orders about a removed server go when its tombstone does, that is, when so many others were removed
-    /// since: where machines come and go under new names, orders about the old ones would leave no room for
-    /// others. `before` are the tombstones before the last removal.
+    /// Drops the overrides of removed servers whose tombstones were evicted by later removals. Otherwise, where
+    /// replacement servers get new ids, old overrides would exhaust the limit. `before` holds the tombstones
+    /// from before the last removal.
     pub(super) fn forget_orders(&mut self, before: &BTreeMap<ServerId, Tombstone>) {
         let (state, stones) = (self.shared.state.borrow().clone(), &self.run.memory.tombstones);
         let forgotten = before.keys().filter(|id| !stones.contains_key(*id) && state.server(id).is_none());
@@ -265,13 +269,13 @@ impl Task {
             let cordon = self.hand.cordoned.remove(&id).map(|_| EventKind::Uncordoned);
             let drain = self.hand.drained.remove(&id).map(|_| EventKind::Undrained);
             for what in cordon.into_iter().chain(drain) {
-                self.tell(self.event(what, id.clone(), Reason::NotMember));
+                self.emit(self.event(what, id.clone(), Reason::NotMember));
             }
         }
-        self.show_hand();
+        self.publish_overrides();
     }
 
-    /// Whom an event is about that is about nobody in particular.
+    /// Returns the leader's id, which is the subject of cluster-wide events.
     pub(super) fn leader(&self) -> ServerId {
         let leader = self.shared.state.borrow().leader.clone();
         leader.unwrap_or_else(|| ServerId::from(""))

@@ -1,5 +1,4 @@
-//! Asks the engine, the application and the promoter, and performs changes, each with a deadline and apart
-//! from this task.
+//! Calls the engine, the application and the promoter. Each call has a timeout and is isolated from the task.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,17 +17,17 @@ use crate::model::{
 use crate::ports::{ApplicationIntegration, Cluster, StoredLedger};
 use crate::promoter::Promoter;
 
-/// The two sides that are asked, and how long they may take.
+/// The engine, the application and their timeouts.
 pub(super) struct Ports {
     pub(super) cluster: Arc<dyn Cluster>,
     pub(super) application: Arc<dyn ApplicationIntegration>,
-    /// The policy where the application has none of its own.
+    /// The policy to use if the application provides none.
     pub(super) promoter: Arc<dyn Promoter>,
     pub(super) intervals: Intervals,
     pub(super) slots: Arc<CallSlots>,
 }
 
-/// The kinds of calls.
+/// One slot for each kind of call.
 #[derive(Debug, Default)]
 pub(super) struct CallSlots {
     view: CallSlot,
@@ -94,13 +93,14 @@ impl Ports {
         self.slots.reachability.call(self.intervals.query, asked).await.ok().flatten()
     }
 
-    pub(super) async fn caught_up(&self, patience: Duration) -> Result<(), ClusterError> {
+    pub(super) async fn caught_up(&self, timeout: Duration) -> Result<(), ClusterError> {
         let cluster = self.cluster.clone();
-        let answer = self.slots.catch_up.call(patience, async move { cluster.caught_up().await });
+        let answer = self.slots.catch_up.call(timeout, async move { cluster.caught_up().await });
         answer.await.unwrap_or_else(|error| Err(ClusterError::Unavailable { reason: error.to_string() }))
     }
 
-    /// What both sides say, and the engine's alarms. What was ordered is the task's to add.
+    /// Gathers the inputs from the engine and the application, and the engine's alarms. The task adds the
+    /// overrides.
     pub(super) async fn gather(
         &self,
         now: Time,
@@ -110,7 +110,7 @@ impl Ports {
             tokio::join!(self.engine(), self.config(), self.known(), self.leader_reachability());
         let (view, capabilities, alarms) = engine?;
         if let Err(error) = &known {
-            tracing::warn!(%error, "the application did not say which servers it knows");
+            tracing::warn!(%error, "failed to get the known servers from the application");
         }
         run.heard(now, config, known);
         let asked = run.config().is_some_and(|config| config.health.witnesses > 0);
@@ -121,7 +121,7 @@ impl Ports {
         Ok((Gathered { view, capabilities, fetched, witnesses, hand, reconciliation_enabled }, alarms))
     }
 
-    /// What others say about the members that the application does not call alive.
+    /// Queries witnesses about the members that the application does not report as alive.
     async fn witnesses(
         &self,
         asked: bool,
@@ -142,7 +142,7 @@ impl Ports {
             .witnesses
             .call(self.intervals.query, async move { application.witnesses(&silent).await });
         answer.await.unwrap_or_else(|error| {
-            tracing::warn!(%error, "the application asked no other servers");
+            tracing::warn!(%error, "failed to query witnesses");
             BTreeMap::new()
         })
     }
@@ -155,34 +155,34 @@ impl Ports {
         answer.await.unwrap_or_else(|error| Err(error.to_string()))
     }
 
-    pub(super) async fn store_ledger(&self, ledger: Arc<Ledger>, patience: Duration) -> Result<(), String> {
+    pub(super) async fn store_ledger(&self, ledger: Arc<Ledger>, timeout: Duration) -> Result<(), String> {
         let application = self.application.clone();
-        let answer = self.slots.store.call(patience, async move {
+        let answer = self.slots.store.call(timeout, async move {
             application.store_ledger(&ledger).await.map_err(|error| error.to_string())
         });
         answer.await.unwrap_or_else(|error| Err(error.to_string()))
     }
 
-    /// `None` when there is no new answer and the last one stands.
+    /// Returns `None` if the call fails or the result is invalid, so that the previous configuration stays in use.
     async fn config(&self) -> Option<Option<Config>> {
         let application = self.application.clone();
         match self.slots.config.call(self.intervals.query, async move { application.config().await }).await {
             Ok(Some(config)) => match config.validate() {
                 Ok(()) => Some(Some(config)),
                 Err(error) => {
-                    tracing::warn!(%error, "the application gave a configuration that cannot be used");
+                    tracing::warn!(%error, "ignoring an invalid autopilot configuration");
                     None
                 }
             },
             Ok(None) => Some(None),
             Err(error) => {
-                tracing::warn!(%error, "the application gave no configuration");
+                tracing::warn!(%error, "failed to get the configuration from the application");
                 None
             }
         }
     }
 
-    /// The policy that the application wants now.
+    /// Returns the application's current policy.
     pub(super) async fn policy(&self) -> Result<Arc<dyn Promoter>, CallError> {
         let application = self.application.clone();
         let answer =
@@ -198,8 +198,7 @@ impl Ports {
         answer.await.unwrap_or_else(|error| Err(error.to_string()))
     }
 
-    /// An application that measures and fails to is one that measured nobody; the measurements remembered
-    /// then age.
+    /// Fetches the application's server statistics. A failure yields an empty map, so the previous ones age.
     pub(super) async fn fetch(&self, known: &KnownServers) -> Option<BTreeMap<ServerId, ServerStats>> {
         let there = |server: &&KnownServer| server.node_status != NodeStatus::Left;
         let servers: Vec<KnownServer> = known.servers.values().filter(there).cloned().collect();
@@ -209,12 +208,12 @@ impl Ports {
             .fetch
             .call(self.intervals.query, async move { application.fetch_server_stats(&servers).await });
         answer.await.unwrap_or_else(|error| {
-            tracing::warn!(%error, "the application measured nobody");
+            tracing::warn!(%error, "failed to fetch server stats");
             Some(BTreeMap::new())
         })
     }
 
-    /// Tells of a new state and of what happened, both within one deadline.
+    /// Delivers a new state and the events concurrently, so that both fit in one timeout.
     pub(super) async fn notify(&self, state: Arc<State>, events: Vec<Event>) {
         let application = self.application.clone();
         let told = self
@@ -230,10 +229,10 @@ impl Ports {
         });
         let (told, noticed) = tokio::join!(told, noticed);
         if let Err(error) = told {
-            tracing::warn!(%error, "the application did not take the new state");
+            tracing::warn!(%error, "failed to notify the application of the new state");
         }
         if let Err(error) = noticed {
-            tracing::warn!(%error, "the application did not take the events");
+            tracing::warn!(%error, "failed to deliver events to the application");
         }
     }
 
@@ -245,11 +244,11 @@ impl Ports {
             .forget
             .call(self.intervals.query, async move { application.remove_failed_server(&server).await });
         if let Err(error) = told.await {
-            tracing::warn!(%error, server = %id, "the application did not forget the removed server");
+            tracing::warn!(%error, server = %id, "failed to notify the application of a removal");
         }
     }
 
-    /// Performs a change. `None` as the index: leadership moved, and no configuration came of it.
+    /// Executes a change. Returns `None` for a leadership transfer, which creates no configuration entry.
     pub(super) async fn perform(
         &self,
         change: Change,
@@ -272,7 +271,7 @@ impl Ports {
                 }
                 Change::Add { id, address, as_voter: true } => cluster.add_voter(id, address, expected).await,
                 Change::Add { .. } if !capabilities.nonvoters => {
-                    Err(ClusterError::Unsupported { what: "add members without a vote" })
+                    Err(ClusterError::Unsupported { what: "add non-voters" })
                 }
                 Change::Add { id, address, as_voter: false } => {
                     cluster.add_nonvoter(id, address, expected).await
@@ -283,7 +282,7 @@ impl Ports {
         .await
     }
 
-    /// Runs a change. When it does not end in time, or panics half way, nobody can tell what it did.
+    /// Runs a change. If it times out or panics, its outcome is unknown.
     async fn change<T: Send + 'static, F>(
         &self,
         change: impl FnOnce(Arc<dyn Cluster>) -> F,
@@ -303,8 +302,8 @@ impl Ports {
         })
     }
 
-    /// Asks the promoter, with whatever of the core puts the question.
-    pub(super) async fn judge<T: Send + 'static>(
+    /// Runs `question`, a core function that calls the promoter.
+    pub(super) async fn call_promoter<T: Send + 'static>(
         &self,
         promoter: Arc<dyn Promoter>,
         question: impl FnOnce(&dyn Promoter) -> T + Send + 'static,

@@ -1,4 +1,4 @@
-//! Proposals: what would be done, and doing it when somebody approves; and the record of what was decided.
+//! Computes and applies proposals, and records rounds for replay.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -8,20 +8,20 @@ use super::task::Task;
 use crate::core::{Inputs, Mode, Proposal, Record, RecordedRound, Round};
 use crate::model::{Actor, AppliedStep, ApplyReport, ClusterError, CopyOnWrite, Memory, PlannedStep, Reason};
 
-/// The last rounds, for a replay. Bounded by rounds, about half an hour of them, and by what they hold.
+/// The latest rounds, for replay. Bounded by count (about half an hour) and by size.
 #[derive(Debug, Default)]
 pub(super) struct Records {
     ring: VecDeque<RecordedRound>,
-    /// Servers, orders and tombstones in all rounds together; what rounds in a row share counts once.
+    /// The total of servers, overrides and tombstones. Data shared by consecutive rounds counts once.
     held: usize,
 }
 
 impl Records {
     const ROUNDS_MAX: usize = 1_024;
-    /// One round of a huge cluster, or one with thousands of orders, must not take the memory of a thousand.
+    /// Bounds memory use with very large clusters or thousands of overrides.
     const HELD_MAX: usize = 32_768;
 
-    /// Keeps a round, and returns the memory of one that had to make room for it and that nobody else holds.
+    /// Records a round. Returns the `Memory` of an evicted round for reuse, unless it is still shared.
     pub(super) fn push(
         &mut self,
         inputs: Inputs,
@@ -47,7 +47,7 @@ impl Records {
         self.ring.back().map(|round| &round.record)
     }
 
-    /// What a round holds beside what it shares with the one next to it.
+    /// The size of a round, excluding data shared with the adjacent round.
     fn weight(inputs: &Inputs, beside: Option<&RecordedRound>) -> usize {
         fn own<T>(held: &CopyOnWrite<T>, other: Option<&CopyOnWrite<T>>, len: usize) -> usize {
             if other.is_some_and(|other| held.is_shared_with(other)) { 0 } else { len }
@@ -67,15 +67,15 @@ impl Records {
 
 impl Task {
     pub(super) async fn propose(&mut self) -> Result<Proposal, RequestError> {
-        // Without the orders it would say that nothing is to be done.
+        // Until the overrides are loaded, the proposal would be empty.
         self.ready().await?;
         let inputs = self.inputs(Mode::Reconcile).await?;
         self.run.memory = inputs.memory.clone();
-        let answer = self.judge(move |promoter| Proposal::compute(&inputs, promoter)).await;
+        let answer = self.call_promoter(move |promoter| Proposal::compute(&inputs, promoter)).await;
         answer.map_err(|error| RequestError::Promoter { fault: error.to_string() })
     }
 
-    /// Performs the steps that are due, each only if a round on a fresh look would take the very same one.
+    /// Executes the steps that are due, each only if a fresh round chooses the same step.
     pub(super) async fn apply(&mut self, proposal: &Proposal, by: &Actor) -> Result<ApplyReport, ApplyError> {
         if proposal.term != self.shared.term {
             return Err(ApplyError::OtherTerm { proposed: proposal.term, current: self.shared.term });
@@ -89,7 +89,7 @@ impl Task {
         self.notify().await;
         if !report.performed.is_empty() {
             self.refresh().await;
-            self.keep_removals().await;
+            self.store_tombstones().await;
         }
         Ok(report)
     }
@@ -127,8 +127,7 @@ impl Task {
         report
     }
 
-    /// A round that may take a step because a person approved it, whatever is switched off for autopilot
-    /// itself.
+    /// Runs a round for an operator-approved step, ignoring a pause and disabled reconciliation.
     pub(super) async fn approved_round(&mut self) -> Result<Round, ClusterError> {
         let mut inputs = self.inputs(Mode::Reconcile).await?;
         inputs.reconciliation_enabled = true;

@@ -1,10 +1,10 @@
-//! Answers requests. Each looks at the cluster first: a request is decided on what is, not on the last state.
+//! Handles requests. Each is decided on a fresh observation of the cluster, not on the last published state.
 
 use std::sync::Arc;
 
 use raft_types::{LogIndex, ServerAddress, ServerId};
 
-use super::changes::{Asked, Basis, Change};
+use super::changes::{Basis, Change, ChangeRequest};
 use super::command::{Command, Join, Reply, Request};
 use super::error::{AddServerError, PruneError, RemoveServerError, RequestError};
 use super::task::Task;
@@ -15,8 +15,8 @@ use crate::model::{
 };
 
 impl Task {
-    /// Answers one request. An asker that went away does not stop it half way.
-    pub(super) async fn answer(&mut self, request: Request) {
+    /// Handles one request to completion, even if the caller has gone.
+    pub(super) async fn handle_request(&mut self, request: Request) {
         let Request { by, command } = request;
         match command {
             Command::AddServer { join, reply } => {
@@ -86,11 +86,13 @@ impl Task {
         Err(ClusterError::NotLeader { leader: view.leader })
     }
 
-    /// A fresh look at the cluster that this server leads, to decide a request on.
+    /// Takes a fresh observation to decide a request on. Fails unless this server is the leader.
     pub(super) async fn decide(&mut self) -> Result<Decided, ClusterError> {
-        self.look(Mode::Watch).await?;
+        self.observe(Mode::Watch).await?;
         let Some(record) = self.records.newest().cloned() else {
-            return Err(ClusterError::Unavailable { reason: String::from("nothing was seen yet") });
+            return Err(ClusterError::Unavailable {
+                reason: String::from("the cluster state is not known yet"),
+            });
         };
         let view = &record.inputs.view;
         if !self.leads(view) {
@@ -142,7 +144,7 @@ impl Task {
         self.reconcile_soon();
         self.refresh().await;
         if readmitted || !removed.is_empty() {
-            self.keep_removals().await;
+            self.store_tombstones().await;
         }
         Ok(match member {
             true => AddServerOutcome::AddressChanged { index, removed },
@@ -150,19 +152,20 @@ impl Task {
         })
     }
 
-    /// A server could not be added after these had made room for it: they must not come back with the next
-    /// leader.
+    /// Builds the error for a failed add. Stores the tombstones of any servers already removed for it, so that
+    /// they do not rejoin after a failover.
     async fn partly_done(&mut self, removed: Vec<ServerId>, source: ClusterError) -> AddServerError {
         if removed.is_empty() {
             return source.into();
         }
-        self.keep_removals().await;
+        self.store_tombstones().await;
         AddServerError::PartlyDone { removed, source }
     }
 
-    /// Makes one change because somebody says so.
+    /// Executes one explicitly requested change.
     async fn request(&mut self, change: Change, basis: Basis, by: &Actor) -> Result<LogIndex, ClusterError> {
-        let index = self.change(Asked { change, reason: Reason::Requested, by: by.clone(), basis }).await?;
+        let index =
+            self.change(ChangeRequest { change, reason: Reason::Requested, by: by.clone(), basis }).await?;
         Ok(index.unwrap_or(basis.index))
     }
 
@@ -172,11 +175,10 @@ impl Task {
         if configuration.server(&id).is_none() {
             return self.dismiss(id, &decided, by).await;
         }
-        Ok(self.take_out(id, &decided, by).await?)
+        Ok(self.remove_member(id, &decided, by).await?)
     }
 
-    /// Autopilot removed it for its silence before somebody asked: from here on it is gone because somebody
-    /// wants that.
+    /// Records an explicit removal of a server that autopilot had already removed as dead.
     async fn dismiss(
         &mut self,
         id: ServerId,
@@ -187,14 +189,14 @@ impl Task {
             return Err(RemoveServerError::NotMember { id });
         }
         let event = self.event(EventKind::Removed, id, Reason::Requested);
-        self.tell(Event { actor: by.clone(), ..event });
+        self.emit(Event { actor: by.clone(), ..event });
         self.refresh().await;
-        self.keep_removals().await;
+        self.store_tombstones().await;
         Ok(decided.record.inputs.view.configuration_index)
     }
 
-    /// Removes a member because somebody says so.
-    pub(super) async fn take_out(
+    /// Removes a member on request.
+    pub(super) async fn remove_member(
         &mut self,
         id: ServerId,
         decided: &Decided,
@@ -205,7 +207,7 @@ impl Task {
         // A standby may have to fill the gap.
         self.reconcile_soon();
         self.refresh().await;
-        self.keep_removals().await;
+        self.store_tombstones().await;
         Ok(index)
     }
 
@@ -218,8 +220,8 @@ impl Task {
         match self.successor(to).await {
             Ok((to, basis)) => {
                 let change = Change::Transfer(to);
-                let asked = Asked { change, reason: Reason::Requested, by: by.clone(), basis };
-                self.hand_over(asked, reply).await;
+                let asked = ChangeRequest { change, reason: Reason::Requested, by: by.clone(), basis };
+                self.change_leader(asked, reply).await;
             }
             Err(error) => {
                 let _ = reply.send(Err(error.into()));
@@ -249,31 +251,31 @@ impl Task {
             }
         };
         if self.unstored {
-            self.keep_history().await;
+            self.store_history().await;
         }
-        // Leadership moves whatever members are being changed.
+        // A transfer is allowed during a membership change, so `Decided::basis` does not apply.
         let index = decided.record.inputs.view.configuration_index;
         Ok((to, Basis { index, inputs: decided.hash() }))
     }
 
-    /// One removal a round, each decided on a fresh look, until nobody else may go.
+    /// Removes one dead server per round, each on a fresh observation, until none is eligible.
     async fn remove_dead(&mut self, by: &Actor) -> Result<PruneReport, PruneError> {
         let report = self.remove_each_dead(by).await;
         self.notify().await;
-        self.keep_removals().await;
+        self.store_tombstones().await;
         report
     }
 
     async fn remove_each_dead(&mut self, by: &Actor) -> Result<PruneReport, PruneError> {
         let mut report = PruneReport::default();
         loop {
-            let plan = self.consider(Mode::Prune).await?;
+            let plan = self.plan_round(Mode::Prune).await?;
             let Some(planned) = plan.step.clone() else {
                 report.kept = kept(&plan);
                 return Ok(report);
             };
             let (id, class) = match planned.step.clone() {
-                // An engine that says done and does not do it would keep this going for ever.
+                // An engine that reports success without removing the server would cause an endless loop.
                 Step::Remove { id, class } if report.removed.iter().all(|removed| removed.id != id) => {
                     (id, class)
                 }
@@ -288,7 +290,7 @@ impl Task {
                     report.removed.push(RemovedServer { id, class, index });
                 }
                 Err(reason) => {
-                    // The others wait: after a failure nothing is changed before somebody looked.
+                    // Stop here: after a failure, no change is made without a new observation.
                     report.kept = kept(&plan);
                     report.kept.retain(|kept| kept.id != id);
                     report.kept.push(KeptServer { id, reason });
@@ -299,15 +301,15 @@ impl Task {
     }
 }
 
-/// A look that a request is decided on.
+/// The observation that a request is decided on.
 pub(super) struct Decided {
     pub(super) record: Arc<Record>,
     pub(super) state: Arc<State>,
 }
 
 impl Decided {
-    /// Only a configuration that is committed may be decided on: another leader may still undo any other one
-    /// and put a different one in its place, at the same index, and then the index would not tell them apart.
+    /// Requires a committed configuration. Another leader could replace an uncommitted one at the same index,
+    /// and the index would no longer identify it.
     pub(super) fn basis(&self) -> Result<Basis, ClusterError> {
         let view = &self.record.inputs.view;
         let index = view.configuration_index;
@@ -322,7 +324,7 @@ impl Decided {
     }
 }
 
-/// What adding the server takes, if it may be done.
+/// Returns the changes needed to add the server, if they are allowed.
 fn planned(
     decided: &Decided,
     id: &ServerId,

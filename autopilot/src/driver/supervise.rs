@@ -1,4 +1,5 @@
-//! Follows leadership: starts on gain, stops on loss, starts again what died, never two runs at once.
+//! Starts autopilot when this server gains leadership, stops it on loss and restarts it after a panic. At most
+//! one run exists at a time.
 
 use std::time::Duration;
 
@@ -12,27 +13,27 @@ use tokio_util::task::AbortOnDropHandle;
 use super::builder::Builder;
 use super::handle::Autopilot;
 
-/// Whether this server leads.
+/// Whether this server is the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Leadership {
-    /// It does, in this term.
+    /// This server is the leader.
     Leader {
         /// The term.
         term: Term,
     },
-    /// It does not.
+    /// This server is not the leader.
     Follower,
 }
 
-/// Where changes of leadership come from.
+/// A stream of leadership changes.
 #[async_trait]
 pub trait LeadershipSource: Send + 'static {
-    /// The next change; the first call answers at once with how things are. Changes that a later one made
-    /// moot may be left out. `None` when there will be no more. Must be cancel safe.
+    /// Returns the next change, or `None` when the stream has ended. The first call returns the current status
+    /// immediately. Superseded changes may be skipped. Must be cancel safe.
     async fn next(&mut self) -> Option<Leadership>;
 }
 
-/// A watch channel as a source: the present value first, then every change that is seen.
+/// A [`LeadershipSource`] over a watch channel. Yields the current value, then each observed change.
 #[derive(Debug)]
 pub struct WatchedLeadership {
     receiver: watch::Receiver<Leadership>,
@@ -56,7 +57,7 @@ impl LeadershipSource for WatchedLeadership {
     }
 }
 
-/// Follows a source of leadership until stopped. Cheap to clone; dropping it does not stop anything.
+/// A handle to the task started by [`supervise`]. Cheap to clone; dropping it does not stop anything.
 #[derive(Clone, Debug)]
 pub struct Supervisor {
     cancel: CancellationToken,
@@ -64,19 +65,19 @@ pub struct Supervisor {
 }
 
 impl Supervisor {
-    /// The autopilot that runs now, if this server leads.
+    /// Returns the running autopilot, if this server is the leader.
     #[must_use]
     pub fn current(&self) -> Option<Autopilot> {
         self.current.borrow().clone()
     }
 
-    /// Follows which autopilot runs. The channel closes when the supervisor has stopped.
+    /// Subscribes to starts and stops of autopilot. The channel closes when the supervisor has stopped.
     #[must_use]
     pub fn changes(&self) -> watch::Receiver<Option<Autopilot>> {
         self.current.clone()
     }
 
-    /// Stops following, stops the running autopilot, and waits for both. Cancel safe.
+    /// Stops the supervisor and the running autopilot, and waits for both. Cancel safe.
     pub async fn stop(&self) {
         self.cancel.cancel();
         // The channel closes when everything has stopped.
@@ -85,17 +86,16 @@ impl Supervisor {
     }
 }
 
-/// How long a run that ended by itself is not started again, at first and at most; twice as long after each.
+/// The restart backoff after a crash doubles from the first value up to the second.
 const RESTART_MIN: Duration = Duration::from_secs(1);
 const RESTART_MAX: Duration = Duration::from_secs(60);
 
-/// Starts `builder`'s autopilot whenever `source` says that this server leads, and stops it, awaited,
-/// whenever the term changes or leadership is lost.
+/// Starts autopilot whenever `source` reports that this server is the leader. Stops it, and waits for it to
+/// exit, whenever the term changes or leadership is lost.
 ///
-/// A source that panics counts as one that ended: then nothing runs any more, and the supervisor has stopped.
-/// A run that panics is started again after a second, and after ever longer pauses of up to a minute when
-/// that happens again in the same term. One that somebody stopped by its own handle stays stopped until the
-/// next term.
+/// If the source ends or panics, autopilot and the supervisor stop. A run that panics is restarted after one
+/// second, with exponential backoff up to one minute within a term. A run stopped through its own handle stays
+/// stopped until the next term.
 ///
 /// # Panics
 /// Outside a tokio runtime with time enabled.
@@ -104,15 +104,15 @@ pub fn supervise(source: impl LeadershipSource, builder: Builder) -> Supervisor 
     let (current_to, current) = watch::channel(None);
     let supervisor = Supervisor { cancel: cancel.clone(), current };
     tokio::spawn(async move {
-        let mut follower =
-            Follower { builder, current: current_to, term: None, running: None, restart: None };
-        follower.follow(source, &cancel).await;
-        follower.stop().await;
+        let mut task =
+            SupervisorTask { builder, current: current_to, term: None, running: None, restart: None };
+        task.follow(source, &cancel).await;
+        task.stop().await;
     });
     supervisor
 }
 
-/// Reads a source apart from whoever follows it, so that a source that panics ends nothing else.
+/// Reads the source in a separate task, to contain its panics.
 fn read(mut source: impl LeadershipSource) -> (watch::Receiver<Leadership>, AbortOnDropHandle<()>) {
     let (told, heard) = watch::channel(Leadership::Follower);
     let reading = tokio::spawn(async move {
@@ -123,24 +123,24 @@ fn read(mut source: impl LeadershipSource) -> (watch::Receiver<Leadership>, Abor
     (heard, AbortOnDropHandle::new(reading))
 }
 
-/// What runs, and what should.
-struct Follower {
+/// The supervisor's state.
+struct SupervisorTask {
     builder: Builder,
     current: watch::Sender<Option<Autopilot>>,
-    /// In which this server leads, if it does.
+    /// The term in which this server is the leader, if any.
     term: Option<Term>,
     running: Option<Autopilot>,
     restart: Option<Restart>,
 }
 
-/// A run that ended by itself is to be started again.
+/// A scheduled restart after a crash.
 #[derive(Clone, Copy)]
 struct Restart {
     at: Instant,
     pause: Duration,
 }
 
-impl Follower {
+impl SupervisorTask {
     async fn follow(&mut self, source: impl LeadershipSource, cancel: &CancellationToken) {
         let (mut heard, _reading) = read(source);
         loop {
@@ -196,10 +196,7 @@ impl Follower {
             return;
         }
         let pause = self.restart.map_or(RESTART_MIN, |last| (last.pause * 2).min(RESTART_MAX));
-        tracing::error!(
-            ?pause,
-            "autopilot has ended without being stopped; it is started again after a pause"
-        );
+        tracing::error!(?pause, "autopilot exited unexpectedly; restarting after a delay");
         self.restart = Some(Restart { at: Instant::now() + pause, pause });
     }
 }

@@ -1,4 +1,4 @@
-//! The one task: wake, gather, run a round, perform its step, answer requests.
+//! The autopilot task: gathers inputs, runs a round, executes its step and handles requests.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use raft_types::{ServerId, Time};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::changes::{Asked, UnderWay};
+use super::changes::{ChangeRequest, InFlight};
 use super::command::Request;
 use super::handle::{Shared, Status};
 use super::isolate::CallError;
@@ -26,16 +26,16 @@ use crate::model::{
 };
 use crate::promoter::{Promoter, StablePromoter};
 
-/// How long a start waits for the first state.
+/// How long `start` waits for the first state.
 const FIRST_STATE_WAIT: Duration = Duration::from_secs(1);
-/// How much of that a new leader waits for the first answers of the other voters.
+/// How much of that time a new leader waits for the first responses from the other voters.
 const FIRST_CONTACT_WAIT: Duration = Duration::from_millis(400);
-/// How often it looks for them.
+/// The poll interval during that wait.
 const FIRST_CONTACT_PAUSE: Duration = Duration::from_millis(20);
-/// How soon it looks again while a server is back whose vote is missed.
+/// The poll interval while a server that has returned is awaiting promotion.
 const RETURN_PAUSE: Duration = Duration::from_millis(100);
 
-/// What the task shows to the handles. Emptied when the task ends, however it ends.
+/// The values that the task publishes to handles. Cleared when the task exits, even by a panic.
 #[derive(Debug)]
 pub(super) struct Published {
     state: watch::Sender<Arc<State>>,
@@ -45,8 +45,8 @@ pub(super) struct Published {
     findings: watch::Sender<Arc<[Finding]>>,
 }
 
-/// What the handles read of it.
-pub(super) struct Shown {
+/// The receiving ends of [`Published`].
+pub(super) struct Subscriptions {
     pub(super) state: watch::Receiver<Arc<State>>,
     pub(super) plan: watch::Receiver<Arc<Plan>>,
     pub(super) status: watch::Receiver<Status>,
@@ -55,13 +55,13 @@ pub(super) struct Shown {
 }
 
 impl Published {
-    pub(super) fn new() -> (Self, Shown) {
+    pub(super) fn new() -> (Self, Subscriptions) {
         let (state, states) = watch::channel(Arc::default());
         let (plan, plans) = watch::channel(Arc::default());
         let (status, statuses) = watch::channel(Status::Running);
         let (hand, hands) = watch::channel(Arc::default());
         let findings = watch::Sender::new(Arc::default());
-        let shown = Shown {
+        let shown = Subscriptions {
             state: states,
             plan: plans,
             status: statuses,
@@ -97,26 +97,26 @@ pub(super) struct Task {
     pub(super) conditions: Conditions,
     pub(super) periodic_probe: Option<Probing>,
     pub(super) timeline: Timeline,
-    /// The tunables of the last round.
+    /// The configuration used in the last round.
     pub(super) config: Config,
-    /// The policy that decides on the last look, or why none was ever had.
+    /// The policy for the latest observation, or the error if none has been obtained yet.
     policy: Result<Arc<dyn Promoter>, CallError>,
-    /// How the policy of the last round was set.
+    /// The policy settings of the last round.
     settings: Option<Arc<str>>,
     pub(super) records: Records,
     /// Whether everything that earlier leaders committed is applied on this server.
     pub(super) caught_up: bool,
-    /// Why the ledger of an earlier leader is not read, until it is.
+    /// Why the previous leader's ledger is not loaded yet; `None` once it is.
     pub(super) unread: Option<String>,
-    /// Whether the application has yet to store what was ordered.
+    /// Whether there are overrides that the application has not stored yet.
     pub(super) unstored: bool,
-    /// The change that the engine was asked for.
-    pub(super) under_way: Option<UnderWay>,
-    /// Changes of unknown outcome, which a later look may show.
-    pub(super) unsettled: Vec<Asked>,
-    /// Whether the application has yet to hear of the newest state.
-    untold: bool,
-    /// What nobody holds any more, for the next round to fill again.
+    /// The change that the engine is executing.
+    pub(super) in_flight: Option<InFlight>,
+    /// Changes with an unknown outcome, which a later observation may resolve.
+    pub(super) unsettled: Vec<ChangeRequest>,
+    /// Whether the application has yet to be notified of the latest state.
+    notify_pending: bool,
+    /// Allocations that the next round can reuse.
     spare: Spare,
 }
 
@@ -143,36 +143,35 @@ impl Task {
             settings: None,
             records: Records::default(),
             caught_up: false,
-            unread: Some(String::from("nobody asked for it yet")),
+            unread: Some(String::from("it has not been requested yet")),
             unstored: false,
-            under_way: None,
+            in_flight: None,
             unsettled: Vec::new(),
-            untold: false,
+            notify_pending: false,
             spare: Spare::default(),
         }
     }
 
-    /// Starts the task and waits for the first state, not for long.
+    /// Spawns the task and waits up to [`FIRST_STATE_WAIT`] for the first state.
     pub(super) async fn launch(self) {
         let (ready, first_state) = oneshot::channel();
-        tokio::spawn(self.live(ready));
-        // Without a first state the run goes on and tries again at the next update.
+        tokio::spawn(self.run_until_stopped(ready));
+        // On timeout the task keeps running and tries again at the next update.
         let _ = tokio::time::timeout(FIRST_STATE_WAIT, first_state).await;
     }
 
-    async fn live(mut self, ready: oneshot::Sender<()>) {
+    async fn run_until_stopped(mut self, ready: oneshot::Sender<()>) {
         let cancel = self.shared.cancel.clone();
-        tracing::info!(term = %self.shared.term, "autopilot starts");
-        // Whatever is under way is dropped on a stop, so that a stop never waits for the engine or the
-        // application.
-        let _ = cancel.run_until_cancelled(self.first_look()).await;
+        tracing::info!(term = %self.shared.term, "autopilot started");
+        // A stop cancels the work in progress, so that it never waits for the engine or the application.
+        let _ = cancel.run_until_cancelled(self.first_round()).await;
         let _ = ready.send(());
         let _ = cancel.run_until_cancelled(self.serve()).await;
         self.periodic_probe = None;
-        self.settle_last().await;
+        self.settle_on_stop().await;
         self.published.clear();
-        self.ports.notify(Arc::default(), self.timeline.take_untold()).await;
-        tracing::info!(term = %self.shared.term, "autopilot has stopped");
+        self.ports.notify(Arc::default(), self.timeline.take_undelivered()).await;
+        tracing::info!(term = %self.shared.term, "autopilot stopped");
     }
 
     async fn serve(&mut self) {
@@ -182,20 +181,20 @@ impl Task {
         loop {
             let awaits = self.run.awaits_vote(&self.shared.state.borrow().clone(), self.now());
             tokio::select! {
-                Some(request) = self.requests.recv() => self.answer(request).await,
+                Some(request) = self.requests.recv() => self.handle_request(request).await,
                 _ = updates.tick() => self.update().await,
                 () = Probing::due(self.periodic_probe.as_mut()) => self.poll_periodic_probe().await,
-                () = tokio::time::sleep(RETURN_PAUSE), if awaits => self.welcome().await,
+                () = tokio::time::sleep(RETURN_PAUSE), if awaits => self.reconcile_early().await,
             }
         }
     }
 
-    /// One update, which is a reconcile as well when that is due.
+    /// Runs one update, which also reconciles if that is due.
     async fn update(&mut self) {
         self.run.check_leader(&self.shared.state.borrow().clone());
         let watches = self.run.mode(self.now()) == Mode::Watch;
         let seen = match watches {
-            true => self.look(Mode::Watch).await.is_ok(),
+            true => self.observe(Mode::Watch).await.is_ok(),
             false => self.reconcile().await.is_ok(),
         };
         // The failure is already logged.
@@ -203,22 +202,22 @@ impl Task {
             return;
         }
         if !watches {
-            self.keep_history().await;
+            self.store_history().await;
         }
         self.finish_joint_change().await;
         self.begin_periodic_probe().await;
     }
 
-    /// Looks out of turn, because a server is back whose vote is missed.
-    async fn welcome(&mut self) {
+    /// Reconciles ahead of schedule, because a server that has returned is awaiting promotion.
+    async fn reconcile_early(&mut self) {
         if self.reconcile().await == Ok(true) {
-            self.keep_history().await;
+            self.store_history().await;
         }
     }
 
-    /// Looks, and takes the step that is due. Tells whether there was one.
+    /// Runs a round and executes its step. Returns whether a step was executed.
     async fn reconcile(&mut self) -> Result<bool, ClusterError> {
-        let plan = self.consider(Mode::Reconcile).await?;
+        let plan = self.plan_round(Mode::Reconcile).await?;
         self.run.reconciled(self.now());
         let taken = match plan.step.clone() {
             Some(planned) => self.execute(&plan, planned, &Actor::AUTOPILOT).await.is_ok(),
@@ -232,40 +231,40 @@ impl Task {
         Ok(taken)
     }
 
-    /// Makes the next update a reconcile: after a step the next one need not wait for the whole interval.
+    /// Makes the next update a reconcile, so that a follow-up step need not wait for the full interval.
     pub(super) fn reconcile_soon(&mut self) {
         self.run.reconcile_soon(self.now());
     }
 
-    /// Shows what a change made of the cluster. When that fails, the next update does it.
+    /// Publishes the state after a change. If that fails, the next update does it.
     pub(super) async fn refresh(&mut self) {
-        let _ = self.look(Mode::Watch).await;
+        let _ = self.observe(Mode::Watch).await;
     }
 
-    /// Gathers, runs one round, publishes it and tells the application.
-    pub(super) async fn look(&mut self, mode: Mode) -> Result<Arc<Plan>, ClusterError> {
-        let plan = self.consider(mode).await?;
+    /// Gathers inputs, runs a round, publishes it and notifies the application.
+    pub(super) async fn observe(&mut self, mode: Mode) -> Result<Arc<Plan>, ClusterError> {
+        let plan = self.plan_round(mode).await?;
         self.notify().await;
         Ok(plan)
     }
 
-    /// The same for a plan whose step may be taken: an application that takes its time to listen must not
-    /// make it too old. It is told afterwards, with [`Task::notify`].
-    pub(super) async fn consider(&mut self, mode: Mode) -> Result<Arc<Plan>, ClusterError> {
+    /// Like [`Task::observe`], but the caller calls [`Task::notify`] after executing the step, so that a slow
+    /// application cannot make the plan stale.
+    pub(super) async fn plan_round(&mut self, mode: Mode) -> Result<Arc<Plan>, ClusterError> {
         let inputs = self.inputs(mode).await?;
         let (inputs, round) = self.round(inputs).await;
         Ok(self.publish(inputs, round))
     }
 
-    /// Tells the application of the newest state, if it was not told, and of what happened.
+    /// If there is a new state, sends it and the pending events to the application.
     pub(super) async fn notify(&mut self) {
-        if std::mem::take(&mut self.untold) {
+        if std::mem::take(&mut self.notify_pending) {
             let state = self.shared.state.borrow().clone();
-            self.ports.notify(state, self.timeline.take_untold()).await;
+            self.ports.notify(state, self.timeline.take_undelivered()).await;
         }
     }
 
-    /// Gathers and runs one round of which nothing is kept.
+    /// Gathers inputs and runs a round without recording or publishing it.
     pub(super) async fn compute_state(&mut self) -> Result<Arc<State>, ClusterError> {
         let inputs = self.inputs(Mode::Watch).await?;
         self.run.memory = inputs.memory.clone();
@@ -274,27 +273,27 @@ impl Task {
         Ok(Arc::new(round.state))
     }
 
-    /// Runs a round. Where the promoter does not answer in time, it is one without it.
+    /// Runs a round. If the promoter fails or times out, the round runs without it.
     pub(super) async fn round(&mut self, inputs: Inputs) -> (Inputs, Round) {
         let inputs = Arc::new(inputs);
         let (asked, mut spare) = (inputs.clone(), std::mem::take(&mut self.spare));
-        let judged = self.judge(move |promoter| {
+        let judged = self.call_promoter(move |promoter| {
             let settings = catch_unwind(AssertUnwindSafe(|| promoter.settings()));
             (Round::run_with(&asked, promoter, &mut spare), settings.ok().flatten())
         });
         match judged.await {
             Ok((round, settings)) => {
-                // Seldom another one, so that all rounds share it.
+                // Settings rarely change, so rounds share one allocation.
                 if self.settings.as_deref() != settings.as_deref() {
                     self.settings = settings.map(Arc::from);
                 }
                 (Arc::unwrap_or_clone(inputs), round)
             }
             Err(error) => {
-                // It is not asked for its name either.
+                // Do not call the failed promoter, even for its name.
                 let name = Some(self.shared.state.borrow().promoter.clone()).filter(|name| !name.is_empty());
                 let name = name.unwrap_or_else(|| String::from("unnamed"));
-                tracing::warn!(promoter = name, %error, "the promoter did not answer");
+                tracing::warn!(promoter = name, %error, "the promoter failed");
                 let mut inputs = Arc::unwrap_or_clone(inputs);
                 inputs.silent_promoter = Some(SilentPromoter { name, fault: error.to_string() });
                 let round = Round::run(&inputs, &StablePromoter);
@@ -303,23 +302,22 @@ impl Task {
         }
     }
 
-    /// Asks the policy that decides on the last look.
-    pub(super) async fn judge<T: Send + 'static>(
+    /// Calls the policy for the latest observation.
+    pub(super) async fn call_promoter<T: Send + 'static>(
         &self,
         question: impl FnOnce(&dyn Promoter) -> T + Send + 'static,
     ) -> Result<T, CallError> {
-        self.ports.judge(self.policy.clone()?, question).await
+        self.ports.call_promoter(self.policy.clone()?, question).await
     }
 
-    /// The first look of a run. A leader that was elected a moment ago has heard from nobody, which says
-    /// nothing about the others: it gives them a moment to answer before it calls them unhealthy, and its own
-    /// state machine one to catch up.
-    async fn first_look(&mut self) -> Result<(), ClusterError> {
-        let patience = FIRST_CONTACT_WAIT.min(self.ports.intervals.update / 2);
-        let deadline = Instant::now() + patience;
+    /// Runs the first round. A newly elected leader has had no responses yet, so it waits briefly for the other
+    /// servers before it reports them as unhealthy, and for its own state machine to catch up.
+    async fn first_round(&mut self) -> Result<(), ClusterError> {
+        let timeout = FIRST_CONTACT_WAIT.min(self.ports.intervals.update / 2);
+        let deadline = Instant::now() + timeout;
         loop {
             self.catch_up(deadline.saturating_duration_since(Instant::now())).await?;
-            let inputs = self.ask_all(Mode::Watch).await?;
+            let inputs = self.gather_inputs(Mode::Watch).await?;
             let (inputs, round) = self.round(inputs).await;
             let ready = self.caught_up || !self.leads(&inputs.view);
             if Instant::now() >= deadline || (ready && everybody_answered(&round.state)) {
@@ -333,13 +331,13 @@ impl Task {
         }
     }
 
-    /// What the engine and the application say now.
+    /// Gathers fresh inputs from the engine and the application.
     pub(super) async fn inputs(&mut self, mode: Mode) -> Result<Inputs, ClusterError> {
         self.catch_up(self.ports.intervals.query).await?;
-        self.ask_all(mode).await
+        self.gather_inputs(mode).await
     }
 
-    async fn ask_all(&mut self, mode: Mode) -> Result<Inputs, ClusterError> {
+    async fn gather_inputs(&mut self, mode: Mode) -> Result<Inputs, ClusterError> {
         self.expire_orders();
         let asked_at = self.now();
         let (gathered, policy) =
@@ -347,20 +345,20 @@ impl Task {
         match policy {
             Ok(policy) => self.policy = Ok(policy),
             Err(error) => {
-                tracing::warn!(%error, "the application did not say which policy is in force");
-                // The last one stands.
+                tracing::warn!(%error, "failed to get the current policy from the application");
+                // Keep the previous policy.
                 self.policy = self.policy.clone().or(Err(error));
             }
         }
         let (gathered, alarms) = match gathered {
             Ok(gathered) => gathered,
             Err(error) => {
-                self.blind(&error);
+                self.on_view_error(&error);
                 return Err(error);
             }
         };
         self.conditions.observe(asked_at, &gathered.view, alarms);
-        // Before the round, which counts what was changed.
+        // Must precede the round, which counts completed changes.
         self.settle(&gathered.view).await;
         let gathered = Gathered {
             hand: self.hand.clone(),
@@ -369,7 +367,7 @@ impl Task {
         };
         let mut inputs = self.run.inputs(asked_at, mode, gathered);
         if self.unread.is_some() && self.caught_up && self.leads(&inputs.view) {
-            self.take_over(&mut inputs).await;
+            self.load_ledger(&mut inputs).await;
         }
         inputs.orders_unread.clone_from(&self.unread);
         Ok(inputs)
@@ -380,7 +378,7 @@ impl Task {
             if what == EventKind::Refused {
                 tracing::info!(%server, %reason, "refused");
             }
-            self.tell(self.event(what, server, reason));
+            self.emit(self.event(what, server, reason));
         }
         self.config = inputs.config.clone().unwrap_or_default();
         let (step, settings) = (round.plan.step.clone(), self.settings.clone());
@@ -393,7 +391,7 @@ impl Task {
         let overtaken = self.published.state.send_replace(Arc::new(round.state));
         self.spare.state = Arc::try_unwrap(overtaken).unwrap_or_default();
         self.published.plan.send_replace(plan.clone());
-        self.untold = true;
+        self.notify_pending = true;
         plan
     }
 
@@ -414,8 +412,8 @@ impl Task {
         self.leads(&inputs.view) && inputs.reconciliation_enabled && inputs.config.is_some()
     }
 
-    /// Shows that the step of the newest plan is not taken after all, and why.
-    pub(super) fn put_off(&self, reason: &Reason) {
+    /// Marks the step of the published plan as deferred, with the reason.
+    pub(super) fn defer_step(&self, reason: &Reason) {
         self.published.plan.send_modify(|shown| {
             let plan = Arc::make_mut(shown);
             plan.step = None;
@@ -431,24 +429,23 @@ impl Task {
         view.is_leader && view.term == self.shared.term
     }
 
-    /// An engine that cannot be asked: the last state stands for as long as a measurement would, and then
-    /// none does.
-    pub(super) fn blind(&self, error: &ClusterError) {
-        tracing::warn!(%error, "the engine did not show the cluster");
+    /// Handles a failed engine query. The last state stays published until it is older than a measurement may be.
+    pub(super) fn on_view_error(&self, error: &ClusterError) {
+        tracing::warn!(%error, "failed to get the cluster view from the engine");
         let shown = self.published.state.borrow().clone();
         if !shown.is_empty() && self.now().since(shown.at) > self.run.age_max() {
             self.published.clear();
         }
     }
 
-    pub(super) fn show_hand(&self) {
+    pub(super) fn publish_overrides(&self) {
         let shown = self.published.hand.borrow().clone();
         if *shown != self.hand {
             self.published.hand.send_replace(Arc::new(self.hand.clone()));
         }
     }
 
-    /// Notes that it waited for something of its own, which takes this long at most.
+    /// Records time spent in one of autopilot's own calls, capped at `at_most`.
     pub(super) fn was_busy(&mut self, since: Time, at_most: Duration) {
         self.run.was_busy(self.now().since(since).min(at_most));
     }

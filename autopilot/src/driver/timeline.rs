@@ -1,5 +1,4 @@
-//! The timeline: what happened is told to subscribers and to the application, and changes are kept for the
-//! audit.
+//! Sends events to subscribers and to the application, and keeps changes for the audit log.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,12 +9,12 @@ use super::handle::Autopilot;
 use super::task::Task;
 use crate::model::{Actor, Event, EventKind, Reason};
 
-/// The newest changes, and what the application was not told yet. Both bounded.
+/// The latest changes, and the events not yet delivered to the application. Both are bounded.
 #[derive(Debug, Default)]
 pub(super) struct Timeline {
     sequence: u64,
     changes: VecDeque<Arc<Event>>,
-    untold: Vec<Event>,
+    undelivered: Vec<Event>,
 }
 
 impl Timeline {
@@ -26,9 +25,9 @@ impl Timeline {
             }
             self.changes.push_back(Arc::new(event.clone()));
         }
-        // An application that does not take them loses the newest; numbers tell that some are missing.
-        if self.untold.len() < Autopilot::EVENTS_MAX {
-            self.untold.push(event.clone());
+        // When the queue is full, new events are dropped. Gaps in the sequence numbers show the loss.
+        if self.undelivered.len() < Autopilot::EVENTS_MAX {
+            self.undelivered.push(event.clone());
         }
     }
 
@@ -36,13 +35,13 @@ impl Timeline {
         self.changes.iter().cloned().collect()
     }
 
-    pub(super) fn take_untold(&mut self) -> Vec<Event> {
-        std::mem::take(&mut self.untold)
+    pub(super) fn take_undelivered(&mut self) -> Vec<Event> {
+        std::mem::take(&mut self.undelivered)
     }
 }
 
 impl Task {
-    /// An event by autopilot, about no change of members.
+    /// Creates an event with autopilot as the actor and without a configuration index.
     pub(super) fn event(&self, what: EventKind, server: ServerId, reason: Reason) -> Event {
         Event {
             sequence: 0,
@@ -58,12 +57,12 @@ impl Task {
         }
     }
 
-    /// Numbers it and passes it on.
-    pub(super) fn tell(&mut self, event: Event) {
+    /// Assigns the next sequence number and publishes the event.
+    pub(super) fn emit(&mut self, event: Event) {
         self.timeline.sequence += 1;
         let event = Event { sequence: self.timeline.sequence, ..event };
         self.timeline.push(&event);
-        // Nobody listening is no error.
+        // Having no subscribers is not an error.
         let _ = self.shared.events.send(event);
     }
 }

@@ -1,6 +1,6 @@
 use raft_types::{Clock, Time};
 
-/// The clock of the runtime, which stands still and leaps with it where it is paused; zero is the present.
+/// Returns a clock that follows tokio's time, including when it is paused or advanced. It starts at zero.
 #[must_use]
 #[allow(clippy::disallowed_methods, reason = "this is a driver's clock")]
 pub fn runtime_clock() -> Clock {

@@ -1,4 +1,4 @@
-//! What every promoter must satisfy, in every small cluster.
+//! The conformance suite for promoters.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::core::{Round, removal};
 use crate::model::{NodeStatus, ServerState, Step};
 use crate::promoter::{Changes, Promoter, PromoterInput, Wish};
 
-/// How a server other than the leader is.
+/// The state of a server other than the leader.
 #[derive(Clone, Copy, Debug)]
 enum Kind {
     Voter,
@@ -32,24 +32,24 @@ const KINDS: [Kind; 6] = [
 const ZONES: [&str; 3] = ["a", "b", "c"];
 const VERSIONS: [&str; 2] = ["1.0.0", "1.1.0"];
 const OTHERS_MAX: usize = 3;
-/// How often time passes for nothing before the cluster is at rest.
+/// How many waits without a step mean that the cluster has converged.
 const WAITS_MAX: usize = 3;
-/// For how many rounds servers come and go.
+/// The number of rounds in the churn test.
 const CHURN_ROUNDS: usize = 1_000;
-/// How many servers that is about, half of them voters at first.
+/// The number of servers in the churn test. Half of them start as voters.
 const CHURN_SERVERS: usize = 8;
 
-/// Asks the promoter about every cluster of up to four servers: each a voter or not, healthy, new, failed or
-/// stale, a declared read replica or not, in three zones, of two versions. Then about a larger one, in which
-/// servers fail and return for a thousand rounds.
+/// Checks a promoter against every cluster of up to four servers. Each server is a voter or non-voter; healthy,
+/// new, failed or stale; a declared read replica or not; in one of three zones and on one of two versions. Then
+/// checks a larger cluster in which servers fail and recover for a thousand rounds.
 ///
-/// The promoter must have a name; give the same answer to the same question; name members only, each once;
-/// wish a vote only for members without one that may vote, and its loss only for voters that do not lead;
-/// name only a healthy voter as leader; keep only dead members; and come to rest when its wishes are
-/// fulfilled, also after each failure and each return.
+/// The promoter must have a name and be deterministic. It may name only members, each once. It may promote only
+/// eligible non-voters, demote only voters other than the leader, transfer leadership only to a healthy voter,
+/// and keep only dead members. It must converge as its changes are applied, also after each failure and
+/// recovery.
 ///
 /// # Panics
-/// When it does not, and when the promoter panics: with the situation that shows it.
+/// If the promoter breaks a rule or panics. The message shows the situation.
 pub fn promoter_conformance(promoter: &dyn Promoter) {
     assert!(!promoter.name().trim().is_empty(), "a promoter needs a name");
     let options = KINDS.len() * 2;
@@ -63,7 +63,7 @@ pub fn promoter_conformance(promoter: &dyn Promoter) {
     outlasts_churn(promoter);
 }
 
-/// The situation with this number: each digit is one server.
+/// Decodes a situation from its number, one digit per server.
 fn situation(others: usize, code: usize, options: usize) -> Situation {
     let replica = |situation: Situation, id: &str, declared: bool| {
         if declared { situation.meta(id, "read_replica", "true") } else { situation }
@@ -89,7 +89,7 @@ fn situation(others: usize, code: usize, options: usize) -> Situation {
     situation
 }
 
-/// Gives the server with this number its zone and its version.
+/// Assigns a zone and a version to the server with this number.
 fn placed(situation: Situation, number: usize) -> Situation {
     let id = format!("n{number}");
     let situation = situation.meta(&id, "zone", ZONES[number % ZONES.len()]);
@@ -105,19 +105,19 @@ fn check(promoter: &dyn Promoter, input: &PromoterInput<'_>) {
     let changes = promoter.changes(input);
     let name = promoter.name();
     let same = promoter.changes(input);
-    assert_eq!(changes, same, "promoter {name} answers the same question differently in\n{state:#?}");
+    assert_eq!(changes, same, "promoter {name} is not deterministic in\n{state:#?}");
     let Changes { promotions, demotions, leader } = &changes;
-    each(name, input, promotions, "a vote for", |server| {
+    each(name, input, promotions, "the promotion of", |server| {
         !server.is_voter() && !server.is_leader() && promoter.may_vote(server)
     });
-    each(name, input, demotions, "the loss of a vote of", |server| server.is_voter() && !server.is_leader());
-    each(name, input, leader.as_slice(), "leadership for", |server| {
+    each(name, input, demotions, "the demotion of", |server| server.is_voter() && !server.is_leader());
+    each(name, input, leader.as_slice(), "a leadership transfer to", |server| {
         server.is_healthy_voter() && !server.is_leader()
     });
     let dead = removal::dead(state);
     for id in promoter.keep_failed(input, &dead).keys() {
         let is_dead = dead.values().any(|ids| ids.contains(id));
-        assert!(is_dead, "promoter {name} keeps {id}, which is no dead member, in\n{state:#?}");
+        assert!(is_dead, "promoter {name} keeps {id}, which is not a dead member, in\n{state:#?}");
     }
 }
 
@@ -131,15 +131,15 @@ fn each(
     let mut seen: BTreeSet<&ServerId> = BTreeSet::new();
     for Wish { server: id, reason } in wishes {
         let state = input.state;
-        assert!(seen.insert(id), "promoter {name} wishes {what} {id} twice in\n{state:#?}");
+        assert!(seen.insert(id), "promoter {name} proposes {what} {id} twice in\n{state:#?}");
         assert!(!reason.trim().is_empty(), "promoter {name} gives no reason for {what} {id}");
         let server = state.server(id);
-        assert!(server.is_some_and(&allowed), "promoter {name} wishes {what} {id} in\n{state:#?}");
+        assert!(server.is_some_and(&allowed), "promoter {name} proposes {what} {id} in\n{state:#?}");
     }
 }
 
-/// Performs step after step, and lets the time pass that a step waits for. A policy that undoes its own work
-/// never gets to the end. Gives the number of rounds.
+/// Applies steps until the policy converges, advancing time when a step must wait. A policy that undoes its own
+/// changes never converges. Returns the number of rounds.
 fn comes_to_rest(promoter: &dyn Promoter, situation: &mut Situation) -> usize {
     let start = situation.inputs.view.clone();
     let steps_max = start.configuration.servers().len() * 3;
@@ -160,7 +160,7 @@ fn comes_to_rest(promoter: &dyn Promoter, situation: &mut Situation) -> usize {
         waits = 0;
         let view = &mut inputs.view;
         if let Step::Transfer { id } = &planned.step {
-            // The new leader looks on with what the old one knew; only who leads matters here.
+            // The new leader keeps the old one's memory; only the leader's identity matters here.
             (view.id, view.leader) = (id.clone(), Some(id.clone()));
         } else {
             view.configuration =
@@ -171,16 +171,16 @@ fn comes_to_rest(promoter: &dyn Promoter, situation: &mut Situation) -> usize {
         pass(situation, next);
     }
     let name = promoter.name();
-    panic!("promoter {name} does not come to rest within {steps_max} steps: {steps:#?} from\n{start:#?}");
+    panic!("promoter {name} does not converge within {steps_max} steps: {steps:#?} from\n{start:#?}");
 }
 
-/// Lets time pass in which somebody looked and nothing happened.
+/// Advances time as if autopilot had observed the cluster throughout and nothing had changed.
 fn pass(situation: &mut Situation, until: Time) {
     situation.inputs.now = until;
     situation.inputs.memory.last_state_at = Some(until);
 }
 
-/// Lets one server after the other fail or return, at random but always the same.
+/// Fails or recovers one server at a time, in a fixed pseudorandom order.
 fn outlasts_churn(promoter: &dyn Promoter) {
     let mut situation = placed(Situation::new("n0"), 0);
     for number in 1..CHURN_SERVERS {
@@ -209,7 +209,7 @@ fn fail_or_return(situation: Situation, number: usize, id: &ServerId) -> Situati
     if status == Some(NodeStatus::Alive) {
         return situation.failed(id.as_str());
     }
-    // It is a member yet, and as it was.
+    // It is still a member, with the same suffrage.
     let suffrage = member.suffrage;
     let others = configuration.servers().iter().filter(|server| server.id != *id).cloned().collect();
     let situation = situation.with(|inputs| inputs.view.configuration = Configuration::new(others));

@@ -1,4 +1,4 @@
-//! What every [`Cluster`] must satisfy, on real servers.
+//! The conformance suite for [`Cluster`] adapters. It runs on real servers.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -11,34 +11,35 @@ use tokio::time::{sleep, timeout};
 use crate::model::{ClusterError, ClusterView};
 use crate::ports::Cluster;
 
-/// How long anything may take that must happen.
+/// The timeout for anything that must happen.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// How long a change is given that must not be made.
+/// How long to wait for a change that must not succeed.
 const IN_VAIN: Duration = Duration::from_secs(1);
-/// A silence that an adapter must be able to show.
+/// An adapter must be able to report a last contact this old.
 const SILENCE: Duration = Duration::from_secs(1);
 
-/// Three running voters of some engine, for [`cluster_conformance`] to use up.
+/// Three running voters of an engine. [`cluster_conformance`] leaves them unusable.
 #[async_trait]
 pub trait TestCluster: Send + Sync {
-    /// The adapters of the running servers, the same ones each time; or one that speaks for whoever leads.
+    /// Returns the adapters of the running servers, the same instances on each call, or a single adapter that
+    /// follows the leader.
     fn adapters(&self) -> Vec<Arc<dyn Cluster>>;
 
-    /// A fourth server, which does not run yet. The engine may give it another id.
+    /// Returns a fourth server, which is not running yet. The engine may assign it another id.
     fn newcomer(&self) -> (ServerId, ServerAddress);
 
-    /// Starts it. It is a member by now.
+    /// Starts the fourth server, which has already been added as a member.
     async fn start_newcomer(&mut self);
 
-    /// Ends a server without a word to the others.
+    /// Kills a server without notifying the others.
     async fn kill(&mut self, server: &Server);
 }
 
-/// Takes an adapter through the life of a cluster: a server is added, promoted and demoted, leadership moves, a
-/// voter dies and is removed, and the quorum is lost. What its capabilities deny must be refused as unsupported.
+/// Tests an adapter through a cluster's lifecycle: adds, promotes and demotes a server, transfers leadership,
+/// kills and removes a voter, and loses quorum. Operations outside its capabilities must fail as unsupported.
 ///
 /// # Panics
-/// With the rule that the adapter breaks.
+/// If the adapter breaks a rule. The message names the rule.
 pub async fn cluster_conformance(servers: &mut dyn TestCluster) {
     let (_, first) = leader(servers, "three voters are in contact", |view| in_contact(view) == 3).await;
     assert_eq!(first.configuration.voters_count(), 3, "the suite begins with three voters");
@@ -60,7 +61,7 @@ pub(super) async fn joins(servers: &mut dyn TestCluster) -> Server {
     let add = [ConfigurationChange::AddNonvoter { id, address: address.clone() }];
     let view = change(servers, &add).await;
     let added = view.configuration.server_at(&address).expect("an added server is a member").clone();
-    assert!(!view.configuration.is_voter(&added.id), "it is added without a vote");
+    assert!(!view.configuration.is_voter(&added.id), "it is added as a non-voter");
     assert_eq!(contact(&view, &added.id), None, "a server that never ran was never in contact");
     assert_eq!(change(servers, &add).await.configuration, view.configuration, "adding twice adds once");
     servers.start_newcomer().await;
@@ -70,7 +71,7 @@ pub(super) async fn joins(servers: &mut dyn TestCluster) -> Server {
 
 async fn refuses(servers: &dyn TestCluster, newcomer: &Server, outdated: LogIndex) {
     let Server { id, address, .. } = newcomer;
-    let (adapter, before) = leader(servers, "somebody leads", |_| true).await;
+    let (adapter, before) = leader(servers, "a leader is elected", |_| true).await;
     if adapter.capabilities().compare_and_set {
         let error = refusal(adapter.add_voter(id.clone(), address.clone(), Some(outdated)).await);
         assert!(matches!(error, ClusterError::ConfigurationMoved { .. }), "an outdated change: {error:?}");
@@ -81,13 +82,13 @@ async fn refuses(servers: &dyn TestCluster, newcomer: &Server, outdated: LogInde
         let error = refusal(other.add_voter(id.clone(), address.clone(), None).await);
         assert!(matches!(error, ClusterError::NotLeader { .. }), "a change on a follower: {error:?}");
     }
-    let (_, after) = leader(servers, "somebody leads", |_| true).await;
+    let (_, after) = leader(servers, "a leader is elected", |_| true).await;
     assert_eq!(after.configuration, before.configuration, "a refusal changes nothing");
 }
 
-/// Leaves four voters, as it found them.
+/// Starts and ends with four voters.
 async fn demotes(servers: &dyn TestCluster, newcomer: &Server) {
-    let (adapter, view) = leader(servers, "somebody leads", |_| true).await;
+    let (adapter, view) = leader(servers, "a leader is elected", |_| true).await;
     let demote = |server: &Server| ConfigurationChange::DemoteVoter { id: server.id.clone() };
     let promote = |server: &Server| ConfigurationChange::AddVoter {
         id: server.id.clone(),
@@ -98,10 +99,7 @@ async fn demotes(servers: &dyn TestCluster, newcomer: &Server) {
     }
     let mut demoted = newcomer;
     let after = change(servers, &[demote(demoted)]).await.configuration;
-    assert!(
-        !after.is_voter(&demoted.id) && after.servers().len() == 4,
-        "a demoted voter stays without a vote"
-    );
+    assert!(!after.is_voter(&demoted.id) && after.servers().len() == 4, "a demoted voter is a non-voter");
     if adapter.capabilities().atomic {
         demoted = followers(&view).find(|voter| voter.id != newcomer.id).expect("there are three");
         let after = change(servers, &[promote(newcomer), demote(demoted)]).await.configuration;
@@ -116,12 +114,12 @@ async fn hands_over(servers: &dyn TestCluster) {
     if !adapter.capabilities().transfer {
         return unsupported(adapter.transfer_leadership(heir.clone()).await);
     }
-    eventually("leadership is handed over", async || {
-        let (adapter, view) = leader(servers, "somebody leads", |_| true).await;
+    eventually("leadership is transferred", async || {
+        let (adapter, view) = leader(servers, "a leader is elected", |_| true).await;
         if view.id == *heir { Ok(()) } else { adapter.transfer_leadership(heir.clone()).await }
     })
     .await;
-    let (_, after) = leader(servers, "the heir leads", |view| view.id == *heir).await;
+    let (_, after) = leader(servers, "the transfer target leads", |view| view.id == *heir).await;
     assert!(after.term > before.term, "another leader has a later term");
 }
 
@@ -134,7 +132,7 @@ async fn loses_voters(servers: &mut dyn TestCluster) {
     })
     .await;
     let after = change(servers, &[ConfigurationChange::RemoveServer { id: dead.id.clone() }]).await;
-    assert_eq!(after.configuration.server(&dead.id), None, "a removed server is no member");
+    assert_eq!(after.configuration.server(&dead.id), None, "a removed server is not a member");
 
     let (adapter, view) = leader(servers, "the others are in contact", |view| in_contact(view) == 3).await;
     for follower in followers(&view) {
@@ -145,10 +143,10 @@ async fn loses_voters(servers: &mut dyn TestCluster) {
     assert!(!matches!(outcome, Ok(Ok(_))), "no change succeeds without a quorum");
 }
 
-/// Makes a change as autopilot does: on what the leader shows, and again after an error.
+/// Makes a change as autopilot does: based on the leader's view, with retries.
 async fn change(servers: &dyn TestCluster, changes: &[ConfigurationChange]) -> ClusterView {
     let (before, index) = eventually(&format!("{changes:?} is made"), async || {
-        let (adapter, view) = leader(servers, "somebody leads", |_| true).await;
+        let (adapter, view) = leader(servers, "a leader is elected", |_| true).await;
         let expected = crate::core::expected(view.configuration_index, adapter.capabilities());
         let made = match changes[0].clone() {
             _ if changes.len() > 1 => adapter.change_members(changes.to_vec(), expected),
@@ -160,13 +158,13 @@ async fn change(servers: &dyn TestCluster, changes: &[ConfigurationChange]) -> C
         made.await.map(|index| (view, index))
     })
     .await;
-    let (_, after) = leader(servers, "the change shows", |view| view.configuration_index >= index).await;
+    let (_, after) = leader(servers, "the change is visible", |view| view.configuration_index >= index).await;
     let same = after.configuration == before.configuration;
-    assert!(same || index > before.configuration_index, "other members have a higher index");
+    assert!(same || index > before.configuration_index, "a changed configuration has a higher index");
     after
 }
 
-/// Waits for a leader that may change members and shows this.
+/// Waits for a leader that is ready for membership changes and whose view satisfies the predicate.
 pub(super) async fn leader(
     servers: &dyn TestCluster,
     what: &str,
@@ -203,7 +201,7 @@ pub(super) async fn eventually<T, E: Debug>(what: &str, attempt: impl AsyncFn() 
         }
     };
     let outcome = timeout(PATIENCE, attempts).await;
-    outcome.unwrap_or_else(|_| panic!("waited in vain until {what}: {last:#?}"))
+    outcome.unwrap_or_else(|_| panic!("timed out waiting until {what}: {last:#?}"))
 }
 
 pub(super) fn followers(view: &ClusterView) -> impl Iterator<Item = &Server> {
@@ -234,5 +232,5 @@ fn refusal<T: Debug>(outcome: Result<T, ClusterError>) -> ClusterError {
 #[track_caller]
 fn unsupported<T: Debug>(outcome: Result<T, ClusterError>) {
     let error = refusal(outcome);
-    assert!(matches!(error, ClusterError::Unsupported { .. }), "its capabilities deny it: {error:?}");
+    assert!(matches!(error, ClusterError::Unsupported { .. }), "expected Unsupported: {error:?}");
 }

@@ -1,4 +1,4 @@
-//! An engine and an application that do as they are told.
+//! A fake engine and a fake application for tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,18 +16,18 @@ use crate::model::{
 };
 use crate::ports::{ApplicationError, ApplicationIntegration, Cluster, StoredLedger};
 
-/// How a played engine or application takes calls.
+/// How a fake engine or application responds to calls.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Behaviour {
-    /// It answers.
+    /// Responds immediately.
     #[default]
     Answer,
-    /// It answers after this time.
+    /// Responds after this delay.
     #[cfg(feature = "tokio")]
     Delay(Duration),
-    /// It never answers.
+    /// Never responds.
     Hang,
-    /// It panics.
+    /// Panics.
     Panic,
 }
 
@@ -43,7 +43,7 @@ impl Behaviour {
     }
 }
 
-/// An engine in which every change is committed at once. Clones share it.
+/// A fake engine that commits every change immediately. Clones share state.
 #[derive(Clone, Debug)]
 pub struct FakeCluster {
     played: Arc<Mutex<Played>>,
@@ -64,7 +64,7 @@ impl FakeCluster {
     /// A cluster in term 1 whose first server leads. All servers are in contact and up to date.
     ///
     /// # Panics
-    /// Without servers.
+    /// If `servers` is empty.
     #[must_use]
     pub fn new(servers: Vec<Server>) -> Self {
         let leader = servers.first().expect("a cluster has a leader").id.clone();
@@ -105,7 +105,7 @@ impl FakeCluster {
         self.played.lock().view.configuration.servers().iter().map(|server| server.id.clone()).collect()
     }
 
-    /// The members that vote.
+    /// The voters.
     #[must_use]
     pub fn voters(&self) -> Vec<ServerId> {
         self.played.lock().view.configuration.voters().map(|server| server.id.clone()).collect()
@@ -117,12 +117,12 @@ impl FakeCluster {
         self.played.lock().performed.clone()
     }
 
-    /// Changes what the engine shows.
+    /// Edits the view that the engine returns.
     pub fn edit(&self, edit: impl FnOnce(&mut ClusterView)) {
         edit(&mut self.played.lock().view);
     }
 
-    /// Lets a server be in contact and up to date.
+    /// Marks a server as in contact and up to date.
     pub fn in_contact(&self, id: &str) {
         self.edit(|view| {
             let stats = ServerStats {
@@ -134,34 +134,34 @@ impl FakeCluster {
         });
     }
 
-    /// Lets a server have been silent for this long.
+    /// Sets the time since the last contact with a server.
     pub fn silent(&self, id: &str, silence: Duration) {
         self.edit(|view| {
             view.stats.entry(id.into()).or_default().last_contact = Some(silence);
         });
     }
 
-    /// How questions are taken from now on.
+    /// Sets how the engine responds to [`Cluster::view`].
     pub fn views(&self, behaviour: Behaviour) {
         self.played.lock().views = behaviour;
     }
 
-    /// How changes are taken from now on.
+    /// Sets how the engine responds to changes.
     pub fn changes(&self, behaviour: Behaviour) {
         self.played.lock().changes = behaviour;
     }
 
-    /// How it takes the question whether its state machine holds what earlier leaders committed.
+    /// Sets how the engine responds to [`Cluster::caught_up`].
     pub fn catches_up(&self, behaviour: Behaviour) {
         self.played.lock().catches_up = behaviour;
     }
 
-    /// Lets it change several members in one step, or not.
+    /// Enables or disables atomic multi-member changes.
     pub fn atomic(&self, atomic: bool) {
         self.played.lock().atomic = atomic;
     }
 
-    /// Lets the next change fail with this.
+    /// Makes the next change fail with this error.
     pub fn fail_next(&self, error: ClusterError) {
         self.played.lock().fail_next = Some(error);
     }
@@ -265,7 +265,7 @@ impl Cluster for FakeCluster {
     }
 }
 
-/// An application that knows what it is told. Clones share it.
+/// A fake application whose responses are set by the test. Clones share state.
 #[derive(Clone, Debug, Default)]
 pub struct FakeApplication {
     told: Arc<Mutex<Told>>,
@@ -308,7 +308,7 @@ impl Default for Told {
 const STATES_MAX: usize = 1_000;
 
 impl FakeApplication {
-    /// Knows these servers, all alive, at the address `<id>.test:8300`.
+    /// Creates an application that knows these servers, all alive, at the address `<id>.test:8300`.
     #[must_use]
     pub fn knowing(ids: &[&str]) -> Self {
         let application = Self::default();
@@ -318,7 +318,7 @@ impl FakeApplication {
         application
     }
 
-    /// Learns of a server, or of what has changed about it.
+    /// Adds or updates a known server.
     pub fn know(&self, server: KnownServer) {
         self.told.lock().known.insert(server.id.clone(), server);
     }
@@ -328,68 +328,68 @@ impl FakeApplication {
         self.told.lock().known.remove(&ServerId::from(id));
     }
 
-    /// Learns whether a server is alive.
+    /// Sets a server's liveness status.
     pub fn status(&self, id: &str, status: NodeStatus) {
         if let Some(server) = self.told.lock().known.get_mut(&ServerId::from(id)) {
             server.node_status = status;
         }
     }
 
-    /// Sets the tunables.
+    /// Sets the autopilot configuration.
     pub fn set_config(&self, config: Option<Config>) {
         self.told.lock().config = config;
     }
 
-    /// How calls are taken from now on.
+    /// Sets how the application responds to calls.
     pub fn behave(&self, behaviour: Behaviour) {
         self.told.lock().behaviour = behaviour;
     }
 
-    /// How the question for the ledger is taken from now on.
+    /// Sets how the application responds to `load_ledger`.
     pub fn behave_on_load(&self, behaviour: Behaviour) {
         self.told.lock().on_load = behaviour;
     }
 
-    /// How a ledger to store is taken from now on.
+    /// Sets how the application responds to `store_ledger`.
     pub fn behave_on_store(&self, behaviour: Behaviour) {
         self.told.lock().on_store = behaviour;
     }
 
-    /// Lets the question for known servers fail with this, or succeed again.
+    /// Makes `known_servers` fail with this error, or succeed again with `None`.
     pub fn fail(&self, error: Option<&str>) {
         self.told.lock().error = error.map(str::to_owned);
     }
 
-    /// Which removed servers it was told to forget, oldest first.
+    /// The servers passed to `remove_failed_server`, oldest first.
     #[must_use]
     pub fn forgotten(&self) -> Vec<ServerId> {
         self.told.lock().forgotten.clone()
     }
 
-    /// Which states it was told of, oldest first, at most a thousand.
+    /// The states received, oldest first: at most 1,000.
     #[must_use]
     pub fn states(&self) -> Vec<Arc<State>> {
         self.told.lock().states.clone()
     }
 
-    /// Which events it was told of, oldest first, at most a thousand.
+    /// The events received, oldest first: at most 1,000.
     #[must_use]
     pub fn events(&self) -> Vec<Event> {
         self.told.lock().events.clone()
     }
 
-    /// Lets other servers say this about a silent one.
+    /// Sets the witness counts for an unresponsive server.
     pub fn witness(&self, id: &str, witnesses: Witnesses) {
         self.told.lock().witnesses.insert(id.into(), witnesses);
     }
 
-    /// The ledger that was stored last, if it can be read.
+    /// The last ledger stored, if it can be decoded.
     #[must_use]
     pub fn ledger(&self) -> Option<Ledger> {
         self.told.lock().ledger.as_ref().and_then(|stored| Ledger::decode(&stored.ledger).ok())
     }
 
-    /// Puts another ledger in its place, or none.
+    /// Replaces or clears the stored ledger.
     pub fn set_ledger(&self, ledger: Option<StoredLedger>) {
         self.told.lock().ledger = ledger;
     }

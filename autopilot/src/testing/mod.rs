@@ -1,6 +1,5 @@
-//! For tests of policies and of programs that embed autopilot: situations to judge, suites that every
-//! [`Promoter`](crate::Promoter) and every [`Cluster`](crate::Cluster) must pass, and an engine and an
-//! application that are played.
+//! Test support for policies and for programs that embed autopilot: a builder for round inputs, conformance
+//! suites for [`Promoter`](crate::Promoter) and [`Cluster`](crate::Cluster), and a fake engine and application.
 
 #[cfg(feature = "tokio")]
 mod clock;

@@ -1,4 +1,4 @@
-//! A cluster to be judged by one round, written down in a few words.
+//! A concise builder for the inputs of one round.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::promoter::{Promoter, PromoterInput};
 /// healthy for an hour unless said otherwise. Everything can be changed through [`Situation::inputs`].
 #[derive(Clone, Debug)]
 pub struct Situation {
-    /// The inputs as they are.
+    /// The inputs built so far.
     pub inputs: Inputs,
 }
 
@@ -26,7 +26,7 @@ const LAST: EntryId = EntryId::new(3, 1_000);
 const HOUR: Duration = Duration::from_secs(3_600);
 
 impl Situation {
-    /// One voter, which leads.
+    /// Creates a cluster with one voter, which is the leader.
     #[must_use]
     pub fn new(leader: &str) -> Self {
         let now = Time::ZERO + HOUR * 2;
@@ -65,7 +65,7 @@ impl Situation {
         Self { inputs }.voter(leader)
     }
 
-    /// The same under the plain rules of [`Config::reference`].
+    /// Like [`Situation::new`], with the rules of [`Config::reference`].
     #[must_use]
     pub fn plain(leader: &str) -> Self {
         Self::new(leader).config(|config| *config = Config::reference())
@@ -77,7 +77,7 @@ impl Situation {
         self.member(id, Suffrage::Voter)
     }
 
-    /// Adds a member without a vote.
+    /// Adds a non-voter.
     #[must_use]
     pub fn nonvoter(self, id: &str) -> Self {
         self.member(id, Suffrage::Nonvoter)
@@ -112,7 +112,7 @@ impl Situation {
         self
     }
 
-    /// Lets the application report this server so.
+    /// Sets the status that the application reports for the server.
     #[must_use]
     pub fn status(mut self, id: &str, status: NodeStatus) -> Self {
         if let Some(server) = self.inputs.known.servers.get_mut(&ServerId::from(id)) {
@@ -121,14 +121,14 @@ impl Situation {
         self
     }
 
-    /// Lets the server be down: the application says so, and the leader has not heard from it for a minute.
+    /// Marks the server as down, both in the application and by a last contact of one minute ago.
     #[must_use]
     pub fn failed(mut self, id: &str) -> Self {
         self.silence(id);
         self.status(id, NodeStatus::Failed)
     }
 
-    /// Lets the application not know the server, which is silent too.
+    /// Makes the server stale: unknown to the application, and out of contact.
     #[must_use]
     pub fn stale(mut self, id: &str) -> Self {
         self.silence(id);
@@ -136,7 +136,7 @@ impl Situation {
         self
     }
 
-    /// Gives the server metadata.
+    /// Sets a metadata entry of the server.
     #[must_use]
     pub fn meta(mut self, id: &str, key: &str, value: &str) -> Self {
         if let Some(server) = self.inputs.known.servers.get_mut(&ServerId::from(id)) {
@@ -145,7 +145,7 @@ impl Situation {
         self
     }
 
-    /// Lets the server have been healthy for only this long.
+    /// Sets how long the server has been healthy.
     #[must_use]
     pub fn healthy_for(mut self, id: &str, healthy_for: Duration) -> Self {
         let since = self.inputs.now - healthy_for;
@@ -155,37 +155,37 @@ impl Situation {
         self
     }
 
-    /// Orders that the server is drained.
+    /// Drains the server.
     #[must_use]
     pub fn drained(mut self, id: &str) -> Self {
         self.order(Instruction::Drain { server: id.into(), why: String::from("told to") });
         self
     }
 
-    /// Orders that the server is cordoned.
+    /// Cordons the server.
     #[must_use]
     pub fn cordoned(mut self, id: &str) -> Self {
         self.order(Instruction::Cordon { server: id.into(), why: String::from("told to") });
         self
     }
 
-    /// Gives an order, in the name of "somebody".
+    /// Applies an operator override as the actor "somebody".
     ///
     /// # Panics
-    /// When it is refused.
+    /// If the override is rejected.
     pub fn order(&mut self, instruction: Instruction) {
         let followed = self.inputs.hand.follow(instruction, &Actor::named("somebody"), self.inputs.now);
-        followed.expect("an order that may be given");
+        followed.expect("the override is valid");
     }
 
-    /// Changes the tunables.
+    /// Edits the autopilot configuration.
     #[must_use]
     pub fn config(mut self, change: impl FnOnce(&mut Config)) -> Self {
         change(self.inputs.config.get_or_insert_default());
         self
     }
 
-    /// Changes anything.
+    /// Edits the inputs directly.
     #[must_use]
     pub fn with(mut self, change: impl FnOnce(&mut Inputs)) -> Self {
         change(&mut self.inputs);
@@ -198,13 +198,13 @@ impl Situation {
         Round::run(&self.inputs, promoter)
     }
 
-    /// The state of that round.
+    /// Runs the round and returns its state.
     #[must_use]
     pub fn state(&self, promoter: &dyn Promoter) -> State {
         self.round(promoter).state
     }
 
-    /// Hands `look` what the promoter would be handed.
+    /// Calls `look` with the input that the promoter would receive.
     pub fn ask<T>(&self, promoter: &dyn Promoter, look: impl FnOnce(&PromoterInput<'_>) -> T) -> T {
         let state = self.state(promoter);
         let config = self.inputs.config.clone().unwrap_or_default();
