@@ -1,4 +1,4 @@
-//! What autopilot asks of an application, answered from etcd itself.
+//! An [`ApplicationIntegration`] backed by etcd itself.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -10,12 +10,12 @@ use tokio::sync::mpsc;
 
 use crate::cluster::EtcdCluster;
 
-/// Holds a line with the seconds since 1970, then the ledger.
+/// The key of the ledger. Its value is a line with a Unix timestamp in seconds, followed by the ledger.
 const LEDGER: &str = "/autopilot/ledger";
-/// By how much the clocks of two watchers may differ.
+/// The maximum clock skew between two watchers.
 const SKEW: Duration = Duration::from_secs(2);
 
-/// For one run of autopilot.
+/// The application for one run of autopilot.
 pub(crate) struct Application {
     pub(crate) cluster: Arc<EtcdCluster>,
     pub(crate) config: Config,
@@ -40,7 +40,7 @@ impl ApplicationIntegration for Application {
 
     async fn notify_events(&self, events: &[Event]) {
         for event in events {
-            // Whoever does not look misses some.
+            // Events are dropped if the caller does not drain the queue.
             let _ = self.events.try_send(event.clone());
         }
     }
@@ -49,7 +49,7 @@ impl ApplicationIntegration for Application {
         let Some(kept) = self.cluster.survey().await?.leader()?.get(LEDGER).await? else { return Ok(None) };
         let text = String::from_utf8_lossy(&kept.value()).into_owned();
         let (made, ledger) = text.split_once('\n').unwrap_or_default();
-        // Autopilot would pause itself until an order comes, and a watcher takes none.
+        // Autopilot would pause until an operator resumes it, and a watcher accepts no overrides.
         Ledger::decode(ledger.as_bytes())
             .map_err(|error| format!("{error}; delete the key {LEDGER} to go on without it"))?;
         let age =

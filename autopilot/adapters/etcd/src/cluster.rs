@@ -19,7 +19,7 @@ use crate::lock::Lock;
 use crate::options::Options;
 use crate::survey::{Survey, Surveyor};
 
-/// Holds the change that a watcher asked for last.
+/// The key that records the last change that a watcher requested.
 const INTENT: &str = "/autopilot/intent";
 /// How long a probe waits for its first entry to reach the members, and how often it checks.
 const MARKER_WAIT: Duration = Duration::from_millis(250);
@@ -27,16 +27,17 @@ const MARKER_POLL: Duration = Duration::from_millis(25);
 
 /// An etcd cluster as its leader sees it, whichever member that is.
 ///
-/// A server's id is the member's in hexadecimal digits, and its address the peer URLs. etcd chooses the id of
-/// a new member; the one given to [`Cluster::add_nonvoter`] is not used.
+/// A server's id is the member id in hexadecimal, and its address is the peer URLs. etcd assigns the id of a
+/// new member, so the id passed to [`Cluster::add_nonvoter`] is ignored.
 ///
-/// Each change is judged again on a fresh survey. It is refused if the members are not the expected ones, or,
-/// without `expected`, those of the last [`Cluster::view`]. A member that may be alive is never removed.
+/// Each change is checked again against a fresh poll of all members. It is refused if the membership differs
+/// from `expected`, or without `expected`, from the last [`Cluster::view`]. A member that may be alive is never
+/// removed.
 pub struct EtcdCluster {
     surveyor: tokio::sync::Mutex<Surveyor>,
     /// The index of the configuration that the caller has seen last.
     shown: Mutex<Option<LogIndex>>,
-    /// What a watcher must hold for a change.
+    /// The lock that a watcher must hold to make a change.
     pub(crate) lock: Option<Lock>,
 }
 
@@ -47,7 +48,7 @@ impl fmt::Debug for EtcdCluster {
 }
 
 impl EtcdCluster {
-    /// Reads the certificates. Nothing is sent yet.
+    /// Validates the options and loads the TLS certificates. Sends no requests.
     ///
     /// # Errors
     /// See [`OptionsError`].
@@ -55,15 +56,15 @@ impl EtcdCluster {
         Ok(Self { surveyor: Surveyor::new(options)?.into(), shown: Mutex::default(), lock: None })
     }
 
-    /// The members and whether they are alive, for an application that knows no better.
+    /// Returns the members and their liveness, for an application without its own failure detector.
     ///
     /// # Errors
-    /// No member lists them. A retry is safe.
+    /// If no member returns the member list. A retry is safe.
     pub async fn known_servers(&self) -> Result<Vec<KnownServer>, ClusterError> {
         Ok(self.survey().await?.known_servers())
     }
 
-    /// The survey of a moment ago, or a new one.
+    /// Returns the cached survey if it is recent, or else a new one.
     pub(crate) async fn survey(&self) -> Result<Arc<Survey>, ClusterError> {
         let mut surveyor = self.surveyor.lock().await;
         match surveyor.recent() {
@@ -79,7 +80,7 @@ impl EtcdCluster {
 
     async fn change(&self, change: Change, expected: Option<LogIndex>) -> Result<LogIndex, ClusterError> {
         let expected = expected.or(*self.shown.lock());
-        // This clock goes on while the process or the machine stands still.
+        // This clock keeps running while the process or the machine is suspended.
         let clock = Clock::system();
         let mut began = clock.now();
         if let Some(lock) = &self.lock {
@@ -96,11 +97,11 @@ impl EtcdCluster {
         let Some((path, body)) = guard::request(&survey.members, &change)? else { return Ok(survey.index) };
         if clock.now().since(began) > WRITE_LIMIT {
             return Err(ClusterError::Refused {
-                reason: "what was read of etcd is too old by now".to_owned(),
+                reason: "the member status read from etcd is stale".to_owned(),
             });
         }
         leader.write::<Value>(path, body).await.map_err(CallError::of_change)?;
-        // It is made, also if nobody shows it yet.
+        // The change has been applied, even if no member reports it yet.
         let after = self.fresh_survey().await.map_or(survey.index.next(), |after| after.index);
         *self.shown.lock() = Some(after);
         Ok(after)

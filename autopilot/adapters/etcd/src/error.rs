@@ -1,20 +1,20 @@
-//! What can go wrong with the options, and with a request.
+//! Errors for invalid options and failed requests.
 
 use std::path::PathBuf;
 
 use autopilot::ClusterError;
 
-/// The [`Options`](crate::Options) cannot be used. Nothing was sent; a retry fails again.
+/// The [`Options`](crate::Options) are invalid. No request was sent; a retry fails again.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OptionsError {
-    /// There is nobody to ask.
-    #[error("no endpoint is given; name the client URL of a member, such as http://127.0.0.1:2379")]
+    /// The list of endpoints is empty.
+    #[error("no endpoint is given; specify the client URL of a member, such as http://127.0.0.1:2379")]
     NoEndpoint,
-    /// An endpoint is no client URL.
+    /// An endpoint is not a valid client URL.
     #[error("the endpoint {endpoint:?} {problem}")]
     Endpoint {
-        /// As given.
+        /// The endpoint, without any credentials.
         endpoint: String,
         /// What is wrong with it.
         problem: &'static str,
@@ -22,14 +22,14 @@ pub enum OptionsError {
     /// A certificate or key cannot be used.
     #[error("cannot use {}: {problem}", .file.display())]
     File {
-        /// Which one.
+        /// The path of the file.
         file: PathBuf,
         /// What is wrong with it.
         problem: String,
     },
 }
 
-/// Why a request has no good answer.
+/// Why a request failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum CallError {
     /// It never reached etcd.
@@ -42,20 +42,21 @@ pub(crate) enum CallError {
     #[error("{0}")]
     NotHttp(String),
     /// No response arrived in time. It may have been carried out.
-    #[error("no answer in time")]
+    #[error("request timed out")]
     Timeout,
     /// The member needs a token and did not issue one. The request was not carried out.
     #[error("{0}")]
     Login(String),
-    /// Only the text tells whether it was carried out: etcd has one code for refusals and for lost answers.
+    /// An error from etcd. Only the text says whether the request was carried out, because etcd uses one code
+    /// for both refusals and lost responses.
     #[error("{0}{hint}", hint = hint(.0))]
     Etcd(String),
 }
 
-/// What etcd says to a request whose token is missing or no longer good.
+/// etcd's errors for a missing or invalid token.
 const LOGIN: [&str; 3] = ["user name is empty", "invalid auth token", "revision of auth store is old"];
 
-/// What else it says when it has certainly changed nothing.
+/// Other etcd errors that guarantee that nothing was changed.
 const REFUSALS: [&str; 11] = [
     "can only promote a learner member",
     "unhealthy cluster",
@@ -72,10 +73,10 @@ const REFUSALS: [&str; 11] = [
 
 fn hint(text: &str) -> &'static str {
     let hints = [
-        ("user name is empty", "; give a user with the role root, and its password"),
+        ("user name is empty", "; specify a user with the role root, and its password"),
         ("permission denied", "; the user needs the role root"),
-        ("CommonName", "; give a certificate without a common name, and a user with its password"),
-        ("not supported for learner", "; name a voter as an endpoint"),
+        ("CommonName", "; use a certificate without a common name, plus a user and password"),
+        ("not supported for learner", "; use a voter as the endpoint"),
     ];
     hints.into_iter().find(|(words, _)| text.contains(words)).map_or("", |(_, hint)| hint)
 }
@@ -101,12 +102,12 @@ impl CallError {
         }
     }
 
-    /// For a request that changes no members.
+    /// Converts the error of a request that does not change membership.
     pub(crate) fn unavailable(self) -> ClusterError {
         ClusterError::Unavailable { reason: self.to_string() }
     }
 
-    /// For a change. After whatever is not known to be a refusal, it may have been made.
+    /// Converts the error of a change. The outcome is unknown unless the error is a known refusal.
     pub(crate) fn of_change(self) -> ClusterError {
         let reason = self.to_string();
         if matches!(self, Self::Unsent(_) | Self::Login(_)) {

@@ -1,5 +1,5 @@
-//! Requests to one member. None is balanced or redirected, so it is known who answers. None is repeated,
-//! except after etcd has refused it for want of a token.
+//! The HTTP client for one member. Requests are never load-balanced or redirected, so the responder is known.
+//! They are retried only after etcd has rejected them for a missing or invalid token.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -15,7 +15,7 @@ use crate::error::{CallError, OptionsError};
 use crate::options::Options;
 use crate::wire::{KeyValue, Range, base64};
 
-/// How long a request may take that goes through etcd's log.
+/// The timeout for a request that goes through etcd's log.
 pub(crate) const WRITE_LIMIT: Duration = Duration::from_secs(3);
 /// After this many timeouts in a row, a member counts as hung for that kind of request.
 const TIMEOUTS_HUNG: u32 = 3;
@@ -28,7 +28,7 @@ type Scrape = Result<String, CallError>;
 pub(crate) struct Access {
     pub(crate) options: Options,
     tls: TlsConfig,
-    /// One for all members, because a learner gives none.
+    /// Shared by all members, because a learner does not issue tokens.
     token: Mutex<Option<String>>,
 }
 
@@ -77,7 +77,7 @@ impl Gateway {
         }
     }
 
-    /// A request that changes something. It goes on when the future is dropped.
+    /// A mutating request. It continues if the future is dropped.
     pub(crate) async fn write<T: DeserializeOwned>(
         &self,
         path: &'static str,
@@ -144,7 +144,7 @@ impl Gateway {
             }
         });
         serde_json::from_value(answer.await?)
-            .map_err(|error| CallError::Unanswered(format!("the answer is not one of etcd: {error}")))
+            .map_err(|error| CallError::Unanswered(format!("not a valid etcd response: {error}")))
     }
 
     fn log_in(&self, name: &str, password: &str) -> Result<String, CallError> {
@@ -169,14 +169,14 @@ impl Gateway {
         }
         let mut answer = request.config().timeout_global(Some(limit)).build().send_json(body)?;
         let (status, text) = (answer.status(), answer.body_mut().read_to_string()?);
-        // A stream has a line for each answer, and its errors are one level deeper.
+        // A streaming response has one line per message, and its errors are nested one level deeper.
         let json = serde_json::Deserializer::from_str(&text).into_iter().next().and_then(Result::ok);
         let json: Value = json.unwrap_or_default();
         match json["message"].as_str().or_else(|| json["error"]["message"].as_str()) {
             Some(message) => Err(CallError::Etcd(message.to_owned())),
             None if status.is_success() => Ok(json),
             None if status == 404 => Err(CallError::Unsent(
-                "there is no JSON gateway of etcd; is it a client URL, and is enable-grpc-gateway on?"
+                "etcd's JSON gateway was not found; is this a client URL, and is enable-grpc-gateway on?"
                     .to_owned(),
             )),
             None => Err(CallError::Etcd(format!("{status}: {:.200}", text.trim()))),
@@ -194,7 +194,7 @@ impl From<ureq::Error> for CallError {
     fn from(error: ureq::Error) -> Self {
         match error {
             ureq::Error::Io(error) if error.kind() == ErrorKind::ConnectionRefused => {
-                Self::Unsent("nothing listens there".to_owned())
+                Self::Unsent("connection refused".to_owned())
             }
             ureq::Error::Io(error)
                 if matches!(

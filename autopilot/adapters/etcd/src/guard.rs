@@ -1,5 +1,5 @@
-//! The last word on a change, from a fresh survey. etcd compares a change with no configuration, and its own
-//! checks let a live voter go while a dead one stays.
+//! The final safety check of a change, against a fresh survey. etcd has no compare-and-set for membership, and
+//! its own checks allow removing a live voter while a dead one remains.
 
 use std::fmt;
 
@@ -27,10 +27,10 @@ impl fmt::Display for Change {
     }
 }
 
-/// `member update` would do it, and makes a learner a voter in some versions.
+/// Address changes are unsupported: in some versions `member update` turns a learner into a voter.
 const MOVE: ClusterError = ClusterError::Unsupported { what: "change the address of a member" };
 
-/// The path and body of the request that makes a change; `None` if things are so already.
+/// Returns the path and body of the request for a change, or `None` if it is already in effect.
 pub(crate) fn request(
     members: &[Member],
     change: &Change,
@@ -44,9 +44,9 @@ pub(crate) fn request(
     };
     let voters = || members.iter().filter(|member| !member.listed.is_learner);
     let (all, following) = (voters().count(), voters().filter(|voter| voter.follows).count());
-    // Only who follows gets a vote and only who is dead loses one, so a quorum before is one after.
+    // Only members that follow the leader are promoted and only dead ones are removed, so quorum is preserved.
     if following <= all / 2 {
-        return refused(format!("only {following} of {all} voters answer and follow the leader"));
+        return refused(format!("only {following} of {all} voters respond and follow the leader"));
     }
     Ok(Some(match change {
         Change::Add(id, address) => match (find(id), members.iter().find(|member| is_at(member, address))) {
@@ -71,7 +71,7 @@ pub(crate) fn request(
         Change::Remove(id) => match find(id)? {
             member if member.liveness != NodeStatus::Failed => {
                 return refused(format!(
-                    "{} may be alive, and etcd takes no member back; stop it first",
+                    "{} may be alive, and a removed etcd member cannot rejoin; stop it first",
                     member.name()
                 ));
             }
@@ -79,7 +79,7 @@ pub(crate) fn request(
         },
         Change::Transfer(id) => match find(id)? {
             member if member.listed.is_learner || !member.follows || member.status.leads() => {
-                return refused(format!("{} is no voter that follows the leader", member.name()));
+                return refused(format!("{} is not a voter that follows the leader", member.name()));
             }
             member => ("maintenance/transfer-leadership", json!({ "targetID": member.listed.id.text() })),
         },
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
     use crate::wire::Number;
 
-    /// A letter for each member, from id 1 on: `V`oter or `L`earner, small when dead; `?` is out of reach.
+    /// One letter per member, starting at id 1: `V`oter or `L`earner, lowercase if dead; `?` is unreachable.
     fn members(letters: &str, version: &str) -> Vec<Member> {
         let member = |(letter, id): (char, u64)| {
             let mut member = Member { follows: letter.is_uppercase(), ..Member::default() };
@@ -128,7 +128,7 @@ mod tests {
             ("VVVl", "3.5.24", Change::Add("new".into(), "at4".into()), "Ok(None)"),
             ("VVVL", "3.5.24", Change::Add("4".into(), "at5".into()), "Unsupported"),
             ("VVv", "3.5.24", Change::Transfer("2".into()), "transfer-leadership"),
-            ("VVv", "3.5.24", Change::Transfer("3".into()), "no voter that follows"),
+            ("VVv", "3.5.24", Change::Transfer("3".into()), "not a voter that follows"),
         ] {
             let judged = format!("{:?}", request(&members(letters, version), &change));
             assert!(judged.contains(said), "{letters}, {change}: {judged}");

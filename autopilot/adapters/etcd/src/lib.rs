@@ -1,12 +1,12 @@
 //! Autopilot for an existing cluster of etcd 3.4 to 3.6, through etcd's JSON gateway.
 //!
-//! [`EtcdCluster`] is the engine for an [`Autopilot`](autopilot::Autopilot) of your own. [`Watcher`] is all
-//! of `autopilot watch etcd` but its output: it follows etcd's leader, and agrees with other watchers on
-//! which of them acts. `docs/engines.md` has the rules and a program.
+//! [`EtcdCluster`] is the engine adapter for your own [`Autopilot`](autopilot::Autopilot). [`Watcher`]
+//! implements `autopilot watch etcd`, apart from its output: it follows etcd's leader, and uses a lock so that
+//! only one watcher acts. See `docs/engines.md` for the rules and an example.
 
 #![allow(clippy::disallowed_methods, reason = "an adapter reads the clock")]
 
-// From the network up.
+// Ordered from the lowest layer up.
 mod error;
 mod gateway;
 mod options;

@@ -1,4 +1,4 @@
-//! Which of several watchers acts: the one whose lease holds a key in etcd.
+//! A lease-based lock in etcd, which selects the one watcher that may act.
 
 use std::time::Duration;
 
@@ -11,12 +11,12 @@ use crate::gateway::Gateway;
 use crate::wire::{Lease, Number, Transaction, base64};
 
 pub(crate) const KEY: &str = "/autopilot/lock";
-/// How long the lock outlives a watcher that says nothing.
+/// The lock expires after this time unless its holder renews it.
 pub(crate) const TTL: Duration = Duration::from_secs(10);
 
-/// Who holds the lock.
+/// The holder of the lock.
 pub(crate) enum Holder {
-    /// With another lease, somebody else may have held it in between.
+    /// This watcher. If the lease has changed, another watcher may have held the lock in between.
     This {
         lease: Number,
     },
@@ -27,7 +27,7 @@ pub(crate) enum Holder {
 
 pub(crate) struct Lock {
     name: String,
-    /// The last one that was granted. Only etcd knows whether it holds the key.
+    /// The last lease granted. Only etcd knows whether it holds the key.
     lease: Mutex<Option<Number>>,
 }
 
@@ -40,7 +40,7 @@ impl Lock {
         *self.lease.lock()
     }
 
-    /// Keeps the lock, or takes it if nobody holds it. Neither keeping nor waiting writes to etcd.
+    /// Renews the lock, or acquires it if it is free. Neither renewing nor waiting writes to etcd.
     pub(crate) async fn contend(&self, leader: &Gateway) -> Result<Holder, CallError> {
         let mut held = leader.get(KEY).await?;
         if held.is_none() {
@@ -56,11 +56,11 @@ impl Lock {
                 Ok(Holder::Other { name: String::from_utf8_lossy(&held.value()).into_owned() })
             }
             Some(held) if renew(leader, held.lease).await? => Ok(Holder::This { lease: held.lease }),
-            _ => Err(CallError::Unsent("the lease has just run out".to_owned())),
+            _ => Err(CallError::Unsent("the lease has expired".to_owned())),
         }
     }
 
-    /// Writes a key if this watcher holds the lock, which it then does for [`TTL`] from the call on.
+    /// Writes a key if this watcher holds the lock, and renews the lock for [`TTL`].
     pub(crate) async fn put(&self, leader: &Gateway, key: &str, value: &[u8]) -> Result<(), ClusterError> {
         let lost = || ClusterError::Refused { reason: "this watcher does not hold the lock".to_owned() };
         let lease = self.lease().ok_or_else(lost)?;
@@ -71,7 +71,7 @@ impl Lock {
         written.then_some(()).ok_or_else(lost)
     }
 
-    /// Lets the next watcher take over at once. Where that fails, the lease runs out.
+    /// Releases the lock so that another watcher can take over immediately. If that fails, the lease expires.
     pub(crate) async fn release(&self, leader: &Gateway) {
         if let Some(lease) = self.lease() {
             let _ = leader.write::<Value>("lease/revoke", json!({ "ID": lease.text() })).await;
@@ -79,7 +79,7 @@ impl Lock {
     }
 }
 
-/// False for a lease that has run out.
+/// Returns false if the lease has expired.
 async fn renew(leader: &Gateway, lease: Number) -> Result<bool, CallError> {
     let answer: Value = leader.write("lease/keepalive", json!({ "ID": lease.text() })).await?;
     Ok(answer["result"]["TTL"]

@@ -1,4 +1,4 @@
-//! Where etcd is, and how to get in.
+//! Connection options: endpoints, TLS and authentication.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -18,20 +18,22 @@ use crate::error::OptionsError;
 const OLD_CERTIFICATE: &str = "only X.509 version 3 certificates are supported; issue it again with an extension: \
                                `openssl x509 -req -extfile <(echo extendedKeyUsage=clientAuth) ...`";
 
-/// Where etcd is, and how to get in. Begin with [`Options::new`].
+/// Connection options for etcd: endpoints, TLS and authentication. Start with [`Options::new`].
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct Options {
-    /// Client URLs of members; `HOST:PORT` will do. The others are found through them.
+    /// Client URLs of members, or `HOST:PORT`. The other members are discovered through them.
     pub endpoints: Vec<String>,
-    /// The authority that signed the certificates of the members, a PEM file. With one, only HTTPS is spoken.
+    /// The PEM file of the CA that signed the members' certificates. If set, only HTTPS is used.
+    #[doc(alias = "CA")]
     pub authority: Option<PathBuf>,
-    /// The own certificate and its key, PEM files.
+    /// The PEM files of the client certificate and its key, for mutual TLS.
+    #[doc(alias = "mTLS")]
     pub identity: Option<(PathBuf, PathBuf)>,
     /// Name and password of a user with the role `root`.
     pub user: Option<(String, String)>,
-    /// How long a member may take for a question. Default: 400 ms. One that hangs delays each look by this, so
-    /// keep it below half of [`Intervals::query`](autopilot::Intervals::query).
+    /// The timeout for a read request to one member. Default: 400 ms. A hung member delays each poll by this
+    /// much, so keep it below half of [`Intervals::query`](autopilot::Intervals::query).
     pub timeout: Duration,
 }
 
@@ -42,7 +44,7 @@ impl fmt::Debug for Options {
 }
 
 impl Options {
-    /// Plain HTTP without a user.
+    /// Creates options for plain HTTP without authentication.
     pub fn new<T: Into<String>>(endpoints: impl IntoIterator<Item = T>) -> Self {
         let endpoints = endpoints.into_iter().map(Into::into).collect();
         Self { endpoints, authority: None, identity: None, user: None, timeout: Duration::from_millis(400) }
@@ -55,23 +57,23 @@ impl Options {
         if urls.is_empty() { Err(OptionsError::NoEndpoint) } else { Ok(urls) }
     }
 
-    /// One spelling for each URL. No password goes over plain HTTP once an authority is given, whatever a
-    /// member advertises.
+    /// Normalizes an endpoint. With a CA, plain HTTP is rejected even if a member advertises it, so that the
+    /// password is never sent unencrypted.
     pub(crate) fn url(&self, endpoint: &str) -> Result<String, OptionsError> {
-        // What stands before an @ is a secret.
+        // Anything before an @ is a credential and must not appear in errors.
         let shown = endpoint.rsplit('@').next().unwrap_or_default();
         let wrong = |problem| Err(OptionsError::Endpoint { endpoint: shown.to_owned(), problem });
-        let malformed = "is no URL such as http://127.0.0.1:2379";
+        let malformed = "is not a URL like http://127.0.0.1:2379";
         if endpoint.contains('@') {
-            return wrong("has a user in it; give user and password apart from it");
+            return wrong("contains credentials; pass the user and password separately");
         }
         let scheme = if self.authority.is_some() { "https" } else { "http" };
         let text = endpoint.trim().trim_end_matches('/').to_ascii_lowercase();
         let (place, usual) = match text.split_once("://") {
             None => (text.as_str(), ":2379"),
             Some((given, place)) if given == scheme => (place, ""),
-            Some(("https", _)) => return wrong("needs the certificate of an authority to trust"),
-            Some(("http", _)) => return wrong("is plain HTTP, although an authority to trust is given"),
+            Some(("https", _)) => return wrong("uses HTTPS but no CA certificate is given"),
+            Some(("http", _)) => return wrong("uses plain HTTP but a CA certificate is given"),
             Some(_) => return wrong(malformed),
         };
         match place.parse::<Uri>().ok().as_ref().and_then(Uri::authority) {
@@ -87,7 +89,7 @@ impl Options {
         let authorities = self.authority.as_deref().map(certificates).transpose()?.unwrap_or_default();
         let own = self.identity.as_ref().map(|(certificate, key)| match self.authority {
             Some(_) => identity(certificate, key),
-            None => Err(unusable(certificate, &"no authority to trust is given")),
+            None => Err(unusable(certificate, &"a client certificate requires a CA certificate")),
         });
         let tls = TlsConfig::builder().root_certs(RootCerts::new_with_certs(&authorities));
         let tls = tls.unversioned_rustls_crypto_provider(crypto_provider());
@@ -117,19 +119,18 @@ fn certificates(file: &Path) -> Result<Vec<Certificate<'static>>, OptionsError> 
             found.push(certificate);
         }
     }
-    if found.is_empty() { Err(unusable(file, &"it holds no certificate in PEM")) } else { Ok(found) }
+    if found.is_empty() { Err(unusable(file, &"no PEM certificate found")) } else { Ok(found) }
 }
 
 fn identity(certificate: &Path, key: &Path) -> Result<ClientCert, OptionsError> {
     let chain = certificates(certificate)?;
-    let secret =
-        PrivateKey::from_pem(&read(key)?).map_err(|_| unusable(key, &"it holds no private key in PEM"))?;
-    // The client would notice only with its first request.
+    let secret = PrivateKey::from_pem(&read(key)?).map_err(|_| unusable(key, &"no PEM private key found"))?;
+    // Check the key now. The HTTP client would fail only on its first request.
     let der = PrivateKeyDer::try_from(secret.der().to_vec()).map_err(|error| unusable(key, &error))?;
     CertifiedKey::from_der(vec![chain[0].der().to_vec().into()], der, &crypto_provider()).map_err(
         |error| match error {
             TlsError::InconsistentKeys(_) => {
-                unusable(key, &format!("it does not go with {}: {error}", certificate.display()))
+                unusable(key, &format!("the key does not go with {}: {error}", certificate.display()))
             }
             TlsError::InvalidCertificate(why) if format!("{why:?}").contains("UnsupportedCertVersion") => {
                 unusable(certificate, &OLD_CERTIFICATE)

@@ -1,4 +1,4 @@
-//! The watcher's promoter. It is slow to give a vote, for etcd cannot take one back.
+//! The watcher's promoter. It promotes conservatively, because etcd cannot demote a voter.
 
 use autopilot::{Changes, NodeStatus, Promoter, PromoterInput, ServerState, StablePromoter};
 
@@ -41,7 +41,7 @@ impl Promoter for Policy {
                 && has_been_so(server, input.stabilization())
         };
         if let Some(heir) = preferred().find(fit).filter(|_| !preferred().any(ServerState::is_leader)) {
-            changes.transfer_to(&heir.id, "it is preferred as the leader");
+            changes.transfer_to(&heir.id, "it is a preferred leader");
         }
         changes
     }

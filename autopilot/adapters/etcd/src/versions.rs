@@ -1,12 +1,12 @@
-//! Versions of etcd with known defects in changes of members.
+//! etcd versions with known bugs in membership changes.
 
-/// Something that the people who run the cluster should know.
+/// A warning or advice for the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Note {
-    /// Never changes its name.
+    /// A stable identifier.
     pub code: &'static str,
-    /// A sentence.
+    /// A human-readable description.
     pub text: String,
 }
 
@@ -29,22 +29,22 @@ pub(crate) fn forbids_promotion(version: &str) -> Option<String> {
     Some(format!("no learner is promoted: etcd {version} {why}"))
 }
 
-/// What is to be said of a version. Some defects matter only while there is a learner.
+/// Returns the warnings for a version. Some bugs matter only while there is a learner.
 pub(crate) fn notes(version: &str, learners: bool) -> Vec<Note> {
     let parsed = parse(version);
     let warnings = [
-        (!matches!(parsed, Some((3, 4..=6, _))), "is not known here; autopilot is made for 3.4 to 3.6"),
+        (!matches!(parsed, Some((3, 4..=6, _))), "is not supported; autopilot supports 3.4 to 3.6"),
         (
             matches!(parsed, Some((3, 5, 20..26))),
             "may carry over stale members, so that removed ones return in 3.6; go to 3.5.26 or later first",
         ),
         (
             learners && matches!(parsed, Some((3, 4, ..24) | (3, 5, ..7))),
-            "may let a learner that never started be promoted by hand; autopilot does not do that",
+            "may let a learner that never started be promoted manually; autopilot does not do that",
         ),
         (
             learners && matches!(parsed, Some((3, 4, _) | (3, 5, ..31) | (3, 6, ..12))),
-            "may take a learner for a voter after `member update`; do not run that on a learner",
+            "may treat a learner as a voter after `member update`; do not run that on a learner",
         ),
     ];
     let warnings = warnings.into_iter().filter(|(holds, _)| *holds);

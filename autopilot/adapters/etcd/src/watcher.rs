@@ -1,4 +1,4 @@
-//! Runs autopilot beside etcd: one run for each term, and for each time that this watcher holds the lock.
+//! Runs autopilot alongside etcd. A new run starts for each term, and whenever the lock is acquired or lost.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,19 +17,20 @@ use crate::survey::Survey;
 use crate::versions::Note;
 use crate::wire::Number;
 
-/// What a [`Watcher`] is to do. By default it only watches.
+/// The settings of a [`Watcher`]. By default it only monitors.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Settings {
-    /// With a name the watcher acts while it holds the lock, and other watchers show that name.
+    /// If set, the watcher makes changes while it holds the lock. Other watchers show this name as the holder.
     pub act_as: Option<String>,
-    /// Autopilot's tunables. The defaults, except that a member must be dead for five minutes.
+    /// The autopilot configuration. The defaults apply, except that a member is removed only after it has been
+    /// dead for five minutes.
     pub config: Config,
-    /// How often it looks and acts.
+    /// Autopilot's intervals and timeouts.
     pub intervals: Intervals,
-    /// Beyond so many voters a learner is a standby, until a voter has been dead for long enough.
+    /// The target number of voters. Further learners are standbys until a voter has been dead for long enough.
     pub voters: Option<usize>,
-    /// Names or ids of the members that should lead, if any.
+    /// Names or ids of the preferred leaders, if any.
     pub leaders: Vec<String>,
 }
 
@@ -42,66 +43,68 @@ impl Default for Settings {
     }
 }
 
-/// Whether a watcher changes anything.
+/// The mode of a watcher: read-only, active, or waiting for the lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(alias = "mode")]
 pub enum Duty {
-    /// It was not asked to, and writes nothing to etcd.
+    /// Read-only: the watcher writes nothing to etcd.
     Watching,
-    /// It holds the lock.
+    /// The watcher holds the lock and makes changes.
     Acting,
-    /// It would, and cannot for this reason.
+    /// The watcher is configured to make changes, but cannot for this reason.
     Waiting(String),
 }
 
-/// What a look found.
+/// The result of one poll.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Report {
-    /// Whether this watcher changes anything.
+    /// Whether this watcher is making changes.
     pub duty: Duty,
     /// The members and their health.
     pub state: Arc<State>,
-    /// What the last round decided, and why not more.
+    /// The decisions of the last round, with their reasons.
     pub plan: Arc<Plan>,
-    /// The steps to come; where there is `None`, a note says why.
+    /// The planned steps. If `None`, a note says why.
     pub proposal: Option<Proposal>,
-    /// What else there is to know.
+    /// Warnings and advice for the operator.
     pub notes: Vec<Note>,
     /// [`Autopilot::findings`], without those that a note with the same code covers.
     pub findings: Vec<Finding>,
 }
 
-/// Autopilot beside an etcd cluster. Call [`Watcher::look`] in a loop, and [`Watcher::stop`] at the end.
+/// Runs autopilot alongside an etcd cluster. Call [`Watcher::look`] in a loop, and [`Watcher::stop`] at the end.
 #[derive(Debug)]
 pub struct Watcher {
     cluster: Arc<EtcdCluster>,
     settings: Settings,
-    /// With the lease under which it acts.
+    /// The current run, and the lease under which it acts.
     run: Option<(Autopilot, Option<Number>)>,
     events: (mpsc::Sender<Event>, mpsc::Receiver<Event>),
 }
 
 impl Watcher {
-    /// The longest pause between two looks with which the lock is safely kept.
+    /// The longest interval between two calls of [`Watcher::look`] that safely keeps the lock.
     pub const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-    /// Nothing runs before the first look.
+    /// Creates a watcher. Nothing runs until the first [`Watcher::look`].
     #[must_use]
     pub fn new(mut cluster: EtcdCluster, settings: Settings) -> Self {
         cluster.lock = settings.act_as.clone().map(Lock::new);
         Self { cluster: Arc::new(cluster), settings, run: None, events: mpsc::channel(Autopilot::EVENTS_MAX) }
     }
 
-    /// Follows the leader, keeps or takes the lock, and tells how things are. Not cancel safe.
+    /// Polls the cluster: follows the leader, renews or acquires the lock, and returns a report. Not cancel safe.
     ///
     /// # Errors
-    /// etcd does not show its members. A retry is safe.
+    /// If etcd's members cannot be listed. A retry is safe.
+    #[doc(alias = "poll")]
     pub async fn look(&mut self) -> Result<Report, ClusterError> {
         let survey = self.cluster.survey().await?;
         let (duty, lease) = self.contend(&survey).await;
         let term = Term(survey.source.raft_term.0);
         let autopilot = match &self.run {
-            // Without a leader, terms come and go.
+            // Without a leader the term keeps changing, so do not restart for it.
             Some((run, held)) if *held == lease && (run.term() == term || survey.leader.is_err()) => {
                 run.clone()
             }
@@ -113,7 +116,7 @@ impl Watcher {
         let plan = autopilot.last_plan();
         let mut notes = [survey.notes(), self.notes(&state, &plan)].concat();
         let proposal = proposal.transpose().unwrap_or_else(|error| {
-            notes.push(Note { code: "no-plan", text: format!("nothing is planned: {error}") });
+            notes.push(Note { code: "no-plan", text: format!("no plan is available: {error}") });
             None
         });
         let mut findings: Vec<_> =
@@ -122,12 +125,12 @@ impl Watcher {
         Ok(Report { duty, state, plan, proposal, notes, findings })
     }
 
-    /// What happened since the last call, oldest first; at most [`Autopilot::EVENTS_MAX`] events.
+    /// Returns the events since the last call, oldest first: at most [`Autopilot::EVENTS_MAX`].
     pub fn events(&mut self) -> Vec<Event> {
         std::iter::from_fn(|| self.events.1.try_recv().ok()).collect()
     }
 
-    /// Stops autopilot, and lets the next watcher take over at once.
+    /// Stops autopilot and releases the lock, so that another watcher can take over immediately.
     pub async fn stop(&mut self) {
         self.end_run().await;
         if let Some(lock) = &self.cluster.lock
@@ -138,7 +141,7 @@ impl Watcher {
         }
     }
 
-    /// While etcd does not say who holds the lock, the run goes on as it is: each change asks again.
+    /// While the lock holder is unknown, the current run continues. Each change checks the lock again.
     async fn contend(&self, survey: &Survey) -> (Duty, Option<Number>) {
         let Some(lock) = &self.cluster.lock else { return (Duty::Watching, None) };
         let before = self.run.as_ref().and_then(|(_, lease)| *lease);
@@ -148,7 +151,7 @@ impl Watcher {
         match lock.contend(leader).await {
             Ok(Holder::This { lease }) => (Duty::Acting, Some(lease)),
             Ok(Holder::Other { name }) => (Duty::Waiting(format!("{name} holds the lock")), None),
-            Err(error) => (Duty::Waiting(format!("the lock cannot be had: {error}")), before),
+            Err(error) => (Duty::Waiting(format!("failed to acquire the lock: {error}")), before),
         }
     }
 
@@ -158,7 +161,7 @@ impl Watcher {
         }
     }
 
-    /// A new run reads the ledger, so it knows what another watcher has used up of the limits.
+    /// A new run loads the ledger, so changes made by another watcher count toward the rate limits.
     async fn restart(&mut self, term: Term, lease: Option<Number>) -> Autopilot {
         self.end_run().await;
         let Settings { config, intervals, voters, leaders, .. } = self.settings.clone();
@@ -177,14 +180,15 @@ impl Watcher {
         let mut notes: Vec<Note> = strangers
             .map(|name| Note {
                 code: "unknown-member",
-                text: format!("{name} is preferred as the leader, and is no member"),
+                text: format!("{name} is a preferred leader but not a member"),
             })
             .collect();
         if let Some(voters) = self.settings.voters.filter(|voters| state.voters.len() >= *voters)
             && servers().any(|server| !server.is_voter())
         {
-            let text =
-                format!("{voters} voters are enough: a learner waits until one is dead for long enough");
+            let text = format!(
+                "{voters} voters are enough: learners stand by until a voter has been dead long enough"
+            );
             notes.push(Note { code: "standby", text });
         }
         let unreplaced =

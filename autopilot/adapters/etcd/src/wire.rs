@@ -1,4 +1,4 @@
-//! The answers of etcd's gateway. It writes numbers as texts and bytes as base64, and leaves out what is zero.
+//! The responses of etcd's gateway. It encodes numbers as strings and bytes as base64, and omits zero values.
 
 use autopilot::ServerId;
 use base64::Engine;
@@ -23,7 +23,7 @@ impl Number {
         format!("{:x}", self.0).into()
     }
 
-    /// For a request.
+    /// The form used in requests.
     pub(crate) fn text(self) -> String {
         self.0.to_string()
     }
@@ -41,7 +41,7 @@ pub(crate) struct Status {
     pub(crate) header: Header,
     pub(crate) version: String,
     pub(crate) leader: Number,
-    /// The commit index: etcd does not tell where a log ends.
+    /// The commit index. etcd does not report the last log index.
     pub(crate) raft_index: Number,
     pub(crate) raft_applied_index: Number,
     pub(crate) raft_term: Number,

@@ -16,9 +16,9 @@ use crate::engine::{Change, Engine, Seen, unknown};
 use crate::progress::Progress;
 use crate::watchdog::{self, Watchdog};
 
-/// How often the metrics are looked at while something is waited for. They change with every write.
+/// How often the metrics are polled during a wait. They change with every write.
 const PAUSE: Duration = Duration::from_millis(20);
-/// How long the metrics may take to show what was asked for.
+/// How long to wait for the metrics to reflect a request.
 const SHOW_LIMIT: Duration = Duration::from_secs(4);
 /// How long a no-op on 0.9 waits for a write of the application, which proves as much and disturbs nothing.
 const WRITE_WAIT: Duration = Duration::from_millis(200);
@@ -28,8 +28,8 @@ const INSTALLING_CONTACT: Duration = Duration::from_secs(3);
 type ToAddress<Id, Node> = Box<dyn Fn(&Id, &Node) -> ServerAddress + Send + Sync>;
 type ToNode<Id, Node> = Box<dyn Fn(&ServerId, &ServerAddress) -> Option<(Id, Node)> + Send + Sync>;
 
-/// One server of openraft as autopilot's engine; `R` is its `openraft::Raft`. A server's id is the `Display` of
-/// its node id.
+/// The autopilot adapter for one openraft server; `R` is its `openraft::Raft`. A server's id is the `Display`
+/// of its node id.
 pub struct OpenRaftCluster<R: Engine> {
     raft: R,
     address: ToAddress<R::Id, R::Node>,
@@ -52,7 +52,8 @@ impl<R: Engine> fmt::Debug for OpenRaftCluster<R> {
 }
 
 impl<R: Engine> OpenRaftCluster<R> {
-    /// The program adds learners as before, with `add_learner`. The id of each server stands for its address.
+    /// Creates an adapter. The program keeps adding learners itself with `add_learner`. Each server's id is
+    /// also used as its address.
     pub fn new(raft: R) -> Self {
         let address = Box::new(|id: &R::Id, _: &R::Node| id.to_string().into());
         Self {
@@ -68,8 +69,8 @@ impl<R: Engine> OpenRaftCluster<R> {
         }
     }
 
-    /// Lets autopilot show addresses and add servers: `address` tells the address of a node, and `node` makes
-    /// the node of a server, or `None` of an id or address that makes no sense.
+    /// Lets autopilot report addresses and add servers. `address` returns a node's address. `node` builds the
+    /// node for a server, or returns `None` if the id or address is invalid.
     #[must_use]
     pub fn with_nodes(
         self,
@@ -89,7 +90,8 @@ impl<R: Engine> OpenRaftCluster<R> {
         Self { noop: Some(Box::new(request)), ..self }
     }
 
-    /// For [`supervise`](autopilot::supervise()). It ends when the server shuts down or its core crashes.
+    /// Returns the leadership source for [`supervise`](autopilot::supervise()). It ends when the server shuts
+    /// down or its core crashes.
     pub fn leadership(&self) -> impl LeadershipSource + use<R> {
         Following { raft: self.raft.clone(), told: None }
     }
@@ -156,7 +158,7 @@ impl<R: Engine> OpenRaftCluster<R> {
         }
     }
 
-    /// The one change of openraft that leads from one configuration to another.
+    /// Returns the single openraft change that turns one configuration into the other.
     fn difference(
         &self,
         seen: &Seen<R::Id, R::Node>,
@@ -176,9 +178,9 @@ impl<R: Engine> OpenRaftCluster<R> {
         let new: Vec<&Server> = after.servers().iter().filter(|it| before.server(&it.id).is_none()).collect();
         let same_votes = gain.is_empty() && lose.is_empty();
         match (&new[..], gone.first()) {
-            // openraft would take whoever answers at the new address for the old server.
+            // openraft would treat any server at the new address as the old one.
             _ if !moved.is_empty() => cannot("change the address of a member"),
-            _ if lose.contains(&seen.id) => cannot("take the vote of its leader"),
+            _ if lose.contains(&seen.id) => cannot("demote or remove its leader"),
             ([], _) if gone.is_empty() || gone == lose => {
                 Ok(Change::Votes { gain, lose, retain: gone.is_empty() })
             }
@@ -186,7 +188,7 @@ impl<R: Engine> OpenRaftCluster<R> {
             ([Server { id, address, .. }], None) if same_votes && !after.is_voter(id) => {
                 let Some(node) = &self.node else { return cannot("add servers without `with_nodes`") };
                 let made = node(id, address).filter(|(made, _)| server_id(made) == *id);
-                let reason = format!("{id} at {address} makes no node of openraft");
+                let reason = format!("{id} at {address} is not a valid openraft node");
                 made.map(|(id, node)| Change::AddLearner(id, node)).ok_or(ClusterError::Refused { reason })
             }
             _ => cannot("make this change in one step"),
@@ -194,7 +196,7 @@ impl<R: Engine> OpenRaftCluster<R> {
     }
 
     async fn perform(&self, change: Change<R::Id, R::Node>, on: LogIndex) -> Result<LogIndex, ClusterError> {
-        // Dropped between its two steps, a change would leave the configuration joint.
+        // Spawned, because a change cancelled between its two steps would leave the configuration joint.
         let raft = self.raft.clone();
         let index = tokio::spawn(async move { raft.change(change, on).await }).await.map_err(unknown)??;
         *self.shown.lock() = Some(index);
@@ -206,7 +208,7 @@ impl<R: Engine> OpenRaftCluster<R> {
         Ok(index)
     }
 
-    /// Whether the metrics show this in time.
+    /// Waits for the metrics to satisfy `holds`. Returns false on timeout.
     async fn shows(&self, holds: impl Fn(&Seen<R::Id, R::Node>) -> bool + Send + Sync) -> bool {
         let waiting = async {
             while !self.raft.seen().is_ok_and(|seen| holds(&seen)) {
@@ -351,7 +353,7 @@ impl<R: Engine> Cluster for OpenRaftCluster<R> {
         changes: Vec<ConfigurationChange>,
         expected: Option<LogIndex>,
     ) -> Result<LogIndex, ClusterError> {
-        // Autopilot names no configuration to an engine that cannot compare. It has decided on its last view.
+        // Without compare-and-set, autopilot passes no expected index. It decided on its last view.
         let shown = self.shown.lock().filter(|_| !R::capabilities().compare_and_set);
         let _changing = self.changing.lock().await;
         let seen = self.leading_after_noop().await?;
@@ -377,14 +379,14 @@ impl<R: Engine> Cluster for OpenRaftCluster<R> {
         let heir = seen.nodes.keys().find(|id| server_id(id) == to);
         let heir = heir.ok_or_else(|| ConfigurationError::UnknownServer { id: to.clone() })?;
         if *heir == seen.id || !seen.voters.iter().all(|voters| voters.contains(heir)) {
-            return Err(ClusterError::Refused { reason: format!("{to} is no other voter") });
+            return Err(ClusterError::Refused { reason: format!("{to} is not a voting follower") });
         }
         self.raft.begin_transfer(heir.clone()).await?;
         match self.shows(|seen| seen.leader.as_ref() == Some(heir)).await {
             true => Ok(()),
-            false => {
-                Err(unknown(format!("{to} does not lead yet; does the network implement `transfer_leader`?")))
-            }
+            false => Err(unknown(format!(
+                "{to} is not the leader yet; does the network implement `transfer_leader`?"
+            ))),
         }
     }
 }

@@ -1,6 +1,6 @@
-//! What the versions of openraft have in common.
+//! The interface common to all supported openraft versions.
 
-#![allow(unreachable_pub, reason = "public bounds name these, and nobody outside may")]
+#![allow(unreachable_pub, reason = "used in public bounds, but must not be nameable from other crates")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -39,7 +39,7 @@ pub trait Engine: Clone + Send + Sync + 'static {
     async fn begin_transfer(&self, to: Self::Id) -> Result<(), ClusterError>;
 }
 
-/// The metrics of one moment. The term of an entry may be zero where it is not the present one.
+/// A snapshot of the metrics. An entry's term may be zero unless it is the current term.
 #[derive(Debug)]
 pub struct Seen<Id, Node> {
     pub id: Id,
@@ -56,7 +56,7 @@ pub struct Seen<Id, Node> {
     pub nodes: BTreeMap<Id, Node>,
     /// The last durable entry of the leader and of each member that has responded to it.
     pub matched: BTreeMap<Id, EntryId>,
-    /// How long ago each answered, where openraft tells.
+    /// The time since each member last responded, if openraft reports it.
     pub contacts: Option<BTreeMap<Id, Duration>>,
 }
 
@@ -80,8 +80,8 @@ impl<Id: Ord, Node> Seen<Id, Node> {
 pub enum Change<Id, Node> {
     AddLearner(Id, Node),
     RemoveLearner(Id),
-    /// With `retain`, those who lose their vote stay as learners. With both sets empty, a joint configuration
-    /// is left.
+    /// With `retain`, demoted voters stay as learners. With both sets empty, the change leaves a joint
+    /// configuration.
     Votes {
         gain: BTreeSet<Id>,
         lose: BTreeSet<Id>,
@@ -98,7 +98,7 @@ pub(crate) fn unavailable(error: impl Display) -> ClusterError {
     ClusterError::Unavailable { reason: error.to_string() }
 }
 
-/// A change of voters has two steps, and no error of openraft says after which one it came.
+/// A voter change has two steps, and openraft's errors do not say which one failed.
 pub(crate) fn unknown(error: impl Display) -> ClusterError {
     ClusterError::OutcomeUnknown { reason: error.to_string() }
 }

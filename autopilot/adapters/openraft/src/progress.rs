@@ -11,7 +11,7 @@ use tokio::time::Instant;
 pub(crate) struct Progress {
     term: Term,
     last: LogIndex,
-    /// How far each server was, and when it was last in contact.
+    /// Each server's last index and last contact.
     servers: BTreeMap<ServerId, (LogIndex, Option<Instant>)>,
 }
 

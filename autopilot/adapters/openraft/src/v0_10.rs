@@ -35,8 +35,8 @@ impl<C: RaftTypeConfig, M: RaftStateMachine<C>> Engine for Raft<C, M> {
             return Err(crashed());
         }
         let term =
-            metrics.current_term.as_u64().ok_or_else(|| unavailable("its term is no 64-bit number"))?;
-        // The leader in the id of an entry is of the user's type: it can be compared, and has no term to ask for.
+            metrics.current_term.as_u64().ok_or_else(|| unavailable("the term does not fit in 64 bits"))?;
+        // The leader id in a log id has a user-defined type. It can be compared, but does not expose a term.
         let leader = metrics.vote.leader_id().to_committed();
         let entry = |id: &LogIdOf<C>| {
             EntryId::new(if *id.committed_leader_id() == leader { term } else { 0 }, id.index())

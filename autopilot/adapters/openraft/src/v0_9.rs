@@ -72,15 +72,15 @@ impl<C: RaftTypeConfig<Responder = OneshotResponder<C>>> Engine for Raft<C> {
             Change::Votes { gain, lose, retain } if gain.is_empty() => {
                 (ChangeMembers::RemoveVoters(lose), retain)
             }
-            // To name all voters would undo a change that somebody else makes at this moment.
+            // Passing the full voter set would undo a concurrent change.
             Change::Votes { .. } => {
-                return Err(ClusterError::Unsupported { what: "move a vote in one step" });
+                return Err(ClusterError::Unsupported { what: "swap voters in one step" });
             }
         };
         Ok(LogIndex(self.change_membership(change, retain).await.map_err(unknown)?.log_id.index))
     }
 
     async fn begin_transfer(&self, _: Self::Id) -> Result<(), ClusterError> {
-        Err(ClusterError::Unsupported { what: "hand over leadership" })
+        Err(ClusterError::Unsupported { what: "transfer leadership" })
     }
 }

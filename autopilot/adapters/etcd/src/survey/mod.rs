@@ -1,4 +1,4 @@
-//! What all members said at about one moment, and what that is in autopilot's words.
+//! A survey is one poll of all members. This module converts it to autopilot's types.
 
 mod metrics;
 mod progress;
@@ -23,14 +23,14 @@ pub(crate) use surveyor::Surveyor;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Member {
     pub(crate) listed: Listed,
-    /// Its newest answer, which may be of an earlier survey.
+    /// Its latest status, which may come from an earlier survey.
     pub(crate) status: Status,
     pub(crate) answered_at: Option<Instant>,
-    /// When it last said that it follows the leader.
+    /// When it last reported that it follows the leader.
     pub(crate) followed_at: Option<Instant>,
-    /// Whether it said so in this survey.
+    /// Whether it follows the leader in this survey.
     pub(crate) follows: bool,
-    /// Why it has not answered in this survey.
+    /// Why it did not respond in this survey.
     pub(crate) error: Option<String>,
     pub(crate) silence: silence::Silence,
     pub(crate) progress: progress::Progress,
@@ -70,9 +70,9 @@ impl Member {
 }
 
 pub(crate) struct Survey {
-    /// When it ended.
+    /// When the survey completed.
     pub(crate) at: Instant,
-    /// Of the member that gave the list: the leader, if there is one.
+    /// The status of the member that returned the member list: the leader, if there is one.
     pub(crate) source: Status,
     /// The leader that a quorum has confirmed, or why there is none.
     pub(crate) leader: Result<Gateway, String>,
@@ -80,9 +80,9 @@ pub(crate) struct Survey {
     split: Option<String>,
     /// Why the leader's metrics were needed and unavailable.
     metrics_error: Option<String>,
-    /// By id.
+    /// Sorted by id.
     pub(crate) members: Vec<Member>,
-    /// The commit index at which these members were first seen. etcd does not tell where they stand in its log.
+    /// The commit index at which this membership was first seen. etcd does not report the index of its entry.
     pub(crate) index: LogIndex,
 }
 
@@ -154,16 +154,18 @@ impl Survey {
     pub(crate) fn notes(&self) -> Vec<Note> {
         let mut notes = Vec::new();
         if let Err(why) = &self.leader {
-            notes.push(Note { code: "no-quorum", text: format!("nothing is changed: {why}") });
+            notes.push(Note { code: "no-quorum", text: format!("changes are suspended: {why}") });
         }
         for member in &self.members {
             let (name, Some(why)) = (member.name(), &member.error) else { continue };
             notes.push(match member.liveness {
                 NodeStatus::Unknown if self.leader.is_ok() => Note {
                     code: "out-of-reach",
-                    text: format!("{name} is left alone, since the leader may hear it: {why}"),
+                    text: format!(
+                        "{name} is not counted as dead, since the leader may still reach it: {why}"
+                    ),
                 },
-                _ => Note { code: "no-answer", text: format!("{name} does not answer: {why}") },
+                _ => Note { code: "no-answer", text: format!("{name} does not respond: {why}") },
             });
         }
         if let Some(why) = &self.metrics_error {

@@ -1,4 +1,4 @@
-//! Finds the members and asks each of them.
+//! Discovers the members and polls each of them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,16 +16,16 @@ use crate::gateway::{Access, Gateway};
 use crate::options::Options;
 use crate::wire::{Listed, Members, Number, Status};
 
-/// A member is alive until it has been silent for so many timeouts: one late answer is no failure.
+/// A member counts as alive until it has been silent for this many timeouts, so one late response is tolerated.
 const TIMEOUTS_ALIVE: u32 = 6;
-/// How long after the start of a probe surveys are cached only briefly, so that the cache does not look like a slow disk.
+/// For this long after a probe starts, surveys are cached only briefly, or the cache would look like a slow disk.
 const PROBE_WINDOW: Duration = Duration::from_secs(4);
 /// The minimum time between two attempts to replace a token that may be stale.
 const LOGIN_INTERVAL: Duration = Duration::from_secs(5);
 const OTHER_CLUSTER: &str =
-    "another cluster answers there (restart the watcher if etcd was restored or rebuilt)";
+    "a different cluster responds at this URL (restart the watcher if etcd was restored or rebuilt)";
 
-/// By URL.
+/// Status responses by URL.
 type Answers = BTreeMap<String, Result<Status, CallError>>;
 
 /// The members as one of them lists them.
@@ -39,9 +39,9 @@ struct List {
 pub(crate) struct Surveyor {
     access: Arc<Access>,
     endpoints: Vec<String>,
-    /// For the endpoints, and for what the members advertise.
+    /// The clients for the configured endpoints and for the advertised client URLs.
     gateways: BTreeMap<String, Gateway>,
-    /// The cluster that answered first. Whoever else comes to live at an address is a stranger.
+    /// The id of the first cluster that responded. Responses with any other cluster id are rejected.
     cluster: Option<Number>,
     last: Option<Arc<Survey>>,
     /// When the previous survey failed, if it did.
@@ -68,7 +68,8 @@ impl Surveyor {
         Ok(surveyor)
     }
 
-    /// One look asks several times, and a member that hangs would delay each of them.
+    /// Returns the last survey if it is recent. A round queries several times, and a hung member would delay
+    /// each query.
     pub(crate) fn recent(&self) -> Option<Arc<Survey>> {
         let probing = self.marker.is_some_and(|(_, at)| at.elapsed() < PROBE_WINDOW);
         let age_max = self.access.options.timeout / if probing { 16 } else { 1 };
@@ -135,7 +136,7 @@ impl Surveyor {
         }
     }
 
-    /// Asks at all URLs at once that were not asked yet.
+    /// Concurrently queries all URLs that have not been queried yet.
     async fn fetch_statuses(&mut self, answers: &mut Answers) -> Result<(), ClusterError> {
         let unasked = self.gateways.values().filter(|gateway| !answers.contains_key(&gateway.url)).cloned();
         let asking: JoinSet<_> = unasked
@@ -145,7 +146,7 @@ impl Surveyor {
             .collect();
         for (status, url) in asking.join_all().await {
             let status = status.and_then(|status| match status.header.cluster_id {
-                Number(0) => Err(CallError::Unsent("the answer is not one of etcd".to_owned())),
+                Number(0) => Err(CallError::Unsent("not a valid etcd response".to_owned())),
                 id if self.cluster.is_some_and(|own| own != id) => {
                     Err(CallError::Unsent(OTHER_CLUSTER.to_owned()))
                 }
@@ -181,10 +182,13 @@ impl Surveyor {
         let failed =
             |error: CallError| ClusterError::Unavailable { reason: format!("{}: {error}", gateway.url) };
         let split = split::detect((gateway, source), &known).await;
-        // A member lists what it believes, also without a quorum. After a linearizable read that is up to date.
+        // A member returns its local list even without a quorum. A linearizable read ensures that it is current.
         let leader = match source.leads() {
             _ if split.is_some() => Err("the cluster is split".to_owned()),
-            false => Err("no member that answers leads; there is no quorum, or an election".to_owned()),
+            false => {
+                Err("no reachable member is the leader; quorum is lost or an election is in progress"
+                    .to_owned())
+            }
             true => match gateway.get(crate::lock::KEY).await {
                 Ok(_) => Ok(gateway.clone()),
                 Err(error) if error.clone().of_change().may_have_changed() => {
@@ -196,13 +200,13 @@ impl Surveyor {
         let Members { header, members } =
             gateway.ask("cluster/member/list", json!({})).await.map_err(failed)?;
         if header.member_id != source.header.member_id {
-            let why = "several members answer there; name a member, not a load balancer";
+            let why = "several members respond at this URL; specify a member, not a load balancer";
             return Err(failed(CallError::Unsent(why.to_owned())));
         }
         Ok(List { source: source.clone(), leader, split, members })
     }
 
-    /// An answer counts for the member that gave it, wherever it was asked.
+    /// A response counts for the member that sent it, whichever URL was queried.
     fn member(&self, listed: &Listed, list: &List, answers: &Answers) -> Member {
         let before =
             self.last.iter().flat_map(|last| &last.members).find(|member| member.listed.id == listed.id);
@@ -234,8 +238,8 @@ impl Surveyor {
         match self.access.options.url(url).map(|url| answers.get(&url)) {
             Err(error) => error.to_string(),
             Ok(Some(Err(why))) => why.of_status(url),
-            Ok(Some(Ok(_))) => format!("{url}: another member answers there"),
-            Ok(None) => format!("{url} was not asked yet"),
+            Ok(Some(Ok(_))) => format!("{url}: a different member responds at this URL"),
+            Ok(None) => format!("{url} has not been queried yet"),
         }
     }
 }
