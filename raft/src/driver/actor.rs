@@ -1,7 +1,7 @@
 //! The one task that owns the core.
 //!
-//! Each turn waits for something, takes whatever is there from every queue in batches, steps the core, and
-//! performs the effects. Disk and state machine get one batch at a time; what comes meanwhile forms the next.
+//! Each iteration waits for input, drains every queue in batches, steps the core and performs the effects.
+//! The disk and the state machine get one batch at a time; work that arrives meanwhile forms the next.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info, warn};
 
-use super::apply::{Apply, Within, Work};
+use super::apply::{Apply, ReentryGuard, Work};
 use super::batches::Backlog;
 use super::disk::Disk;
 use super::executor::Jobs;
@@ -29,7 +29,7 @@ use super::requests::pending::Pending;
 use super::requests::waiters::{Client, Waiter};
 use super::restores::Storing;
 use super::snapshots::{Arriving, SnapshotDuty};
-use super::strangers::Strangers;
+use super::foreign_peers::ForeignPeers;
 use super::{Lease, LeaseRead};
 use crate::config::{Config, ReloadableConfig};
 use crate::core::{
@@ -43,17 +43,17 @@ use crate::storage::{LogStore, SnapshotStore, StorageError};
 use crate::telemetry::{self, Saturation};
 use crate::transport::{Incoming, Responder, SendError, Transport};
 
-/// What one turn takes from a queue.
+/// Items taken from a queue per iteration.
 const BATCH: usize = 1024;
 /// Bytes of entries handed to the state machine at a time, beyond the first.
 const APPLY_BYTES: usize = 4 << 20;
 /// How long stopping waits for a thread that is stuck in a system call.
 const STOP_LIMIT: Duration = Duration::from_secs(5);
-/// How long a follower lets a few committed entries wait for more, so that its state machine is woken less
-/// often, and how many are a few.
+/// A follower delays fewer than `APPLY_FEW` committed entries for up to this long, to wake its state machine
+/// less often.
 const APPLY_WAIT: Duration = Duration::from_millis(2);
 const APPLY_FEW: u64 = 64;
-/// Reports that may wait before the core.
+/// Capacity of the report queue.
 const REPORTS: usize = 64;
 
 type LeaseReply = oneshot::Sender<Result<LeaseRead, ReadError>>;
@@ -62,7 +62,7 @@ pub(super) struct Actor {
     pub(super) core: RaftCore,
     pub(super) config: Config,
     effects: Vec<Effect>,
-    /// Room for the next effects.
+    /// A reusable buffer for the next effects.
     spare: Vec<Effect>,
     pub(super) transport: Arc<dyn Transport>,
     pub(super) snapshots: Arc<dyn SnapshotStore>,
@@ -73,23 +73,22 @@ pub(super) struct Actor {
     apply: Apply,
     persistence: Persistence,
     pub(super) apply_busy: bool,
-    /// Since when the state machine has entries, or is asked for a snapshot; or since when that was said
-    /// last.
+    /// When the state machine was given entries or a snapshot request, or when its stall was last handled.
     pub(super) applying_since: Option<Time>,
-    /// When the entries that wait for more are handed to the state machine; never while there are none.
+    /// When delayed entries are passed to the state machine; never if there are none.
     apply_due: Time,
     /// The last entry handed to the state machine, or the end of the snapshot it was told to restore.
     pub(super) handed: LogIndex,
     restore: Option<SnapshotMeta>,
     pub(super) duty: SnapshotDuty,
     pub(super) log_age: LogAge,
-    /// Whether this server was a member, and since when it is none any more.
+    /// Whether this server is or was a member, and when it was removed.
     pub(super) membership: Membership,
     next_id: u64,
     replies: BTreeMap<ReplyToken, Responder>,
     pub(super) waiters: BTreeMap<RequestId, Waiter>,
-    pub(super) strangers: Strangers,
-    /// The snapshot from outside that is being stored, and who waits for it.
+    pub(super) foreign_peers: ForeignPeers,
+    /// The external snapshot that is being stored, and its request.
     pub(super) storing: Option<Storing>,
     pub(super) pending: Pending,
     pub(super) held_back: HeldBack,
@@ -105,7 +104,7 @@ pub(super) struct Actor {
     pub(super) observers: Observers,
 }
 
-/// What a server works with.
+/// The components of a server.
 pub(super) struct Parts {
     pub(super) log_store: Box<dyn LogStore>,
     pub(super) state_machine: Box<dyn StateMachine>,
@@ -122,7 +121,7 @@ impl Actor {
         seed: u64,
         parts: Parts,
     ) -> Result<(Self, Views), StorageError> {
-        let within = Within::new();
+        let within = ReentryGuard::new();
         let Parts { log_store, state_machine, persistence, snapshots, transport, jobs } = parts;
         let (report_sender, reports) = mpsc::channel(REPORTS);
         let now = jobs.clock().now();
@@ -157,7 +156,7 @@ impl Actor {
             next_id: 0,
             replies: BTreeMap::new(),
             waiters: BTreeMap::new(),
-            strangers: Strangers::default(),
+            foreign_peers: ForeignPeers::default(),
             storing: None,
             pending: Pending::default(),
             held_back: HeldBack::default(),
@@ -205,7 +204,8 @@ impl Actor {
         loop {
             let wake = Instant::now() + self.wake().since(self.now());
             if timer.is_elapsed() || wake < timer.deadline() {
-                // One that is early costs less than setting it each time.
+                // A running timer is never postponed: an early wake-up is cheaper than resetting it each
+                // time.
                 timer.as_mut().reset(wake);
             }
             saturation.idle();
@@ -218,7 +218,7 @@ impl Actor {
                 () = &mut timer => {}
             }
             saturation.busy();
-            // Whatever woke us, every queue gets its turn.
+            // Drain every queue, whichever one caused the wake-up.
             take_waiting(&mut self.reports, &mut reported, REPORTS);
             take_waiting(&mut inbox, &mut arrived, BATCH);
             take_waiting(&mut commands, &mut asked, BATCH);
@@ -230,9 +230,9 @@ impl Actor {
                 self.on_incoming(incoming);
             }
             self.on_commands(&mut asked);
-            self.give_up_unwanted_restore();
-            self.go_on_without_answer();
-            self.release_state_machine();
+            self.cancel_unwanted_restore();
+            self.expire_probes();
+            self.handle_apply_stall();
             self.step(Input::Tick);
             self.take_held_back();
             self.drain_backlog();
@@ -243,10 +243,10 @@ impl Actor {
                 break;
             }
         }
-        // What is still queued will not be taken any more; its clients need not wait for the threads to end.
+        // Fail queued commands now, so that their clients need not wait for the threads to exit.
         commands.close();
         while let Ok(command) = commands.try_recv() {
-            command.turn_away();
+            command.reject_as_stopped();
         }
         drop((commands, inbox, asked, arrived));
         self.stop().await;
@@ -256,9 +256,9 @@ impl Actor {
         self.jobs.clock().now()
     }
 
-    /// When the next turn is due, whatever comes.
+    /// The deadline of the next iteration if no input arrives.
     fn wake(&self) -> Time {
-        if self.waits_for_state_machine() && !self.apply.is_to_report() {
+        if self.waits_for_state_machine() && !self.apply.request_report() {
             return Time::ZERO;
         }
         let waits = self.applicable() > self.handed && !self.apply_busy && !self.core.storage_failed();
@@ -268,7 +268,7 @@ impl Actor {
             .next_wake()
             .min(apply)
             .min(self.metrics_due)
-            .min(self.strangers.wake())
+            .min(self.foreign_peers.wake())
             .min(self.backlog.wake())
             .min(far)
     }
@@ -292,8 +292,8 @@ impl Actor {
         }
     }
 
-    /// Whether something goes on as soon as the state machine is through with its entries. Otherwise it is
-    /// soon enough to look when something comes.
+    /// Whether work is waiting for the state machine to finish its entries. Otherwise its progress can be
+    /// checked at the next wake-up.
     fn waits_for_state_machine(&self) -> bool {
         let more = self.applicable() > self.handed || self.restore.is_some();
         let asked = !self.reads.is_empty() || self.duty.is_asked_for();
@@ -315,7 +315,7 @@ impl Actor {
                 self.step(Input::Persisted { through });
             }
             Report::StorageFailed { error } => self.on_storage_failed(&error),
-            // It is looked at in every turn.
+            // Progress is checked in every iteration.
             Report::Applied => {}
             Report::Restored { last } => {
                 self.apply_busy = false;
@@ -346,12 +346,12 @@ impl Actor {
 
     pub(super) fn on_storage_failed(&mut self, error: &StorageError) {
         if !self.core.storage_failed() {
-            error!(%error, "the store failed; this server takes no part until it is restarted");
+            error!(%error, "storage failed; this server takes no part in the cluster until it is restarted");
             self.step(Input::StorageFailed);
             self.metrics_now = true;
             self.observers.tell(Observation::StorageFailed { reason: error.to_string() });
-            // Nothing is applied any more, so whoever waits for that would wait for good. The state machine
-            // may still answer what it has.
+            // Nothing more will be applied, so fail the requests that wait for it. The state machine may
+            // still complete the entries that it has.
             self.reads.abandon();
             self.duty.give_up();
             self.settle();
@@ -368,7 +368,7 @@ impl Actor {
                 self.receive_snapshot(Arriving { from, request, regard, meta, state, wanted, responder });
             }
             Incoming::Response { from, sequence, response } => {
-                if self.on_met(sequence) {
+                if self.on_probe_response(sequence) {
                     return;
                 }
                 self.observers.contact(&from);
@@ -378,8 +378,8 @@ impl Actor {
                 self.step(Input::Response { from, sequence, response });
             }
             Incoming::SendFailed { to, sequence, reason } => {
-                debug!(peer = ?to.as_str(), %reason, "no answer");
-                if self.on_no_answer(&to, sequence, &reason) {
+                debug!(peer = ?to.as_str(), %reason, "request failed");
+                if self.on_send_failed(&to, sequence, &reason) {
                     return;
                 }
                 let full = matches!(reason, SendError::QueueFull { .. });
@@ -399,7 +399,7 @@ impl Actor {
         responder: Responder,
     ) {
         if !self.core.hears_peer(&from, regard) {
-            return self.refuse_stranger(from, regard, responder);
+            return self.reject_foreign_peer(from, regard, responder);
         }
         if let Request::Vote { term, .. } | Request::PreVote { term, .. } = &request {
             let pre_vote = matches!(request, Request::PreVote { .. });
@@ -422,7 +422,7 @@ impl Actor {
 
     pub(super) fn on_command(&mut self, command: Command) {
         let input = match command {
-            // These are gathered.
+            // These are batched in `on_commands`.
             Command::Propose { .. } | Command::ProposeAll { .. } => return,
             Command::Barrier { .. } if self.core.is_handing_over() => return self.hold_back(command),
             Command::Barrier { reply } => {
@@ -454,7 +454,7 @@ impl Actor {
             Command::ChangeMembership { changes, expected, unchecked, reply } => {
                 let lagging = self.core.lagging_voter(&changes).filter(|_| !unchecked);
                 if let Some((server, behind)) = lagging {
-                    self.show_why_behind(&server, behind);
+                    self.report_lagging_server(&server, behind);
                     let _ = reply.send(Err(ChangeError::NotCaughtUp { server, behind }));
                     return;
                 }
@@ -485,7 +485,7 @@ impl Actor {
         while !self.effects.is_empty() {
             let mut effects = std::mem::replace(&mut self.effects, std::mem::take(&mut self.spare));
             if effects.iter().any(|effect| matches!(effect, Effect::Notify(_))) {
-                // Before anybody is told of it, or answered.
+                // Publish before any observer is notified or any caller gets a reply.
                 self.publish_now();
             }
             for effect in effects.drain(..) {
@@ -521,10 +521,10 @@ impl Actor {
                 self.reads.overtaken(meta.last.index);
                 self.duty.overtaken();
                 if by_operator {
-                    // Whoever is still to get it is the quorum that the restore waits for, or comes later.
+                    // Cancel transfers of older snapshots: the followers need the restored one.
                     self.duty.stop_sending();
                 }
-                // It may end before what the state machine has.
+                // The snapshot may end before the state machine's position.
                 self.handed = self.handed.min(meta.last.index);
                 self.restore = Some(meta);
             }
@@ -574,7 +574,7 @@ impl Actor {
             (Outcome::Restored { last }, Waiter::Restore(reply)) => drop(reply.send(Ok(last))),
             (Outcome::Refused(refusal), waiter) => {
                 if let Refusal::NotCaughtUp { server, behind } = &refusal {
-                    self.show_why_behind(server, *behind);
+                    self.report_lagging_server(server, *behind);
                 }
                 waiter.refuse(&refusal);
             }
@@ -586,7 +586,8 @@ impl Actor {
         self.reads.serve(self.core.applied_index());
     }
 
-    /// A confirmed read waits for the state machine; by lease it holds no longer than that.
+    /// Serves a confirmed read once the state machine has applied `index`. The wait does not extend its
+    /// lease.
     fn serve_at(&mut self, index: LogIndex, lease: Option<Lease>, reply: LeaseReply) {
         self.reads.wait(index, Reader::Lease(LeaseRead { index, lease }, reply));
         self.serve_reads();
@@ -625,13 +626,13 @@ impl Actor {
         }
     }
 
-    /// Hands the state machine what waits for more.
+    /// Passes delayed entries to the state machine immediately.
     pub(super) fn apply_now(&mut self) {
         self.apply_due = Time::ZERO;
         self.feed_state_machine();
     }
 
-    /// Whether nobody here waits for the few entries that are to be applied.
+    /// Whether applying can be delayed: there are few entries, and no local request waits for them.
     fn may_apply_later(&mut self) -> bool {
         let few = self.core.commit_index().ahead_of(self.handed) < APPLY_FEW;
         let follows = self.core.role() == Role::Follower && self.pending.is_empty();
@@ -649,16 +650,16 @@ impl Actor {
 
     pub(super) fn give(&mut self, work: Work) {
         self.apply_busy = true;
-        // A state that is restored may be large.
+        // Restores are exempt from the stall limit, because the state may be large.
         self.applying_since = matches!(work, Work::Snapshot(_)).then(|| self.now());
         self.apply.submit(work);
     }
 
     async fn stop(mut self) {
-        // It may take a while, and from now on this server neither leads nor follows.
+        // Stopping may take a while, so report immediately that this server is neither leader nor follower.
         self.leadership.tell(Leadership::Follower { leader: None });
         self.metrics.publish(metrics_of(&self.core, &self.observers).stopped(), true);
-        self.held_back.turn_away();
+        self.held_back.reject_as_stopped();
         self.backlog.refuse(&ProposeError::Stopped);
         self.transport.shutdown();
         self.duty.give_up();
@@ -666,11 +667,11 @@ impl Actor {
             storing.give_up();
         }
         let Self { disk, apply, jobs, reports, pending, waiters, reads, replies, .. } = self;
-        // Dropped replies tell whoever waits that the server has stopped.
+        // Dropping the replies tells the callers that the server has stopped.
         drop((reports, pending, waiters, reads, replies, disk));
         let unanswered = apply.close();
         if tokio::time::timeout(STOP_LIMIT, jobs.ended()).await.is_err() {
-            warn!("the disk or the state machine does not return; its thread was left behind");
+            warn!("timed out waiting for the disk or state machine thread; detaching it");
         }
         drop(unanswered);
     }

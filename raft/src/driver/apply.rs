@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 
 use super::Applied;
 use super::actor::Actor;
-use super::executor::{Jobs, Operation, caught, unless_it_panics};
+use super::executor::{Jobs, Operation, catch_panic, catch_panic_async};
 use super::queues::Report;
 use super::requests::replies::ApplyReply;
 use crate::core::{Entry, EntryKind, SnapshotMeta};
@@ -21,9 +21,9 @@ use crate::state_machine::{SnapshotWriter, StateMachine};
 use crate::storage::{SnapshotStore, StorageError};
 use crate::telemetry::{self, Saturation};
 
-/// After so many single entries, each within [`STAY_AWAKE`] of the one before, the thread waits for the next
-/// without sleeping: one client writes as fast as it can, and waking the thread would take half of its time.
-/// With several clients the processor has better things to do.
+/// After this many single entries, each within [`STAY_AWAKE`] of the previous one, the thread spins instead
+/// of sleeping: a single client is writing at full speed, and waking the thread would take half of its time.
+/// With several clients, spinning would waste CPU.
 const STREAK: u32 = 8;
 const STAY_AWAKE: Duration = Duration::from_micros(100);
 
@@ -32,7 +32,7 @@ pub(super) enum Work {
     Entries(Vec<Entry>),
     /// Replace the state by this stored snapshot.
     Restore(SnapshotMeta),
-    /// Store the present state as this snapshot.
+    /// Store the current state as this snapshot.
     Snapshot(SnapshotMeta),
 }
 
@@ -41,11 +41,11 @@ thread_local! {
     static RUNNING: Cell<u64> = const { Cell::new(0) };
 }
 
-/// By which a server knows the calls that its own state machine makes, and that would wait for it.
+/// Detects calls from a server's own state machine, which would deadlock.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Within(u64);
+pub(super) struct ReentryGuard(u64);
 
-impl Within {
+impl ReentryGuard {
     pub(super) fn new() -> Self {
         static SERVERS: AtomicU64 = AtomicU64::new(1);
         Self(SERVERS.fetch_add(1, Ordering::Relaxed))
@@ -70,9 +70,9 @@ impl Within {
 }
 
 impl Actor {
-    /// A state machine may wait, by way of another thread, for something that waits for it. After the limit
-    /// what can end does.
-    pub(super) fn release_state_machine(&mut self) {
+    /// Fails the pending requests once the stall limit is exceeded. This breaks a deadlock in which the state
+    /// machine waits for one of them through another thread.
+    pub(super) fn handle_apply_stall(&mut self) {
         let (Some(since), Some(limit)) = (self.applying_since, self.config.apply_stall_limit) else { return };
         let now = self.now();
         if self.apply_busy && now.since(since) > limit.max(self.config.election_timeout) {
@@ -84,8 +84,8 @@ impl Actor {
     }
 }
 
-/// Who waits for the entries that the thread has, by position. Kept outside the thread, so that a state
-/// machine that never returns keeps no client waiting once the server has stopped.
+/// The replies for the entries being applied, by position. Kept outside the thread, so that a hung state
+/// machine blocks no client after the server has stopped.
 #[derive(Clone, Default)]
 struct Waiting(Arc<Mutex<VecDeque<(usize, ApplyReply)>>>);
 
@@ -95,7 +95,7 @@ impl Waiting {
         drop(old);
     }
 
-    /// Answers those who wait for these entries, the first of which stands at this position.
+    /// Sends the replies for these entries, the first of which is at `position`.
     fn answer(&self, position: usize, entries: &[Entry], responses: &mut [Bytes]) {
         let taken = {
             let mut replies = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -113,7 +113,7 @@ impl Waiting {
     }
 }
 
-/// Tells whoever still waits that the server has stopped.
+/// Fails the remaining replies when dropped, because the server has stopped.
 pub(super) struct Release(Waiting);
 
 impl Drop for Release {
@@ -122,8 +122,8 @@ impl Drop for Release {
     }
 }
 
-/// How far the state machine got with the entries that it was given; zero until it is through. The thread
-/// wakes the actor only where that one waits for it.
+/// The last applied index of the current batch; zero until the batch is done. The thread wakes the actor only
+/// if the actor asked for it.
 #[derive(Default)]
 struct Reached {
     index: AtomicU64,
@@ -131,22 +131,22 @@ struct Reached {
 }
 
 impl Reached {
-    /// Notes that the entries are applied. True if the actor is to be told.
+    /// Records that the entries are applied. Returns true if the actor must be woken.
     fn note(&self, index: LogIndex) -> bool {
         self.index.store(index.0, Ordering::SeqCst);
         self.wanted.swap(false, Ordering::SeqCst)
     }
 }
 
-/// Takes one piece of work at a time.
+/// The handle of the apply thread, which takes one work item at a time.
 pub(super) struct Apply {
     work: mpsc::Sender<Work>,
     release: Release,
     reached: Arc<Reached>,
 }
 
-/// What the thread has: the state machine, and whom it tells.
-struct Caller {
+/// The state of the apply thread.
+struct ApplyWorker {
     state_machine: Box<dyn StateMachine>,
     persistence: Persistence,
     snapshots: Arc<dyn SnapshotStore>,
@@ -154,7 +154,7 @@ struct Caller {
     waiting: Waiting,
     reached: Arc<Reached>,
     jobs: Jobs,
-    within: Within,
+    within: ReentryGuard,
 }
 
 impl Apply {
@@ -164,12 +164,12 @@ impl Apply {
         snapshots: Arc<dyn SnapshotStore>,
         reports: mpsc::Sender<Report>,
         jobs: &Jobs,
-        within: Within,
+        within: ReentryGuard,
     ) -> Result<Self, StorageError> {
         let (work, receiver) = mpsc::channel(1);
         let waiting = Waiting::default();
         let reached = Arc::new(Reached::default());
-        let caller = Caller {
+        let worker = ApplyWorker {
             state_machine,
             persistence,
             snapshots,
@@ -179,35 +179,34 @@ impl Apply {
             jobs: jobs.clone(),
             within,
         };
-        jobs.start("raft-apply", caller.serve(receiver))?;
+        jobs.start("raft-apply", worker.serve(receiver))?;
         Ok(Self { work, release: Release(waiting), reached })
     }
 
-    /// Takes note of the last of the entries that were handed over, if they are applied.
+    /// Takes the last index of the submitted entries, if they are applied.
     pub(super) fn take_reached(&self) -> Option<LogIndex> {
         let index = self.reached.index.swap(0, Ordering::SeqCst);
         (index > 0).then_some(LogIndex(index))
     }
 
-    /// Has the thread report once it is through. False if it is already.
-    pub(super) fn is_to_report(&self) -> bool {
+    /// Asks the thread to report when it is done. Returns false if it already is.
+    pub(super) fn request_report(&self) -> bool {
         self.reached.wanted.store(true, Ordering::SeqCst);
         self.reached.index.load(Ordering::SeqCst) == 0
     }
 
-    /// Hands over work. The actor sends the next only after the report on this, so there is always room.
+    /// Submits work. The actor sends the next item only after this one is done, so the channel is never full.
     pub(super) fn submit(&self, work: Work) {
         let _ = self.work.try_send(work);
     }
 
-    /// Hands over entries, and who waits for each.
+    /// Submits entries with their replies.
     pub(super) fn submit_entries(&self, entries: Vec<Entry>, replies: VecDeque<(usize, ApplyReply)>) {
         self.release.0.replace(replies);
         self.submit(Work::Entries(entries));
     }
 
-    /// Lets the thread finish what it has. Whoever still waits for an entry is answered when what this
-    /// returns is dropped.
+    /// Lets the thread finish its work. The remaining replies fail when the returned value is dropped.
     pub(super) fn close(self) -> Release {
         self.release
     }
@@ -219,7 +218,7 @@ enum Done {
     Other(Report),
 }
 
-impl Caller {
+impl ApplyWorker {
     async fn serve(mut self, mut work: mpsc::Receiver<Work>) {
         let mut streak = 0;
         let mut saturation = Saturation::new(telemetry::FSM_SATURATION);
@@ -236,7 +235,7 @@ impl Caller {
             saturation.busy();
             self.jobs.pause(Operation::Apply).await;
             let within = self.within;
-            let done = caught("run", "the state machine", || within.run(|| self.perform(work))).flatten();
+            let done = catch_panic("run", "the state machine", || within.run(|| self.perform(work))).flatten();
             self.jobs.pause(Operation::Applied).await;
             let failed = done.is_err();
             if failed {
@@ -342,7 +341,7 @@ impl Caller {
                 telemetry::took(telemetry::SNAPSHOT_TAKE, began);
                 Ok(stored)
             };
-            let result = unless_it_panics("write", "the snapshot", store).await.flatten();
+            let result = catch_panic_async("write", "the snapshot", store).await.flatten();
             let _ = reports.send(Report::SnapshotTaken { result }).await;
         })
     }

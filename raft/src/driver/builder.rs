@@ -1,4 +1,4 @@
-//! Putting a server together and starting it from what is on its disk.
+//! Builds a server and starts it from its persisted state.
 
 use std::fmt;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::storage::{LogStore, SnapshotStore, StorageError};
 use crate::telemetry;
 use crate::transport::Transport;
 
-/// Puts a server together. Storage, snapshots and transport are required.
+/// Builds a server. A log store, a snapshot store and a transport are required.
 pub struct RaftBuilder {
     id: ServerId,
     state_machine: Box<dyn StateMachine>,
@@ -33,64 +33,64 @@ pub struct RaftBuilder {
 }
 
 impl RaftBuilder {
-    /// Tunables; [`Config::default`] otherwise.
+    /// Sets the settings. Default: [`Config::default`].
     #[must_use]
     pub fn config(mut self, config: Config) -> Self {
         self.config = config;
         self
     }
 
-    /// Where term, vote and log are kept.
+    /// Sets the store for term, vote and log.
     #[must_use]
     pub fn log_store(mut self, store: impl LogStore) -> Self {
         self.log_store = Some(Box::new(store));
         self
     }
 
-    /// Where snapshots are kept.
+    /// Sets the snapshot store.
     #[must_use]
     pub fn snapshots(mut self, store: impl SnapshotStore) -> Self {
         self.snapshots = Some(Arc::new(store));
         self
     }
 
-    /// How the other servers are reached.
+    /// Sets the transport to the other servers.
     #[must_use]
     pub fn transport(mut self, transport: impl Transport) -> Self {
         self.transport = Some(Arc::new(transport));
         self
     }
 
-    /// Where what may block runs, and by which clock the server judges; [`Executor::threads`] otherwise.
+    /// Sets where blocking work runs, and the server's clock. Default: [`Executor::threads`].
     #[must_use]
     pub fn executor(mut self, executor: Executor) -> Self {
         self.executor = executor;
         self
     }
 
-    /// What decides the random part of election timeouts; drawn from the system's randomness otherwise. For
-    /// tests that are to repeat themselves: servers with the same seed get into each other's way.
+    /// Seeds the randomization of election timeouts, for deterministic tests. Default: a random seed. Servers
+    /// with the same seed time out together and split votes.
     #[must_use]
     pub const fn seed(mut self, seed: u64) -> Self {
         self.seed = Some(seed);
         self
     }
 
-    /// Reads what is on disk, restores the state machine from the newest snapshot if necessary, and starts the server. A
-    /// server that was never bootstrapped or joined waits to hear from a leader.
+    /// Loads the persisted state, restores the state machine from the newest snapshot if necessary, and
+    /// starts the server. A server that was never bootstrapped or joined waits to hear from a leader.
     ///
     /// # Errors
-    /// See [`StartError`]. Dropping the future may leave the reading of the disk behind, which then ends by
-    /// itself; the stores are in use until it has.
+    /// See [`StartError`]. If the future is dropped, loading may continue in the background; the stores are
+    /// in use until it finishes.
     ///
     /// # Panics
-    /// Without storage, snapshots or transport; outside a tokio runtime; and where a store or the state
-    /// machine panics.
+    /// If the log store, snapshot store or transport is missing, outside a tokio runtime, or if a store or
+    /// the state machine panics.
     pub async fn start(self) -> Result<Raft, StartError> {
         self.config.validate()?;
-        let mut log_store = self.log_store.expect("a log store was given");
-        let snapshots = self.snapshots.expect("a snapshot store was given");
-        let transport = self.transport.expect("a transport was given");
+        let mut log_store = self.log_store.expect("a log store is required");
+        let snapshots = self.snapshots.expect("a snapshot store is required");
+        let transport = self.transport.expect("a transport is required");
         let mut state_machine = self.state_machine;
 
         let store = Arc::clone(&snapshots);
@@ -136,9 +136,9 @@ impl RaftBuilder {
         let (actor, views) = Actor::new(core, self.config.clone(), seed, parts)?;
         transport.start(me.clone(), inbox);
         drop(transport);
-        let (ends, actor_stop) = (Ends(stopped_sender), stop.clone());
+        let (signal, actor_stop) = (StopSignal(stopped_sender), stop.clone());
         tokio::spawn(self.executor.recorded(async move {
-            let _ends = ends;
+            let _signal = signal;
             actor.run(effects, commands_receiver, inbox_receiver, actor_stop).await;
         }));
         let Config { command_bytes_max, proposal_queue: batch_max, .. } = self.config;
@@ -160,17 +160,17 @@ impl RaftBuilder {
     }
 }
 
-/// Says that the server has stopped, also where a defect ended its task.
-struct Ends(watch::Sender<bool>);
+/// Signals that the server has stopped, even if its task panicked.
+struct StopSignal(watch::Sender<bool>);
 
-impl Drop for Ends {
+impl Drop for StopSignal {
     fn drop(&mut self) {
         self.0.send_replace(true);
     }
 }
 
 impl Raft {
-    /// Starts putting a server together.
+    /// Returns a builder for a server.
     pub fn builder(id: impl Into<ServerId>, state_machine: impl StateMachine) -> RaftBuilder {
         RaftBuilder {
             id: id.into(),

@@ -1,24 +1,23 @@
-//! The disk: carries out batches of writes, each with one sync, on a thread of its own. A batch for which
-//! there is no room waits for some: the core takes that for a disk that hangs, and gives up leadership until
-//! it is over.
+//! The disk thread: writes batches, with one sync each. On a full disk a batch waits for space; the core
+//! treats that as a stalled disk and gives up leadership until it ends.
 //!
-//! A store that never waits needs no thread: the actor writes by itself.
+//! A store that never blocks needs no thread: the actor writes to it directly.
 
 use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 
-use super::executor::{Jobs, Operation, caught, unless_it_panics};
+use super::executor::{Jobs, Operation, catch_panic, catch_panic_async};
 use super::queues::Report;
 use crate::core::{Write, WriteId};
 use crate::storage::{LogStore, StorageError};
 use crate::telemetry;
 
-/// How often a full disk is tried.
+/// The retry interval on a full disk.
 const FULL_PAUSE: Duration = Duration::from_millis(250);
 
-/// Takes one batch at a time, and ends with this handle.
+/// Writes one batch at a time. The thread exits when this is dropped.
 pub(super) enum Disk {
     /// While the thread syncs one batch, the actor gathers the next: that is the group commit.
     Thread(mpsc::Sender<Vec<Write>>),
@@ -31,7 +30,7 @@ impl Disk {
         reports: mpsc::Sender<Report>,
         jobs: &Jobs,
     ) -> Result<Self, StorageError> {
-        // A test may want to have a write take its time.
+        // A test may inject a write delay.
         if store.never_waits() && !jobs.are_tasks() {
             return Ok(Self::Here(store));
         }
@@ -45,11 +44,11 @@ impl Disk {
                 let mut full = false;
                 let result = loop {
                     let written = async { store.write(&batch) };
-                    let result = unless_it_panics("write to", "the log", written).await.flatten();
+                    let result = catch_panic_async("write to", "the log", written).await.flatten();
                     match &result {
                         Err(error) if store.may_try_again() && !receiver.is_closed() => {
                             if !std::mem::replace(&mut full, true) {
-                                warn!(%error, "the disk is full: this server goes on once there is room");
+                                warn!(%error, "the disk is full: retrying the write until space is available");
                             }
                             pace.wait(FULL_PAUSE).await;
                         }
@@ -57,7 +56,7 @@ impl Disk {
                     }
                 };
                 if full && result.is_ok() {
-                    info!("there is room on the disk again");
+                    info!("disk space is available again");
                 }
                 telemetry::took(telemetry::DISPATCH_LOG, since);
                 pace.pause(Operation::Written).await;
@@ -70,8 +69,8 @@ impl Disk {
         Ok(Self::Thread(batches))
     }
 
-    /// Carries out a batch, or hands it to the thread, which reports it later. The actor sends the next only
-    /// after the report on this one, so there is always room.
+    /// Writes a batch, or passes it to the thread, which reports later. The actor sends the next only after
+    /// that report, so the channel is never full.
     pub(super) fn submit(&mut self, batch: Vec<Write>) -> Option<Report> {
         match self {
             Self::Thread(batches) => {
@@ -81,7 +80,7 @@ impl Disk {
             Self::Here(store) => {
                 let through = last_of(&batch);
                 let since = std::time::Instant::now();
-                let result = caught("write to", "the log", || store.take(batch)).flatten();
+                let result = catch_panic("write to", "the log", || store.take(batch)).flatten();
                 telemetry::took(telemetry::DISPATCH_LOG, since);
                 Some(written(through, result))
             }
@@ -89,7 +88,7 @@ impl Disk {
     }
 }
 
-/// The last write of a batch, which says how large it is.
+/// Records the batch size and returns the id of its last write.
 fn last_of(batch: &[Write]) -> WriteId {
     let entries = batch.iter().map(|write| write.entries.len()).sum();
     telemetry::batch_size(telemetry::DISPATCH_BATCH, entries);

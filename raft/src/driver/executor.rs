@@ -1,5 +1,4 @@
-//! Where the work runs that may block, on threads of its own or, for tests, as tasks of the runtime; and the
-//! clock that goes with it.
+//! Runs blocking work on dedicated threads or, for tests, as runtime tasks, and provides the matching clock.
 
 use std::fmt;
 use std::future::{pending, poll_fn};
@@ -21,14 +20,14 @@ use crate::storage::StorageError;
 
 /// Where a server runs its disk, its state machine and its snapshots.
 ///
-/// By default each has a thread of its own, so that whatever blocks delays nothing else. For tests on a
-/// paused clock ([`Executor::tasks`]) they are tasks of the runtime: a server then has no thread of its own,
-/// its time is the clock's, and on a runtime with one thread and with seeds
-/// ([`RaftBuilder::seed`](crate::RaftBuilder::seed), `MemoryNetwork::weather`) a run repeats itself exactly.
+/// By default each has its own thread, so that blocking delays nothing else. For tests with a paused clock
+/// ([`Executor::tasks`]) they are runtime tasks: the server has no threads and uses the runtime's clock. On a
+/// single-threaded runtime with fixed seeds ([`RaftBuilder::seed`](crate::RaftBuilder::seed),
+/// `MemoryNetwork::weather`), such a run is deterministic.
 ///
-/// By default the time that a server judges by, its leases and timeouts, is the system's and goes on while
-/// the machine is suspended ([`Clock::system`]). Its timers are the runtime's, which may stand still
-/// meanwhile: they come late then, as after a pause of the process, and what is due is judged when they do.
+/// By default, leases and timeouts use the system clock, which advances while the machine is suspended
+/// ([`Clock::system`]). Timers use the runtime's clock, which may not. They then fire late, as after a
+/// process pause, and deadlines are checked when they fire.
 #[derive(Clone)]
 pub struct Executor {
     kind: Kind,
@@ -42,7 +41,7 @@ enum Kind {
     Tasks(Arc<dyn Fn(Operation) -> Duration + Send + Sync>),
 }
 
-/// A moment in the work of the disk or the state machine at which a test may have it wait.
+/// A point in the work of the disk or the state machine at which a test can inject a delay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Operation {
@@ -52,9 +51,9 @@ pub enum Operation {
     Written,
     /// Entries are about to be applied, or a snapshot to be restored or begun.
     Apply,
-    /// That is done and about to be reported.
+    /// That work is done and about to be reported.
     Applied,
-    /// A snapshot's state is about to be stored, the own one or a leader's.
+    /// A snapshot is about to be stored, either a local one or the leader's.
     Store,
 }
 
@@ -65,10 +64,9 @@ impl Executor {
         Self { kind: Kind::Threads, clock: Clock::system(), recorder: None }
     }
 
-    /// For tests: tasks of the runtime, by whose clock the server judges too. Stores and state machine then
-    /// block the runtime while they work; with stores in memory that takes no time on the clock, and `delay`
-    /// says how long each operation shall take. [`Duration::MAX`] stands for a disk that hangs: the operation
-    /// never goes on.
+    /// For tests: uses runtime tasks and the runtime's clock. The stores and the state machine block the
+    /// runtime while they work. In-memory stores take no simulated time, and `delay` sets the duration of
+    /// each operation. [`Duration::MAX`] simulates a hung disk: the operation never completes.
     #[must_use]
     pub fn tasks(delay: impl Fn(Operation) -> Duration + Send + Sync + 'static) -> Self {
         let start = Instant::now();
@@ -76,7 +74,7 @@ impl Executor {
         Self { kind: Kind::Tasks(Arc::new(delay)), clock, recorder: None }
     }
 
-    /// The same with another clock to judge by.
+    /// Replaces the clock.
     #[must_use]
     pub fn with_clock(mut self, clock: Clock) -> Self {
         self.clock = clock;
@@ -103,7 +101,7 @@ impl Executor {
         &self.clock
     }
 
-    /// Starts something that works for long. Fails where the system has no thread to give.
+    /// Starts long-running work. Fails if no thread can be spawned.
     fn start(&self, name: &str, work: impl Future<Output = ()> + Send + 'static) -> io::Result<()> {
         let work = self.recorded(work);
         match &self.kind {
@@ -117,7 +115,7 @@ impl Executor {
         }
     }
 
-    /// Runs something short that may block.
+    /// Runs short work that may block.
     pub(super) fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
@@ -129,7 +127,7 @@ impl Executor {
         }
     }
 
-    /// Waits on the thread that this runs on, or by the clock of a test.
+    /// Sleeps on the current thread, or on the runtime's clock in a test.
     #[allow(clippy::disallowed_methods, reason = "the thread has nothing else to do, and no runtime")]
     async fn wait(&self, time: Duration) {
         match &self.kind {
@@ -138,7 +136,7 @@ impl Executor {
         }
     }
 
-    /// Waits for as long as a test wants.
+    /// Waits for the delay that a test injects.
     async fn pause(&self, at: Operation) {
         if let Kind::Tasks(delay) = &self.kind {
             match delay(at) {
@@ -165,7 +163,7 @@ impl fmt::Debug for Executor {
     }
 }
 
-/// What works for one server beside its actor. Clones are the same.
+/// The background jobs of one server. Clones share them.
 #[derive(Clone)]
 pub(super) struct Jobs {
     executor: Executor,
@@ -177,7 +175,7 @@ impl Jobs {
         Self { executor, running: TaskTracker::new() }
     }
 
-    /// Starts something that works for long.
+    /// Starts long-running work.
     pub(super) fn start(
         &self,
         name: &'static str,
@@ -187,7 +185,7 @@ impl Jobs {
         started.map_err(|error| StorageError::io("start", format_args!("the thread {name}"), error))
     }
 
-    /// Whether they are tasks, for a test that is to repeat itself.
+    /// Whether jobs run as tasks, as in a deterministic test.
     pub(super) const fn are_tasks(&self) -> bool {
         matches!(self.executor.kind, Kind::Tasks(_))
     }
@@ -196,36 +194,36 @@ impl Jobs {
         &self.executor.clock
     }
 
-    /// Runs something short that may block.
+    /// Runs short work that may block.
     pub(super) fn run(&self, work: impl Future<Output = ()> + Send + 'static) {
         drop(self.executor.run(self.running.track_future(work)));
     }
 
-    /// Waits on the thread that this runs on, or by the clock of a test.
+    /// Sleeps on the current thread, or on the runtime's clock in a test.
     pub(super) async fn wait(&self, time: Duration) {
         self.executor.wait(time).await;
     }
 
-    /// Waits for as long as a test wants.
+    /// Waits for the delay that a test injects.
     pub(super) async fn pause(&self, at: Operation) {
         self.executor.pause(at).await;
     }
 
-    /// Done once everything has ended and let go of what it held. Nothing is to be started any more.
+    /// Waits until all jobs have exited and released their resources. No job may be started afterwards.
     pub(super) async fn ended(&self) {
         self.running.close();
         self.running.wait().await;
     }
 }
 
-/// Runs foreign code. A panic must not end its thread in silence: everyone would wait for a report that never
-/// comes.
-pub(super) fn caught<T>(
+/// Runs application code and converts a panic to an error. Otherwise the thread would exit silently, and the
+/// actor would wait forever for its report.
+pub(super) fn catch_panic<T>(
     action: &'static str,
     on: &'static str,
     work: impl FnOnce() -> T,
 ) -> Result<T, StorageError> {
-    // Whatever it left behind is not used again.
+    // The state that it leaves after a panic is never used again.
     catch_unwind(AssertUnwindSafe(work)).map_err(|panic| {
         let text = panic
             .downcast_ref::<&str>()
@@ -236,14 +234,14 @@ pub(super) fn caught<T>(
     })
 }
 
-/// The same for foreign code that may be waited for.
-pub(super) async fn unless_it_panics<T>(
+/// The same for a future.
+pub(super) async fn catch_panic_async<T>(
     action: &'static str,
     on: &'static str,
     work: impl Future<Output = T>,
 ) -> Result<T, StorageError> {
     let mut work = pin!(work);
-    let step = |context: &mut Context<'_>| match caught(action, on, || work.as_mut().poll(context)) {
+    let step = |context: &mut Context<'_>| match catch_panic(action, on, || work.as_mut().poll(context)) {
         Ok(poll) => poll.map(Ok),
         Err(error) => Poll::Ready(Err(error)),
     };

@@ -1,4 +1,4 @@
-//! When entries came, roughly: how old is the oldest one that is still in the log?
+//! Estimates the age of the oldest entry in the log.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -7,15 +7,15 @@ use raft_types::{LogIndex, Time};
 
 use crate::telemetry::SATURATION_INTERVAL;
 
-/// Marks that are kept; beyond it every other one goes, so that a log that is never compacted costs nothing.
+/// Beyond this many samples, every other one is dropped, which bounds memory if the log is never compacted.
 const MARKS_MAX: usize = 1024;
 
-/// Where the log ended at some moments, oldest first.
+/// Samples of the last index and their times, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct LogAge(VecDeque<(LogIndex, Time)>);
 
 impl LogAge {
-    /// Notes where the log begins and ends now, and answers how long ago its first entry came.
+    /// Records the current log range and returns the age of its first entry.
     pub(super) fn note(&mut self, now: Time, first: LogIndex, last: LogIndex) -> Duration {
         if self.0.back().is_none_or(|(_, at)| now.since(*at) >= SATURATION_INTERVAL) {
             self.0.push_back((last, now));

@@ -1,4 +1,4 @@
-//! The handle's calls about members.
+//! The membership API of [`Raft`].
 
 use raft_types::{Configuration, ConfigurationChange, LogIndex, ServerAddress, ServerId};
 use tokio::sync::oneshot;
@@ -7,19 +7,19 @@ use super::Raft;
 use super::queues::{Command, NoAnswer};
 use crate::error::ChangeError;
 
-/// The configuration in force.
+/// The current configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigurationState {
     /// The members.
     pub configuration: Configuration,
-    /// Where it stands in the log; the stamp for compare-and-set changes.
+    /// Its log index; pass it as `expected` for a compare-and-set change.
     pub index: LogIndex,
     /// Whether it is committed.
     pub committed: bool,
 }
 
 impl Raft {
-    /// The configuration in force as of the last metrics, at most 20 ms old.
+    /// Returns the current configuration from the latest metrics, at most 20 ms old.
     #[must_use]
     pub fn configuration(&self) -> ConfigurationState {
         let metrics = self.inner.views.metrics.newest();
@@ -30,16 +30,15 @@ impl Raft {
         }
     }
 
-    /// Adds a voter, promotes a non-voter, or changes a voter's address. Answers where the new configuration
-    /// stands.
+    /// Adds a voter, promotes a non-voter, or changes a voter's address. Returns the log index of the new
+    /// configuration.
     ///
-    /// A server gets its vote only once it has the log: one that is no member becomes a non-voter first, and
-    /// is then brought up to date, in at most ten rounds (Raft dissertation, section 4.2.1). One that never
-    /// answers, or from which nothing comes for ten election timeouts, stays without. Other changes go on
-    /// meanwhile.
+    /// A server is promoted only after it has caught up: a new one is added as a non-voter first, and then
+    /// replicated to in at most ten rounds (Raft dissertation, section 4.2.1). It stays a non-voter if it
+    /// never responds or is silent for ten election timeouts. Other changes may proceed meanwhile.
     ///
-    /// With `expected`, refused unless the configuration in force stands there, and unless nobody else
-    /// changes it until the server has its vote.
+    /// With `expected`, the change is refused unless the current configuration has that index and no other
+    /// change happens before the promotion.
     ///
     /// # Errors
     /// See [`ChangeError`]. Dropping the future does not undo the call.
@@ -52,11 +51,11 @@ impl Raft {
         self.ask_change(|reply| Command::AddVoter { id, address, expected, reply }).await
     }
 
-    /// Like [`Raft::add_voter`], at once, however far the server lags: it then stands in the way of commits
-    /// until it has the log. One that does not answer has to answer and catch up all the same, for which life
-    /// of it gets the vote must be known. A server whose disk was lost a moment ago may get the vote for the
-    /// life that is over; a change from one voter to two then leaves no leader. [`Raft::add_voter`] hears
-    /// from the server first.
+    /// Like [`Raft::add_voter`], but promotes immediately however far the server lags, so it may hold up
+    /// commits until it has caught up. A server that is not responding must still respond and catch up first,
+    /// because its incarnation must be known. If its disk was just lost, its previous incarnation may be
+    /// promoted, and a change from one voter to two then leaves the cluster without a leader.
+    /// [`Raft::add_voter`] waits for a response first.
     ///
     /// # Errors
     /// See [`ChangeError`]. Dropping the future does not undo the call.
@@ -69,7 +68,7 @@ impl Raft {
         self.change(ConfigurationChange::AddVoter { id, address }, expected).await
     }
 
-    /// Adds a server that does not vote, or changes a member's address. Otherwise like [`Raft::add_voter`].
+    /// Adds a non-voter, or changes a member's address. Otherwise like [`Raft::add_voter`].
     ///
     /// # Errors
     /// See [`ChangeError`]. Dropping the future does not undo the call.
@@ -82,7 +81,7 @@ impl Raft {
         self.change(ConfigurationChange::AddNonvoter { id, address }, expected).await
     }
 
-    /// Takes a member's vote. Otherwise like [`Raft::add_voter`].
+    /// Demotes a voter to a non-voter. Otherwise like [`Raft::add_voter`].
     ///
     /// # Errors
     /// See [`ChangeError`]. Dropping the future does not undo the call.
@@ -94,8 +93,8 @@ impl Raft {
         self.change(ConfigurationChange::DemoteVoter { id }, expected).await
     }
 
-    /// Takes a member out. A leader that removes itself hands over once the change is committed. Otherwise
-    /// like [`Raft::add_voter`].
+    /// Removes a member. A leader that removes itself transfers leadership once the change is committed.
+    /// Otherwise like [`Raft::add_voter`].
     ///
     /// # Errors
     /// See [`ChangeError`]. Dropping the future does not undo the call.
@@ -107,13 +106,12 @@ impl Raft {
         self.change(ConfigurationChange::RemoveServer { id }, expected).await
     }
 
-    /// Makes several changes take effect together: through a joint configuration where more than one vote
-    /// changes hands, and left automatically, by the next leader if this one fails. Answers where the
-    /// configuration stands in which all of it is done.
+    /// Applies several changes atomically. If more than one voter changes, it uses joint consensus; the joint
+    /// configuration is left automatically, by the next leader if this one fails. Returns the log index of
+    /// the final configuration.
     ///
-    /// Servers to become voters must be members already, so that they have caught up and shown that they
-    /// understand joint configurations. Refused while one of them lags, or so many voters that those that
-    /// have the log make no quorum.
+    /// Servers to be promoted must already be members, so that they have caught up and are known to support
+    /// joint consensus. Refused while one of them lags, or while the up-to-date voters are not a quorum.
     ///
     /// # Errors
     /// See [`ChangeError`]. Dropping the future does not undo the call.
@@ -126,8 +124,8 @@ impl Raft {
         self.ask_change(|reply| Command::ChangeMembership { changes, expected, unchecked, reply }).await
     }
 
-    /// Like [`Raft::change_membership`], also to voters that lag. Safe, but nothing may be committed until
-    /// they have the log.
+    /// Like [`Raft::change_membership`], but accepts lagging voters. This is safe, but commits may stall
+    /// until they have caught up.
     ///
     /// # Errors
     /// See [`ChangeError`]. Dropping the future does not undo the call.

@@ -1,4 +1,4 @@
-//! What observers see of a server.
+//! The published state of a server: metrics and leadership.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,17 +9,17 @@ use tokio::sync::watch;
 use super::observe::observers::Observers;
 use crate::core::{Peer, RaftCore, Role};
 
-/// A server at a moment.
+/// The state of a server at one point in time.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Metrics {
-    /// Its part in the term; a follower of nobody once it has stopped.
+    /// Its role; follower without a leader once it has stopped.
     pub role: Role,
     /// The highest term it has seen.
     pub term: Term,
     /// The leader of that term, if known.
     pub leader: Option<Peer>,
-    /// Whether it leads and has committed an entry of its own term, so that it may change members.
+    /// Whether it is the leader and has committed an entry of its own term, which membership changes require.
     pub ready: bool,
     /// The last entry of its log.
     pub last: EntryId,
@@ -37,34 +37,34 @@ pub struct Metrics {
     pub snapshot_index: LogIndex,
     /// The term of that entry.
     pub snapshot_term: Term,
-    /// The members in force.
+    /// The current configuration.
     pub configuration: Configuration,
-    /// Where that configuration stands.
+    /// The log index of that configuration.
     pub configuration_index: LogIndex,
     /// Whether it is committed.
     pub configuration_committed: bool,
-    /// When it last heard a leader of its term, on the clock of [`Raft::now`](crate::Raft::now); `None` for
-    /// the leader itself, and before it heard one.
+    /// The last contact with the current term's leader, on the clock of [`Raft::now`](crate::Raft::now);
+    /// `None` on the leader and before the first contact.
     pub last_leader_contact: Option<Time>,
-    /// The moment, on the same clock, as of which the state machine holds everything that the leader had
-    /// committed; `None` before there was one. Later than the last contact it never is, earlier while this
+    /// The state machine holds everything that the leader had committed at this time, on the same clock;
+    /// `None` until that is known for any time. Never later than the last contact, and earlier while this
     /// server catches up.
     pub fresh_as_of: Option<Time>,
     /// The other members, as the leader sees them; empty elsewhere.
     pub peers: BTreeMap<ServerId, PeerMetrics>,
-    /// Which life of its data this is.
+    /// The incarnation of its data, which changes when the data is lost.
     pub incarnation: Incarnation,
-    /// Its store failed; it takes no part until it is restarted.
+    /// Whether its storage failed. If so, it does not participate until it is restarted.
     pub storage_failed: bool,
 }
 
 impl Metrics {
-    /// The same of a server that has stopped: it leads nobody and follows nobody.
+    /// Returns these metrics for a stopped server, which has no leader and no followers.
     pub(super) fn stopped(&self) -> Self {
         Self { role: Role::Follower, leader: None, ready: false, peers: BTreeMap::new(), ..self.clone() }
     }
 
-    /// Whether the log ends with an entry of the present term.
+    /// Whether the log ends with an entry of the current term.
     #[must_use]
     pub fn has_current_term_entry(&self) -> bool {
         self.last.term == self.term
@@ -77,22 +77,22 @@ impl Metrics {
 pub struct PeerMetrics {
     /// The last entry known to be durable there and equal to the leader's.
     pub match_id: EntryId,
-    /// When the newest request that it answered was sent, on the clock of [`Raft::now`](crate::Raft::now);
-    /// `None` if it answered none in this leader's time.
+    /// The send time of the latest request that it responded to, on the clock of
+    /// [`Raft::now`](crate::Raft::now); `None` if it has not responded to this leader.
     pub last_contact: Option<Time>,
-    /// A snapshot is on its way to it.
+    /// Whether a snapshot is being sent to it.
     pub snapshotting: bool,
-    /// Which life of its data answers; `None` while none has in this leader's time.
+    /// The incarnation in its responses; `None` if it has not responded to this leader.
     pub incarnation: Option<Incarnation>,
-    /// Whether it is the one that the configuration means. A voter for which this is false has lost its data,
-    /// or was given another server's: it counts for nothing until the leader has taken it in anew.
+    /// Whether its incarnation matches the configuration. If false for a voter, it has lost its data or was
+    /// given another server's, and does not count toward the quorum until the leader readmits it.
     pub counted: bool,
-    /// Why the newest request that it left unanswered got no answer, for people to read: nobody listens at
-    /// its address, say, or another server does. `None` while it answers, and before it was asked.
+    /// Why the latest request to it failed, in human-readable form: for example, connection refused or
+    /// another server at its address. `None` while it responds, and before the first request.
     pub last_failure: Option<String>,
 }
 
-/// Who leads, from this server's point of view.
+/// The leadership state from this server's point of view.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Leadership {
     /// This server leads.
@@ -100,14 +100,14 @@ pub enum Leadership {
         /// In this term.
         term: Term,
     },
-    /// Another server leads, or none that is known.
+    /// Another server is the leader, or no leader is known.
     Follower {
         /// The leader.
         leader: Option<Peer>,
     },
 }
 
-/// A stream of [`Leadership`]. A slow reader misses what was overtaken and never the newest.
+/// A stream of [`Leadership`]. A slow reader may miss intermediate states, but never the latest.
 #[derive(Clone)]
 pub struct LeadershipWatch {
     /// The actor writes to it, so it is locked for no longer than a copy takes.
@@ -115,7 +115,7 @@ pub struct LeadershipWatch {
     first: bool,
 }
 
-/// Tells who leads, and that nobody does any more once the server is gone.
+/// Publishes the leadership state, and ends the stream when dropped.
 pub(super) struct LeadershipSource(watch::Sender<Option<Leadership>>);
 
 impl LeadershipSource {
@@ -144,7 +144,7 @@ impl LeadershipWatch {
         Self { receiver, first: true }
     }
 
-    /// The present, then each change. `None` once the server has stopped. Cancel safe.
+    /// Returns the current state, then each change. `None` once the server has stopped. Cancel safe.
     pub async fn next(&mut self) -> Option<Leadership> {
         if self.first {
             self.first = false;
@@ -162,7 +162,7 @@ impl fmt::Debug for LeadershipWatch {
     }
 }
 
-/// Puts metrics together.
+/// Collects the metrics from the core.
 pub(super) fn metrics_of(core: &RaftCore, observers: &Observers) -> Metrics {
     let peers = core
         .configuration()

@@ -1,8 +1,8 @@
 //! The `Raft` handle and the tasks behind it: one actor that owns the core, a disk thread, an apply thread.
 //!
-//! The actor is the only place where the core is stepped. Everything else reaches it through three bounded
-//! queues: what clients ask, what the transport brings, what disk and state machine report. This is the only
-//! part of the crate that reads a clock or starts tasks.
+//! Only the actor steps the core. Everything else reaches it through three bounded queues: client requests,
+//! messages from the transport, and reports from the disk and the state machine. This is the only part of the
+//! crate that reads a clock or starts tasks.
 #![allow(clippy::disallowed_methods, reason = "the driver is where clock, tasks and threads belong")]
 
 mod actor;
@@ -10,8 +10,8 @@ mod apply;
 mod batches;
 mod builder;
 mod disk;
-mod due;
 mod executor;
+mod foreign_peers;
 mod log_age;
 mod members;
 mod metrics;
@@ -22,10 +22,10 @@ mod reads;
 mod requests;
 mod restores;
 mod resume;
+mod snapshot_schedule;
 mod snapshots;
 mod stats;
-mod strangers;
-mod weak;
+mod weak_handle;
 
 use std::fmt;
 use std::sync::{Arc, Weak};
@@ -47,18 +47,18 @@ pub use executor::{Executor, Operation};
 pub use members::ConfigurationState;
 pub use proposals::{Applied, Proposed};
 pub use stats::Stats;
-pub use weak::WeakRaft;
+pub use weak_handle::WeakRaft;
 
-pub(crate) use strangers::shown;
+pub(crate) use foreign_peers::shown;
 
 use self::observe::views::Views;
 use queues::{Command, NoAnswer};
 
-/// Requests of other servers that may wait before the core.
+/// Capacity of the queue of requests from other servers.
 const INBOX: usize = 1024;
 
-/// One server of a cluster. A handle: cheap to clone, usable from any task; the server stops when the last
-/// one is dropped or [`Raft::shutdown`] is called. A [`WeakRaft`] does not count.
+/// A handle to a running server. Cheap to clone and usable from any task. The server stops when the last
+/// handle is dropped or [`Raft::shutdown`] is called; a [`WeakRaft`] does not count.
 #[derive(Clone)]
 pub struct Raft {
     inner: Arc<Inner>,
@@ -67,7 +67,7 @@ pub struct Raft {
 struct Inner {
     me: Peer,
     command_bytes_max: usize,
-    /// Gone once the server has stopped, so that its directory can be opened again.
+    /// Released when the server stops, so that its directory can be reopened.
     snapshots: Weak<dyn SnapshotStore>,
     commands: mpsc::Sender<Command>,
     /// Commands that may wait in batches.
@@ -95,7 +95,7 @@ pub struct LeaseRead {
     lease: Option<Lease>,
 }
 
-/// By what it may be read, and by which clock.
+/// The validity period of a lease, and the clock that measures it.
 #[derive(Clone, Debug)]
 struct Lease {
     since: Time,
@@ -104,11 +104,11 @@ struct Lease {
 }
 
 impl LeaseRead {
-    /// Whether the lease still holds; to be asked after the state was read, for the process may have been
-    /// paused in between or the machine suspended. Good for the reads that began before [`Raft::lease_read`]
-    /// was called: leadership may have been handed over since, so a later read needs a permission of its own.
+    /// Whether the lease is still valid. Call it after reading the state, because the process may have been
+    /// paused or the machine suspended meanwhile. It only covers reads that began before the call of
+    /// [`Raft::lease_read`]: leadership may have been transferred since, so a later read needs its own call.
     ///
-    /// A clock that shows less than when the permission was given went back, and the lease does not hold.
+    /// Returns false if the clock went back to before the read was granted.
     #[must_use]
     pub fn is_valid(&self) -> bool {
         self.lease.as_ref().is_none_or(|lease| (lease.since..lease.until).contains(&lease.clock.now()))
@@ -122,7 +122,7 @@ impl Raft {
         &self.inner.me.id
     }
 
-    /// The address under which the others reach this server.
+    /// The address at which other servers reach this one.
     #[must_use]
     pub fn address(&self) -> &ServerAddress {
         &self.inner.me.address
@@ -130,9 +130,9 @@ impl Raft {
 
     /// Writes the first configuration of a new cluster. Call it on one server; the other members receive it.
     ///
-    /// Called on several servers with the same members, it makes one cluster too. Different members may make
-    /// several clusters: their servers refuse each other, and say so ([`Observation::OtherCluster`]). One
-    /// that is to join another cluster must be cleared first.
+    /// Calling it on several servers with the same members also creates one cluster. Different members may
+    /// create several clusters, whose servers reject each other and report [`Observation::OtherCluster`]. A
+    /// server's data must be cleared before it can join another cluster.
     ///
     /// # Errors
     /// See [`BootstrapError`]. Dropping the future does not undo the call.
@@ -149,18 +149,17 @@ impl Raft {
         metrics.term.0 > 0 || metrics.last.index.0 > 0
     }
 
-    /// After this, reads of this server's state machine see every command acknowledged before the call, on
-    /// any server of the cluster, voter or not: the leader has a quorum confirm that it still leads; any
-    /// other server asks the leader to do so for it, then waits until it has applied what the leader had
-    /// committed. Reads so never go back, also where one client asks several servers. Writes nothing; costs
-    /// one round trip on the leader, two elsewhere. Reads that wait share rounds, so many cost hardly more
-    /// than one.
+    /// Waits until reads of the local state machine see every command that was acknowledged before the call
+    /// (`ReadIndex`). Works on any server, voter or not: the leader confirms its leadership with a quorum;
+    /// another server asks the leader to do so, then waits until it has applied the leader's commit index.
+    /// Reads are therefore monotonic, even across servers. Writes nothing, and costs one round trip on the
+    /// leader, two elsewhere. Concurrent reads share rounds, so many cost little more than one.
     ///
-    /// On a server that does not lead this ends within two election timeouts, or once what was confirmed is
-    /// applied.
+    /// On a follower, this returns within two election timeouts, or once the confirmed index is applied.
     ///
     /// # Errors
-    /// See [`ReadError`]; where the leader is of another implementation, only it can serve. Cancel safe.
+    /// See [`ReadError`]. If the leader runs another implementation, only the leader can serve reads. Cancel
+    /// safe.
     pub async fn linearizable_read(&self) -> Result<LogIndex, ReadError> {
         if self.inner.views.within.is_caller() {
             return Err(ReadError::WithinStateMachine);
@@ -168,8 +167,8 @@ impl Raft {
         self.ask_now(|reply| Command::Read { reply }, ReadError::Overloaded, ReadError::Stopped).await
     }
 
-    /// Has a quorum confirm that this server leads now. Unlike [`Raft::linearizable_read`] it does not wait
-    /// for the state machine.
+    /// Confirms with a quorum that this server is still the leader. Unlike [`Raft::linearizable_read`] it
+    /// does not wait for the state machine.
     ///
     /// # Errors
     /// See [`ReadError`]. Cancel safe.
@@ -177,14 +176,14 @@ impl Raft {
         self.ask_now(|reply| Command::Verify { reply }, ReadError::Overloaded, ReadError::Stopped).await
     }
 
-    /// The tunables that can be changed now, as they are.
+    /// Returns the current values of the reloadable settings.
     #[must_use]
     pub fn reloadable_config(&self) -> ReloadableConfig {
         self.inner.views.reloadable.borrow().clone()
     }
 
-    /// Changes tunables without a restart. They last until the process ends. The election timeout stays as it
-    /// is while [`Config::lease_reads`](crate::Config::lease_reads) is on.
+    /// Changes settings without a restart, until the process exits. The election timeout cannot be changed
+    /// while [`Config::lease_reads`](crate::Config::lease_reads) is on.
     ///
     /// # Errors
     /// See [`ReloadError`]. Dropping the future does not undo the call.
@@ -193,9 +192,9 @@ impl Raft {
         Ok(reload.await.map_err(|_| ReloadError::Stopped)??)
     }
 
-    /// Like [`Raft::linearizable_read`], but by lease where this server holds one
-    /// ([`Config::lease_reads`](crate::Config::lease_reads)): no message is sent. Read the state, then ask
-    /// [`LeaseRead::is_valid`]; if it says no, what was read may be stale: ask again.
+    /// Like [`Raft::linearizable_read`], but sends no message if this server holds a lease
+    /// ([`Config::lease_reads`](crate::Config::lease_reads)). Read the state, then call
+    /// [`LeaseRead::is_valid`]; if it returns false, the read may be stale and must be repeated.
     ///
     /// # Errors
     /// See [`ReadError`]. Cancel safe.
@@ -206,8 +205,8 @@ impl Raft {
         self.ask_now(|reply| Command::LeaseRead { reply }, ReadError::Overloaded, ReadError::Stopped).await
     }
 
-    /// Hands leadership to a voter, by default the one with the longest log. Proposals wait meanwhile, and
-    /// are then told who leads; where this server leads on, it takes them.
+    /// Transfers leadership to a voter, by default the one with the longest log. Proposals wait during the
+    /// transfer and then fail with the name of the new leader, or proceed if this server remains the leader.
     ///
     /// # Errors
     /// See [`TransferError`]. Dropping the future does not undo the call.
@@ -216,7 +215,7 @@ impl Raft {
         transfer.await.unwrap_or(Err(TransferError::Stopped))
     }
 
-    /// Takes a snapshot of everything applied so far, and shortens the log behind it.
+    /// Takes a snapshot of everything applied so far, and compacts the log.
     ///
     /// # Errors
     /// See [`SnapshotError`]. Dropping the future does not undo the call.
@@ -227,12 +226,12 @@ impl Raft {
         self.ask(|reply| Command::Snapshot { reply }).await.unwrap_or(Err(SnapshotError::Stopped))
     }
 
-    /// Opens a stored snapshot to read its state, from blocking code: the one that [`Raft::snapshot`]
-    /// answered, or the newest, whose last entry the [`Metrics`] name. It can be read to its end even if it
-    /// is no longer kept. Cancel safe.
+    /// Opens a stored snapshot for reading from blocking code: one that [`Raft::snapshot`] returned, or the
+    /// newest, whose last entry is in the [`Metrics`]. It stays readable even if the store removes it. Cancel
+    /// safe.
     ///
     /// # Errors
-    /// It is not kept any more, or cannot be read; or the server has stopped. Nothing was changed.
+    /// The snapshot was removed or cannot be read, or the server has stopped. Nothing was changed.
     pub async fn open_snapshot(&self, last: EntryId) -> Result<(SnapshotMeta, SnapshotState), StorageError> {
         let failed = |error: Box<dyn std::error::Error + Send + Sync>| {
             StorageError::io("open", "a snapshot", std::io::Error::other(error))
@@ -243,46 +242,46 @@ impl Raft {
         open.unwrap_or_else(|error| Err(failed(error.into())))
     }
 
-    /// The present on the clock by which this server judges, and of the times in its [`Metrics`].
+    /// Returns the current time of this server's clock, which the times in its [`Metrics`] also use.
     #[must_use]
     pub fn now(&self) -> Time {
         self.inner.clock.now()
     }
 
-    /// What this server knows and does; changes at least 20 ms apart, except for role, leader and
-    /// configuration, which show at once, and before a call is answered that changed them.
+    /// Watches this server's state. Updates are at least 20 ms apart, except that changes of role, leader and
+    /// configuration are published immediately, before the call that caused them returns.
     ///
-    /// What is borrowed from it may be kept: the server goes on, and whoever calls this again sees the
-    /// newest. Only the same receiver and its clones show nothing new meanwhile.
+    /// Holding a borrow does not block the server or other callers of this method. Only the same receiver and
+    /// its clones get no updates meanwhile.
     #[must_use]
     pub fn metrics(&self) -> watch::Receiver<Arc<Metrics>> {
         self.inner.views.metrics.watch()
     }
 
-    /// This server's figures, under the names that hashicorp/raft gives them.
+    /// Returns this server's statistics, under the names used by hashicorp/raft.
     #[must_use]
     pub fn stats(&self) -> Stats {
         let stopped = *self.inner.stopped.borrow();
         Stats::new(&self.inner.views.metrics.newest(), self.id(), self.now(), stopped)
     }
 
-    /// What happens from now on in this server, as far as `filter` lets it pass. An observer that is 256
-    /// observations behind misses the oldest and is told how many; the server never waits for it.
+    /// Subscribes to this server's future events that pass `filter`. An observer that is 256 observations
+    /// behind loses the oldest and can query how many; the server never waits for it.
     #[must_use]
     pub fn observe(&self, filter: impl FnMut(&Observation) -> bool + Send + 'static) -> Observer {
         self.inner.views.observations.observe(Box::new(filter))
     }
 
-    /// Whether this server leads, as a stream whose first item is the present.
+    /// Returns a stream of leadership changes, starting with the current state.
     #[must_use]
     pub fn leadership(&self) -> LeadershipWatch {
         LeadershipWatch::new(self.inner.views.leadership.clone())
     }
 
-    /// Stops the server: not gracefully, see [`Raft::transfer_leadership`] for that. Resolves when all its
-    /// tasks have ended, or after five seconds when disk or state machine do not return; what clients still
-    /// wait for ends as stopped. The stores are free by then, and can be opened again. May be called more
-    /// than once. Dropping the future does not undo the call.
+    /// Stops the server without a leadership transfer; call [`Raft::transfer_leadership`] first for a
+    /// graceful shutdown. Resolves when all its tasks have exited, or after five seconds if the disk or the
+    /// state machine hangs. Pending requests fail as stopped. The stores are released by then and can be
+    /// reopened. May be called more than once. Dropping the future does not undo the call.
     pub async fn shutdown(&self) {
         self.inner.stop.cancel();
         let mut stopped = self.inner.stopped.clone();
@@ -290,7 +289,7 @@ impl Raft {
         self.inner.views.metrics.shown().await;
     }
 
-    /// Queues a request, waiting for room.
+    /// Queues a request, waiting for capacity.
     async fn ask<T>(&self, command: impl FnOnce(oneshot::Sender<T>) -> Command) -> Result<T, NoAnswer> {
         let (sender, receiver) = oneshot::channel();
         self.inner.commands.send(command(sender)).await.map_err(|_| NoAnswer::Unsent)?;
@@ -299,7 +298,7 @@ impl Raft {
         answer
     }
 
-    /// Who is told that this server does not lead, or has stopped, finds it so.
+    /// Delays an error until the metrics show its cause, such as lost leadership or a shutdown.
     async fn answer<T, E>(&self, answer: Result<T, E>) -> Result<T, E> {
         if answer.is_err() {
             self.inner.views.metrics.shown().await;
@@ -307,7 +306,7 @@ impl Raft {
         answer
     }
 
-    /// Queues a request, or fails at once if there is no room.
+    /// Queues a request, or fails immediately if the queue is full.
     async fn ask_now<T, E>(
         &self,
         command: impl FnOnce(oneshot::Sender<Result<T, E>>) -> Command,

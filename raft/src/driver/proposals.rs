@@ -1,4 +1,4 @@
-//! The calls that put commands into the log, and what the actor does with them.
+//! The proposal API of [`Raft`], and the actor's handling of proposals.
 
 use bytes::Bytes;
 use raft_types::{EntryId, Time};
@@ -6,7 +6,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::Raft;
 use super::actor::Actor;
-use super::apply::Within;
+use super::apply::ReentryGuard;
 use super::queues::Command;
 use super::requests::replies::{Answer, ApplyReply};
 use super::requests::waiters::{Client, Waiter};
@@ -19,17 +19,17 @@ use crate::telemetry;
 pub struct Applied {
     /// Its entry.
     pub id: EntryId,
-    /// What the state machine answered.
+    /// The state machine's response.
     pub response: Bytes,
 }
 
 /// A command that is in the leader's log, see [`Raft::submit`]. Dropping it changes nothing.
 #[derive(Debug)]
 pub struct Proposed {
-    /// Its entry, should it be committed.
+    /// Its entry, if it is committed.
     pub id: EntryId,
     done: oneshot::Receiver<Answer>,
-    within: Within,
+    within: ReentryGuard,
 }
 
 impl Proposed {
@@ -39,26 +39,26 @@ impl Proposed {
     /// See [`ProposeError`]. Dropping the future does not undo the call.
     pub async fn applied(mut self) -> Result<Applied, ProposeError> {
         if self.within.is_caller() {
-            // It cannot come while this waits for it.
+            // Waiting here would block the state machine that must produce the result.
             return self.done.try_recv().unwrap_or(Err(ProposeError::OutcomeUnknown));
         }
         self.done.await.unwrap_or(Err(ProposeError::OutcomeUnknown))
     }
 }
 
-/// What is for the log and came while leadership was being handed over. In a moment it is known who takes it.
+/// Proposals that arrived during a leadership transfer, held until the next leader is known.
 #[derive(Default)]
 pub(super) struct HeldBack {
     commands: Vec<Command>,
     bytes: usize,
-    /// By then the next leader should be known.
+    /// The deadline for learning the next leader.
     until: Time,
 }
 
 impl HeldBack {
-    /// Tells all that the server has stopped and never took them.
-    pub(super) fn turn_away(&mut self) {
-        std::mem::take(&mut self.commands).into_iter().for_each(Command::turn_away);
+    /// Fails all of them as stopped and not applied.
+    pub(super) fn reject_as_stopped(&mut self) {
+        std::mem::take(&mut self.commands).into_iter().for_each(Command::reject_as_stopped);
     }
 }
 
@@ -85,7 +85,7 @@ impl Gathered {
 }
 
 impl Actor {
-    /// Takes a batch of requests. Neighbouring proposals become one.
+    /// Handles a batch of requests, merging adjacent proposals.
     pub(super) fn on_commands(&mut self, commands: &mut Vec<Command>) {
         let mut gathered = Gathered::default();
         self.take_held_back();
@@ -143,7 +143,7 @@ impl Actor {
         held.commands.push(command);
     }
 
-    /// Gives the core what was held back: this server leads on, or can say who does.
+    /// Submits the held proposals once this server remains the leader or knows the new one.
     pub(super) fn take_held_back(&mut self) {
         if self.held_back.commands.is_empty() || self.core.is_handing_over() {
             return;
@@ -157,14 +157,14 @@ impl Actor {
 }
 
 impl Raft {
-    /// Replicates a command and applies it. Done once the state machine **of this server** has applied it.
+    /// Replicates a command and applies it. Resolves once the state machine **of this server** has applied
+    /// it.
     ///
-    /// While leadership is being handed over the command waits until it is known who takes it.
+    /// During a leadership transfer, the command waits until the next leader is known.
     ///
-    /// Resolves exactly once: done, certainly not applied, or unknown ([`ProposeError::may_be_applied`]); at
-    /// the latest when the server has stopped. A deadline is `tokio::time::timeout` around it; one that
-    /// passed leaves the outcome unknown. For a command that must take effect once however often it is tried,
-    /// see [`crate::sessions`].
+    /// Resolves at the latest when the server stops, as applied, certainly not applied, or unknown
+    /// ([`ProposeError::may_be_applied`]). For a deadline, wrap it in `tokio::time::timeout`; after a timeout
+    /// the outcome is unknown. To apply a command exactly once despite retries, see [`crate::sessions`].
     ///
     /// # Errors
     /// See [`ProposeError`]. Dropping the future does not undo the call.
@@ -172,7 +172,7 @@ impl Raft {
         self.propose_with(command, Bytes::new()).await
     }
 
-    /// Like [`Raft::propose`], with opaque bytes beside the command.
+    /// Like [`Raft::propose`], with opaque bytes attached to the command.
     ///
     /// # Errors
     /// See [`ProposeError`]. Dropping the future does not undo the call.
@@ -186,8 +186,8 @@ impl Raft {
         self.answer(done.await.unwrap_or(Err(ProposeError::OutcomeUnknown))).await
     }
 
-    /// Puts a command into the log and answers where it stands there, as soon as it does; it may never be
-    /// committed. Whoever is interested can wait with [`Proposed::applied`].
+    /// Appends a command to the log and returns its position immediately; it may never be committed. Use
+    /// [`Proposed::applied`] to wait for the result.
     ///
     /// # Errors
     /// See [`ProposeError`]; certainly not applied unless [`ProposeError::may_be_applied`]. Dropping the
@@ -205,7 +205,7 @@ impl Raft {
         }
     }
 
-    /// Waits until everything proposed before is applied on this server, by way of an entry in the log.
+    /// Waits until everything proposed before is applied on this server, by appending a barrier entry.
     ///
     /// # Errors
     /// See [`ProposeError`]. Dropping the future does not undo the call.
@@ -217,7 +217,7 @@ impl Raft {
         self.answer(done.map(|applied| applied.id)).await
     }
 
-    /// It would wait for itself.
+    /// Rejects calls from this server's state machine, which would deadlock.
     pub(super) fn refuse_state_machine(&self) -> Result<(), ProposeError> {
         if self.inner.views.within.is_caller() { Err(ProposeError::WithinStateMachine) } else { Ok(()) }
     }

@@ -1,4 +1,4 @@
-//! What reaches the actor: what clients ask, and what disk and state machine report.
+//! The actor's inputs: client requests, and reports from the disk and the state machine.
 
 use bytes::Bytes;
 use raft_types::{Configuration, ConfigurationChange, EntryId, LogIndex, ServerAddress, ServerId};
@@ -8,7 +8,7 @@ use super::LeaseRead;
 use super::batches::Piece;
 use super::requests::replies::ApplyReply;
 use super::requests::waiters::Client;
-use super::restores::{Outside, Stored};
+use super::restores::{ExternalSnapshot, Stored};
 use super::snapshots::Received;
 use crate::config::{ConfigError, ReloadableConfig};
 use crate::core::{RequestId, Sequence, SnapshotMeta, WriteId};
@@ -17,7 +17,7 @@ use crate::error::{
 };
 use crate::storage::StorageError;
 
-/// What clients ask.
+/// A client request.
 pub(super) enum Command {
     Propose {
         data: Bytes,
@@ -63,18 +63,18 @@ pub(super) enum Command {
     ChangeMembership {
         changes: Vec<ConfigurationChange>,
         expected: Option<LogIndex>,
-        /// Also with voters that lag.
+        /// Whether lagging voters are accepted.
         unchecked: bool,
         reply: oneshot::Sender<Result<LogIndex, ChangeError>>,
     },
     Snapshot {
         reply: oneshot::Sender<Result<SnapshotMeta, SnapshotError>>,
     },
-    Restore(Box<Outside>),
+    Restore(Box<ExternalSnapshot>),
 }
 
 impl Command {
-    /// How much it adds to the log, where that is for the client to say.
+    /// The bytes of client data that it adds to the log.
     pub(super) fn log_bytes(&self) -> usize {
         match self {
             Self::Propose { data, extensions, .. } => data.len() + extensions.len(),
@@ -82,7 +82,7 @@ impl Command {
         }
     }
 
-    /// Refuses what is for the log.
+    /// Fails a request that appends to the log.
     pub(super) fn refuse(self, error: ProposeError) {
         match self {
             Self::Propose { client, .. } => client.refuse(error),
@@ -92,8 +92,8 @@ impl Command {
         }
     }
 
-    /// Tells a client that the server has stopped and never took the command, where that makes a difference.
-    pub(super) fn turn_away(self) {
+    /// Fails the request as stopped and not applied, if dropping it would mean an unknown outcome.
+    pub(super) fn reject_as_stopped(self) {
         match self {
             Self::Propose { .. } | Self::ProposeAll { .. } | Self::Barrier { .. } => {
                 self.refuse(ProposeError::Stopped);
@@ -115,11 +115,11 @@ impl Command {
     }
 }
 
-/// Why a request has no answer.
+/// Why a request got no reply.
 pub(super) enum NoAnswer {
     /// The server never got it.
     Unsent,
-    /// The server stopped while it had it.
+    /// The server stopped while the request was pending.
     Unanswered,
 }
 
@@ -132,7 +132,7 @@ impl NoAnswer {
     }
 }
 
-/// What the threads report.
+/// A report from a background job.
 pub(super) enum Report {
     Persisted {
         through: WriteId,
@@ -140,14 +140,14 @@ pub(super) enum Report {
     StorageFailed {
         error: StorageError,
     },
-    /// The state machine is through with its entries.
+    /// The state machine has applied its entries.
     Applied,
     Restored {
         last: EntryId,
     },
-    /// The state machine has given what a snapshot is written from.
+    /// The state machine has returned a snapshot writer.
     SnapshotStarted {
-        /// Whether there is a thread that writes it.
+        /// Whether the writing thread was started.
         started: Result<(), StorageError>,
     },
     SnapshotTaken {
@@ -159,7 +159,7 @@ pub(super) enum Report {
         last: EntryId,
         stored: Stored,
     },
-    /// A snapshot that did not become this server's state is gone from the disk.
+    /// A discarded snapshot was removed from the disk.
     SnapshotDiscarded {
         last: EntryId,
         what: Discarded,
@@ -173,15 +173,15 @@ pub(super) enum Report {
     },
 }
 
-/// What a snapshot was that did not become this server's state.
+/// The origin of a discarded snapshot.
 pub(super) enum Discarded {
-    /// A leader's.
+    /// Received from a leader.
     Received,
-    /// One from outside: who waits for it, and what to tell if it is not for the core to say.
+    /// An external snapshot: its request, and the error to return unless the core decides the outcome.
     Restore(RequestId, Option<RestoreError>),
 }
 
-/// Takes what waits in a queue, up to `most` in all.
+/// Moves queued items into `into`, up to `most` in total.
 pub(super) fn take_waiting<T>(queue: &mut mpsc::Receiver<T>, into: &mut Vec<T>, most: usize) {
     while into.len() < most
         && let Ok(item) = queue.try_recv()

@@ -9,20 +9,20 @@ use super::LeaseRead;
 use crate::error::ReadError;
 
 impl LeaseRead {
-    /// Whether it rests on a lease; else a quorum has confirmed the read, and it stays valid.
+    /// Whether the read relies on a lease. Otherwise a quorum confirmed it, and it stays valid.
     #[must_use]
     pub const fn is_by_lease(&self) -> bool {
         self.lease.is_some()
     }
 }
 
-/// Who waits for a read.
+/// A pending read.
 pub(super) enum Reader {
     Index(oneshot::Sender<Result<LogIndex, ReadError>>),
     Lease(LeaseRead, oneshot::Sender<Result<LeaseRead, ReadError>>),
 }
 
-/// By the index that must be applied first.
+/// Pending reads, keyed by the index that must be applied first.
 #[derive(Default)]
 pub(super) struct Reads(BTreeMap<LogIndex, Vec<Reader>>);
 
@@ -35,7 +35,7 @@ impl Reads {
         self.0.is_empty()
     }
 
-    /// Answers those whose index is applied.
+    /// Completes the reads whose index is applied.
     pub(super) fn serve(&mut self, applied: LogIndex) {
         while let Some(first) = self.0.first_entry()
             && *first.key() <= applied
@@ -50,8 +50,8 @@ impl Reads {
         }
     }
 
-    /// A snapshot takes the place of the state for which these were confirmed: if it is from outside, no
-    /// quorum may have it yet.
+    /// Fails the reads up to `through`, because a snapshot replaces the state for which they were confirmed.
+    /// If it is an external snapshot, a quorum may not have it yet.
     pub(super) fn overtaken(&mut self, through: LogIndex) {
         let later = self.0.split_off(&through.next());
         for reader in std::mem::replace(&mut self.0, later).into_values().flatten() {
@@ -62,7 +62,7 @@ impl Reads {
         }
     }
 
-    /// Tells all that the server has stopped.
+    /// Fails all reads as stopped.
     pub(super) fn abandon(&mut self) {
         self.0.clear();
     }

@@ -1,4 +1,4 @@
-//! The actor's part in restoring a snapshot from outside into the whole cluster.
+//! Restores an external snapshot, such as a backup, into the whole cluster.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use tracing::{info, warn};
 
 use super::Raft;
 use super::actor::Actor;
-use super::executor::{Operation, unless_it_panics};
+use super::executor::{Operation, catch_panic_async};
 use super::queues::{Command, Discarded, Report};
 use super::requests::waiters::Waiter;
 use crate::core::{Input, RequestId, Role, SnapshotMeta};
@@ -19,66 +19,66 @@ use crate::error::RestoreError;
 use crate::storage::{SnapshotStore, StorageError};
 use crate::telemetry;
 
-/// Who waits for a restore.
+/// The reply channel of a restore.
 pub(super) type RestoreReply = oneshot::Sender<Result<EntryId, RestoreError>>;
 
-/// A snapshot from outside.
-pub(super) struct Outside {
-    /// What it stood for where it came from.
+/// An external snapshot.
+pub(super) struct ExternalSnapshot {
+    /// Its metadata in the cluster that it came from.
     pub(super) meta: SnapshotMeta,
     pub(super) state: Box<dyn Read + Send>,
     pub(super) reply: RestoreReply,
 }
 
-/// A snapshot from outside that is being stored.
+/// An external snapshot that is being stored.
 pub(super) struct Storing {
-    /// Who waits for the end of the restore.
+    /// The request that waits for the restore to finish.
     request: RequestId,
     last: EntryId,
-    /// Whoever sets it decides: the one who stores, that the snapshot becomes durable; the actor, that it
+    /// The first to set this flag wins: if the storing job, the snapshot becomes durable; if the actor, it
     /// never does.
     decided: Arc<AtomicBool>,
 }
 
 impl Storing {
-    /// Sees to it that the snapshot never becomes durable. False if it is too late for that.
+    /// Cancels storing, so that the snapshot never becomes durable. Returns false if it is too late.
     pub(super) fn give_up(&self) -> bool {
         !self.decided.swap(true, Ordering::AcqRel)
     }
 }
 
-/// What became of the bytes of a snapshot from outside.
+/// The result of storing an external snapshot.
 pub(super) enum Stored {
     /// It is durable.
     Durable(SnapshotMeta),
-    /// It was given up before.
+    /// It was cancelled first.
     GivenUp,
-    /// It could not be stored. The disk may hold it all the same until it is removed.
+    /// It could not be stored. It may still be on disk until it is removed.
     Failed(RestoreError),
 }
 
 const CHUNK: usize = 64 << 10;
-/// What a snapshot may claim, so that a log can go on after it.
+/// The highest index accepted, so that the log can continue after it.
 const INDEX_MAX: LogIndex = LogIndex(1 << 62);
 
 impl Raft {
-    /// Replaces the state of the whole cluster by a snapshot from outside, such as a backup. Only on the
+    /// Replaces the state of the whole cluster with an external snapshot, such as a backup. Only on the
     /// leader.
     ///
-    /// `meta` is what [`Raft::open_snapshot`] said of the snapshot, in this cluster or another; of it, only
-    /// the size is checked and the index is used: the snapshot gets the present term and an index above that
-    /// one and above everything in the log, so that indexes never fall. The members stay as they are.
-    /// Followers get the state as a snapshot. Resolves once an entry after it is committed, with the
-    /// snapshot's new identity; proposals are refused while it is stored, and what waited to be applied ends
-    /// as [`ProposeError::AbortedByRestore`](crate::ProposeError::AbortedByRestore).
+    /// `meta` comes from [`Raft::open_snapshot`], in this cluster or another. Only its size is checked and
+    /// only its index is used: the snapshot gets the current term and an index above both that index and the
+    /// log, so indexes never decrease. The membership is unchanged. Followers receive the state as a
+    /// snapshot. Resolves with the snapshot's new id once a later entry is committed. Proposals are refused
+    /// while it is stored, and pending ones fail with
+    /// [`ProposeError::AbortedByRestore`](crate::ProposeError::AbortedByRestore).
     ///
-    /// For disaster recovery: a leader that fails before a quorum has the snapshot may be left behind with a
-    /// state that the others do not have. Such a server acknowledges nothing until it has taken over the
-    /// state of the next leader, which it does by itself. A program that reads the state machine some time
-    /// after its read was confirmed may see the restored state before a quorum has it.
+    /// Meant for disaster recovery: if the leader fails before a quorum has the snapshot, its state may
+    /// differ from the others'. It then acknowledges nothing until it has installed the next leader's state,
+    /// which is automatic. An application that reads the state machine some time after its read was confirmed
+    /// may see the restored state before a quorum has it.
     ///
     /// # Errors
-    /// See [`RestoreError`]. Dropping the future while the state is being stored gives the restore up;
+    /// See [`RestoreError`]. Dropping the future while the state is being stored cancels the restore;
     /// afterwards it does not undo the call.
     pub async fn restore(
         &self,
@@ -88,7 +88,7 @@ impl Raft {
         if meta.last.index > INDEX_MAX {
             return Err(RestoreError::Invalid);
         }
-        let outside = |reply| Command::Restore(Box::new(Outside { meta, state: Box::new(state), reply }));
+        let outside = |reply| Command::Restore(Box::new(ExternalSnapshot { meta, state: Box::new(state), reply }));
         match self.ask(outside).await {
             Ok(done) => done,
             Err(gone) => Err(gone.either(RestoreError::Stopped, RestoreError::OutcomeUnknown)),
@@ -97,17 +97,17 @@ impl Raft {
 }
 
 impl Actor {
-    pub(super) fn begin_restore(&mut self, outside: Box<Outside>) {
+    pub(super) fn begin_restore(&mut self, outside: Box<ExternalSnapshot>) {
         metrics::counter!(telemetry::RESTORE).increment(1);
         let above = outside.meta.last.index;
         let request = self.wait(Waiter::BeginRestore(outside));
         self.step(Input::BeginRestore { request, above });
     }
 
-    /// Stores the state beside everything else, under the identity that the core gave it.
-    pub(super) fn store_restore(&mut self, meta: SnapshotMeta, outside: Outside) {
-        info!(last = %meta.last, bytes = outside.meta.size, "restoring a snapshot from outside");
-        let Outside { meta: of_origin, state, reply } = outside;
+    /// Stores the state in the background, under the id that the core assigned.
+    pub(super) fn store_restore(&mut self, meta: SnapshotMeta, outside: ExternalSnapshot) {
+        info!(last = %meta.last, bytes = outside.meta.size, "restoring an external snapshot");
+        let ExternalSnapshot { meta: of_origin, state, reply } = outside;
         let (last, size) = (meta.last, of_origin.size);
         let request = self.wait(Waiter::Restore(reply));
         let decided = Arc::new(AtomicBool::new(false));
@@ -119,7 +119,7 @@ impl Actor {
             pace.pause(Operation::Store).await;
             let since = Instant::now();
             let storing = async { store(&*snapshots, &meta, size, state, &decided) };
-            let stored = match unless_it_panics("store", "a snapshot from outside", storing).await {
+            let stored = match catch_panic_async("store", "an external snapshot", storing).await {
                 Ok(Ok(stored)) => stored,
                 Ok(Err(error)) => Stored::Failed(error),
                 Err(panic) => Stored::Failed(panic.into()),
@@ -131,8 +131,8 @@ impl Actor {
 
     pub(super) fn on_restore_stored(&mut self, request: RequestId, last: EntryId, stored: Stored) {
         if self.storing.take_if(|storing| storing.request == request).is_none() {
-            // Given up, so nothing of it ever becomes durable. What has its identity by now is the next
-            // attempt's.
+            // It was cancelled and never becomes durable. A snapshot with the same id belongs to the next
+            // attempt.
             return;
         }
         let failure = match stored {
@@ -147,12 +147,12 @@ impl Actor {
                 None
             }
             Stored::Failed(error) => {
-                warn!(%error, "no restore");
+                warn!(%error, "failed to restore the snapshot");
                 Some(error)
             }
         };
-        // The next start would take it for the newest. Whoever waits is told why only once nothing of it is
-        // left.
+        // The next start would use it as the newest snapshot. The caller gets the error only after it is
+        // removed.
         self.discard(last, Discarded::Restore(request, failure));
     }
 
@@ -160,10 +160,10 @@ impl Actor {
         self.core.role() == Role::Leader && self.core.term() == term
     }
 
-    /// Nobody waits for the restore any more and its state may never come, or leadership was lost meanwhile:
-    /// proposals, or the next leader, need not wait for it. Not if it is about to be durable: what became of
-    /// it is known soon then.
-    pub(super) fn give_up_unwanted_restore(&mut self) {
+    /// Cancels the restore if leadership was lost, or if the caller is gone and the state may never arrive,
+    /// so that proposals or the next leader need not wait. Does nothing if the snapshot is about to be
+    /// durable, since the result follows shortly.
+    pub(super) fn cancel_unwanted_restore(&mut self) {
         let Some(storing) = &self.storing else { return };
         let (request, last) = (storing.request, storing.last);
         let waits = matches!(self.waiters.get(&request), Some(Waiter::Restore(reply)) if !reply.is_closed());
@@ -173,8 +173,8 @@ impl Actor {
         }
     }
 
-    /// Only once it is gone may the core give its word again on what it holds, and whoever waited be told
-    /// that nothing was changed.
+    /// Only after the snapshot is removed may the core acknowledge entries again, and the caller be told that
+    /// nothing was changed.
     pub(super) fn on_discarded(
         &mut self,
         last: EntryId,
@@ -182,7 +182,7 @@ impl Actor {
         removed: &Result<(), StorageError>,
     ) {
         if let Err(error) = removed {
-            warn!(%last, "could not remove a snapshot that is not this server's state");
+            warn!(%last, "failed to remove a discarded snapshot");
             self.on_storage_failed(error);
         }
         match what {

@@ -33,7 +33,7 @@ pub(super) fn resume(
     let after = entries_after(from, base, &entries);
 
     let last = entries.last().map_or(base, |entry| entry.id);
-    tracing::info!(%last, snapshot = %from, term = %hard_state.term, "read what is on disk");
+    tracing::info!(%last, snapshot = %from, term = %hard_state.term, "loaded the Raft state from disk");
 
     let checkpoint = machine.load_checkpoint().map_err(StartError::Checkpoint)?;
     let (persistence, held) = match checkpoint.map(|checkpoint| checkpoint.applied) {

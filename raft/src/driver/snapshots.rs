@@ -1,4 +1,4 @@
-//! The actor's part in snapshots: taking them, sending them, storing a leader's, and when.
+//! Takes, sends and receives snapshots.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use tracing::{debug, info, warn};
 
 use super::actor::Actor;
 use super::apply::Work;
-use super::executor::{Operation, unless_it_panics};
+use super::executor::{Operation, catch_panic_async};
 use super::observe::observers::Observation;
 use super::queues::{Discarded, Report};
 use crate::core::{Input, Peer, Regard, Request, Sequence, SnapshotMeta};
@@ -22,41 +22,40 @@ use crate::error::SnapshotError;
 use crate::storage::{SnapshotStore, StorageError};
 use crate::transport::{Responder, SnapshotState, Wanted};
 
-/// How long no other snapshot is tried by itself after one failed: a full disk does not get emptier by
-/// trying.
+/// The delay before an automatic snapshot after a failed one, since retrying does not free a full disk.
 const RETRY: Duration = Duration::from_secs(5);
 
 type SnapshotReply = oneshot::Sender<Result<SnapshotMeta, SnapshotError>>;
 
-/// What the actor keeps in mind of snapshots.
+/// The actor's snapshot state.
 pub(super) struct SnapshotDuty {
-    /// One is being written.
+    /// Whether a snapshot is being written.
     taking: bool,
-    /// None for the number of entries before this moment.
+    /// The entry threshold triggers no snapshot before this time.
     after: Time,
-    /// One failed: none by itself before this moment.
+    /// After a failure, no automatic snapshot starts before this time.
     retry: Time,
-    /// Spreads the snapshots of a cluster.
+    /// Staggers the snapshots of a cluster's servers.
     jitter: Xoshiro256PlusPlus,
-    /// The newest turned out damaged or gone when it was to be sent: another takes its place, with or without
-    /// news.
+    /// The newest snapshot was corrupt or missing when it was to be sent, so another is taken even without
+    /// new entries.
     lost: bool,
     waiters: Vec<SnapshotWaiter>,
     receiving: Option<Receiving>,
-    /// What a newer leader sends, until the slot is free.
+    /// A snapshot from a newer leader, waiting for the current transfer to end.
     next: Option<Arriving>,
-    /// Ends what is on its way to followers once this server does not lead any more.
+    /// Cancels transfers to followers when this server loses leadership.
     sending: CancellationToken,
 }
 
-/// Who asked for a snapshot.
+/// A pending snapshot request.
 struct SnapshotWaiter {
-    /// It must hold what was handed to the state machine before it was asked for.
+    /// The snapshot must include this index, the last one passed to the state machine before the request.
     needs: LogIndex,
     reply: SnapshotReply,
 }
 
-/// A leader's snapshot that is being stored, or removed again because it came too late.
+/// A leader's snapshot that is being stored, or removed because it is outdated.
 struct Receiving {
     term: Term,
     given_up: CancellationToken,
@@ -84,8 +83,8 @@ pub(super) struct Received {
 }
 
 impl Arriving {
-    /// A leader of another kind leaves out which cluster this is, and the disk has to tell that from a
-    /// cluster without an id.
+    /// A leader of another implementation omits the cluster id. The stored snapshot must distinguish that
+    /// from a cluster without an id.
     fn mark_unlearned(&mut self) {
         let Request::InstallSnapshot { meta, .. } = &mut self.request else { return };
         if self.regard.is_none() && meta.configuration.epoch() == 0 {
@@ -121,7 +120,7 @@ impl SnapshotDuty {
         !self.waiters.is_empty()
     }
 
-    /// Nobody takes the answers any more.
+    /// Drops all requests and cancels all transfers.
     pub(super) fn give_up(&mut self) {
         self.waiters.clear();
         self.next = None;
@@ -131,12 +130,12 @@ impl SnapshotDuty {
         self.stop_sending();
     }
 
-    /// No follower wants what is on its way: leadership is over, or a restore took the place of the state.
+    /// Cancels transfers to followers, after leadership was lost or a restore replaced the state.
     pub(super) fn stop_sending(&mut self) {
         std::mem::take(&mut self.sending).cancel();
     }
 
-    /// Nobody can say when there will be a snapshot.
+    /// Fails the waiting requests, because the state machine is stalled.
     pub(super) fn state_machine_hangs(&mut self) {
         if !self.taking {
             for waiter in self.waiters.drain(..) {
@@ -145,7 +144,7 @@ impl SnapshotDuty {
         }
     }
 
-    /// Another snapshot took the place of the state that was asked for.
+    /// Fails the waiting requests, because another snapshot replaced the state.
     pub(super) fn overtaken(&mut self) {
         for waiter in self.waiters.drain(..) {
             let _ = waiter.reply.send(Err(SnapshotError::NothingNew));
@@ -155,13 +154,13 @@ impl SnapshotDuty {
 
 impl Actor {
     /// Whether the sender can be the leader: of a newer term, or the one that is known.
-    fn is_leaders(&self, from: &Peer, request: &Request) -> bool {
+    fn is_from_leader(&self, from: &Peer, request: &Request) -> bool {
         let newer = request.term().is_some_and(|term| term > self.core.term());
         newer || self.core.leader().is_none_or(|leader| leader.id == from.id)
     }
 
-    /// Stores a snapshot beside everything else; the core sees the request once it is durable. One at a time:
-    /// a newer leader's takes the place of an older one's, and whoever else sends one tries again.
+    /// Stores a snapshot in the background; the core sees the request once it is durable. One at a time: a
+    /// newer leader's snapshot replaces an older leader's, and other senders must retry.
     pub(super) fn receive_snapshot(&mut self, mut arriving: Arriving) {
         arriving.mark_unlearned();
         let Arriving { from, request, regard, meta, .. } = &arriving;
@@ -169,14 +168,15 @@ impl Actor {
         let stale = term < self.core.term() || !meta.is_sound_in(term);
         let back = self.core.takes_back(meta.last);
         if back && self.duty.taking {
-            // What is being written is of the history to be left, and would be stored after it.
+            // The local snapshot in progress belongs to the abandoned history, and would be stored after this
+            // one.
             return;
         }
         let known = meta.last.index <= self.core.commit_index() && !back;
-        // The core can tell without the state, and nothing is stored that might pass for the newest snapshot
-        // later.
+        // In these cases the core can respond without the state. Storing nothing ensures that it is not
+        // mistaken for the newest snapshot later.
         let heard = self.core.hears_peer(from, *regard);
-        if stale || known || !heard || !self.is_leaders(from, request) {
+        if stale || known || !heard || !self.is_from_leader(from, request) {
             let Arriving { from, request, regard, responder, .. } = arriving;
             self.on_request(from, request, regard, responder);
             return;
@@ -204,26 +204,26 @@ impl Actor {
             let result = tokio::select! {
                 biased;
                 () = given_up.cancelled() => {
-                    let source = io::Error::new(io::ErrorKind::Interrupted, "it is not wanted any more");
+                    let source = io::Error::new(io::ErrorKind::Interrupted, "the transfer was cancelled");
                     Err(StorageError::io("receive", "a snapshot", source))
                 }
-                stored = unless_it_panics("store", "a snapshot", storing) => stored.flatten(),
+                stored = catch_panic_async("store", "a snapshot", storing) => stored.flatten(),
             };
             let received = Received { from, request, regard, last: meta.last, responder, result };
             let _ = reports.send(Report::SnapshotReceived(Box::new(received))).await;
         });
     }
 
-    /// Tells the core of a leader's snapshot that is durable. Should the core not take it, because another
-    /// term has begun meanwhile, it goes: the next start would take it for the newest one, and drop for it
-    /// what was acknowledged since.
+    /// Passes a durable snapshot from the leader to the core. If the core rejects it because a new term has
+    /// begun, it is removed: otherwise the next start would use it as the newest and drop entries
+    /// acknowledged since.
     pub(super) fn on_snapshot_received(&mut self, received: Received) {
         let Received { from, request, regard, last, responder, result } = received;
         match result {
             Ok(()) => {
                 self.on_request(from, request, regard, responder);
                 if !self.holds(last) {
-                    info!(%last, "a snapshot came too late");
+                    info!(%last, "discarding an outdated snapshot");
                     self.discard(last, Discarded::Received);
                     return;
                 }
@@ -233,7 +233,7 @@ impl Actor {
         self.receive_next();
     }
 
-    /// The slot is free.
+    /// Starts receiving the queued snapshot, if any.
     pub(super) fn receive_next(&mut self) {
         self.duty.receiving = None;
         if let Some(next) = self.duty.next.take() {
@@ -241,7 +241,7 @@ impl Actor {
         }
     }
 
-    /// Whether what a snapshot stands for is this server's committed state, or was.
+    /// Whether a snapshot matches this server's current or earlier committed state.
     fn holds(&self, last: EntryId) -> bool {
         let newest = self.core.snapshot().is_some_and(|meta| meta.last == last);
         newest || (last.index <= self.core.commit_index() && self.core.term_at(last.index) == Some(last.term))
@@ -253,7 +253,7 @@ impl Actor {
         let reports = self.report_sender.clone();
         self.jobs.run(async move {
             let removing = async { snapshots.remove(last) };
-            let removed = unless_it_panics("remove", "a snapshot", removing).await.flatten();
+            let removed = catch_panic_async("remove", "a snapshot", removing).await.flatten();
             let _ = reports.send(Report::SnapshotDiscarded { last, what, removed }).await;
         });
     }
@@ -268,14 +268,14 @@ impl Actor {
         self.jobs.run(async move {
             let sending = async {
                 let (meta, state) = snapshots.open(last)?;
-                // Without a checksum all of it is sent.
+                // Without a checksum the transfer cannot resume, and the whole snapshot is sent.
                 let checksum = if offers { snapshots.checksum(last).unwrap_or_default() } else { None };
                 let request = Request::InstallSnapshot { term, meta };
-                let state = Box::new(WhileWanted { state, over });
+                let state = Box::new(CancellableReader { state, over });
                 transport.send_snapshot(&to, sequence, request, regard, state, checksum);
                 Ok(())
             };
-            if let Err(error) = unless_it_panics("send", "a snapshot", sending).await.flatten() {
+            if let Err(error) = catch_panic_async("send", "a snapshot", sending).await.flatten() {
                 let _ = reports.send(Report::SnapshotUnsendable { to: to.id, sequence, last, error }).await;
             }
         });
@@ -306,17 +306,17 @@ impl Actor {
     pub(super) fn snapshot_due(&self) -> bool {
         let duty = &self.duty;
         let applied = self.core.applied_index();
-        let news = applied.ahead_of(self.snapshot_index());
-        // A leader's snapshot may be about to take the place of what would be written again.
+        let new_entries = applied.ahead_of(self.snapshot_index());
+        // A leader's snapshot may be about to replace the one that would be rewritten.
         let again = duty.lost && applied == self.snapshot_index() && duty.receiving.is_none();
         let wanted = self.core.wants_snapshot();
         let asked = duty.is_asked_for();
-        let full = self.has_enough_news() && self.now() >= duty.after;
+        let full = self.snapshot_threshold_reached() && self.now() >= duty.after;
         // The state machine must be idle at exactly the applied index.
         !duty.taking
             && !self.core.is_leaving()
             && applied == self.handed
-            && (news > 0 || again)
+            && (new_entries > 0 || again)
             && (asked || self.now() >= duty.retry)
             && (asked
                 || wanted
@@ -344,19 +344,19 @@ impl Actor {
         self.duty.taking = false;
         match result {
             Ok(meta) => {
-                debug!(last = %meta.last, bytes = meta.size, "snapshot");
+                debug!(last = %meta.last, bytes = meta.size, "took a snapshot");
                 self.duty.lost = false;
                 self.step(Input::SnapshotTaken { meta: meta.clone() });
                 self.publish_now();
                 self.observers.tell(Observation::SnapshotTaken { last: meta.last });
-                // It lacks what was applied while it was written; whoever asked for that waits for the next
-                // one.
+                // It lacks entries applied while it was written; requests that need those wait for the next
+                // snapshot.
                 for waiter in self.duty.waiters.extract_if(.., |waiter| waiter.needs <= meta.last.index) {
                     let _ = waiter.reply.send(Ok(meta.clone()));
                 }
             }
             Err(error) => {
-                warn!(%error, "no snapshot");
+                warn!(%error, "failed to take a snapshot");
                 self.duty.retry = self.now() + RETRY;
                 let text = error.to_string();
                 for waiter in self.duty.waiters.drain(..) {
@@ -368,18 +368,18 @@ impl Actor {
     }
 }
 
-/// A snapshot's state on its way to a follower, for as long as that one wants it.
-struct WhileWanted {
+/// A reader of snapshot data that fails once the transfer is cancelled.
+struct CancellableReader {
     state: SnapshotState,
     over: CancellationToken,
 }
 
-impl Read for WhileWanted {
+impl Read for CancellableReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.over.is_cancelled() {
             return Err(io::Error::new(
                 io::ErrorKind::ConnectionAborted,
-                "another snapshot is wanted, or another leader's",
+                "snapshot transfer cancelled by a restore or a leadership change",
             ));
         }
         self.state.read(buffer)
@@ -409,7 +409,7 @@ async fn store_snapshot(
         sink.write_all(&chunk).map_err(|error| StorageError::io("write", "a snapshot", error))?;
     }
     if received != meta.size {
-        let text = format!("{received} of {} bytes came", meta.size);
+        let text = format!("received {received} of {} bytes", meta.size);
         let short = io::Error::new(io::ErrorKind::UnexpectedEof, text);
         return Err(StorageError::io("receive", "a snapshot", short));
     }

@@ -1,4 +1,4 @@
-//! The figures of a server under the names that hashicorp/raft gives them.
+//! Server statistics under the names used by hashicorp/raft.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -9,16 +9,16 @@ use raft_types::{ClusterId, Configuration, EntryId, LogIndex, Suffrage, Term, Ti
 use super::metrics::Metrics;
 use crate::core::Role;
 
-/// The protocol versions of the wire format that this crate speaks: 3, and it understands those of 0 on.
+/// The wire protocol versions: the one in use, and the lowest and highest supported.
 const PROTOCOL: (u8, u8, u8) = (3, 0, 3);
 /// The versions of the snapshot format that this crate reads; it writes the newest.
 const SNAPSHOT_VERSIONS: (u8, u8) = (0, 1);
 
-/// A server's figures, at most 20 ms old.
+/// A server's statistics, at most 20 ms old.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Stats {
-    /// Its part in the term; a follower, once it has stopped.
+    /// Its role; follower once it has stopped.
     pub role: Role,
     /// Whether it has stopped.
     pub stopped: bool,
@@ -34,25 +34,26 @@ pub struct Stats {
     pub fsm_pending: u64,
     /// The last entry in its newest snapshot; zero without one.
     pub last_snapshot: EntryId,
-    /// The version of the wire format that it speaks.
+    /// The wire protocol version in use.
     pub protocol_version: u8,
     /// The oldest version of the wire format that it understands.
     pub protocol_version_min: u8,
     /// The newest version of the wire format that it understands.
     pub protocol_version_max: u8,
-    /// The oldest snapshot format, as hashicorp/raft says it; files of version 0 are not read.
+    /// The oldest snapshot format, as hashicorp/raft reports it; files of version 0 are not read.
     pub snapshot_version_min: u8,
     /// The newest snapshot format: the one that it reads and writes.
     pub snapshot_version_max: u8,
     /// Which cluster it belongs to; `None` while it belongs to none, or to one that has no id yet.
     pub cluster: Option<ClusterId>,
-    /// The configuration in force.
+    /// The latest configuration.
     pub latest_configuration: Configuration,
-    /// Where that configuration stands.
+    /// The log index of that configuration.
     pub latest_configuration_index: LogIndex,
-    /// How long ago it heard a leader of its term; zero for the leader itself, `None` if it heard none.
+    /// Time since the last contact with the current term's leader; zero on the leader, `None` without any
+    /// contact.
     pub last_contact: Option<Duration>,
-    /// The other voters; zero for a server that does not vote.
+    /// The number of other voters; zero on a non-voter.
     pub num_peers: usize,
 }
 
@@ -85,8 +86,8 @@ impl Stats {
         }
     }
 
-    /// The same under the keys, and in the formats, of `Stats()` in hashicorp/raft, for dashboards made for
-    /// it.
+    /// Returns the statistics with the keys and formats of `Stats()` in hashicorp/raft, for existing
+    /// dashboards.
     #[must_use]
     pub fn to_map(&self) -> BTreeMap<&'static str, String> {
         let state = match (self.stopped, self.role) {

@@ -1,4 +1,4 @@
-//! What happens in a server, one thing at a time, for whoever wants to follow it.
+//! The events of a server, and their subscribers.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,10 +15,10 @@ use crate::transport::SendError;
 
 /// Observations that are kept for an observer that is behind; beyond it the oldest are dropped.
 const BACKLOG: usize = 256;
-/// From this term on there is a warning. The transport takes none from 2^63 on.
+/// Terms from this one on cause a warning. The transport rejects terms from 2^63 on.
 const TERM_ALARM: u64 = 1 << 62;
 
-/// Something happened in a server.
+/// An event in a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Observation {
@@ -29,19 +29,20 @@ pub enum Observation {
         /// The term now.
         term: Term,
     },
-    /// Another leader is known, or none.
+    /// The known leader changed.
     Leader {
-        /// Who leads.
+        /// The leader, if known.
         leader: Option<Peer>,
     },
-    /// This server leads, and its first own entry is committed: it may change members and serve reads.
+    /// This server is the leader and has committed an entry of its term, so it can change the membership and
+    /// serve reads.
     Ready {
         /// In this term.
         term: Term,
     },
-    /// Another configuration is in force; it need not be committed.
+    /// The configuration changed; it may not be committed yet.
     Configuration {
-        /// Where it stands.
+        /// Its log index.
         index: LogIndex,
         /// The members.
         configuration: Configuration,
@@ -51,41 +52,41 @@ pub enum Observation {
         /// The member.
         server: Server,
     },
-    /// A member got another address or suffrage.
+    /// A member's address or suffrage changed.
     PeerChanged {
         /// The member as it is now.
         server: Server,
     },
-    /// A server is no member any more.
+    /// A server was removed.
     PeerRemoved {
         /// The former member.
         server: Server,
     },
-    /// The leader got no answer from a follower that answered before. Not repeated until it answers again.
+    /// The leader lost contact with a follower. Not repeated until the follower responds again.
     ContactFailed {
         /// The follower.
         id: ServerId,
     },
-    /// A follower answers the leader again.
+    /// A follower responds to the leader again.
     ContactResumed {
         /// The follower.
         id: ServerId,
     },
-    /// Another server asked for this server's vote, or whether it would get it.
+    /// Another server requested this server's vote or pre-vote.
     VoteRequested {
         /// The candidate.
         from: Peer,
         /// The term of its campaign.
         term: Term,
-        /// Whether it only asks what it would get.
+        /// Whether it is a pre-vote.
         pre_vote: bool,
     },
-    /// A snapshot of the own state is durable.
+    /// A local snapshot is durable.
     SnapshotTaken {
         /// The last entry in it.
         last: EntryId,
     },
-    /// The state machine took over a leader's snapshot.
+    /// The state machine was restored from the leader's snapshot.
     SnapshotInstalled {
         /// The last entry in it.
         last: EntryId,
@@ -95,48 +96,48 @@ pub enum Observation {
         /// The follower.
         to: ServerId,
     },
-    /// A voter answers this leader with another disk than the one that it voted with, and does not count. The
-    /// leader takes its vote and gives it back once it has caught up, as long as the other voters are a
-    /// quorum.
+    /// A voter responds with a different incarnation (disk) than it voted with, and does not count toward the
+    /// quorum. If the other voters form a quorum, the leader demotes it and promotes it again once it has
+    /// caught up.
     NotCounted {
         /// The member.
         id: ServerId,
     },
-    /// This server has no past in the cluster that speaks to it, or was shown that it lost it. It neither
-    /// votes nor counts until the leader has taken it in anew.
+    /// This server is new to the cluster that contacted it, or has learned that it lost its data. It does not
+    /// vote or count toward the quorum until the leader admits it.
     StartedOver {
-        /// The incarnation that begins.
+        /// The new incarnation.
         incarnation: Incarnation,
     },
-    /// The term is half-way to the last one that servers accept of each other, after which nobody can be
-    /// elected. No cluster gets there by its own elections: somebody forges messages, or something wrote a
-    /// wrong number. Told at every change of the term.
+    /// The term has reached half of the maximum that servers accept, beyond which no leader can be elected.
+    /// Normal elections never get there: messages are being forged, or a wrong number was written. Reported
+    /// at every term change.
     TermsRunOut {
         /// The term now.
         term: Term,
     },
-    /// The clock shows less than before, which it must not. A leader serves no read by lease until the next
-    /// term, and no timer runs before the clock has caught up.
+    /// The monotonic clock went backwards. A leader serves no lease reads until the next term, and no timer
+    /// fires until the clock has caught up.
     ClockWentBack {
         /// By how much.
         by: Duration,
     },
-    /// This leader's state machine has not got through what was committed within
-    /// [`Config::apply_stall_limit`](crate::Config::apply_stall_limit), and leadership is handed to a voter
-    /// whose state machine has.
+    /// The leader has not applied the committed entries within
+    /// [`Config::apply_stall_limit`](crate::Config::apply_stall_limit), and transfers leadership to a voter
+    /// that has.
     ApplyStalled {
-        /// For how long it has not.
+        /// How long it has been stalled.
         stalled: Duration,
-        /// To whom.
+        /// The target of the transfer.
         to: ServerId,
     },
     /// The store or the state machine failed; the server takes no part until it is restarted.
     StorageFailed {
-        /// Why.
+        /// The error.
         reason: String,
     },
-    /// A server of another cluster spoke to this one, or answered it. Neither side listens to the other. Told
-    /// once for each.
+    /// A request or response came from a server of another cluster. Each side rejects the other. Reported
+    /// once per server.
     OtherCluster {
         /// The server; its address may be unknown.
         server: Peer,
@@ -147,7 +148,7 @@ pub enum Observation {
     },
 }
 
-/// A stream of [`Observation`]s. It never holds the server up: whoever is too far behind misses the oldest.
+/// A stream of [`Observation`]s. It never blocks the server: a reader that lags too far loses the oldest.
 pub struct Observer {
     receiver: broadcast::Receiver<Observation>,
     filter: Box<dyn FnMut(&Observation) -> bool + Send>,
@@ -181,7 +182,7 @@ impl fmt::Debug for Observer {
     }
 }
 
-/// Where the handle gets observers from. Does not keep the stream open.
+/// Creates observers for the handle. Does not keep the stream open.
 #[derive(Clone)]
 pub(in crate::driver) struct Source(broadcast::WeakSender<Observation>);
 
@@ -200,8 +201,7 @@ impl Source {
 pub(in crate::driver) struct Observers {
     sender: broadcast::Sender<Observation>,
     members: Vec<Server>,
-    /// Followers that did not answer, while this server leads, and why the newest request to each got no
-    /// answer.
+    /// The followers that do not respond to this leader, each with its latest error.
     silent: BTreeMap<ServerId, String>,
 }
 
@@ -213,7 +213,7 @@ impl Observers {
     }
 
     pub(in crate::driver) fn tell(&self, observation: Observation) {
-        // Without observers it is lost, as it should be.
+        // Sending fails if there are no observers, which is fine.
         let _ = self.sender.send(observation);
     }
 
@@ -247,13 +247,13 @@ impl Observers {
         if self.silent.insert(id.clone(), reason.to_string()).is_none() {
             if matches!(reason, SendError::Refused(_)) {
                 // There is a connection, so the transport has nothing to warn of.
-                warn!(peer = %id, %reason, "this member takes no requests");
+                warn!(peer = %id, %reason, "peer rejects requests");
             }
             self.tell(Observation::ContactFailed { id: id.clone() });
         }
     }
 
-    /// Why a follower does not answer, if it does not.
+    /// Returns the latest error of a follower that does not respond.
     pub(in crate::driver) fn last_failure(&self, id: &ServerId) -> Option<&str> {
         self.silent.get(id).map(String::as_str)
     }
@@ -266,12 +266,12 @@ impl Observers {
 }
 
 impl Actor {
-    /// Says why a server that is to have a vote lacks entries. Whoever is refused for it finds the reason in
-    /// the metrics.
-    pub(in crate::driver) fn show_why_behind(&mut self, server: &ServerId, behind: u64) {
+    /// Logs why a server to be promoted is behind, and publishes the reason in the metrics before the caller
+    /// is refused.
+    pub(in crate::driver) fn report_lagging_server(&mut self, server: &ServerId, behind: u64) {
         self.publish_now();
-        let reason = self.observers.last_failure(server).unwrap_or("it answers, and is too slow");
-        warn!(%server, behind, reason, "this server gets no vote, for it does not catch up");
+        let reason = self.observers.last_failure(server).unwrap_or("it responds, but replicates too slowly");
+        warn!(%server, behind, reason, "not promoting the server: it is not catching up");
     }
 
     pub(in crate::driver) fn on_event(&mut self, event: &Event) {
@@ -292,7 +292,8 @@ impl Actor {
                 }
                 self.observers.role(*role, *term);
                 if term.0 >= TERM_ALARM {
-                    warn!(%term, "the terms run out: check who can reach the Raft port, and move the data to a new cluster in time");
+                    warn!(%term, "the term is approaching its limit: check who can reach the Raft port, and \
+                        migrate the data to a new cluster in time");
                     self.observers.tell(Observation::TermsRunOut { term: *term });
                 }
             }
@@ -308,12 +309,15 @@ impl Actor {
                 self.observers.configuration(*index, self.core.configuration());
             }
             Event::NotCounted { id } => {
-                warn!(server = %id, "this member answers with another disk than the one it voted with: it does not count until it has been taken in anew, which happens by itself while the other voters are a quorum");
+                warn!(server = %id, "voter responds with a different disk than it voted with: it does not \
+                    count toward the quorum until it is readmitted, which is automatic while the other \
+                    voters form a quorum");
                 self.observers.tell(Observation::NotCounted { id: id.clone() });
             }
             Event::StartedOver { incarnation } => {
-                let text = "this server has no past in the cluster, or has lost it: it neither votes nor counts until the leader has taken it in anew";
-                // Whoever joins begins so. A leader that knows better says it.
+                let text = "this server is new to the cluster or has lost its data: it does not vote or \
+                    count toward the quorum until the leader admits it";
+                // Normal for every joining server. If it has lost data, the leader logs the warning.
                 if self.core.last().index == LogIndex::ZERO {
                     info!(%incarnation, "{text}");
                 } else {
@@ -325,12 +329,14 @@ impl Actor {
             Event::ClockWentBack { by } => {
                 warn!(
                     ?by,
-                    "the clock went back: a leader serves no read by lease until the next term, and no timer runs before the clock has caught up"
+                    "the clock went backwards: lease reads are disabled until the next term, and timers are \
+                        delayed until the clock catches up"
                 );
                 self.observers.tell(Observation::ClockWentBack { by: *by });
             }
             Event::ApplyStalled { stalled, to } => {
-                warn!(?stalled, %to, "the state machine does not get through what is committed: leadership is handed to a server that does");
+                warn!(?stalled, %to, "the state machine is stalled: transferring leadership to a server that \
+                    has applied the committed entries");
                 self.observers.tell(Observation::ApplyStalled { stalled: *stalled, to: to.clone() });
             }
         }

@@ -1,4 +1,4 @@
-//! What the handle sees of the actor without asking.
+//! The state that the actor publishes for the handle.
 
 use std::time::Duration;
 
@@ -11,37 +11,37 @@ use super::watchers::Watchers;
 use crate::config::{ConfigError, ReloadableConfig};
 use crate::core::Role;
 use crate::driver::actor::Actor;
-use crate::driver::apply::Within;
+use crate::driver::apply::ReentryGuard;
 use crate::driver::metrics::{Leadership, metrics_of};
 use crate::telemetry;
 
-/// How far apart routine metrics are.
+/// The interval of routine metrics updates.
 const METRICS_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What the handle reads without asking.
+/// The state that the handle reads without a request to the actor.
 pub(in crate::driver) struct Views {
     pub(in crate::driver) metrics: Watchers,
     pub(in crate::driver) leadership: watch::Receiver<Option<Leadership>>,
     pub(in crate::driver) reloadable: watch::Receiver<ReloadableConfig>,
     pub(in crate::driver) observations: Source,
-    pub(in crate::driver) within: Within,
+    pub(in crate::driver) within: ReentryGuard,
 }
 
 /// Whether a server belongs to the cluster, as far as it knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::driver) enum Membership {
-    /// It was never a member that it knows of: it waits to join.
+    /// It has never been a member, as far as it knows, and waits to join.
     Unknown,
     Member,
-    /// The change that removed it is committed, and this server has known it since then.
+    /// Its removal is committed, and it has known that since this time.
     Removed {
         since: Time,
     },
 }
 
 impl Actor {
-    /// Whether to stop, as [`crate::Config::shutdown_on_remove`] wants it: an election timeout after the
-    /// removal, so that what a leader still has to say is said.
+    /// Whether to stop for [`crate::Config::shutdown_on_remove`]. Waits an election timeout after the
+    /// removal, so that a leader can send its last messages.
     pub(in crate::driver) fn has_been_removed(&mut self) -> bool {
         let core = &self.core;
         let member = core.configuration().server(&core.me().id).is_some();
@@ -71,7 +71,7 @@ impl Actor {
         }
     }
 
-    /// Whoever is told that something changed must find it changed.
+    /// Publishes immediately, so that a caller that is notified of a change finds it in the metrics.
     pub(in crate::driver) fn publish_now(&mut self) {
         self.metrics_now = true;
         self.publish();
@@ -100,13 +100,13 @@ impl Actor {
         let config = reloadable.applied_to(&self.config);
         config.validate()?;
         if config.lease_reads && config.election_timeout != self.config.election_timeout {
-            let bound = "as it was while lease_reads is on: leases rest on every member having the same";
+            let bound = "unchanged while lease_reads is on: leases need the same value on every member";
             return Err(ConfigError { name: "election_timeout", bound });
         }
         self.core.reload(&config);
         self.config = config;
         self.reloadable.send_replace(reloadable.clone());
-        info!(?reloadable, "other tunables");
+        info!(?reloadable, "reloaded the settings");
         Ok(())
     }
 }

@@ -1,9 +1,8 @@
-//! Shows programs the newest metrics, however long they look at older ones.
+//! Publishes metrics so that a subscriber that holds a borrow cannot block the actor.
 //!
-//! A `watch` channel is locked while somebody looks at its value, and a write waits for that. So the actor
-//! writes to none that a program can get hold of: threads of their own do. Each call of
-//! [`Raft::metrics`](crate::Raft::metrics) gets a channel of its own; where one is held, another thread
-//! serves the rest.
+//! Borrowing the value of a `watch` channel blocks writes to it. So helper threads, not the actor, write to
+//! the channels that applications hold. Each call of [`Raft::metrics`](crate::Raft::metrics) gets its own
+//! channel; while one blocks a thread, another thread updates the rest.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -17,42 +16,41 @@ use tracing::warn;
 use crate::driver::executor::block_on;
 use crate::driver::metrics::Metrics;
 
-/// Channels that threads of one server write to at once. With that many held by programs, the others show old
-/// metrics.
+/// Concurrent channel writes per server. If applications block this many, the other channels go stale.
 const WRITING_MAX: usize = 8;
-/// One that cannot be written to for so long is held: no call waits for it.
+/// A channel that blocks a write for this long counts as held, and calls stop waiting for it.
 const HELD_AFTER: Duration = Duration::from_millis(250);
 
-/// What the handle sees.
+/// The handle's side.
 #[derive(Clone)]
 pub(in crate::driver) struct Watchers(Arc<Shared>);
 
-/// The actor's side. Once it is gone, the server has stopped.
+/// The actor's side. Dropping it marks the server as stopped.
 pub(in crate::driver) struct Publisher {
     watchers: Watchers,
-    /// Waits for the threads, so that a run on a paused clock repeats itself however fast they are.
+    /// Waits for the threads, so that a run with a paused clock is deterministic.
     in_step: bool,
 }
 
 struct Shared {
     state: Mutex<State>,
-    /// There is something to do for a thread.
+    /// Signals that there is work for a thread.
     work: Condvar,
 }
 
 struct State {
     newest: Arc<Metrics>,
-    /// Counts what was published.
+    /// Incremented by each update.
     version: u64,
-    /// The last version that must show before a call is answered.
+    /// The latest version that must be visible before a call returns.
     due: u64,
-    /// Channels that show the newest.
+    /// Channels that have the latest version.
     current: Vec<Channel>,
-    /// Channels that do not yet.
+    /// Channels that need an update.
     behind: VecDeque<Channel>,
-    /// What threads are writing to.
+    /// The writes in progress.
     writing: Vec<Writing>,
-    /// Calls that are answered once everything shows.
+    /// Calls that wait until the required version is visible.
     calls: Vec<oneshot::Sender<()>>,
     threads: usize,
     idle: usize,
@@ -72,7 +70,7 @@ impl Channel {
 
 struct Writing {
     thread: ThreadId,
-    /// What the channel has shown so far.
+    /// The channel's version before this write.
     shows: u64,
     since: Instant,
 }
@@ -90,7 +88,7 @@ enum Work {
 }
 
 impl State {
-    /// Whether a channel will soon show something that it must show and does not yet.
+    /// Whether a required update is outstanding on a channel that is not held.
     fn is_due(&self) -> bool {
         let all_held = self.writing.len() >= WRITING_MAX && self.writing.iter().all(Writing::is_held);
         self.writing.iter().any(|writing| writing.shows < self.due && !writing.is_held())
@@ -117,13 +115,13 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sees to it that a thread is there for what there is to do. Not where the system has none to give.
+    /// Wakes or spawns a thread for pending work. Returns false if there is none and spawning fails.
     fn call_thread(self: &Arc<Self>, state: &mut State) -> bool {
         if state.idle > 0 {
             self.work.notify_one();
             return true;
         }
-        // One more than can be held, for the calls that wait.
+        // Allow one more thread than can be blocked, to release waiting calls.
         if state.threads > WRITING_MAX {
             return true;
         }
@@ -131,7 +129,7 @@ impl Shared {
         let started = thread::Builder::new().name("raft-metrics".to_owned()).spawn(move || shared.work());
         match started {
             Ok(_) => state.threads += 1,
-            Err(error) => warn!(%error, "no thread to show metrics: programs may see old ones"),
+            Err(error) => warn!(%error, "failed to spawn a metrics thread: metrics may be stale"),
         }
         state.threads > 0
     }
@@ -143,7 +141,7 @@ impl Shared {
                 Work::Write { mut channel, newest, version } => {
                     channel.sender.send_replace(newest);
                     channel.shows = version;
-                    // Dropped without the lock, for that wakes whoever waits for more.
+                    // Dropped outside the lock, because dropping wakes the receivers.
                     drop(self.put_back(channel));
                 }
                 Work::Answer(calls) => {
@@ -160,7 +158,7 @@ impl Shared {
         loop {
             if let Some(work) = state.next() {
                 if !state.behind.is_empty() || !state.calls.is_empty() {
-                    // This thread may be held up.
+                    // This thread may block.
                     self.call_thread(&mut state);
                 }
                 return Some(work);
@@ -173,14 +171,14 @@ impl Shared {
             state = if state.calls.is_empty() {
                 self.work.wait(state).unwrap_or_else(PoisonError::into_inner)
             } else {
-                // What they wait for may turn out to be held.
+                // The channel that they wait for may turn out to be held.
                 self.work.wait_timeout(state, HELD_AFTER).unwrap_or_else(PoisonError::into_inner).0
             };
             state.idle -= 1;
         }
     }
 
-    /// Answers a channel that is not needed any more.
+    /// Requeues a channel after a write, or returns it if it is no longer needed.
     fn put_back(&self, channel: Channel) -> Option<Channel> {
         let mut state = self.lock();
         let thread = thread::current().id();
@@ -204,11 +202,11 @@ impl Watchers {
         Arc::clone(&self.0.lock().newest)
     }
 
-    /// A channel that nobody else can hold.
+    /// Creates a channel that no other subscriber can block.
     pub(in crate::driver) fn watch(&self) -> watch::Receiver<Arc<Metrics>> {
         let mut state = self.0.lock();
         let (sender, mut receiver) = watch::channel(Arc::clone(&state.newest));
-        // The present counts as news.
+        // The current value counts as a change.
         receiver.mark_changed();
         if !state.stopped {
             if state.current.len() == state.current.capacity() {
@@ -220,7 +218,7 @@ impl Watchers {
         receiver
     }
 
-    /// Waits until what is answered shows in every channel that no program holds.
+    /// Waits until the required version is visible in every channel that no application holds.
     pub(in crate::driver) async fn shown(&self) {
         let shown = {
             let mut state = self.0.lock();
@@ -257,7 +255,7 @@ impl Publisher {
         self.watchers.clone()
     }
 
-    /// Never waits for a program. What is `due` shows before a call is answered.
+    /// Never waits for an application. If `due`, the update is visible before any call returns.
     pub(in crate::driver) fn publish(&self, metrics: Metrics, due: bool) {
         self.update(due, |state| state.newest = Arc::new(metrics));
     }

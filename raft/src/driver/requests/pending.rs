@@ -1,4 +1,4 @@
-//! Who waits for entries that are in the log and not with the state machine yet.
+//! The replies for entries that are in the log but not yet passed to the state machine.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -26,17 +26,17 @@ impl Pending {
     }
 
     pub(in crate::driver) fn push(&mut self, first: EntryId, since: Instant, reply: ApplyReply) {
-        // A restore may have taken the log back behind entries that somebody still waits for.
+        // A restore may have truncated entries that still have replies.
         self.abandon_from(first.index);
         self.0.push_back(Placed { first, since, reply });
     }
 
-    /// Since when the first client waits, if its entry is no later than this one.
+    /// Returns when the first client began to wait, if its entry is at or before `through`.
     pub(in crate::driver) fn oldest(&self, through: LogIndex) -> Option<Instant> {
         self.0.front().filter(|placed| placed.first.index <= through).map(|placed| placed.since)
     }
 
-    /// Takes out the first client, as far as it waits for entries through this one.
+    /// Removes the part of the first reply that covers entries up to `through`.
     fn pop_through(&mut self, through: LogIndex) -> Option<(EntryId, ApplyReply)> {
         let placed = self.0.front_mut().filter(|placed| placed.first.index <= through)?;
         let first = placed.first;
@@ -47,14 +47,14 @@ impl Pending {
         Some((first, part))
     }
 
-    /// Gives up the entries through this one.
+    /// Fails the entries up to `through`.
     pub(in crate::driver) fn fail_through(&mut self, through: LogIndex, why: &ProposeError) {
         while let Some((_, reply)) = self.pop_through(through) {
             reply.fail(why.clone());
         }
     }
 
-    /// Gives up the entries from this one on: nobody here can tell what becomes of them.
+    /// Fails the entries starting at `from` with an unknown outcome.
     pub(in crate::driver) fn abandon_from(&mut self, from: LogIndex) {
         while self.0.back().is_some_and(|placed| placed.first.index >= from) {
             self.0.pop_back();
@@ -66,8 +66,8 @@ impl Pending {
         }
     }
 
-    /// Takes out who waits for these committed entries, each with the position of its first one. Where another
-    /// leader's entry took the place, the outcome is unknown.
+    /// Removes the replies for these committed entries, each with the position of its first entry. If another
+    /// leader's entry replaced one, its outcome is unknown.
     pub(in crate::driver) fn take_for(&mut self, entries: &[Entry]) -> VecDeque<(usize, ApplyReply)> {
         let mut replies = VecDeque::with_capacity(self.0.len().min(entries.len()));
         let (Some(from), Some(through)) = (entries.first(), entries.last()) else { return replies };

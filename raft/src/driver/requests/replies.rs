@@ -1,4 +1,4 @@
-//! Who waits for commands to be applied: a client for its command, or one for a whole batch.
+//! Reply channels for a single command or a whole batch.
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,10 +8,10 @@ use tokio::sync::oneshot;
 use crate::driver::Applied;
 use crate::error::ProposeError;
 
-/// What became of a command.
+/// The result of a command.
 pub(in crate::driver) type Answer = Result<Applied, ProposeError>;
 
-/// Takes the answers to commands that follow each other. Dropped without them, their outcome is unknown.
+/// The reply channel for consecutive commands. If it is dropped, their outcome is unknown.
 pub(in crate::driver) enum ApplyReply {
     One(oneshot::Sender<Answer>),
     /// The commands at these positions of a batch.
@@ -19,7 +19,7 @@ pub(in crate::driver) enum ApplyReply {
 }
 
 impl ApplyReply {
-    /// For how many commands it stands.
+    /// The number of commands that it covers.
     pub(in crate::driver) fn len(&self) -> usize {
         match self {
             Self::One(_) => 1,
@@ -27,7 +27,7 @@ impl ApplyReply {
         }
     }
 
-    /// Splits off the reply to so many of the first commands, unless that is all of them.
+    /// Splits off the reply for the first `count` commands, unless that is all of them.
     pub(in crate::driver) fn split_first(&mut self, count: usize) -> Option<Self> {
         let Self::Of(batch, positions) = self else { return None };
         (count < positions.len()).then(|| {
@@ -36,7 +36,7 @@ impl ApplyReply {
         })
     }
 
-    /// Takes as many answers as it has commands.
+    /// Consumes one result per command.
     pub(in crate::driver) fn answer(self, answers: impl Iterator<Item = Applied>) {
         self.send(answers.map(Ok));
     }
@@ -59,7 +59,7 @@ impl ApplyReply {
     }
 }
 
-/// The answers to a batch. They are sent together once nobody holds this any more, which wakes the client
+/// The results of a batch. They are sent together when the last reference is dropped, which wakes the client
 /// once.
 pub(in crate::driver) struct Batch {
     answers: Mutex<Vec<Answer>>,
@@ -67,7 +67,7 @@ pub(in crate::driver) struct Batch {
 }
 
 impl Batch {
-    /// A batch of so many commands, and where the answers arrive.
+    /// Creates a batch of `count` commands and the receiver of its results.
     pub(in crate::driver) fn new(count: usize) -> (Self, oneshot::Receiver<Vec<Answer>>) {
         let (done, receiver) = oneshot::channel();
         let unknown = (0..count).map(|_| Err(ProposeError::OutcomeUnknown)).collect();

@@ -1,4 +1,4 @@
-//! Who waits for what, and the words in which each is refused.
+//! Pending requests to the core, and the mapping from its refusals to their errors.
 
 use raft_types::{EntryId, LogIndex};
 use tokio::sync::oneshot;
@@ -6,7 +6,7 @@ use tokio::sync::oneshot;
 use super::replies::ApplyReply;
 use crate::core::Refusal;
 use crate::driver::LeaseRead;
-use crate::driver::restores::{Outside, RestoreReply};
+use crate::driver::restores::{ExternalSnapshot, RestoreReply};
 use crate::error::{BootstrapError, ChangeError, ProposeError, ReadError, RestoreError, TransferError};
 
 /// A client of one request to the core.
@@ -20,13 +20,13 @@ pub(in crate::driver) enum Waiter {
     LeaseRead(oneshot::Sender<Result<LeaseRead, ReadError>>),
     Change(oneshot::Sender<Result<LogIndex, ChangeError>>),
     Transfer(oneshot::Sender<Result<(), TransferError>>),
-    BeginRestore(Box<Outside>),
+    BeginRestore(Box<ExternalSnapshot>),
     Restore(RestoreReply),
 }
 
-/// Whose command it is.
+/// The client of a proposal.
 pub(in crate::driver) struct Client {
-    /// Wants to know at once where the command stands in the log.
+    /// Receives the command's log position as soon as it is appended.
     pub(in crate::driver) placed: Option<oneshot::Sender<EntryId>>,
     /// Waits until it is applied.
     pub(in crate::driver) done: ApplyReply,
@@ -34,7 +34,7 @@ pub(in crate::driver) struct Client {
 
 impl Client {
     pub(in crate::driver) fn refuse(self, error: ProposeError) {
-        // First why, then that it is nowhere.
+        // Send the error first: `submit` reads it when `placed` is dropped.
         self.done.fail(error);
         drop(self.placed);
     }

@@ -1,68 +1,67 @@
-//! When enough was applied for the next snapshot.
+//! Decides when the next automatic snapshot is due.
 //!
-//! A program's own number of entries is kept to as it is. With the default one, a large state is written again
-//! only once the log has grown by as much. And the servers of a cluster take turns, for each works slower
-//! while it writes.
+//! A custom `snapshot_threshold` is used exactly. With the default, a large state is written again only once
+//! the log has grown by as much, and servers take turns, because writing a snapshot slows a server down.
 
 use raft_types::LogIndex;
 
 use super::actor::Actor;
 use crate::config::SNAPSHOT_THRESHOLD;
 
-/// What was applied since the last snapshot.
+/// The entries applied since the last snapshot.
 #[derive(Clone, Copy, Debug)]
-struct News {
+struct LogGrowth {
     /// The last entry of that snapshot.
     from: LogIndex,
     /// The last entry applied.
     to: LogIndex,
-    /// What the entries between hold.
+    /// The size of the entries in between.
     bytes: u64,
 }
 
-impl News {
+impl LogGrowth {
     const fn entries(self) -> u64 {
         self.to.0.saturating_sub(self.from.0)
     }
 
-    /// How many such entries hold as much as the state, as long as they do not exceed `bytes_max`.
+    /// Returns how many entries of this average size add up to the size of the state, capped at `bytes_max`.
     fn enough(self, state: u64, bytes_max: u64) -> u64 {
         let each = (self.bytes / self.entries().max(1)).max(1);
         (state / each).max(SNAPSHOT_THRESHOLD).min(bytes_max / each).max(1)
     }
 
-    /// Whether there are enough, or nearly, and it is the turn of this server: the one at this place among so
-    /// many.
+    /// Whether the threshold is reached, or is near and it is this server's turn. `turn` returns the server's
+    /// position and the number of servers.
     ///
-    /// They need not talk about turns, for all of them see the same log. It is cut into stretches of equal
-    /// length, and in each of them every server has a mark of its own, at equal distances. The length is a
-    /// power of two, so that they agree on it although they differ a little in how many entries are enough.
+    /// Turns need no coordination, because all servers see the same log. It is divided into equal intervals,
+    /// in which each server has its own evenly spaced offset. The interval is a power of two, so that servers
+    /// agree on it even if their thresholds differ slightly.
     fn are_due(self, enough: u64, turn: impl FnOnce() -> (u64, u64)) -> bool {
         if self.entries() < enough / 4 {
             return false;
         }
         let (place, servers) = turn();
-        let stretch = 1 << enough.ilog2();
-        let mark = stretch * place / servers;
-        let passed = |index: LogIndex| (index.0 + mark) / stretch;
+        let interval = 1 << enough.ilog2();
+        let offset = interval * place / servers;
+        let passed = |index: LogIndex| (index.0 + offset) / interval;
         self.entries() >= enough || passed(self.to) > passed(self.from)
     }
 }
 
 impl Actor {
-    /// Whether so much was applied since the last snapshot that the next one is due.
-    pub(super) fn has_enough_news(&self) -> bool {
-        let news = News {
+    /// Whether enough entries were applied for the next snapshot.
+    pub(super) fn snapshot_threshold_reached(&self) -> bool {
+        let growth = LogGrowth {
             from: self.snapshot_index(),
             to: self.core.applied_index(),
             bytes: self.core.bytes_since_snapshot() as u64,
         };
         if self.config.snapshot_threshold != SNAPSHOT_THRESHOLD {
-            return news.entries() >= self.config.snapshot_threshold;
+            return growth.entries() >= self.config.snapshot_threshold;
         }
         let state = self.core.snapshot().map_or(0, |meta| meta.size);
-        let enough = news.enough(state, self.config.snapshot_threshold_bytes as u64);
-        news.are_due(enough, || {
+        let enough = growth.enough(state, self.config.snapshot_threshold_bytes as u64);
+        growth.are_due(enough, || {
             let servers = self.core.configuration().servers();
             let place = servers.iter().filter(|server| server.id < self.core.me().id).count();
             (place as u64, servers.len().max(1) as u64)
@@ -76,8 +75,8 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    fn news(from: u64, to: u64, each: u64) -> News {
-        News { from: LogIndex(from), to: LogIndex(to), bytes: (to - from) * each }
+    fn growth(from: u64, to: u64, each: u64) -> LogGrowth {
+        LogGrowth { from: LogIndex(from), to: LogIndex(to), bytes: (to - from) * each }
     }
 
     #[test]
@@ -91,7 +90,7 @@ mod tests {
             (100_000, 30 * MIB, 64 * MIB / 100_000),
             (100 * MIB, 0, 1),
         ] {
-            assert_eq!(news(7, 1007, each).enough(state, 64 * MIB), enough, "{each}, {state}");
+            assert_eq!(growth(7, 1007, each).enough(state, 64 * MIB), enough, "{each}, {state}");
         }
     }
 
@@ -104,10 +103,10 @@ mod tests {
             let mut taken = Vec::new();
             for index in (1..40_000).map(|batch| batch * BATCH) {
                 for (place, last) in last.iter_mut().enumerate() {
-                    // They differ a little in what they know.
-                    let news = news(*last, index, 300 + place as u64);
-                    let enough = news.enough(state, 64 * MIB);
-                    if news.are_due(enough, || (place as u64, 3)) {
+                    // The servers see slightly different entry sizes.
+                    let growth = growth(*last, index, 300 + place as u64);
+                    let enough = growth.enough(state, 64 * MIB);
+                    if growth.are_due(enough, || (place as u64, 3)) {
                         taken.push((index, place, index - *last, enough));
                         *last = index;
                     }

@@ -1,12 +1,12 @@
-//! A handle that keeps no server running.
+//! A handle that does not keep the server running.
 
 use std::fmt;
 use std::sync::{Arc, Weak};
 
 use super::{Inner, Raft};
 
-/// Reaches a server for as long as somebody else holds a [`Raft`] to it. For whoever serves a server and must
-/// end with it: a control loop, or what a transport or an application keeps for itself. Cheap to clone,
+/// A handle that does not keep the server running, and can be upgraded while a [`Raft`] exists. Use it in
+/// components that must stop with the server, such as a control loop or a transport. Cheap to clone and
 /// usable from any task.
 #[derive(Clone)]
 pub struct WeakRaft {
@@ -14,13 +14,13 @@ pub struct WeakRaft {
 }
 
 impl Raft {
-    /// A handle that does not keep the server running.
+    /// Returns a handle that does not keep the server running.
     #[must_use]
     pub fn downgrade(&self) -> WeakRaft {
         WeakRaft { inner: Arc::downgrade(&self.inner) }
     }
 
-    /// Whether the server stops once this is dropped: nobody else holds a [`Raft`] to it.
+    /// Whether this is the last [`Raft`] handle, so that dropping it stops the server.
     #[must_use]
     pub fn is_only_handle(&self) -> bool {
         Arc::strong_count(&self.inner) == 1
@@ -28,8 +28,7 @@ impl Raft {
 }
 
 impl WeakRaft {
-    /// The server, or `None` once the last [`Raft`] to it was dropped. What this returns keeps it running
-    /// like any other.
+    /// Returns a handle that keeps the server running, or `None` if the last [`Raft`] was dropped.
     #[must_use]
     pub fn upgrade(&self) -> Option<Raft> {
         self.inner.upgrade().map(|inner| Raft { inner })

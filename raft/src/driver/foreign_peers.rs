@@ -1,0 +1,206 @@
+//! Detects servers of other clusters: reports each once, rejects their requests and never adds them as
+//! members.
+//!
+//! A server is probed with a harmless request before it is added. If it belongs to another cluster, the
+//! change is refused. If it does not respond in time, it is added anyway, because it may not be running yet.
+
+use std::collections::BTreeMap;
+
+use raft_types::{ClusterId, ConfigurationChange, ServerAddress, ServerId, Term, Time};
+use tracing::warn;
+
+use super::actor::Actor;
+use super::observe::observers::Observation;
+use super::requests::waiters::Waiter;
+use crate::core::{Input, Peer, Regard, Request, RequestId, Role, Sequence};
+use crate::error::ChangeError;
+use crate::transport::{Responder, SendError};
+
+/// How many foreign servers are remembered, so that each is reported once.
+const KNOWN_MAX: usize = 64;
+/// Sequence numbers from here on belong to probes, which the core does not see.
+const PROBE_SEQUENCES: u64 = 1 << 63;
+
+/// Known servers of other clusters, and the probes in flight.
+#[derive(Default)]
+pub(super) struct ForeignPeers {
+    known: BTreeMap<ServerId, Option<ClusterId>>,
+    /// When each member without a cluster id was first rejected. A member that got its state from a leader
+    /// without an id learns the id from the rejection.
+    learning: BTreeMap<ServerId, Time>,
+    /// Membership changes that wait for a probe response.
+    probes: BTreeMap<Sequence, Probe>,
+}
+
+struct Probe {
+    until: Time,
+    change: Input,
+    to: ServerId,
+    /// The servers already probed.
+    probed: Vec<ServerId>,
+}
+
+impl ForeignPeers {
+    /// The earliest probe deadline.
+    pub(super) fn wake(&self) -> Time {
+        self.probes.values().map(|probe| probe.until).min().unwrap_or(Time::NEVER)
+    }
+}
+
+impl Actor {
+    /// Rejects a request from a server that is not of this cluster.
+    pub(super) fn reject_foreign_peer(&mut self, from: Peer, regard: Option<Regard>, responder: Responder) {
+        let theirs = regard.and_then(|regard| (regard.epoch != 0).then_some(ClusterId(regard.epoch)));
+        responder.refuse(self.core.cluster());
+        if theirs.is_some() || !self.may_learn(&from.id) {
+            self.report_foreign_peer(from, theirs);
+        }
+    }
+
+    fn may_learn(&mut self, server: &ServerId) -> bool {
+        let (now, members) = (self.now(), self.core.configuration());
+        self.foreign_peers.learning.retain(|id, _| members.server(id).is_some());
+        members.server(server).is_some() && {
+            let since = *self.foreign_peers.learning.entry(server.clone()).or_insert(now);
+            now < since + self.config.election_timeout
+        }
+    }
+
+    /// Reports once that a server belongs to another cluster.
+    fn report_foreign_peer(&mut self, server: Peer, theirs: Option<ClusterId>) {
+        if self.foreign_peers.known.get(&server.id) == Some(&theirs) {
+            return;
+        }
+        if self.foreign_peers.known.len() >= KNOWN_MAX {
+            self.foreign_peers.known.pop_first();
+        }
+        self.foreign_peers.known.insert(server.id.clone(), theirs);
+        let own = self.core.cluster();
+        warn!(
+            // Log filters use this target.
+            target: "raft::driver::strangers",
+            server = %server.id,
+            address = %server.address,
+            own_cluster = %shown(own),
+            its_cluster = %shown(theirs),
+            "peer belongs to another cluster, so requests are rejected in both directions: correct its \
+                address, or clear the data directory of the server that should join the other cluster"
+        );
+        self.observers.tell(Observation::OtherCluster { server, own, theirs });
+    }
+
+    /// Handles a failed request. Returns true if it was a probe.
+    pub(super) fn on_send_failed(&mut self, to: &ServerId, sequence: Sequence, reason: &SendError) -> bool {
+        let other = match reason {
+            SendError::OtherCluster { cluster } => Some(*cluster),
+            _ => None,
+        };
+        let probe = self.foreign_peers.probes.remove(&sequence);
+        if let Some(theirs) = other
+            && !self.core.learn_from_refusal(to, theirs)
+            && theirs != self.core.cluster()
+        {
+            let known = self.core.configuration().server(to).map(|server| server.address.clone());
+            let address = known.or_else(|| probe.as_ref().and_then(|probe| address_in(&probe.change, to)));
+            self.report_foreign_peer(
+                Peer { id: to.clone(), address: address.unwrap_or_else(|| "".into()) },
+                theirs,
+            );
+        }
+        if let Some(probe) = probe {
+            match other {
+                Some(theirs) => self.refuse_member(&probe, theirs),
+                None => self.probe_next(probe),
+            }
+        }
+        sequence.0 >= PROBE_SEQUENCES
+    }
+
+    /// Handles a response. Returns true if it was to a probe.
+    pub(super) fn on_probe_response(&mut self, sequence: Sequence) -> bool {
+        if let Some(probe) = self.foreign_peers.probes.remove(&sequence) {
+            self.probe_next(probe);
+        }
+        sequence.0 >= PROBE_SEQUENCES
+    }
+
+    /// Continues the changes whose probes timed out.
+    pub(super) fn expire_probes(&mut self) {
+        let now = self.now();
+        while let Some((sequence, _)) = self.foreign_peers.probes.iter().find(|(_, probe)| probe.until <= now) {
+            let sequence = *sequence;
+            if let Some(probe) = self.foreign_peers.probes.remove(&sequence) {
+                self.probe_next(probe);
+            }
+        }
+    }
+
+    /// Passes a membership change to the core after probing each new server for its cluster.
+    pub(super) fn change_members(&mut self, change: Input) {
+        let until = self.now() + self.config.election_timeout;
+        self.probe_next(Probe { until, change, to: "".into(), probed: Vec::new() });
+    }
+
+    fn probe_next(&mut self, mut probe: Probe) {
+        let leads = self.core.role() == Role::Leader && probe.until > self.now();
+        let members = self.core.configuration();
+        let new =
+            |(id, _): &(ServerId, ServerAddress)| members.server(id).is_none() && !probe.probed.contains(id);
+        let Some((id, address)) = added_by(&probe.change).into_iter().find(new).filter(|_| leads) else {
+            self.step(probe.change);
+            return self.settle();
+        };
+        let regard = Regard { epoch: members.epoch(), ..Regard::default() };
+        let sequence = Sequence(PROBE_SEQUENCES | self.take_id());
+        // A pre-vote for term 0 changes nothing, and every implementation knows it.
+        let pre_vote = Request::PreVote { term: Term(0), last: raft_types::EntryId::default() };
+        probe.probed.push(id.clone());
+        probe.to = id.clone();
+        self.foreign_peers.probes.insert(sequence, probe);
+        self.transport.send(&Peer { id, address }, sequence, pre_vote, regard);
+    }
+
+    fn refuse_member(&mut self, probe: &Probe, theirs: Option<ClusterId>) {
+        let Some(Waiter::Change(reply)) =
+            request_of(&probe.change).and_then(|request| self.waiters.remove(&request))
+        else {
+            return;
+        };
+        let (server, own) = (probe.to.clone(), self.core.cluster());
+        let _ = reply.send(Err(ChangeError::OtherCluster { server, own, theirs }));
+    }
+}
+
+/// Formats a cluster id for messages.
+pub(crate) fn shown(cluster: Option<ClusterId>) -> String {
+    cluster.map_or_else(|| "none".to_owned(), |id| id.to_string())
+}
+
+/// Returns the servers that a change adds, unless they are already members.
+fn added_by(change: &Input) -> Vec<(ServerId, ServerAddress)> {
+    let added = |change: &ConfigurationChange| match change {
+        ConfigurationChange::AddVoter { id, address } | ConfigurationChange::AddNonvoter { id, address } => {
+            Some((id.clone(), address.clone()))
+        }
+        ConfigurationChange::DemoteVoter { .. } | ConfigurationChange::RemoveServer { .. } => None,
+    };
+    match change {
+        Input::AddVoter { id, address, .. } => vec![(id.clone(), address.clone())],
+        Input::Change { change, .. } => added(change).into_iter().collect(),
+        Input::ChangeMembership { changes, .. } => changes.iter().filter_map(added).collect(),
+        _ => Vec::new(),
+    }
+}
+
+fn address_in(change: &Input, id: &ServerId) -> Option<ServerAddress> {
+    added_by(change).into_iter().find(|(new, _)| new == id).map(|(_, address)| address)
+}
+
+const fn request_of(change: &Input) -> Option<RequestId> {
+    match change {
+        Input::AddVoter { request, .. }
+        | Input::Change { request, .. }
+        | Input::ChangeMembership { request, .. } => Some(*request),
+        _ => None,
+    }
+}
