@@ -1,14 +1,14 @@
-//! The oldest calls of hashicorp/raft, which know servers by address alone, for programs that are moved over.
+//! The legacy peer API of hashicorp/raft, which identifies servers by address, for ported programs.
 //!
-//! As there, a server added in this way has its address as its id. Everything else should use
-//! [`Raft::add_voter`] and its like.
+//! As in hashicorp/raft, the id of a server added this way is its address. New code should use
+//! [`Raft::add_voter`] and the related methods.
 
 use raft_types::{LogIndex, ServerAddress, ServerId};
 
 use crate::driver::{ConfigurationState, Raft};
 use crate::error::{ChangeError, ReadError};
 
-/// The members, as a leader knows them that a quorum has just confirmed: any other server may be behind.
+/// Returns the configuration after a quorum has confirmed leadership; on other servers it may be stale.
 async fn members(raft: &Raft) -> Result<ConfigurationState, ChangeError> {
     raft.verify_leader().await.map_err(|error| match error {
         ReadError::NotLeader { leader } => ChangeError::NotLeader { leader },
@@ -48,12 +48,12 @@ pub async fn remove_peer(raft: &Raft, address: &ServerAddress) -> Result<LogInde
     }
 }
 
-/// Makes the voters those at `addresses`, one change after the other: first it adds, then it removes, this
-/// server last. Answers where the last configuration stands. Only on the leader.
+/// Sets the voters to `addresses`, one change at a time: additions first, then removals, this server last.
+/// Returns the log index of the final configuration. Only on the leader.
 ///
 /// # Errors
-/// See [`ChangeError`]. The changes before the one that failed stay; calling it again goes on from there.
-/// Dropping the future does not undo the call.
+/// See [`ChangeError`]. Changes before the failed one remain, and a retry continues from there. Dropping the
+/// future does not undo the call.
 pub async fn set_peers(raft: &Raft, addresses: &[ServerAddress]) -> Result<LogIndex, ChangeError> {
     let mut index = members(raft).await?.index;
     for address in addresses {

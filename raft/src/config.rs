@@ -2,83 +2,80 @@ use std::time::Duration;
 
 use thiserror::Error;
 
-/// Bounds that keep every append request, with what the wire adds to each entry, below the 64 MiB that
-/// receivers take.
+/// Keeps every append request, including the wire overhead per entry, below the receivers' limit of 64 MiB.
 const COMMAND_BYTES_LIMIT: usize = 48 << 20;
 const APPEND_BYTES_LIMIT: usize = 16 << 20;
-/// What receivers take in one append request by default: `Limits::items_max` of the wire.
+/// The receivers' default limit of entries per append request: `Limits::items_max` of the wire format.
 const APPEND_ENTRIES_LIMIT: usize = 65_536;
 /// No deadline is further away than this, so that arithmetic with times never overflows.
 const DURATION_LIMIT: Duration = Duration::from_secs(365 * 24 * 3600);
-/// A longer queue only hides an overload; memory is taken for it as it fills.
+/// A longer queue only hides an overload. Memory is allocated as it fills.
 const PROPOSAL_QUEUE_LIMIT: usize = 1 << 20;
-/// The default of [`Config::snapshot_threshold`], which means more than its number.
+/// The default of [`Config::snapshot_threshold`]. This exact value also selects adaptive scheduling.
 pub(crate) const SNAPSHOT_THRESHOLD: u64 = 16_384;
 
-/// Tunables of one server. Every member of a cluster should have the same. No duration may be longer than 365
-/// days.
+/// The settings of one server. They should be the same on every member. No duration may exceed 365 days.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// How often a leader says that it lives. Default 50 ms; at least 1 ms. Lower costs messages; higher
-    /// delays the noticing of failures and must stay well under `election_timeout`.
+    /// How often the leader sends heartbeats. Default 50 ms; at least 1 ms. Lower values cost messages;
+    /// higher values delay failure detection. Keep it well below `election_timeout`.
     pub heartbeat_interval: Duration,
-    /// A follower that hears nothing for this long, times a random factor of 1 to 2, campaigns; a leader that
-    /// hears from no quorum for this long steps down. Default 400 ms; at least three heartbeat intervals.
-    /// Lower fails over sooner and mistakes pauses for failures.
+    /// A follower starts an election after this long without contact, times a random factor of 1 to 2; a
+    /// leader steps down after this long without contact to a quorum. Default 400 ms; at least three
+    /// heartbeat intervals. Lower values speed up failover but mistake pauses for failures.
     pub election_timeout: Duration,
-    /// A leader that hears from no quorum for this long steps down; `None`, the default, means the election
-    /// timeout. At least two heartbeat intervals, at most the election timeout. Leases do not depend on it.
-    /// (`LeaderLeaseTimeout` of hashicorp/raft.)
+    /// A leader steps down after this long without contact to a quorum; `None`, the default, means the
+    /// election timeout. At least two heartbeat intervals, at most the election timeout. Leases do not depend
+    /// on it. (`LeaderLeaseTimeout` of hashicorp/raft.)
     pub leader_lease_timeout: Option<Duration>,
-    /// Ask before campaigning whether a majority would vote for us (Raft dissertation, section 9.6). Default
-    /// true.
+    /// Run a pre-vote before starting an election (Raft dissertation, section 9.6). Default true.
     pub pre_vote: bool,
-    /// Entries in one append request. Default 1,024; at least 1, at most 65,536, because receivers refuse a
-    /// message with more, so that replication would stop for good.
+    /// Maximum entries per append request. Default 1,024; at least 1, at most 65,536, because receivers
+    /// reject larger messages, which would stop replication permanently.
     pub append_entries_max: usize,
-    /// Bytes in one append request, beyond its first entry. Default 1 MiB; at most 16 MiB.
+    /// Maximum bytes per append request, excluding its first entry. Default 1 MiB; at most 16 MiB.
     pub append_bytes_max: usize,
-    /// Append requests on their way to one follower. Default 16; at least 1; 1 means no pipelining.
+    /// Maximum append requests in flight per follower. Default 16; at least 1, which disables pipelining.
     pub inflight_max: usize,
-    /// Bytes of entries on their way to one follower, beyond the first request. Default 16 MiB.
+    /// Maximum bytes of entries in flight per follower, excluding the first request. Default 16 MiB.
     pub inflight_bytes_max: usize,
     /// Bytes of entries in memory at which a leader refuses proposals as overloaded: the state machine or the
     /// snapshots do not keep up. Default 512 MiB; at least 1, and at least twice `snapshot_threshold_bytes`.
     pub log_bytes_max: usize,
-    /// Serve [`RaftCore`](crate::core::RaftCore) lease reads without asking a quorum each time. Default
-    /// false. Must be the same on every member, with the same `election_timeout`: a server that answered a
-    /// leader, or was restarted, then grants no vote to another for that long. To change either, stop all
-    /// members first; while they differ, only reads that ask a quorum are never stale. Leave it off where
-    /// members are of another implementation: those bind themselves to no lease.
+    /// Serve [`RaftCore`](crate::core::RaftCore) lease reads without a quorum round trip. Default false. This
+    /// and `election_timeout` must be the same on every member: after responding to a leader or restarting, a
+    /// server votes for no other server for that long. To change either, stop all members first; while they
+    /// differ, only quorum reads are guaranteed fresh. Leave it off if any member runs another
+    /// implementation, which does not honor leases.
     pub lease_reads: bool,
-    /// How far two servers' clocks may drift apart, in thousandths; shortens the lease. Default 50;
-    /// below 500. Beyond it lease reads may be stale, and nothing finds that out. A hypervisor that
-    /// freezes a guest together with its clocks is beyond any bound: leave `lease_reads` off there.
+    /// Maximum clock drift between two servers, in thousandths; shortens the lease. Default 50; below 500.
+    /// With more drift, lease reads may be stale without being detected. A hypervisor that freezes a guest
+    /// together with its clocks exceeds any bound: leave `lease_reads` off there.
     pub clock_drift_permille: u32,
     /// Bytes of entries that may wait to be committed; beyond it proposals are refused as overloaded. Default
     /// 64 MiB.
     pub uncommitted_bytes_max: usize,
-    /// Largest command, in bytes. Default 8 MiB; at most 48 MiB, because a message of more than 64 MiB is
-    /// refused by its receiver, so that an entry of that size would stop replication for good.
+    /// Maximum command size in bytes. Default 8 MiB; at most 48 MiB, because receivers reject messages above
+    /// 64 MiB, so a larger entry would stop replication permanently.
     pub command_bytes_max: usize,
     /// Take a snapshot once this many entries were applied since the last. At least 1.
     ///
-    /// With the default, 16,384, a large state is written less often: not before the entries hold as many
-    /// bytes as the last snapshot, or `snapshot_threshold_bytes`. The servers of a cluster take turns, for
-    /// which each may be somewhat earlier. Any other number is kept to as it is.
+    /// The default, 16,384, is adaptive: a large state is not written again until the new entries are as
+    /// large as the last snapshot or reach `snapshot_threshold_bytes`. Servers also stagger their snapshots,
+    /// so each may take one somewhat earlier. Any other value is used exactly.
     pub snapshot_threshold: u64,
-    /// Look for `snapshot_threshold` this long, times a random factor of 1 to 2, after the last snapshot, so
-    /// that the servers of a cluster do not take theirs at the same time. Default 500 ms; zero looks all the
-    /// time.
+    /// How long after a snapshot `snapshot_threshold` is checked again, times a random factor of 1 to 2, so
+    /// that servers do not take snapshots at the same time. Default 500 ms; zero checks continuously.
     pub snapshot_interval: Duration,
-    /// Take a snapshot at once when the entries applied since the last one hold this many bytes. At most half
-    /// of it is kept behind one, and up to half of `log_bytes_max` for followers that are still to read it.
-    /// Default 64 MiB.
+    /// Take a snapshot immediately when the entries applied since the last one reach this many bytes. At most
+    /// half as many bytes of trailing log are kept, or up to half of `log_bytes_max` for followers that still
+    /// need them. Default 64 MiB.
     pub snapshot_threshold_bytes: usize,
-    /// Entries kept behind a snapshot for followers that are a little late. Default 10,240.
+    /// Entries kept after compaction for followers that lag slightly. Default 10,240.
     pub trailing_logs: u64,
-    /// Snapshots kept on disk, for whoever opens the store: the server takes the store as it is. Default 2;
-    /// at least 1, which keeps 2 all the same: a restore from outside may yet be undone.
+    /// Snapshots kept on disk. For the code that opens the snapshot store; the server does not apply it.
+    /// Default 2; at least 1, which still keeps 2 because a restore of an external snapshot may be rolled
+    /// back.
     pub snapshots_retained: usize,
     /// Proposals that may wait in the queue before the core; beyond it they are refused as overloaded.
     /// Default 8,192; at least 1, at most 1,048,576.
@@ -89,21 +86,21 @@ pub struct Config {
     /// always if it [needs it](crate::StateMachine::needs_restore). A state machine that
     /// [reports a checkpoint](crate::StateMachine::load_checkpoint) does not need this setting.
     pub restore_on_start: bool,
-    /// Stop the server once its removal from the cluster is committed. Default false: it goes on as a quiet
-    /// follower that can be added again.
+    /// Stop the server once its removal from the cluster is committed. Default false: it keeps running as a
+    /// passive follower that can be added again.
     pub shutdown_on_remove: bool,
-    /// A leader whose write takes longer than this gives up leadership, so that one whose disk works may
-    /// lead. Default 5 s.
+    /// A leader steps down if a disk write takes longer than this, so that a server with a working disk can
+    /// take over. Default 5 s.
     pub disk_stall_limit: Duration,
-    /// A leader whose state machine has not got through what was committed this long ago hands leadership,
-    /// once a term, to a voter whose state machine has; where none has, it goes on leading. Default 30 s;
-    /// less than the election timeout counts as that; `None`: it leads however long it takes. Lower has
-    /// clients served sooner when an application hangs, and moves leadership for commands that are slow on
-    /// one server only. A state machine that works longer on a command because its server leads needs a
-    /// higher limit, or `None`: it would pass leadership on each time.
+    /// If the leader has not applied entries committed this long ago, it transfers leadership, at most once
+    /// per term, to a voter that has; without such a voter it remains the leader. Default 30 s; values below
+    /// the election timeout are raised to it; `None` disables the limit. Lower values restore service sooner
+    /// when an application hangs, but also move leadership for commands that are slow on only one server. A
+    /// state machine that is slower on the leader needs a higher limit or `None`, or leadership moves each
+    /// time.
     ///
-    /// On every server, whoever waits for commands behind one that takes longer than this is told that their
-    /// outcome is unknown: a state machine that waits for its own server would otherwise do so for good.
+    /// On every server, commands queued behind one that exceeds this limit fail with an unknown outcome.
+    /// Otherwise a state machine that waits for its own server would deadlock.
     pub apply_stall_limit: Option<Duration>,
 }
 
@@ -199,24 +196,24 @@ impl Config {
 pub struct ConfigError {
     /// The field.
     pub name: &'static str,
-    /// What it must be.
+    /// The constraint that it violates.
     pub bound: &'static str,
 }
 
-/// The tunables that can be changed while a server runs, see [`Config`] for each.
+/// The settings that can be changed at runtime. See [`Config`] for each.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReloadableConfig {
     /// As [`Config::heartbeat_interval`].
     pub heartbeat_interval: Duration,
-    /// As [`Config::election_timeout`]. A timer that runs already keeps its deadline.
+    /// As [`Config::election_timeout`]. A running timer keeps its deadline.
     pub election_timeout: Duration,
     /// As [`Config::snapshot_threshold`].
     pub snapshot_threshold: u64,
-    /// As [`Config::snapshot_interval`]; shows after the next snapshot.
+    /// As [`Config::snapshot_interval`]; takes effect after the next snapshot.
     pub snapshot_interval: Duration,
     /// As [`Config::snapshot_threshold_bytes`].
     pub snapshot_threshold_bytes: usize,
-    /// As [`Config::trailing_logs`]; shows at the next snapshot.
+    /// As [`Config::trailing_logs`]; takes effect at the next snapshot.
     pub trailing_logs: u64,
 }
 

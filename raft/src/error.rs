@@ -9,20 +9,20 @@ use crate::core::Peer;
 use crate::driver::shown;
 use crate::storage::StorageError;
 
-/// Why a server did not start. What was acknowledged is as it was; a snapshot that was never part of it may
-/// be gone.
+/// Why a server did not start. Acknowledged data is unchanged; a snapshot that was never acknowledged may
+/// have been removed.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// A tunable is out of bounds. A retry fails again.
+    /// A setting is out of bounds. A retry fails again.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The data cannot be read or trusted, or the system has no thread to give. A retry is safe, and fails
-    /// again where data is damaged.
+    /// The data is unreadable or corrupt, or a thread could not be spawned. A retry is safe, but fails again
+    /// if the data is corrupt.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The state machine refused its own snapshot. A retry is safe, and fails again with the same state
-    /// machine.
+    /// The state machine failed to restore its own snapshot. A retry is safe, and fails again with the same
+    /// state machine.
     #[error("the state machine cannot restore the snapshot: {0}")]
     Restore(#[source] std::io::Error),
     /// The state machine cannot read its checkpoint. Nothing was changed; a retry is safe.
@@ -46,15 +46,15 @@ pub enum BootstrapError {
     /// This server has Raft state already. Nothing was changed; a retry fails again.
     #[error("this server already has Raft state")]
     AlreadyBootstrapped,
-    /// The members make no valid configuration. Nothing was changed.
+    /// The configuration is invalid. Nothing was changed.
     #[error(transparent)]
     Invalid(#[from] ConfigurationError),
-    /// This server is not among the voters, by its id. Nothing was changed; call it on one that is, or
-    /// correct the id.
-    #[error("this server has no vote in the configuration")]
+    /// This server's id is not among the voters. Nothing was changed; bootstrap on a voter, or correct the
+    /// id.
+    #[error("this server is not a voter in the configuration")]
     NotVoter,
-    /// The server was shut down or its store failed; whether the configuration is durable shows at the next
-    /// start.
+    /// The server was shut down or its storage failed. The next start shows whether the configuration was
+    /// persisted.
     #[error("the server has stopped")]
     Stopped,
 }
@@ -63,40 +63,41 @@ pub enum BootstrapError {
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ProposeError {
-    /// Ask the leader. Certainly not applied.
+    /// This server is not the leader; send the request there. Certainly not applied.
     #[error("{}", not_leader(.leader.as_ref()))]
     NotLeader {
         /// The leader, as far as this server knows.
         leader: Option<Peer>,
     },
-    /// Too much is waiting, or a snapshot is being restored into the cluster. Certainly not applied; retry
-    /// after a pause.
-    #[error("the leader takes no commands for a moment, or too many are waiting; retry after a pause")]
+    /// Too many proposals are pending, or a snapshot is being restored into the cluster. Certainly not
+    /// applied; retry after a pause.
+    #[error("the leader is overloaded or temporarily not accepting commands; retry after a pause")]
     Overloaded,
     /// The command is larger than the limit. Certainly not applied; a retry fails again.
-    #[error("the command has {size} bytes, the limit is {limit}")]
+    #[error("the command is {size} bytes, the limit is {limit}")]
     TooLarge {
         /// Its size in bytes.
         size: usize,
         /// The limit in bytes.
         limit: usize,
     },
-    /// Leadership was lost, or the server stopped, or its state machine did not return for
-    /// [`Config::apply_stall_limit`](crate::Config::apply_stall_limit), while the command waited. It **may**
-    /// be applied yet: read before trying again.
+    /// While the command was pending, leadership was lost, the server stopped, or the state machine stalled
+    /// for [`Config::apply_stall_limit`](crate::Config::apply_stall_limit). It **may** still be applied: read
+    /// before retrying.
     #[error(
-        "leadership was lost, or the state machine hangs, while the command waited; it may be applied yet"
+        "leadership was lost or the state machine stalled while the command waited; it may be applied yet"
     )]
     OutcomeUnknown,
-    /// A snapshot from outside replaced the state while the command waited. Its effect is gone with the old
-    /// state, unless the restore fails: read before trying again.
+    /// A restore replaced the state while the command was pending. Its effect is lost with the old state,
+    /// unless the restore fails: read before retrying.
     #[error("a snapshot was restored while the command waited")]
     AbortedByRestore,
-    /// The server was shut down or its store failed before it took the command. Certainly not applied.
+    /// The server was shut down or its store failed before it accepted the command. Certainly not applied.
     #[error("the server has stopped")]
     Stopped,
-    /// The state machine of this server asked, and would wait for itself. Certainly not applied; a retry from
-    /// there fails again. Propose from a task of your own and go on, or put into the log what is to follow.
+    /// Called from this server's state machine, which would deadlock. Certainly not applied; a retry from
+    /// there fails again. Propose from a separate task without waiting for it, or include the follow-up in
+    /// the log entry.
     #[error("a state machine cannot wait for its own server to apply a command")]
     WithinStateMachine,
     /// An earlier command of the same [batch](crate::Raft::propose_all) has an unknown outcome, so this one
@@ -106,8 +107,8 @@ pub enum ProposeError {
 }
 
 impl ProposeError {
-    /// Whether the command may have been applied, or may be yet. Otherwise it certainly is not, and trying
-    /// again is safe.
+    /// Whether the command may have been applied or may still be. If false, it was not applied and a retry is
+    /// safe.
     #[must_use]
     pub const fn may_be_applied(&self) -> bool {
         match self {
@@ -122,100 +123,99 @@ impl ProposeError {
     }
 }
 
-/// Why a linearizable read cannot be served here. Nothing was changed; all may be retried, save from within
-/// the state machine.
+/// Why this server cannot serve a linearizable read. Nothing was changed; a retry is safe, but fails again
+/// from within the state machine.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ReadError {
-    /// This server does not lead, where only a leader can answer; or it follows no leader; or leadership
-    /// changed before the read was confirmed. Ask the leader, or retry.
+    /// The call needs the leader and this server is not it, or no leader is known, or leadership changed
+    /// before the read was confirmed. Send the request to the leader, or retry.
     #[error("{}", not_leader(.leader.as_ref()))]
     NotLeader {
         /// The leader, as far as this server knows.
         leader: Option<Peer>,
     },
-    /// The leader that this server follows has not shown that it answers for reads on other servers: it is
-    /// another implementation or an older version. Ask it directly.
-    #[error("the leader {} at {} has not shown that it answers for reads on other servers", leader.id, leader.address)]
+    /// The leader is not known to support follower reads: it runs another implementation or an older version.
+    /// Read from the leader.
+    #[error("the leader {} at {} is not known to support follower reads", leader.id, leader.address)]
     NotSpoken {
         /// The leader.
         leader: Peer,
     },
-    /// The leader did not confirm the read in time, or what it had committed did not get here in time, or a
-    /// snapshot took the place of the state meanwhile. Retry.
+    /// The leader did not confirm the read in time, its committed entries did not arrive in time, or a
+    /// snapshot replaced the state meanwhile. Retry.
     #[error("the leader did not confirm the read in time")]
     Unconfirmed,
-    /// Too many reads wait. Retry after a pause.
+    /// Too many reads are pending. Retry after a pause.
     #[error("too many reads are waiting")]
     Overloaded,
     /// The server was shut down or its store failed.
     #[error("the server has stopped")]
     Stopped,
-    /// The state machine of this server asked, and would wait for itself. A retry from there fails again.
+    /// Called from this server's state machine, which would deadlock. A retry from there fails again.
     #[error("a state machine cannot wait for its own server to be up to date")]
     WithinStateMachine,
 }
 
-/// Why the members were not changed.
+/// Why a membership change failed.
 ///
-/// A server that [`Raft::add_voter`](crate::Raft::add_voter) makes a member first may have become a non-voter
-/// in any of these cases, also where the change was certainly not applied: the vote was not given.
+/// [`Raft::add_voter`](crate::Raft::add_voter) first adds a new server as a non-voter. After any of these
+/// errors the server may remain one: "certainly not applied" means that it was not promoted.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ChangeError {
-    /// Ask the leader. Certainly not applied.
+    /// This server is not the leader; send the request there. Certainly not applied.
     #[error("{}", not_leader(.leader.as_ref()))]
     NotLeader {
         /// The leader, as far as this server knows.
         leader: Option<Peer>,
     },
-    /// The leader has not committed an entry of its own term yet, or is handing over. Certainly not applied;
-    /// retry shortly.
-    #[error("the leader is not ready to change members yet")]
+    /// The leader has not committed an entry of its own term yet, or is transferring leadership. Certainly
+    /// not applied; retry shortly.
+    #[error("the leader is not ready for a membership change yet")]
     NotReady,
     /// An earlier change is not committed yet. Certainly not applied; retry later.
     #[error("the configuration change at index {index} is not committed yet")]
     ChangeInProgress {
-        /// Where it stands.
+        /// The log index of that change.
         index: LogIndex,
     },
-    /// The configuration in force is not the expected one. Certainly not applied; read it and decide again.
+    /// The current configuration is not the expected one. Certainly not applied; read it and decide again.
     #[error("the configuration has changed; it now stands at index {index}")]
     ConfigurationMoved {
-        /// Where the one in force stands.
+        /// The log index of the current configuration.
         index: LogIndex,
     },
-    /// The change makes no valid configuration. Certainly not applied; a retry fails again.
+    /// The resulting configuration would be invalid. Certainly not applied; a retry fails again.
     #[error(transparent)]
     Invalid(#[from] ConfigurationError),
-    /// This member has not shown that it understands joint configurations: it is of another implementation,
-    /// was never heard, or is no member yet. Certainly not applied; change one server at a time, or add it as
-    /// a non-voter first.
-    #[error("{server} has not shown that it understands changes of several servers at once")]
+    /// This server is not known to support joint consensus: it runs another implementation, has never
+    /// responded, or is not a member yet. Certainly not applied; change one server at a time, or add it as a
+    /// non-voter first.
+    #[error("{server} is not known to support joint consensus (changing several servers at once)")]
     NotSpoken {
         /// Which member.
         server: ServerId,
     },
-    /// Too few of the voters that would remain have answered this leader, or too many with other data than
-    /// they voted with. Certainly not applied; retry once they do.
-    #[error("too few of the voters that would remain have answered")]
+    /// Too few of the remaining voters have responded to this leader, or too many responded with a different
+    /// incarnation (disk) than they voted with. Certainly not applied; retry once they respond.
+    #[error("too few of the voters that would remain have responded")]
     VotersUnheard,
-    /// This server lags too far behind, or does not answer: as a voter it would stand in the way of every
-    /// commit. It was given no vote. Where a single server was to be added and was no member before, it is a
-    /// non-voter now, and a retry goes on from there; a change of several at once changed nothing.
+    /// This server lags too far behind or does not respond, so as a voter it would hold up commits. It was
+    /// not promoted. If a single new server was being added, it is now a non-voter and a retry continues from
+    /// there; a change of several servers changed nothing.
     ///
-    /// If it does not answer, [`PeerMetrics::last_failure`](crate::PeerMetrics::last_failure) says why: a
-    /// wrong port, an unknown host, another server at its address.
-    #[error("{server} does not catch up: it is {behind} entries behind")]
+    /// If it does not respond, [`PeerMetrics::last_failure`](crate::PeerMetrics::last_failure) gives the
+    /// reason, such as a wrong port, an unknown host or another server at its address.
+    #[error("{server} is not catching up: it is {behind} entries behind")]
     NotCaughtUp {
         /// Which server.
         server: ServerId,
-        /// Entries that it misses.
+        /// How many entries it is behind.
         behind: u64,
     },
-    /// This server belongs to another cluster, whose data it holds. Certainly not applied, and nothing was
-    /// changed there; a retry fails until its data directory has been cleared, or the address corrected that
-    /// leads there.
+    /// This server holds the data of another cluster. Certainly not applied, and nothing was changed on that
+    /// server; a retry fails until its data directory is cleared or the address is corrected.
     #[error("{}", other_cluster(server, *own, *theirs))]
     OtherCluster {
         /// Which server.
@@ -225,18 +225,18 @@ pub enum ChangeError {
         /// The server's cluster.
         theirs: Option<ClusterId>,
     },
-    /// Leadership was lost, or the server stopped, while the change waited. It **may** take effect yet: read
-    /// the configuration before anything else.
-    #[error("leadership was lost while the change waited; it may take effect yet")]
+    /// Leadership was lost, or the server stopped, while the change was pending. It **may** still take
+    /// effect: read the configuration first.
+    #[error("leadership was lost while the change was pending; it may still take effect")]
     OutcomeUnknown,
-    /// The server was shut down or its store failed before it took the change. Certainly not applied.
+    /// The server was shut down or its store failed before it accepted the change. Certainly not applied.
     #[error("the server has stopped")]
     Stopped,
 }
 
 impl ChangeError {
-    /// Whether the change may have taken effect, or may do so yet. Otherwise it certainly did not, save that
-    /// the server of an [`Raft::add_voter`](crate::Raft::add_voter) may have become a non-voter.
+    /// Whether the change may have taken effect or still may. If false, it did not, except that
+    /// [`Raft::add_voter`](crate::Raft::add_voter) may have added the server as a non-voter.
     #[must_use]
     pub const fn may_be_applied(&self) -> bool {
         match self {
@@ -255,106 +255,106 @@ impl ChangeError {
     }
 }
 
-/// Why leadership was not handed over.
+/// Why a leadership transfer failed.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TransferError {
-    /// Ask the leader. Nothing was changed.
+    /// This server is not the leader; send the request there. Nothing was changed.
     #[error("{}", not_leader(.leader.as_ref()))]
     NotLeader {
         /// The leader, as far as this server knows.
         leader: Option<Peer>,
     },
-    /// The target is unknown, does not vote, or leads already; or there is no other voter. Nothing was
+    /// The target is unknown, a non-voter or already the leader; or there is no other voter. Nothing was
     /// changed; a retry fails again.
-    #[error("leadership can only go to another voter")]
+    #[error("leadership can only be transferred to another voter")]
     InvalidTarget,
-    /// A hand-over is under way already, and goes on. Retry in an election timeout.
+    /// Another transfer is in progress and continues. Retry after an election timeout.
     #[error("a leadership transfer is already in progress")]
     InProgress,
-    /// A snapshot from outside is being restored into the cluster. Nothing was changed; retry later.
+    /// An external snapshot is being restored into the cluster. Nothing was changed; retry later.
     #[error("a snapshot is being restored into the cluster")]
     RestoreInProgress,
-    /// The target did not take over in time; this server leads on. A retry is safe. The target may still
-    /// campaign.
+    /// The target did not take over in time; this server remains the leader. A retry is safe. The target may
+    /// still campaign.
     #[error("the target did not take over in time")]
     Failed,
-    /// Leadership was lost meanwhile, and nothing was heard of the target: it may lead or not. Look who leads
-    /// before trying again.
+    /// Leadership was lost without a message from the target, which may or may not be the leader now. Check
+    /// the leader before retrying.
     #[error("leadership was lost during the transfer; the target may have taken over")]
     OutcomeUnknown,
-    /// The server was shut down or its store failed. The target may lead yet, or another server will.
+    /// The server was shut down or its storage failed. The target or another server may become the leader.
     #[error("the server has stopped")]
     Stopped,
 }
 
-/// Why no snapshot was taken. The log is as before.
+/// Why no snapshot was taken. The log is unchanged.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum SnapshotError {
-    /// Nothing was applied since the last one, or a snapshot of a leader's or from outside took the place of
-    /// the state that was to be kept. A retry is safe.
+    /// Nothing was applied since the last snapshot, or a snapshot from the leader or a restore replaced the
+    /// state meanwhile. A retry is safe.
     #[error("nothing new to snapshot")]
     NothingNew,
-    /// The state machine of this server asked, and would wait for itself; or it did not return for
+    /// Called from this server's state machine, which would deadlock, or the state machine stalled for
     /// [`Config::apply_stall_limit`](crate::Config::apply_stall_limit). Retry once it has returned.
-    #[error("the state machine is at work and cannot give its state")]
+    #[error("the state machine is busy and cannot take a snapshot")]
     StateMachineBusy,
-    /// The disk failed or is full, or the state machine could not write its state. A retry is safe, whatever
-    /// [`StorageError`] says of the kind of error: what was written of the snapshot does not count.
+    /// The disk failed or is full, or the state machine could not write its state. A retry is safe for every
+    /// kind of [`StorageError`]: the partial snapshot is ignored.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The server was shut down or its store failed. A snapshot may have been stored all the same; it holds
-    /// nothing else than the log does.
+    /// The server was shut down or its storage failed. A snapshot may still have been stored; it is
+    /// consistent with the log.
     #[error("the server has stopped")]
     Stopped,
 }
 
-/// Why a snapshot from outside was not restored.
+/// Why an external snapshot, such as a backup, was not restored.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum RestoreError {
-    /// Ask the leader. Nothing was changed.
+    /// This server is not the leader; send the request there. Nothing was changed.
     #[error("{}", not_leader(.leader.as_ref()))]
     NotLeader {
         /// The leader, as far as this server knows.
         leader: Option<Peer>,
     },
-    /// The leader has not committed an entry of its own term yet, or is handing over, or restores another
-    /// snapshot. Nothing was changed; retry later.
+    /// The leader has not committed an entry of its own term yet, is transferring leadership, or is restoring
+    /// another snapshot. Nothing was changed; retry later.
     #[error("the leader is not ready to restore a snapshot")]
     NotReady,
-    /// A change of members is not committed yet. Nothing was changed; retry later.
+    /// A membership change is not committed yet. Nothing was changed; retry later.
     #[error("the configuration change at index {index} is not committed yet")]
     ChangeInProgress {
-        /// Where it stands.
+        /// The log index of that change.
         index: LogIndex,
     },
-    /// The index that the snapshot claims leaves no room for more. Nothing was changed; a retry fails again.
-    #[error("no log can go on after the index that the snapshot claims")]
+    /// The snapshot's index is too large for the log to continue. Nothing was changed; a retry fails again.
+    #[error("the snapshot's index is too large for the log to continue after it")]
     Invalid,
     /// The state could not be read. Nothing was changed; a retry from the beginning of the state is safe.
-    #[error("the state cannot be read: {0}")]
+    #[error("cannot read the snapshot data: {0}")]
     State(#[source] std::io::Error),
-    /// The state is longer or shorter than announced. Nothing was changed; a retry with another state or size
-    /// is safe.
-    #[error("the state has not the announced size: {read} bytes came, {expected} were announced")]
+    /// The state is longer or shorter than its metadata says. Nothing was changed; a retry with another state
+    /// or size is safe.
+    #[error("wrong snapshot size: read {read} bytes, expected {expected}")]
     WrongSize {
-        /// What was announced, in bytes.
+        /// The expected size in bytes.
         expected: u64,
-        /// What came, in bytes; reading ended beyond what was announced.
+        /// The bytes read; reading stops once the expected size is exceeded.
         read: u64,
     },
     /// The state could not be written. Nothing was changed; a retry is safe.
-    #[error("the state cannot be written: {0}")]
+    #[error("cannot write the snapshot data: {0}")]
     Write(#[source] std::io::Error),
-    /// The disk failed or is full, or what gives the state panicked. Nothing was changed; a retry is safe,
-    /// whatever [`StorageError`] says of the kind of error: what was written is gone again.
+    /// The disk failed or is full, or the reader of the state panicked. Nothing was changed; a retry is safe
+    /// for every kind of [`StorageError`]: the partial snapshot was removed.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// Leadership was lost, or the server stopped, before a quorum had the snapshot; or what was stored of it
-    /// could not be removed again. It **may** be the state of the cluster yet: read before trying again.
-    #[error("leadership was lost during the restore; it may take effect yet")]
+    /// Leadership was lost or the server stopped before a quorum had the snapshot, or the stored snapshot
+    /// could not be removed. It **may** still become the state of the cluster: read before retrying.
+    #[error("leadership was lost during the restore; it may still take effect")]
     OutcomeUnknown,
     /// The server was shut down or its store failed before the restore began, or before it was durable.
     /// Nothing was changed.
@@ -362,11 +362,11 @@ pub enum RestoreError {
     Stopped,
 }
 
-/// Why tunables were not changed.
+/// Why the settings were not reloaded.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ReloadError {
-    /// A tunable is out of bounds. Nothing was changed; a retry fails again.
+    /// A setting is out of bounds. Nothing was changed; a retry fails again.
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// The program that embeds the server refused other settings of the same reload. Nothing was changed; a
@@ -376,7 +376,7 @@ pub enum ReloadError {
         /// The cause and the remedy.
         reason: String,
     },
-    /// The server was shut down. Nothing was changed that lasts.
+    /// The server was shut down. Nothing was changed permanently.
     #[error("the server has stopped")]
     Stopped,
 }

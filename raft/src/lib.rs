@@ -9,16 +9,15 @@
 //!                 └─────────────────────┘
 //! ```
 //!
-//! * [`core`] decides everything and does nothing: no clock, no I/O, no threads. A simulator runs it as it
-//!   is.
+//! * [`core`] is the sans-I/O algorithm: no clock, no I/O, no threads. A simulator runs it unchanged.
 //! * [`storage`] keeps term, vote, log and snapshots, in files that survive crashes or in memory.
 //! * `transport` (feature `tokio`) carries requests, over TCP as hashicorp/raft does, over TLS (feature
 //!   `tls`) or in memory.
 //! * `Raft` (feature `tokio`) is the handle of a running server.
-//! * [`recovery`] brings a cluster back after most of it was lost; [`sessions`] apply a request exactly once.
+//! * [`recovery`] recovers a cluster from quorum loss; [`sessions`] apply a request exactly once.
 //! * [`election`] is leader election alone, without a log.
 //!
-//! # A cluster of one, on disk
+//! # A single-server cluster on disk
 //!
 //! ```
 //! # #[cfg(feature = "tokio")] mod example {
@@ -63,7 +62,8 @@
 //! # #[cfg(not(feature = "tokio"))] fn main() {}
 //! ```
 //!
-//! `examples/three_servers.rs` has three of them, and `examples/bare_core.rs` the core in a loop of your own.
+//! `examples/three_servers.rs` runs three servers, and `examples/bare_core.rs` drives the core from a custom
+//! loop.
 //!
 //! Reading order: [`core`], [`storage`], then the driver behind `Raft`.
 

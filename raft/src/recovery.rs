@@ -1,24 +1,23 @@
-//! Bringing a cluster back after a majority of its servers was lost for good.
+//! Recovery from quorum loss: restarts a cluster after a majority of its servers was lost permanently.
 //!
-//! **What.** An operator says in `peers.json` who makes the cluster from now on, puts the file into the data
-//! directory of a survivor and starts it. Everything in that server's log counts as committed: entries that
-//! were acknowledged by a lost majority and never reached the survivor are gone, and entries that nobody
-//! acknowledged may appear.
+//! **Procedure.** The operator lists the new members in `peers.json`, puts the file into the data directory
+//! of a surviving server and starts it. That server's whole log is treated as committed: entries that the
+//! lost majority acknowledged but the survivor never received are lost, and unacknowledged entries may be
+//! applied.
 //!
 //! **How.** The newest snapshot and every entry after it are applied, and the result is stored as a new
 //! snapshot with the forced configuration, one index after the last entry and [`RECOVERY_TERMS`] terms later.
-//! Only then the log is reset, and only then the file is removed. A crash between any two of these steps
-//! leaves a server that either knows nothing of the recovery yet or goes on with it; the forced configuration
-//! is durable before anything acts on it.
+//! Then the log is reset, and finally the file is removed. After a crash between any two steps, the recovery
+//! has either not begun or is resumed; the forced configuration is durable before anything acts on it.
 //!
-//! **Why later in term.** The lost servers may have elected leaders and written entries that the survivor
-//! never saw. The jump makes the recovered entry one that none of them can hold, so a lost server that comes
-//! back finds no match in the log. It depends on the last entry alone: survivors with equal logs recover to
-//! the same entry, and of others the one that an election would have preferred is ahead.
+//! **Why the term jumps.** The lost servers may have elected leaders and written entries that the survivor
+//! never saw. The jump ensures that none of them holds the recovered entry, so a lost server that returns
+//! finds no match in the log. The entry depends only on the last entry: survivors with equal logs recover to
+//! the same one, and otherwise the survivor that would have won an election is ahead.
 //!
-//! **Not here.** A choice between survivors. Recover one server, the one whose last entry is newest by term,
-//! then index; clear the data of the others and let them join it. Survivors whose logs ended differently must
-//! not be recovered side by side.
+//! **Choosing a survivor** is up to the operator. Recover the server whose last entry is newest by term, then
+//! index; clear the data of the others and let them join it. Never recover several survivors whose logs end
+//! differently.
 
 use std::fmt;
 use std::io::{self, Read as _};
@@ -37,7 +36,7 @@ use crate::storage::{
     DataDirectory, FileSystem, LogOptions, LogStore, Recovered, SnapshotStore, StdFileSystem, StorageError,
 };
 
-/// What the file is called, in the data directory.
+/// The name of the recovery file in the data directory.
 pub const PEERS_FILE: &str = "peers.json";
 /// How many terms the recovered entry lies after the last one found: more elections than any lost server has
 /// held.
@@ -51,21 +50,21 @@ const APPLY_BATCH: usize = 1024;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PeersError {
-    /// The operating system refused.
+    /// The file cannot be read.
     #[error("cannot read {}: {source}", .path.display())]
     Io {
         /// The file.
         path: PathBuf,
-        /// What it said.
+        /// The I/O error.
         source: io::Error,
     },
-    /// The file is longer than any list of servers.
+    /// The file exceeds the size limit.
     #[error("{} has more than {PEERS_BYTES_MAX} bytes", .path.display())]
     TooLarge {
         /// The file.
         path: PathBuf,
     },
-    /// The text is neither of the two forms.
+    /// The file is in neither of the two formats.
     #[error(
         "{}: {source}; expected [{{\"id\": \"...\", \"address\": \"host:port\", \"non_voter\": false}}, ...] or [\"host:port\", ...]",
         .path.display()
@@ -76,7 +75,7 @@ pub enum PeersError {
         /// Where and why.
         source: serde_json::Error,
     },
-    /// The servers make no valid configuration.
+    /// The servers do not form a valid configuration.
     #[error("{}: {source}", .path.display())]
     Invalid {
         /// The file.
@@ -86,7 +85,7 @@ pub enum PeersError {
     },
 }
 
-/// Why a cluster was not recovered. What was durable before still is; a retry is safe.
+/// Why a cluster was not recovered. No durable data was lost; a retry is safe.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecoverError {
@@ -96,7 +95,7 @@ pub enum RecoverError {
     /// The configuration is not valid. Nothing was changed.
     #[error(transparent)]
     Invalid(#[from] ConfigurationError),
-    /// The file is about other servers than this one. Nothing was changed.
+    /// The file does not list this server. Nothing was changed.
     #[error("{PEERS_FILE} does not name this server, {id}; remove the file here, or add this server to it")]
     NotNamed {
         /// This server.
@@ -117,24 +116,24 @@ pub enum RecoverError {
         /// The last entry in the snapshot; zero without one.
         snapshot: EntryId,
     },
-    /// No term or index is left. Nothing was changed; a retry fails again.
+    /// The term or index would overflow. Nothing was changed; a retry fails again.
     #[error("no entry can follow {last}")]
     Exhausted {
         /// The last entry.
         last: EntryId,
     },
-    /// The state machine refused its own snapshot. Nothing was changed.
+    /// The state machine failed to restore its own snapshot. Nothing was changed.
     #[error("the state machine cannot restore the snapshot: {0}")]
     Restore(#[source] io::Error),
     /// The state machine failed, or holds entries that are not in this log. The Raft data is unchanged.
     #[error("the state machine cannot apply the log: {0}")]
     Apply(#[source] io::Error),
-    /// The disk failed. The snapshot may have been stored already, with which a restart goes on.
+    /// The disk failed. If the snapshot was already stored, a restart continues from it.
     #[error(transparent)]
     Storage(#[from] StorageError),
 }
 
-/// What a recovery did.
+/// The result of a recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovery {
     /// The last entry that was found. It and all before it are in the snapshot.
@@ -150,7 +149,7 @@ impl fmt::Display for Recovery {
         write!(f, "recovered everything through {}; the cluster is now", self.last)?;
         for (position, server) in self.snapshot.configuration.servers().iter().enumerate() {
             let comma = if position == 0 { "" } else { "," };
-            let vote = if server.suffrage == Suffrage::Voter { "" } else { ", without a vote" };
+            let vote = if server.suffrage == Suffrage::Voter { "" } else { ", non-voter" };
             write!(f, "{comma} {} ({}{vote})", server.id, server.address)?;
         }
         Ok(())
@@ -170,7 +169,8 @@ struct NamedPeer {
 /// Reads `peers.json` in either form of hashicorp/raft: `[{"id", "address", "non_voter"}, …]`, or
 /// `["host:port", …]` with voters only, whose ids are their addresses.
 ///
-/// Stricter than the original: unknown keys are refused, because a misspelt `non_voter` would give a vote.
+/// Stricter than hashicorp/raft: unknown keys are rejected, because a misspelled `non_voter` would create a
+/// voter.
 ///
 /// # Errors
 /// See [`PeersError`].
@@ -214,8 +214,8 @@ fn parse_peers(bytes: &[u8]) -> serde_json::Result<Configuration> {
     Ok(Configuration::new(servers))
 }
 
-/// Puts `configuration` in force on a server that is not running. It may be taken from one that was in force:
-/// its members become the founders of a new cluster.
+/// Forces `configuration` on a stopped server. It may be derived from an earlier configuration: its members
+/// become the bootstrap members of a new cluster.
 ///
 /// `log` must not have been recovered or written yet. `machine` is brought to the state of the last entry and
 /// can be thrown away afterwards: the server restores its own from the snapshot. Calling it again with the
@@ -230,38 +230,37 @@ pub fn recover_cluster(
     configuration: &Configuration,
 ) -> Result<Recovery, RecoverError> {
     configuration.validate()?;
-    // One that was in force names incarnations, which end with the old cluster: nobody could vote.
+    // An earlier configuration names incarnations of the old cluster, with which no server could vote.
     let configuration = &configuration.as_founders();
     let recovered = log.recover()?;
     let snapshot = recovered.newest_snapshot(snapshots)?;
     let Recovered { hard_state, base, entries, .. } = recovered;
     let from = snapshot.as_ref().map_or_else(EntryId::default, |meta| meta.last);
-    // As in `RaftCore::restore`: behind a snapshot of a newer term the log is of a history that did not
-    // happen.
+    // As in `RaftCore::restore`: if the snapshot has a newer term, the log belongs to an abandoned history.
     if base.index > from.index && base.term >= from.term {
         return Err(RecoverError::Gap { base, snapshot: from });
     }
     // A log that does not hold the snapshot's last entry was to be replaced by the snapshot.
     let continues = term_at(base, &entries, from.index) == Some(from.term);
-    let news: Vec<Entry> =
+    let tail: Vec<Entry> =
         entries.into_iter().filter(|entry| continues && entry.id.index > from.index).collect();
-    let last = news.last().map_or(from, |entry| entry.id);
+    let last = tail.last().map_or(from, |entry| entry.id);
     if last.index == LogIndex::ZERO {
         return Err(RecoverError::Empty);
     }
     let (meta, repeated) = match snapshot {
-        Some(meta) if news.is_empty() && is_recovery_to(&meta, configuration) => (meta, true),
+        Some(meta) if tail.is_empty() && is_recovery_to(&meta, configuration) => (meta, true),
         found => {
             let id = recovered_entry(last)?;
             let before = found.as_ref().map_or(0, |meta| meta.configuration.epoch());
             let forced = configuration.clone().in_epoch(epoch(before, last, configuration));
-            bring_up(snapshots, machine, found.as_ref(), &news, id)?;
+            replay(snapshots, machine, found.as_ref(), &tail, id)?;
             (store_snapshot(snapshots, machine, id, &forced)?, false)
         }
     };
     if !repeated || !continues || !hard_state.incarnation.is_founder() {
-        // No vote of the old cluster binds in the new one: its terms are past, and this server is one of its
-        // founders.
+        // Votes of the old cluster do not bind the new one: their terms are over, and this server is a
+        // bootstrap member.
         let hard_state = if hard_state.term >= meta.last.term && hard_state.incarnation.is_founder() {
             None
         } else {
@@ -273,16 +272,16 @@ pub fn recover_cluster(
     Ok(Recovery { last, snapshot: meta, repeated })
 }
 
-/// Whether a recovery to this configuration wrote the snapshot. Compaction may have made one with the same
-/// members, and on one survivor only: taking that for a recovery would part it from the others.
+/// Whether a recovery to this configuration wrote the snapshot. Compaction may have written one with the same
+/// members on only one survivor; mistaking it for a recovery would split that survivor from the others.
 fn is_recovery_to(snapshot: &SnapshotMeta, configuration: &Configuration) -> bool {
     snapshot.configuration.cluster().is_some_and(|id| !id.is_founded() && !id.is_given())
         && snapshot.configuration_index == snapshot.last.index
         && snapshot.configuration == *configuration
 }
 
-/// Names the cluster that comes out of a recovery: the same for survivors whose logs are equal and who are
-/// forced to the same members, another one for any others, so that what was recovered apart stays apart.
+/// Derives the id of the recovered cluster. Survivors get the same id only if their logs and forced members
+/// are equal, so clusters that were recovered separately cannot merge.
 fn epoch(before: u64, last: EntryId, configuration: &Configuration) -> u64 {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
     let mut fold = |bytes: &[u8]| {
@@ -320,11 +319,11 @@ fn recovered_entry(last: EntryId) -> Result<EntryId, RecoverError> {
 /// Brings the state machine to the last entry.
 ///
 /// A durable one commits once, at `recovered`: the entries count as committed only if the recovery completes.
-fn bring_up(
+fn replay(
     snapshots: &dyn SnapshotStore,
     machine: &mut dyn StateMachine,
     snapshot: Option<&SnapshotMeta>,
-    news: &[Entry],
+    tail: &[Entry],
     recovered: EntryId,
 ) -> Result<(), RecoverError> {
     let applied =
@@ -334,7 +333,7 @@ fn bring_up(
     }
     let persistence = if applied.is_some() { Persistence::Checkpointed } else { Persistence::Memory };
     let from = snapshot.map_or_else(EntryId::default, |meta| meta.last);
-    let held = applied.and_then(|applied| persistence::included(applied, from, news));
+    let held = applied.and_then(|applied| persistence::included(applied, from, tail));
     match (snapshot, held, applied) {
         (Some(meta), None, _) => {
             persistence.restore(machine, snapshots, meta).map_err(|failure| match failure {
@@ -349,7 +348,7 @@ fn bring_up(
         _ => {}
     }
     let is_command = |entry: &Entry| matches!(entry.kind, EntryKind::Command);
-    for run in news[held.unwrap_or(0)..].chunk_by(|one, next| is_command(one) && is_command(next)) {
+    for run in tail[held.unwrap_or(0)..].chunk_by(|one, next| is_command(one) && is_command(next)) {
         match &run[0].kind {
             EntryKind::Command => {
                 for commands in run.chunks(APPLY_BATCH) {
@@ -381,7 +380,7 @@ fn store_snapshot(
 }
 
 /// Applies the `peers.json` in a data directory, if there is one, and removes it. Call it before the server
-/// is started, with any state machine of its kind. `None` where there is no file. All calls block.
+/// is started, with any instance of its state machine. Returns `None` if there is no file. All calls block.
 ///
 /// # Errors
 /// See [`RecoverError`]. The file stays, so the next start tries again.

@@ -1,17 +1,17 @@
 //! Exactly-once application, as an optional layer over a state machine.
 //!
-//! **Why.** A proposal whose outcome is unknown may be applied yet, and trying it again may apply it twice
-//! (Raft dissertation, section 6.3). With a session each request has a number; the state machine remembers
-//! the last number of every session and its answer, applies a number once, and answers repetitions from
-//! memory.
+//! **Why.** A proposal with an unknown outcome may still be applied, so a retry may apply it twice (Raft
+//! dissertation, section 6.3). In a session each request has a sequence number. The state machine stores the
+//! last number and response of every session, applies each number once, and returns the cached response for
+//! duplicates.
 //!
 //! **How.** [`SessionStateMachine`] wraps the state machine of every server. A client opens a [`Session`],
 //! which is an entry in the log whose index is the session's id, and sends its commands through it. The
 //! layer's few bytes travel in [`Entry::extensions`]; commands without them pass to the state machine
 //! untouched.
 //!
-//! After a recovery by force, and in a backup of another cluster, that index may be another client's. So each
-//! client draws a number, which stands in all that it sends: where the number is another one, the session has
+//! After a forced recovery, or in a backup of another cluster, that index may belong to another client. So
+//! each client sends a random nonce (`drawn`) with every request; if it does not match, the session has
 //! expired.
 //!
 //! ```text
@@ -21,15 +21,14 @@
 //! snapshot     "RSs1" count:u32le, each session: id, drawn, number, used: u64le, kept:u8, length:u32le, answer; then the state
 //! ```
 //!
-//! **Bounds.** At most [`SessionLimits::sessions_max`] sessions are remembered; opening one more forgets the
-//! one whose last request is farthest back in the log. That depends on the log alone, so every server forgets
-//! the same. A request of a forgotten session is refused and not applied.
+//! **Limits.** At most [`SessionLimits::sessions_max`] sessions are kept; opening another evicts the least
+//! recently used one. Eviction depends only on the log, so it is the same on every server. A request of an
+//! evicted session is rejected and not applied.
 //!
 //! **Durable state machines** store the sessions as records of their [`Checkpoint`], in the same transaction as
 //! the commands.
 //!
-//! **Not here.** More than one request of a session at a time: a client opens as many sessions as it wants
-//! requests in flight.
+//! **Concurrency.** A session has one request in flight at a time. Open several sessions for more.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Write};
@@ -49,17 +48,18 @@ pub use client::{Session, SessionError, SessionRequest, SessionResponse};
 const HEADER_MAGIC: &[u8; 4] = b"RSx1";
 const HEADER_BYTES: usize = 4 + 1 + 8 + 8 + 8;
 const SNAPSHOT_MAGIC: &[u8; 4] = b"RSs1";
-/// No larger answer is remembered, and no snapshot may claim one; far above any useful limit.
+/// The hard limit for a cached response, also when reading a snapshot; far above any useful value.
 const ANSWER_BYTES_MAX: u32 = 64 << 20;
 
-/// How much is remembered. **Must be the same on every server and stay so**, for it decides what is applied.
+/// Limits of the session table. **Must be the same on every server and never change**, because they determine
+/// which requests are applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionLimits {
-    /// Sessions remembered. Default 4,096; at least 1. Lower forgets idle clients sooner; higher takes
-    /// memory.
+    /// Maximum number of sessions. Default 4,096; at least 1. Lower values evict idle clients sooner; higher
+    /// values use more memory.
     pub sessions_max: usize,
-    /// Largest answer remembered, in bytes. Default 64 KiB; more than 64 MiB counts as that. A repeated
-    /// request whose answer was larger learns that it was applied, and not what the answer was.
+    /// Maximum size of a cached response, in bytes. Default 64 KiB; capped at 64 MiB. A retry of a request
+    /// with a larger response learns only that it was applied.
     pub answer_bytes_max: usize,
 }
 
@@ -69,7 +69,7 @@ impl Default for SessionLimits {
     }
 }
 
-/// What an entry asks of this layer.
+/// The session header in an entry's extensions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Header {
     Open { drawn: u64 },
@@ -92,7 +92,7 @@ impl Header {
         bytes.freeze()
     }
 
-    /// `None` for entries that are not for this layer; an error for ones that say so and make no sense.
+    /// Returns `None` for entries without a session header, and an error for a malformed header.
     fn decode(extensions: &[u8]) -> Option<Result<Self, ()>> {
         let rest = extensions.strip_prefix(HEADER_MAGIC)?;
         let number_at = |at: usize| {
@@ -111,7 +111,7 @@ impl Header {
     }
 }
 
-/// An answer of this layer.
+/// A response of the session layer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Answer {
     Done(Bytes),
@@ -159,13 +159,13 @@ impl Answer {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Remembered {
-    /// The number that its client drew.
+    /// The client's nonce.
     drawn: u64,
-    /// The newest number that was applied; zero before the first.
+    /// The last applied sequence number; zero before the first.
     number: u64,
-    /// Its answer; `None` if it was too large.
+    /// Its response; `None` if it was too large.
     answer: Option<Bytes>,
-    /// The entry of its newest request.
+    /// The log index of its latest request.
     used: u64,
 }
 
@@ -173,7 +173,7 @@ struct Remembered {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Table {
     sessions: BTreeMap<u64, Remembered>,
-    /// The newest request of each session and the session, to find the one farthest back.
+    /// The index of the latest request and the id of each session, for LRU eviction.
     by_use: BTreeSet<(u64, u64)>,
     /// The sessions that changed since the last checkpoint; `None` unless the state machine is durable.
     changed: Option<BTreeSet<u64>>,
@@ -198,7 +198,7 @@ impl Remembered {
         let kept = take::<1>(from)?[0] == 1;
         let length = u32::from_le_bytes(take(from)?);
         if length > ANSWER_BYTES_MAX {
-            return Err(damaged("a session's answer is longer than any can be"));
+            return Err(damaged("a session's cached response exceeds the size limit"));
         }
         let mut answer = Vec::new();
         if from.take(u64::from(length)).read_to_end(&mut answer)? < length as usize {
@@ -237,7 +237,7 @@ impl Table {
         self.insert(index, Remembered { drawn, used: index, ..Remembered::default() });
     }
 
-    /// What to do with a request: an answer that needs no application, or `None` to apply it.
+    /// Returns the response to a request that must not be applied, or `None` to apply it.
     fn judge(&mut self, session: u64, drawn: u64, number: u64, index: u64) -> Option<Answer> {
         let Some(known) = self.sessions.get_mut(&session).filter(|known| known.drawn == drawn) else {
             return Some(Answer::Expired);
@@ -289,7 +289,7 @@ impl Table {
             table.insert(id, Remembered::read(from)?);
         }
         if table.sessions.len() != count as usize {
-            return Err(damaged("a session is there twice"));
+            return Err(damaged("duplicate session id"));
         }
         Ok(table)
     }
@@ -301,10 +301,10 @@ fn take<const N: usize>(from: &mut dyn Read) -> io::Result<[u8; N]> {
     Ok(bytes)
 }
 
-/// A state machine to which requests of sessions are applied exactly once.
+/// A wrapper that applies session requests to the inner state machine exactly once.
 ///
-/// Its snapshots are not those of the state machine inside: decide for or against sessions when a cluster is
-/// made.
+/// Its snapshot format differs from the inner state machine's, so decide whether to use sessions when you
+/// create the cluster.
 #[derive(Debug)]
 pub struct SessionStateMachine<S> {
     inner: S,
@@ -323,13 +323,13 @@ impl<S: StateMachine> SessionStateMachine<S> {
         Self { inner, limits, table: Table::default() }
     }
 
-    /// How many sessions are remembered.
+    /// Returns the number of open sessions.
     #[must_use]
     pub fn sessions_count(&self) -> usize {
         self.table.sessions.len()
     }
 
-    /// Applies what was gathered and files the answers.
+    /// Applies the collected commands and caches their responses.
     fn flush(&mut self, run: &mut Run, responses: &mut [Bytes]) -> io::Result<()> {
         if run.commands.is_empty() {
             return Ok(());
@@ -350,7 +350,7 @@ impl<S: StateMachine> SessionStateMachine<S> {
     }
 }
 
-/// Commands on their way to the state machine inside, and for each its position and session.
+/// Commands collected for the inner state machine, each with its position and session.
 #[derive(Default)]
 struct Run {
     commands: Vec<Entry>,
@@ -377,13 +377,13 @@ impl<S: StateMachine> StateMachine for SessionStateMachine<S> {
                 }
                 Some(Err(())) => Answer::Malformed,
                 Some(Ok(Header::Open { drawn })) => {
-                    // Answers still to be filed may belong to the session that is forgotten now.
+                    // Pending responses may belong to the session that is about to be evicted.
                     self.flush(&mut run, &mut responses)?;
                     self.table.open(index, drawn, self.limits);
                     Answer::Opened(index)
                 }
                 Some(Ok(Header::Request { session, drawn, number })) => {
-                    // The answer to a repetition may still be to come.
+                    // A duplicate needs the response to a command that is not applied yet.
                     if run.sessions.contains(&session) {
                         self.flush(&mut run, &mut responses)?;
                     }

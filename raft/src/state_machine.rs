@@ -10,10 +10,11 @@ use raft_types::{Configuration, EntryId, LogIndex};
 
 use crate::core::Entry;
 
-/// What the log is for: deterministic, applied in the same order on every server.
+/// The replicated state machine. It must be deterministic: every server applies the same commands in the same
+/// order.
 ///
-/// All calls come from one task that may block; none overlaps another, except that a [`SnapshotWriter`] runs
-/// beside later calls of [`StateMachine::apply`].
+/// All calls come from one task, which may block. Calls never overlap, except that a [`SnapshotWriter`] runs
+/// concurrently with later calls of [`StateMachine::apply`].
 ///
 /// # State on disk
 /// A *durable* state machine keeps its state in a database. It implements [`StateMachine::try_apply`],
@@ -22,21 +23,20 @@ use crate::core::Entry;
 /// `docs/durable-state.md` is the guide.
 ///
 /// # Memory
-/// [`Entry::data`] is a buffer of its own, shared with the log and with nothing else: a state machine may
-/// keep it, or most of it, as it is. A small slice of it keeps all of it alive, for as long as the slice
-/// lives and long after the log has let go of it: one value out of a command that brought a hundred should be
-/// copied (`Bytes::copy_from_slice`). On the server that proposed it, a command is in the buffer that
-/// [`Raft::propose`](crate::Raft::propose) was given, so that should hold nothing else either.
+/// [`Entry::data`] is a separate allocation, shared only with the log, so a state machine may keep all or
+/// most of it without copying. A small slice keeps the whole buffer alive, even after log compaction: copy a
+/// single value out of a large command (`Bytes::copy_from_slice`). On the proposing server the buffer is the
+/// one passed to [`Raft::propose`](crate::Raft::propose), so it should hold only the command.
 pub trait StateMachine: Send + 'static {
-    /// Applies committed commands in order and answers each, in the same order. Only commands come here;
-    /// there are no gaps other than entries of other kinds.
+    /// Applies committed commands in order and returns one response for each, in the same order. Only
+    /// commands are passed; gaps in the indexes are entries of other kinds.
     ///
-    /// It must not wait for what its own server applies: the calls of the handle that would wait for it are
-    /// refused here with an error that says so, and one made from another thread, on whose answer this waits,
-    /// ends after [`Config::apply_stall_limit`](crate::Config::apply_stall_limit) at the earliest.
+    /// It must not wait for its own server to apply anything. Such calls on the handle fail with an error
+    /// when made from here. When made from another thread that this method waits for, they fail after
+    /// [`Config::apply_stall_limit`](crate::Config::apply_stall_limit) at the earliest.
     ///
-    /// A panic, or another number of answers than commands, counts as failed storage: the server takes no
-    /// part until it is restarted, and comes to the same command again then.
+    /// A panic or a wrong number of responses is treated as a storage failure: the server stops participating
+    /// until it is restarted, and then applies the same command again.
     fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes>;
 
     /// Like [`StateMachine::apply`], but it can fail. The server always calls this method, which by default
@@ -76,30 +76,29 @@ pub trait StateMachine: Send + 'static {
         Ok(())
     }
 
-    /// Fixes the present state and returns what writes it out later.
+    /// Captures the current state and returns a writer that serializes it later.
     ///
-    /// This must cost no more than a command, however large the state is: nothing is applied meanwhile, and
-    /// every client waits. To clone a `HashMap` of a million keys takes a good part of a second. Keep the
-    /// state where a copy costs nothing: in a persistent map, whose copies share what is the same in them;
-    /// behind an `Arc` for each part that changes on its own (`Arc::make_mut`); or in a database that has
-    /// snapshots of its own.
+    /// This must be as cheap as a command, however large the state is: nothing is applied meanwhile, and
+    /// every client waits. Cloning a `HashMap` with a million keys takes a good part of a second. Make copies
+    /// cheap with a persistent map, with an `Arc` per independently changing part (`Arc::make_mut`), or with
+    /// a database that has its own snapshots.
     ///
-    /// The writer may take its time: it runs on a thread of its own, beside later commands. How often there
-    /// is one, [`Config::snapshot_threshold`](crate::Config::snapshot_threshold) says.
+    /// The writer may be slow: it runs on its own thread, concurrently with later commands.
+    /// [`Config::snapshot_threshold`](crate::Config::snapshot_threshold) controls how often.
     ///
-    /// A panic here ends the server's part as in [`StateMachine::apply`]; one of the writer is a snapshot
-    /// that failed.
+    /// A panic here has the same effect as in [`StateMachine::apply`]; a panic in the writer only fails the
+    /// snapshot.
     fn snapshot(&self) -> SnapshotWriter;
 
     /// Replaces the state by a snapshot's.
     ///
     /// # Errors
-    /// Whatever makes the state unusable; the server stops taking part.
+    /// Any failure that leaves the state unusable. The server stops participating.
     fn restore(&mut self, state: &mut dyn io::Read) -> io::Result<()>;
 
-    /// Whether it holds, in memory alone, what the next entries build on: it is then restored at the start
-    /// whatever [`Config::restore_on_start`](crate::Config::restore_on_start) says. False by default; a state
-    /// machine around another one says so if either does.
+    /// Whether later entries depend on state that is held only in memory. If so, it is restored at startup
+    /// regardless of [`Config::restore_on_start`](crate::Config::restore_on_start). False by default; a
+    /// wrapper returns true if it or the inner state machine needs a restore.
     fn needs_restore(&self) -> bool {
         false
     }
@@ -144,7 +143,7 @@ impl StateMachine for Box<dyn StateMachine> {
     }
 }
 
-/// Writes the state fixed by [`StateMachine::snapshot`].
+/// Writes the state captured by [`StateMachine::snapshot`].
 pub type SnapshotWriter = Box<dyn FnOnce(&mut dyn io::Write) -> io::Result<()> + Send>;
 
 /// The position in the log of a durable state machine.

@@ -1,12 +1,11 @@
-//! Committed commands as a stream, for applications that keep their state to themselves.
+//! Committed commands as a stream, for applications that own their state.
 //!
-//! In the style of the MIT 6.824 labs: the application reads [`ApplyMessage`]s in order, and tells from time
-//! to time, with [`ApplyStream::compact`], that it has captured everything up to a position in a few bytes of
-//! its own. The commands after that are kept here, so that a snapshot of this server is always the
-//! application's last capture and the commands since.
+//! In the style of the MIT 6.824 labs: the application reads [`ApplyMessage`]s in order, and periodically
+//! passes a serialized copy of its state (a *capture*) to [`ApplyStream::compact`]. Later commands are kept
+//! here, so a snapshot of this server always consists of the last capture and the commands since.
 //!
-//! A proposal's answer is empty and says that the command is in the stream, not that the application has read
-//! it.
+//! A proposal's response is empty. It means that the command is in the stream, not that the application has
+//! read it.
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
@@ -20,26 +19,26 @@ use crate::core::Entry;
 use crate::state_machine::{SnapshotWriter, StateMachine};
 
 const SNAPSHOT_MAGIC: &[u8; 4] = b"RSm1";
-/// What a snapshot may claim for one command or capture before the bytes are there.
+/// The largest length that a snapshot may declare for one command or capture.
 const PART_BYTES_MAX: u64 = 1 << 40;
 
-/// What the application reads.
+/// An item of an [`ApplyStream`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ApplyMessage {
     /// A committed command.
     Command {
         /// Its entry.
         id: EntryId,
-        /// What was proposed.
+        /// The proposed command.
         command: Bytes,
     },
-    /// Replace the state by this capture, also one that was further; the commands after it follow. Comes
-    /// after a start, when a leader sent a snapshot, and when one from outside was restored, whose captures
-    /// have indexes of their own.
+    /// Replace the state with this capture, even if the state is newer; the later commands follow. Sent after
+    /// a start, after a snapshot from the leader, and after a restore of an external snapshot, whose captures
+    /// have their own indexes.
     Snapshot {
         /// The last entry in the capture.
         index: LogIndex,
-        /// What was given to [`ApplyStream::compact`], on whichever server.
+        /// The state passed to [`ApplyStream::compact`] on any server.
         state: Bytes,
     },
 }
@@ -54,14 +53,13 @@ struct Shared {
     read: LogIndex,
     /// The snapshot that was read last, until a command after it is.
     offered: Option<LogIndex>,
-    /// Snapshots that took the place of the state.
+    /// How many snapshots have replaced the state.
     restores: u64,
     machine_gone: bool,
     stream_gone: bool,
 }
 
-/// Where an application stands in its [`ApplyStream`]. Of no use any more once a snapshot has taken the place
-/// of the state.
+/// The application's position in its [`ApplyStream`]. Invalid once a snapshot has replaced the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Position {
     index: LogIndex,
@@ -72,8 +70,8 @@ pub struct Position {
 struct Channel {
     shared: Mutex<Shared>,
     capacity: usize,
-    room: Condvar,
-    news: Notify,
+    not_full: Condvar,
+    not_empty: Notify,
 }
 
 impl Channel {
@@ -82,15 +80,15 @@ impl Channel {
     }
 }
 
-/// A state machine that hands everything to an [`ApplyStream`], which holds at most `capacity` commands, at
-/// least one: while it is full nothing is applied.
+/// Creates a state machine that forwards everything to an [`ApplyStream`]. The stream buffers at most
+/// `capacity` commands (at least one); nothing is applied while it is full.
 #[must_use]
 pub fn channel(capacity: usize) -> (ChannelStateMachine, ApplyStream) {
     let channel = Arc::new(Channel {
         shared: Mutex::default(),
         capacity: capacity.max(1),
-        room: Condvar::new(),
-        news: Notify::new(),
+        not_full: Condvar::new(),
+        not_empty: Notify::new(),
     });
     (ChannelStateMachine(Arc::clone(&channel)), ApplyStream(channel))
 }
@@ -99,7 +97,7 @@ pub fn channel(capacity: usize) -> (ChannelStateMachine, ApplyStream) {
 #[derive(Debug)]
 pub struct ChannelStateMachine(Arc<Channel>);
 
-/// The application's end of [`channel`]. Dropping it discards what comes; the server goes on.
+/// The application's end of [`channel`]. Dropping it discards further messages; the server keeps running.
 #[derive(Debug)]
 pub struct ApplyStream(Arc<Channel>);
 
@@ -107,8 +105,8 @@ impl ApplyStream {
     /// The next message. `None` once the server has stopped and everything was read. Cancel safe.
     pub async fn next(&mut self) -> Option<ApplyMessage> {
         loop {
-            // Registered before the look, so that nothing that comes in between is missed.
-            let news = self.0.news.notified();
+            // Register before checking the queue, so that no notification is missed.
+            let not_empty = self.0.not_empty.notified();
             {
                 let mut shared = self.0.lock();
                 if let Some(message) = shared.queue.pop_front() {
@@ -119,29 +117,28 @@ impl ApplyStream {
                         }
                         ApplyMessage::Snapshot { index, .. } => shared.offered = Some(*index),
                     }
-                    self.0.room.notify_one();
+                    self.0.not_full.notify_one();
                     return Some(message);
                 }
                 if shared.machine_gone {
                     return None;
                 }
             }
-            news.await;
+            not_empty.await;
         }
     }
 
-    /// Behind the message that was read last. To be asked when a capture begins, before anything else is
-    /// read: the capture itself may take its time.
+    /// Returns the position after the last message read. Call it when a capture begins, before reading
+    /// further; the capture itself may take longer.
     #[must_use]
     pub fn position(&self) -> Position {
         let shared = self.0.lock();
         Position { index: shared.read, restores: shared.restores }
     }
 
-    /// The application has captured in `state` everything that it had read at `position`. The next snapshot
-    /// of the server contains it; [`crate::Raft::snapshot`] takes one at once. False if a later capture is
-    /// there already, or if a snapshot has taken the place of the state that was captured; nothing was
-    /// changed then.
+    /// Stores `state` as the capture of everything read up to `position`. The server's next snapshot contains
+    /// it; [`crate::Raft::snapshot`] takes one immediately. Returns false, and changes nothing, if a later
+    /// capture exists or a snapshot has replaced the captured state.
     pub fn compact(&self, position: Position, state: impl Into<Bytes>) -> bool {
         let Position { index, restores } = position;
         let mut shared = self.0.lock();
@@ -155,9 +152,8 @@ impl ApplyStream {
         true
     }
 
-    /// Whether an [`ApplyMessage::Snapshot`] at `index` that was read should replace the state: not if a
-    /// message after it was read meanwhile, or another snapshot waits that takes its place. Counts as read if
-    /// so.
+    /// Whether the [`ApplyMessage::Snapshot`] that was read at `index` should replace the state. False if a
+    /// later message has been read or another snapshot supersedes it. If true, the position moves to `index`.
     pub fn install_if_newer(&self, index: LogIndex) -> bool {
         let mut shared = self.0.lock();
         let newest = shared.offered == Some(index);
@@ -173,14 +169,14 @@ impl Drop for ApplyStream {
         let mut shared = self.0.lock();
         shared.stream_gone = true;
         shared.queue.clear();
-        self.0.room.notify_one();
+        self.0.not_full.notify_one();
     }
 }
 
 impl Drop for ChannelStateMachine {
     fn drop(&mut self) {
         self.0.lock().machine_gone = true;
-        self.0.news.notify_one();
+        self.0.not_empty.notify_one();
     }
 }
 
@@ -188,13 +184,13 @@ impl StateMachine for ChannelStateMachine {
     fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
         for entry in commands {
             let full = |shared: &mut Shared| shared.queue.len() >= self.0.capacity && !shared.stream_gone;
-            let shared = self.0.room.wait_while(self.0.lock(), full);
+            let shared = self.0.not_full.wait_while(self.0.lock(), full);
             let mut shared = shared.unwrap_or_else(PoisonError::into_inner);
             shared.tail.push_back((entry.id, entry.data.clone()));
             if !shared.stream_gone {
                 shared.queue.push_back(ApplyMessage::Command { id: entry.id, command: entry.data.clone() });
             }
-            self.0.news.notify_one();
+            self.0.not_empty.notify_one();
         }
         vec![Bytes::new(); commands.len()]
     }
@@ -229,21 +225,20 @@ impl StateMachine for ChannelStateMachine {
         }
         let mut shared = self.0.lock();
         shared.capture = (LogIndex(index), capture.clone());
-        // What was read before is of the state that this replaces, and must not pass for a capture of this
-        // one.
+        // Earlier positions refer to the replaced state and must not be accepted for captures of this one.
         shared.restores += 1;
         shared.read = LogIndex::ZERO;
         shared.offered = None;
         if !shared.stream_gone {
-            // Without waiting for room: nobody reads before the server has started, and the snapshot bounds
-            // it.
+            // Ignores the capacity: the application cannot read before the server has started, and the
+            // snapshot's size bounds the queue.
             shared.queue.clear();
             shared.queue.push_back(ApplyMessage::Snapshot { index: LogIndex(index), state: capture });
             let commands = tail.iter().cloned().map(|(id, command)| ApplyMessage::Command { id, command });
             shared.queue.extend(commands);
         }
         shared.tail = tail;
-        self.0.news.notify_one();
+        self.0.not_empty.notify_one();
         Ok(())
     }
 
@@ -263,7 +258,7 @@ fn get(from: &mut dyn Read) -> io::Result<(u64, Bytes)> {
     let index = u64::from_le_bytes(take(from)?);
     let length = u64::from_le_bytes(take(from)?);
     if length > PART_BYTES_MAX {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "a part is longer than any can be"));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "a snapshot record exceeds the size limit"));
     }
     let mut bytes = Vec::new();
     if (from.take(length).read_to_end(&mut bytes)? as u64) < length {

@@ -1,36 +1,37 @@
-//! What a server reports to the [`metrics`] facade, under the names that hashicorp/raft gives to the same
-//! figures.
+//! The metrics that a server reports to the [`metrics`] facade, under the names used by hashicorp/raft.
 //!
-//! Without a recorder nothing is kept and each report costs next to nothing. Servers of one process add up,
-//! unless each has a recorder of its own ([`Executor::with_recorder`](crate::Executor::with_recorder)).
-//! Durations are in milliseconds, as there.
+//! Without a recorder, nothing is stored and reporting is almost free. The metrics of servers in one process
+//! are aggregated, unless each has its own recorder
+//! ([`Executor::with_recorder`](crate::Executor::with_recorder)). Durations are in milliseconds, as in
+//! hashicorp/raft.
 
 #![allow(clippy::disallowed_methods, reason = "measures what the driver does")]
 
 use std::time::{Duration, Instant};
 
-/// How often a loop says how busy it was, and how fine the age of the oldest entry is.
+/// The reporting interval of saturation, and the resolution of the oldest entry's age.
 pub(crate) const SATURATION_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What is behind a name.
+/// The type of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Only grows.
+    /// A value that only increases.
     Counter,
-    /// What is so now.
+    /// The current value.
     Gauge,
-    /// One value each time.
+    /// A distribution of samples.
     Histogram,
 }
 
-/// One figure.
+/// The description of a metric.
+#[doc(alias = "metric")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Figure {
     /// Its name.
     pub name: &'static str,
-    /// How it is to be read.
+    /// Its type.
     pub kind: Kind,
-    /// Its unit and what it says.
+    /// Its unit and description.
     pub meaning: &'static str,
 }
 
@@ -38,20 +39,22 @@ macro_rules! figures {
     ($($constant:ident $name:literal $kind:ident $meaning:literal;)*) => {
         $(pub(crate) const $constant: &str = $name;)*
 
-        /// Every figure that a server reports.
+        /// All metrics that a server reports.
+        #[doc(alias = "metrics")]
         pub const FIGURES: &[Figure] =
             &[$(Figure { name: $name, kind: Kind::$kind, meaning: $meaning }),*];
     };
 }
 
 figures! {
-    MAIN_SATURATION "raft_thread_main_saturation" Histogram "0 to 1: the part of its time that the actor works";
-    FSM_SATURATION "raft_thread_fsm_saturation" Histogram "0 to 1: the part of its time that the state machine works";
+    MAIN_SATURATION "raft_thread_main_saturation" Histogram "fraction of time that the Raft actor is busy, 0 to 1";
+    FSM_SATURATION "raft_thread_fsm_saturation" Histogram "fraction of time that the state machine is busy, 0 to 1";
     APPLY "raft_apply" Counter "commands proposed";
-    BARRIER "raft_barrier" Counter "barriers asked for";
-    VERIFY_LEADER "raft_verify_leader" Counter "times a quorum was asked whether this server leads";
-    RESTORE "raft_restore" Counter "snapshots from outside to be restored";
-    COMMIT_TIME "raft_commitTime" Histogram "ms from taking the oldest proposal of a batch to handing it, committed, to the state machine";
+    BARRIER "raft_barrier" Counter "barriers requested";
+    VERIFY_LEADER "raft_verify_leader" Counter "leadership verifications requested";
+    RESTORE "raft_restore" Counter "restores of external snapshots requested";
+    COMMIT_TIME "raft_commitTime" Histogram
+        "ms from accepting a batch's oldest proposal to passing it to the state machine";
     COMMIT_NUM_LOGS "raft_commitNumLogs" Gauge "entries in the last batch passed to the state machine";
     COMMIT_NUM_LOGS_SUM "raft_commitNumLogs_sum" Counter "entries passed to the state machine";
     COMMIT_NUM_LOGS_COUNT "raft_commitNumLogs_count" Counter "batches passed to the state machine";
@@ -59,21 +62,23 @@ figures! {
     DISPATCH_NUM_LOGS "raft_leader_dispatchNumLogs" Gauge "entries in the last batch written to the log";
     DISPATCH_NUM_LOGS_SUM "raft_leader_dispatchNumLogs_sum" Counter "entries written to the log";
     DISPATCH_NUM_LOGS_COUNT "raft_leader_dispatchNumLogs_count" Counter "batches written to the log";
-    FSM_APPLY "raft_fsm_applyBatch" Histogram "ms that the state machine takes for a batch of commands";
-    FSM_APPLY_NUM "raft_fsm_applyBatchNum" Histogram "commands in such a batch";
-    FSM_SNAPSHOT "raft_fsm_snapshot" Histogram "ms to fix the state for a snapshot";
-    SNAPSHOT_CREATE "raft_snapshot_create" Histogram "ms to begin a snapshot in the store";
+    FSM_APPLY "raft_fsm_applyBatch" Histogram "ms to apply a batch of commands";
+    FSM_APPLY_NUM "raft_fsm_applyBatchNum" Histogram "commands per applied batch";
+    FSM_SNAPSHOT "raft_fsm_snapshot" Histogram "ms to capture the state for a snapshot";
+    SNAPSHOT_CREATE "raft_snapshot_create" Histogram "ms to create a snapshot in the store";
     SNAPSHOT_PERSIST "raft_snapshot_persist" Histogram "ms to write a snapshot and make it durable";
-    SNAPSHOT_TAKE "raft_snapshot_takeSnapshot" Histogram "ms for all of a snapshot";
-    FSM_RESTORE "raft_fsm_restore" Histogram "ms in which the state machine takes over a snapshot";
-    FSM_LAST_RESTORE "raft_fsm_lastRestoreDuration" Gauge "ms that the last such restore took, the one at the start included";
-    USER_RESTORE "raft_restoreUserSnapshot" Histogram "ms to store a snapshot from outside";
-    OLDEST_LOG_AGE "raft_leader_oldestLogAge" Gauge "ms that this process has had the oldest entry of its log, to a second";
-    LAST_CONTACT "raft_leader_lastContact" Histogram "ms since the voter that was heard least recently was heard by its leader";
-    PEERS "raft_peers" Gauge "members in the configuration in force";
-    STATE_FOLLOWER "raft_state_follower" Counter "times this server began to follow";
-    STATE_CANDIDATE "raft_state_candidate" Counter "times it began to ask for votes";
-    STATE_LEADER "raft_state_leader" Counter "times it began to lead";
+    SNAPSHOT_TAKE "raft_snapshot_takeSnapshot" Histogram "ms to take a snapshot, in total";
+    FSM_RESTORE "raft_fsm_restore" Histogram "ms to restore the state machine from a snapshot";
+    FSM_LAST_RESTORE "raft_fsm_lastRestoreDuration" Gauge "ms that the last restore took, including the one at startup";
+    USER_RESTORE "raft_restoreUserSnapshot" Histogram "ms to store an external snapshot";
+    OLDEST_LOG_AGE "raft_leader_oldestLogAge" Gauge
+        "ms since this process got its oldest log entry, accurate to a second";
+    LAST_CONTACT "raft_leader_lastContact" Histogram
+        "ms since the leader's last contact with a voter, maximum over all voters";
+    PEERS "raft_peers" Gauge "members in the current configuration";
+    STATE_FOLLOWER "raft_state_follower" Counter "transitions to follower";
+    STATE_CANDIDATE "raft_state_candidate" Counter "transitions to candidate";
+    STATE_LEADER "raft_state_leader" Counter "transitions to leader";
 }
 
 pub(crate) const COMMIT_BATCH: [&str; 3] = [COMMIT_NUM_LOGS, COMMIT_NUM_LOGS_SUM, COMMIT_NUM_LOGS_COUNT];
@@ -101,24 +106,24 @@ pub(crate) fn batch_size([last, entries, batches]: [&'static str; 3], size: usiz
     metrics::counter!(batches).increment(1);
 }
 
-/// Reports how long something took that began at `since`.
+/// Records the time elapsed since `since`.
 pub(crate) fn took(name: &'static str, since: Instant) {
     metrics::histogram!(name).record(millis(since.elapsed()));
 }
 
-/// Reports that the state machine took over a snapshot, beginning at `since`.
+/// Records the duration of a snapshot restore that began at `since`.
 pub(crate) fn restored(since: Instant) {
     took(FSM_RESTORE, since);
     metrics::gauge!(FSM_LAST_RESTORE).set(millis(since.elapsed()));
 }
 
-/// A duration in the unit of all these figures.
+/// Converts to milliseconds, the unit of all duration metrics.
 pub(crate) fn millis(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1000.0
 }
 
-/// A number that counts something; exact as far as anybody counts.
-#[allow(clippy::cast_precision_loss, reason = "a figure for people")]
+/// Converts a count to a metric value; exact for any realistic count.
+#[allow(clippy::cast_precision_loss, reason = "metrics need no exact value")]
 pub(crate) const fn count(number: usize) -> f64 {
     number as f64
 }

@@ -154,8 +154,8 @@ fn everything_in_snapshot_and_log_survives_and_the_forced_configuration_is_in_fo
     assert_eq!(started(&mut log, &snapshots).1, EVERYTHING);
 }
 
-/// An operator takes the configuration that was in force and leaves out who is lost. Whoever joined has an
-/// incarnation in it, and a change of several servers may have been under way.
+/// An operator takes the last configuration and removes the lost servers. Members that joined later have an
+/// incarnation in it, and a joint change may have been in progress.
 #[test]
 fn a_survivor_leads_whatever_the_forced_configuration_remembers_of_the_old_cluster() {
     let (mut log, snapshots) = (MemoryLog::new(), MemorySnapshots::default());
@@ -181,7 +181,7 @@ fn a_survivor_leads_whatever_the_forced_configuration_remembers_of_the_old_clust
     }
 }
 
-/// M16: whose logs are equal and who are forced to the same members go on together, all others apart.
+/// M16: survivors with equal logs and equal forced members form one cluster; all others stay separate.
 #[test]
 fn m16_survivors_are_of_one_epoch_only_if_they_were_recovered_to_the_same() {
     let recovered = |members: &Configuration, more: u64| {
@@ -201,8 +201,8 @@ fn m16_survivors_are_of_one_epoch_only_if_they_were_recovered_to_the_same() {
     assert_ne!(one, recovered(&alone(), 0), "other members");
 }
 
-/// Every server has another address, so that nobody finds anybody: the same members at the new ones are
-/// forced on each.
+/// All addresses have changed, so no server can reach another: the same members are forced on each, with the
+/// new addresses.
 #[test]
 fn a_cluster_that_moves_as_a_whole_goes_on_with_its_data_at_its_new_addresses() {
     let moved = Configuration::new(["a", "b", "c"].map(|id| Server::voter(id, format!("{id}:2"))).to_vec());
@@ -226,7 +226,7 @@ fn a_cluster_that_moves_as_a_whole_goes_on_with_its_data_at_its_new_addresses() 
 }
 
 /// Compaction may have reached the last entry on one survivor and not on another, and a snapshot may hold a
-/// joint configuration: that it names the forced members does not mean that they were forced.
+/// joint configuration: a snapshot that lists the forced members need not come from a recovery.
 #[test]
 fn m16_a_snapshot_at_the_last_entry_is_no_recovery() {
     let compacted = |configuration: Configuration| {
@@ -299,7 +299,7 @@ fn a_snapshot_that_came_too_late_is_not_recovered() {
 fn a_log_that_its_snapshot_was_to_replace_is_not_applied() {
     let (mut log, snapshots) = (MemoryLog::new(), MemorySnapshots::default());
     fill(&mut log, &snapshots);
-    // A leader's snapshot came, and the crash before the log was reset.
+    // A leader's snapshot arrived, and the server crashed before the log was reset.
     let meta = SnapshotMeta {
         last: EntryId::new(6, 8),
         configuration: three(),
@@ -389,7 +389,7 @@ fn after_a_crash_at_any_step_the_next_start_completes_the_recovery() {
     }
 }
 
-/// `whole` is the epoch that the recovery comes to where nothing interrupts it.
+/// `whole` is the epoch that an uninterrupted recovery produces.
 fn check_after_crash(fs: &MemoryFileSystem, whole: u64, place: &str) {
     // What an older program, or a start that does not look at the file, would find.
     let stores = || {
@@ -399,7 +399,8 @@ fn check_after_crash(fs: &MemoryFileSystem, whole: u64, place: &str) {
     };
     let (mut log, snapshots) = stores();
     let (core, _) = started(&mut log, &snapshots);
-    // In force with its epoch, or not at all: the members of the one never stand in the epoch of the other.
+    // The forced configuration applies with its epoch or not at all: old and new members and epochs never
+    // mix.
     let recovered = alone().in_epoch(whole);
     let forced = core.configuration() == &recovered;
     assert!(forced || core.configuration() == &three(), "{place}: {:?}", core.configuration());
@@ -430,8 +431,8 @@ fn a_file_that_does_not_name_this_server_stays_and_stops_the_start() {
     assert!(run(&fs).expect("for its own server").is_some());
 }
 
-/// A snapshot of those who went on without a restore that only this server took: a start drops the log for
-/// it, so recovery goes on from it too.
+/// A snapshot from the servers that continued without a restore that only this server applied. A start drops
+/// the log for it, so recovery continues from it too.
 #[test]
 fn a_disk_that_a_server_starts_from_can_be_recovered() {
     let (mut log, snapshots) = (MemoryLog::new(), MemorySnapshots::default());

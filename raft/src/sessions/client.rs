@@ -9,65 +9,63 @@ use super::{Answer, Header};
 use crate::driver::{Applied, Raft};
 use crate::error::ProposeError;
 
-/// Why a request of a session has no answer.
+/// Why a session request failed.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SessionError {
-    /// The proposal failed. Send the same request again, to the leader: it is applied once however often it
-    /// is sent.
+    /// The proposal failed. Retry the same request on the leader: it is applied at most once.
     #[error(transparent)]
     Propose(#[from] ProposeError),
-    /// The session was forgotten, because too many others were opened, or because a recovery or a restore
-    /// took the state back to before it was. This sending of the request was not applied; an earlier one
-    /// whose outcome was unknown may have been.
+    /// The session was evicted because too many others were opened, or a recovery or restore reverted the
+    /// state to before it existed. This attempt was not applied; an earlier one with an unknown outcome may
+    /// have been.
     #[error("the session has expired")]
     Expired,
-    /// A later request of the session was applied already. This sending was not applied; a retry fails again.
-    #[error("a later request of this session was applied before")]
+    /// A later request of the session was applied already. This attempt was not applied; a retry fails again.
+    #[error("a later request of this session was already applied")]
     Overtaken,
-    /// An earlier sending was applied, once, and its answer was too large to be kept.
-    #[error("the request was applied, and its answer was too large to be kept")]
+    /// An earlier attempt was applied, once, but its response was too large to cache.
+    #[error("the request was applied, but its response was too large to cache")]
     AnswerNotKept,
-    /// The state machine of the leader does not know sessions, or a newer form of them. **The command may
-    /// have been applied**.
-    #[error("the cluster's state machine does not answer as one with sessions does")]
+    /// The leader's state machine does not support sessions, or this version of them. **The command may have
+    /// been applied**.
+    #[error("the cluster's state machine does not support sessions; the command may have been applied")]
     NoSessions,
 }
 
-/// What the state machine answered to a request.
+/// The response to a session request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SessionResponse {
-    /// The entry by which the answer came; that of the last sending, not of the one that was applied.
+    /// The entry of the last attempt, which may not be the attempt that was applied.
     pub id: EntryId,
-    /// The answer.
+    /// The state machine's response.
     pub response: Bytes,
 }
 
-/// A client of a cluster whose state machine is a [`super::SessionStateMachine`]; belongs to no server.
+/// A client of a cluster whose state machine is a [`super::SessionStateMachine`]; not tied to a server.
 #[derive(Debug)]
 pub struct Session {
     id: u64,
-    /// Tells it from another client's session that had the same id before a recovery, or in another cluster.
+    /// A nonce that distinguishes it from a session with the same id before a recovery or in another cluster.
     drawn: u64,
     next: u64,
 }
 
 impl Session {
-    /// Opens a session by way of an entry in the log. Opening one in vain costs nothing but a place in the
-    /// table.
+    /// Opens a session by appending an entry to the log. An unused session only costs a slot in the table.
     ///
     /// # Errors
-    /// See [`SessionError`]. Dropping the future may leave a session that nobody uses.
+    /// See [`SessionError`]. Dropping the future may leave an unused session.
     pub async fn open(raft: &Raft) -> Result<Self, SessionError> {
         let drawn = rand::rng().random();
         Self::open_as(raft, drawn).await
     }
 
-    /// Like [`Session::open`], with a number that the caller draws: for tests that are to repeat themselves.
-    /// Another number each time, or sessions of different histories of the cluster are taken for each other.
+    /// Like [`Session::open`], with a nonce from the caller, for deterministic tests. Use a new nonce each
+    /// time, or sessions from different histories of the cluster may be confused.
     ///
     /// # Errors
-    /// As there. Dropping the future may leave a session that nobody uses.
+    /// See [`SessionError`]. Dropping the future may leave an unused session.
     pub async fn open_as(raft: &Raft, drawn: u64) -> Result<Self, SessionError> {
         let applied = raft.propose_with(Bytes::new(), Self::opening(drawn)).await?;
         Self::opened(drawn, &applied.response)
@@ -98,8 +96,8 @@ impl Session {
         }
     }
 
-    /// A request that is applied at most once. It borrows the session, because only one may be under way:
-    /// dropping it and sending another gives up on learning its outcome.
+    /// Creates a request that is applied at most once. It borrows the session because only one may be in
+    /// flight; after dropping it and sending another, its outcome can no longer be learned.
     pub fn request(&mut self, command: impl Into<Bytes>) -> SessionRequest<'_> {
         let number = self.next;
         self.next += 1;

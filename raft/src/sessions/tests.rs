@@ -36,7 +36,7 @@ fn entry(index: u64, header: Header, data: &str) -> Entry {
     Entry { extensions: header.encode(), ..entry }
 }
 
-/// All sessions of a test are of clients that drew the same number.
+/// All sessions of a test use the same nonce.
 const DRAWN: u64 = 7;
 const OPEN: Header = Header::Open { drawn: DRAWN };
 
@@ -55,7 +55,7 @@ fn done(text: &str) -> Answer {
 #[test]
 fn a_number_is_applied_once_and_repetitions_get_the_same_answer() {
     let mut machine = SessionStateMachine::new(Journal::default());
-    // In one batch, where the first answer is not there yet when the repetition comes, and across batches.
+    // Within one batch, where the duplicate arrives before the first response exists, and across batches.
     let first = answers(
         &mut machine,
         &[entry(1, OPEN, ""), request(2, 1, 1), request(3, 1, 1), request(4, 1, 2), request(5, 1, 1)],
@@ -77,8 +77,7 @@ fn entries_without_a_session_pass_untouched_and_malformed_ones_not_at_all() {
     assert_eq!(machine.inner.0.len(), 2);
 }
 
-/// A recovery after a lost majority gives indexes a second time, and a backup of another cluster has indexes
-/// of its own.
+/// A recovery from quorum loss reuses indexes, and a backup of another cluster has its own indexes.
 #[test]
 fn a_request_of_another_history_does_not_pass_for_one_of_the_session_with_the_same_id() {
     let mut machine = SessionStateMachine::new(Journal::default());

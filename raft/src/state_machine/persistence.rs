@@ -64,7 +64,7 @@ impl Persistence {
 /// Applies commands and checks that each has a response.
 pub(crate) fn apply(machine: &mut dyn StateMachine, commands: &[Entry]) -> io::Result<Vec<Bytes>> {
     let responses = machine.try_apply(commands)?;
-    assert_eq!(responses.len(), commands.len(), "the state machine answers every command");
+    assert_eq!(responses.len(), commands.len(), "the state machine must return one response per command");
     Ok(responses)
 }
 
