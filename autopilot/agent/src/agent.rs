@@ -18,7 +18,7 @@ static LOG: OnceLock<Log> = OnceLock::new();
 /// A background thread writes the lines, and stopping a server flushes them.
 ///
 /// # Panics
-/// If a logger is installed already.
+/// If a logger is already installed.
 pub fn log_to_stderr(level: LogLevel) {
     let _ = LOG.set(Log::to_stderr(level).expect("no logger is installed yet"));
 }
@@ -76,50 +76,51 @@ impl Agent {
         self.0.raft()
     }
 
-    /// See [`Node::reload_config`].
+    /// Reloads the configuration. See [`Node::reload_config`].
     ///
     /// # Errors
-    /// As there.
+    /// Returns [`ReloadError`] if the new settings cannot be applied.
     pub async fn reload(&self, config: &AgentConfig) -> Result<(), ReloadError> {
         self.0.reload_config(config).await
     }
 
-    /// See [`Node::reload`].
+    /// Reloads all settings. See [`Node::reload`].
     ///
     /// # Errors
-    /// As there.
+    /// Returns [`ReloadError`] if the new settings cannot be applied.
     pub async fn reload_with(&self, setup: Setup) -> Result<(), ReloadError> {
         self.0.reload(setup).await
     }
 
-    /// See [`Node::leave_requested`].
+    /// Resolves once the server has left at an operator's request. See [`Node::leave_requested`].
     pub async fn leave_requested(&self) {
         self.0.leave_requested().await;
     }
 
-    /// See [`Node::storage_failed`].
+    /// Resolves when the storage or the state machine has failed. See [`Node::storage_failed`].
     pub async fn storage_failed(&self) {
         self.0.storage_failed().await;
     }
 
-    /// See [`Node::duplicate_id`].
+    /// Resolves if an older running server has the same id. See [`Node::duplicate_id`].
+    #[doc(alias = "duplicate_id")]
     pub async fn is_second(&self) -> String {
         self.0.duplicate_id().await
     }
 
-    /// See [`Node::stop`].
+    /// Stops the server. See [`Node::stop`].
     pub async fn stop(self) {
         self.0.stop().await;
     }
 
-    /// See [`Node::leave`].
+    /// Leaves the cluster and stops the server. See [`Node::leave`].
     pub async fn leave(self) {
         self.0.leave().await;
     }
 }
 
-/// Runs one server until `shutdown` resolves or it has left at an operator's request. Prints one line on standard output once
-/// its ports are open: `agent ready: http=ADDRESS raft=ADDRESS gossip=ADDRESS id=ID`.
+/// Runs one server until `shutdown` resolves or it has left at an operator's request. Prints one line on standard
+/// output once its ports are open: `agent ready: http=ADDRESS raft=ADDRESS gossip=ADDRESS id=ID`.
 ///
 /// # Errors
 /// See [`StartError`] and [`RunError`](autopilot_node::RunError).
@@ -130,7 +131,7 @@ pub async fn run(config: AgentConfig, shutdown: impl Future<Output = ()>) -> any
 /// Like [`run`], and reloads each configuration that arrives.
 ///
 /// # Errors
-/// As for [`run`].
+/// See [`run`].
 pub async fn run_with_reloads(
     config: AgentConfig,
     shutdown: impl Future<Output = ()>,
@@ -153,7 +154,7 @@ pub async fn run_with_reloads(
 /// Like [`run_with_reloads`], with all settings.
 ///
 /// # Errors
-/// As for [`run`].
+/// See [`run`].
 pub async fn run_with(
     setup: Setup,
     shutdown: impl Future<Output = ()>,

@@ -2,7 +2,7 @@
 //!
 //! [`kv`] is the state machine, [`http`] its endpoints, and [`Agent`] a running server.
 //!
-//! A program can embed an agent. It passes settings under the names that they have in the configuration file:
+//! A program can embed an agent. Settings use the same names as in the configuration file:
 //!
 //! ```no_run
 //! use autopilot_agent::{Agent, Setup};
@@ -20,7 +20,7 @@
 //! # }
 //! ```
 //!
-//! [`Setup::from_args`] takes the arguments of `autopilot agent` instead, among them `--config` with a file. [`run_with`] runs such a
+//! [`Setup::from_args`] takes the arguments of `autopilot agent` instead, including `--config`. [`run_with`] runs the
 //! server until it is asked to stop.
 
 #![allow(

@@ -1,10 +1,10 @@
-//! The binary `autopilot`. All that it does is in the library.
+//! The `autopilot` binary, a thin wrapper around the library.
 
 use std::process::ExitCode;
 
 use mimalloc::MiMalloc;
 
-/// Returns freed memory to the system, most of which the default allocator would keep.
+/// Returns freed memory to the OS; the default allocator would keep most of it.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 

@@ -1,4 +1,4 @@
-//! `version`, `info` and `validate`: what this program, a server, and a file of settings are.
+//! The `version`, `info` and `validate` subcommands.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -17,7 +17,7 @@ pub(crate) fn version() -> Outcome {
     Outcome::line(concat!("autopilot ", env!("CARGO_PKG_VERSION")))
 }
 
-/// The figures of `agent/self`.
+/// The statistics in the `agent/self` response.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Figures {
@@ -47,18 +47,18 @@ fn info_from(client: &Client, format: Format) -> Result<Outcome, VerbError> {
 /// Arguments of `validate`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ValidateArgs {
-    /// A file for agent --config
+    /// Configuration file, as for agent --config
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Say nothing if it is good
+    /// Print nothing if the file is valid
     #[arg(long)]
     quiet: bool,
 }
 
-/// Runs `validate`: looks at everything that a start looks at before it opens a port or a folder.
+/// Runs `validate`: performs every check that startup does before it opens a port or a directory.
 pub(crate) fn validate(args: &ValidateArgs) -> Result<Outcome, VerbError> {
     let note = (!Setup::from_file(&args.file)?.check_security()?).then_some(
-        "Note: a certificate is good for one server; say which one this is with node_id, or with --node-id at the start",
+        "Note: a certificate is valid for one server only; set node_id, or pass --node-id at startup",
     );
     if args.quiet {
         return Ok(Outcome::default());

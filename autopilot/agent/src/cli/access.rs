@@ -1,4 +1,4 @@
-//! How the command line gets in where a server is locked: the authority that it trusts, its token, and its own certificate.
+//! Client credentials for a secured server: the trusted CA, the token and the client certificate.
 
 use std::path::{Path, PathBuf};
 
@@ -8,27 +8,26 @@ use clap::Args;
 use raft::transport::tls::crypto_provider;
 use ureq::tls::{Certificate, ClientCert, PemItem, PrivateKey, RootCerts, TlsConfig, parse_pem};
 
-/// Consul's flags and variables.
+/// TLS and token flags, with the same names and environment variables as in Consul.
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Client options")]
 pub(crate) struct AccessArgs {
-    /// Token to send; every user of this machine can read it here, and not in a file [env: AUTOPILOT_HTTP_TOKEN, then
-    /// CONSUL_HTTP_TOKEN]
+    /// ACL token. Visible in the process list; prefer --token-file [env: AUTOPILOT_HTTP_TOKEN, then CONSUL_HTTP_TOKEN]
     #[arg(long, value_name = "TOKEN", value_parser = secret, conflicts_with = "token_file")]
     token: Option<Secret>,
-    /// File that holds the token to send [env: AUTOPILOT_HTTP_TOKEN_FILE, then CONSUL_HTTP_TOKEN_FILE]
+    /// File containing the ACL token [env: AUTOPILOT_HTTP_TOKEN_FILE, then CONSUL_HTTP_TOKEN_FILE]
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
-    /// Authority that signed the server's certificate, a PEM file; speaks HTTPS [env: AUTOPILOT_CACERT, then CONSUL_CACERT]
+    /// CA certificate (PEM) to verify the server with; enables HTTPS [env: AUTOPILOT_CACERT, then CONSUL_CACERT]
     #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
-    /// Own certificate, a PEM file, where servers ask for one [env: AUTOPILOT_CLIENT_CERT, then CONSUL_CLIENT_CERT]
+    /// Client certificate (PEM) for mTLS [env: AUTOPILOT_CLIENT_CERT, then CONSUL_CLIENT_CERT]
     #[arg(long, value_name = "FILE")]
     client_cert: Option<PathBuf>,
-    /// Private key of that, a PEM file [env: AUTOPILOT_CLIENT_KEY, then CONSUL_CLIENT_KEY]
+    /// Private key (PEM) of the client certificate [env: AUTOPILOT_CLIENT_KEY, then CONSUL_CLIENT_KEY]
     #[arg(long, value_name = "FILE")]
     client_key: Option<PathBuf>,
-    /// Name in the server's certificate, if not the one in its address [env: AUTOPILOT_TLS_SERVER_NAME, then
+    /// Name to verify in the server's certificate, if it differs from the address [env: AUTOPILOT_TLS_SERVER_NAME, then
     /// CONSUL_TLS_SERVER_NAME]
     #[arg(long, value_name = "NAME")]
     tls_server_name: Option<String>,
@@ -38,11 +37,11 @@ fn secret(text: &str) -> Result<Secret, String> {
     Ok(Secret::new(plain(text)))
 }
 
-/// What the flags and variables come to.
+/// Credentials resolved from flags and environment variables.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Access {
     pub(super) token: Option<Secret>,
-    /// Whom to trust; `None`: there is no HTTPS.
+    /// `None` for plain HTTP.
     pub(super) tls: Option<TlsConfig>,
     pub(super) server_name: Option<String>,
 }
@@ -58,10 +57,10 @@ pub(super) fn variable(name: &str) -> Option<String> {
 }
 
 impl AccessArgs {
-    /// Reads the files.
+    /// Loads the token, certificate and key files.
     ///
     /// # Errors
-    /// One of them cannot be used. Nothing was sent.
+    /// A file is unusable. Nothing was sent.
     pub(crate) fn access(&self) -> Result<Access, FileError> {
         let file = |flag: &Option<PathBuf>, name| flag.clone().or_else(|| variable(name).map(PathBuf::from));
         let token = match (&self.token, &self.token_file) {
@@ -77,7 +76,7 @@ impl AccessArgs {
             (Some(certificate), Some(key)) => Some(own(&certificate, &key)?),
             (None, None) => None,
             (Some(file), None) | (None, Some(file)) => {
-                return Err(unusable(&file, "--client-cert and --client-key go together"));
+                return Err(unusable(&file, "--client-cert and --client-key must be used together"));
             }
         };
         let tls =
@@ -95,13 +94,11 @@ fn trusting(authorities: &[Certificate<'static>], own: Option<ClientCert>) -> Tl
         .build()
 }
 
-/// A file that is to let the command in cannot be used. Nothing was sent; correct it.
+/// A token, certificate or key file is unusable. Nothing was sent.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot use {}: {problem}", .file.display())]
 pub(crate) struct FileError {
-    /// Which one.
     file: PathBuf,
-    /// What is wrong with it.
     problem: String,
 }
 
@@ -122,7 +119,7 @@ fn token_in(file: &Path) -> Result<Secret, FileError> {
     }
 }
 
-/// At least one.
+/// Reads the certificates in a PEM file, and fails if there is none.
 fn certificates(file: &Path) -> Result<Vec<Certificate<'static>>, FileError> {
     let pem = read(file)?;
     let found = parse_pem(&pem).filter_map(|item| match item {
@@ -130,11 +127,11 @@ fn certificates(file: &Path) -> Result<Vec<Certificate<'static>>, FileError> {
         _ => None,
     });
     let found: Vec<_> = found.collect();
-    if found.is_empty() { Err(unusable(file, "it holds no certificate in PEM")) } else { Ok(found) }
+    if found.is_empty() { Err(unusable(file, "it contains no PEM certificate")) } else { Ok(found) }
 }
 
 fn own(certificate: &Path, key: &Path) -> Result<ClientCert, FileError> {
     let secret =
-        PrivateKey::from_pem(&read(key)?).map_err(|_| unusable(key, "it holds no private key in PEM"))?;
+        PrivateKey::from_pem(&read(key)?).map_err(|_| unusable(key, "it contains no PEM private key"))?;
     Ok(ClientCert::new_with_certs(&certificates(certificate)?, secret))
 }

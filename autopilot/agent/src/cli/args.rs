@@ -1,4 +1,4 @@
-//! The flags that verbs have in common: whom to ask, and in which form to answer.
+//! Flags shared by subcommands: server address and output format.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use super::access::{AccessArgs, variable};
 use super::client::{Client, RequestError};
 use super::outcome::Format;
 
-/// Those of a verb that asks a server.
+/// Flags of a subcommand that sends requests to a server.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct AskArgs {
     #[command(flatten)]
@@ -35,7 +35,7 @@ impl AskArgs {
 /// `--format`.
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct FormatArgs {
-    /// Text for people, or the server's answer as JSON
+    /// Output format
     #[arg(long, value_enum, default_value_t = Format::Pretty)]
     pub(crate) format: Format,
 }
@@ -48,10 +48,10 @@ pub(crate) struct ClientArgs {
     /// [env: AUTOPILOT_HTTP_ADDR, then CONSUL_HTTP_ADDR] [default: http://127.0.0.1:8500]
     #[arg(long, value_name = "ADDRESS")]
     http_addr: Option<String>,
-    /// Let the asked server answer reads from what it knows, even without a leader
+    /// Allow stale reads from the server's local state, even without a leader
     #[arg(long)]
     stale: bool,
-    /// How long to wait for an answer
+    /// Request timeout
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration::parse)]
     timeout: Duration,
     #[command(flatten)]
@@ -68,7 +68,7 @@ impl ClientArgs {
     }
 }
 
-/// A client for the address given, or the one in the environment, or the default.
+/// Builds a client for the given address, falling back to the environment and then the default.
 pub(crate) fn http_client(
     address: Option<&str>,
     timeout: Duration,

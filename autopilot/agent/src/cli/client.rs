@@ -1,4 +1,4 @@
-//! The HTTP client behind every verb: blocking, bounded in time and size, with errors that say what to do.
+//! The blocking HTTP client of all subcommands, with timeouts, a response size limit and actionable errors.
 
 use std::io::{self, ErrorKind, Read};
 use std::time::Duration;
@@ -15,21 +15,21 @@ use ureq::unversioned::transport::{DefaultConnector, NextTimeout};
 use super::access::{Access, FileError};
 use super::render::{clean, cut};
 
-/// Largest answer read. A listing of the whole key-value store fits; a server gone wrong does not fill the memory.
+/// Response size limit. Fits a listing of the whole store, but keeps a faulty server from exhausting memory.
 const ANSWER_BYTES_MAX: u64 = 256 << 20;
 
-/// How long a connection may take: a machine that is there answers at once.
+/// Connect timeout. A reachable host accepts almost immediately.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Most characters of an error body shown on one line.
 const SHOWN_BODY_MAX: usize = 300;
 
-/// Why a request had no useful answer.
+/// Why a request failed.
 ///
-/// Reads may always be repeated. For a change each variant says whether it may have been made.
+/// Reads are always safe to retry. Each variant says whether a write may have been applied.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RequestError {
-    /// The address is not one this client can use. Nothing was sent; correct it.
+    /// The address is invalid. Nothing was sent.
     #[error("{address:?} is not an HTTP address: {problem}; write HOST:PORT or http://HOST:PORT")]
     Address {
         /// As given.
@@ -37,62 +37,65 @@ pub(crate) enum RequestError {
         /// What is wrong with it.
         problem: String,
     },
-    /// A file that is to let the command in cannot be used. Nothing was sent.
+    /// A token, certificate or key file is unusable. Nothing was sent.
     #[error(transparent)]
     File(#[from] FileError),
-    /// The other side is not a server that can be trusted. Nothing was sent.
-    #[error("no HTTPS with {base}: {reason}; {hint}")]
+    /// The TLS handshake failed. Nothing was sent.
+    #[error("TLS handshake with {base} failed: {reason}; {hint}")]
     Untrusted {
-        /// The server asked.
+        /// The server's base URL.
         base: String,
         /// What is wrong.
         reason: String,
         /// What to do.
         hint: &'static str,
     },
-    /// No connection came about. Nothing changed; retry when the server runs.
+    /// The connection failed. Nothing changed; retry when the server is running.
     #[error(
         "cannot reach {base}: {reason}; is the server running there? \
-         Start one with \"autopilot agent\", or name another with --http-addr"
+         Start one with \"autopilot agent\", or set another address with --http-addr"
     )]
     Unreachable {
-        /// The server asked.
+        /// The server's base URL.
         base: String,
-        /// The operating system's words.
+        /// The OS error.
         reason: String,
     },
-    /// The server did not answer in time. A change may have been made: read before repeating it.
+    /// The request timed out. A write may have been applied: read before retrying.
     #[error(
-        "{base} did not answer within {after:?}; a change may still have been made, so look before you repeat it"
+        "{base} did not respond within {after:?}; a change may still have been made, so check before you retry"
     )]
     TimedOut {
-        /// The server asked.
+        /// The server's base URL.
         base: String,
         /// The limit.
         after: Duration,
     },
-    /// The connection broke or what came back is not HTTP. A change may have been made: read before repeating it.
+    /// The connection broke or the response is not HTTP. A write may have been applied: read before retrying.
     #[error(
-        "{base} broke off the request: {reason}; a change may still have been made, so look before you repeat it"
+        "request to {base} failed: {reason}; a change may still have been made, so check before you retry"
     )]
     Broken {
-        /// The server asked.
+        /// The server's base URL.
         base: String,
         /// What happened.
         reason: String,
     },
     /// The cluster has no leader. Nothing changed; retry.
-    #[error("{base} knows no leader of its cluster right now; {}", .why.as_deref().unwrap_or("retry in a moment, or read with --stale what it knows itself"))]
+    #[error(
+        "{base} has no cluster leader; {}",
+        .why.as_deref().unwrap_or("retry shortly, or use --stale to read its local state")
+    )]
     NoLeader {
-        /// The server asked.
+        /// The server's base URL.
         base: String,
-        /// What the server says about that.
+        /// The server's explanation, if any.
         why: Option<String>,
     },
     /// The server refused. Codes below 500 mean that nothing changed.
     #[error("{base} refused {what}: {status} {body}")]
     Refused {
-        /// The server asked.
+        /// The server's base URL.
         base: String,
         /// Method and path.
         what: String,
@@ -101,19 +104,19 @@ pub(crate) enum RequestError {
         /// The server's explanation.
         body: String,
     },
-    /// The answer is not in the form of the API. A change may have been made.
-    #[error("{base} answered {what} in an unknown form ({problem}); is this an autopilot server?")]
+    /// The response does not match the API. A write may have been applied.
+    #[error("unexpected response from {base} to {what} ({problem}); is this an autopilot server?")]
     Form {
-        /// The server asked.
+        /// The server's base URL.
         base: String,
         /// Method and path.
         what: String,
-        /// Where reading stopped.
+        /// The decoding error.
         problem: String,
     },
 }
 
-/// What to do with a path.
+/// An HTTP method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Method {
     /// Read.
@@ -168,7 +171,7 @@ impl Request {
         self
     }
 
-    /// Sets what is sent along.
+    /// Sets the request body.
     pub(crate) fn body(mut self, body: impl Into<Vec<u8>>) -> Self {
         self.body = body.into();
         self
@@ -192,16 +195,16 @@ impl Request {
     }
 }
 
-/// A server's answer.
+/// An HTTP response.
 #[derive(Debug, Clone)]
 pub(crate) struct Answer {
     /// The HTTP status.
     pub(crate) status: u16,
-    /// Everything after the headers.
+    /// The response body.
     pub(crate) body: Vec<u8>,
 }
 
-/// Talks to one server.
+/// An HTTP client for one server.
 #[derive(Debug, Clone)]
 pub(crate) struct Client {
     agent: ureq::Agent,
@@ -212,7 +215,7 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// A client for a server at `address` that gives up on a request after `timeout`.
+    /// Creates a client for the server at `address`, with a per-request `timeout`.
     ///
     /// # Errors
     ///
@@ -221,7 +224,7 @@ impl Client {
         Self::with_access(address, timeout, Access::default())
     }
 
-    /// The same for a server that may be locked.
+    /// Like [`Client::new`], with TLS and token settings.
     ///
     /// # Errors
     ///
@@ -234,14 +237,14 @@ impl Client {
         let base = base(address, access.tls.is_some())?;
         let config = ureq::Agent::config_builder()
             .timeout_global(Some(timeout))
-            // Less than all, so that it can be told which of them is over.
+            // Shorter than the global timeout, so that the two can be told apart.
             .timeout_connect(Some(CONNECT_TIMEOUT.min(timeout / 2)))
             .http_status_as_error(false)
-            // A proxy meant for the web would be asked for 127.0.0.1.
+            // A web proxy from the environment would otherwise receive requests for 127.0.0.1.
             .proxy(None)
             .max_redirects(0)
             .max_redirects_will_error(false)
-            // A kept connection to a server killed since would fail the next request for no reason.
+            // A pooled connection to a server that was killed since would fail the next request.
             .max_idle_connections(0);
         let agent = match &access.tls {
             Some(tls) => ureq::Agent::with_parts(
@@ -254,7 +257,7 @@ impl Client {
         Ok(Self { agent, base, access, stale: false, timeout })
     }
 
-    /// The same for another server.
+    /// Returns a client with the same settings for another server.
     ///
     /// # Errors
     ///
@@ -263,7 +266,7 @@ impl Client {
         Self::with_access(address, self.timeout, self.access.clone())
     }
 
-    /// The URL that is asked, in which a name for the certificate takes the place of the host.
+    /// Returns the request URL, with the TLS server name, if any, in place of the host.
     fn url(&self, request: &Request) -> String {
         match (&self.access.server_name, self.base.strip_prefix("https://")) {
             (Some(name), Some(address)) => {
@@ -280,11 +283,11 @@ impl Client {
         self
     }
 
-    /// Sends a request and gives back whatever the server says.
+    /// Sends a request and returns the response, whatever its status.
     ///
     /// # Errors
     ///
-    /// Only when there was no answer; every status is an answer.
+    /// Fails only if there is no response.
     pub(crate) fn send(&self, request: &Request) -> Result<Answer, RequestError> {
         let mut request = request.clone();
         if self.stale && request.method == Method::Get {
@@ -311,12 +314,12 @@ impl Client {
         Ok(Answer { status: response.status().as_u16(), body })
     }
 
-    /// Sends a request of which neither the body nor the answer need fit the memory, and gives the answer if it is success. Only
-    /// the connection is limited in time: the rest takes as long as something moves, which is for the caller to watch.
+    /// Sends a request with streamed request and response bodies, and returns the response body on success. Only
+    /// connecting has a timeout: the caller must detect a stalled transfer.
     ///
     /// # Errors
     ///
-    /// Also when the server refused.
+    /// Fails if there is no response or the status is not 200.
     pub(crate) fn stream(
         &self,
         request: &Request,
@@ -345,7 +348,7 @@ impl Client {
         Err(self.refused(request, &Answer { status, body }))
     }
 
-    /// The error for a server that has said and taken nothing for too long.
+    /// Builds the error for a stalled transfer.
     pub(crate) fn silent(&self, after: Duration) -> RequestError {
         RequestError::TimedOut { base: self.base.clone(), after }
     }
@@ -355,31 +358,31 @@ impl Client {
         self.stale
     }
 
-    /// Sends a request and insists on success.
+    /// Sends a request and returns the body of a successful response.
     ///
     /// # Errors
     ///
-    /// Also when the server refused.
+    /// Fails if there is no response or the status is not 200.
     pub(crate) fn expect(&self, request: &Request) -> Result<Vec<u8>, RequestError> {
         let answer = self.send(request)?;
         if answer.status == 200 { Ok(answer.body) } else { Err(self.refused(request, &answer)) }
     }
 
-    /// Sends a request and reads the answer as JSON.
+    /// Sends a request and decodes the response as JSON.
     ///
     /// # Errors
     ///
-    /// Also when the server refused or the answer has another form.
+    /// Like [`Client::expect`], and also if the response cannot be decoded.
     pub(crate) fn json<T: DeserializeOwned>(&self, request: &Request) -> Result<T, RequestError> {
         let body = self.expect(request)?;
         self.read(request, &body)
     }
 
-    /// Reads an answer as JSON.
+    /// Decodes a response body as JSON.
     ///
     /// # Errors
     ///
-    /// [`RequestError::Form`] when it is something else.
+    /// [`RequestError::Form`] if decoding fails.
     pub(crate) fn read<T: DeserializeOwned>(
         &self,
         request: &Request,
@@ -388,12 +391,12 @@ impl Client {
         serde_json::from_slice(body).map_err(|error| self.malformed(request, &error.to_string()))
     }
 
-    /// The error for an answer that makes no sense.
+    /// Builds the error for a malformed response.
     pub(crate) fn malformed(&self, request: &Request, problem: &str) -> RequestError {
         RequestError::Form { base: self.base.clone(), what: request.what(), problem: problem.to_owned() }
     }
 
-    /// The error for an answer that is not success.
+    /// Builds the error for an unsuccessful status.
     pub(crate) fn refused(&self, request: &Request, answer: &Answer) -> RequestError {
         let text = String::from_utf8_lossy(&answer.body);
         let text = clean(text.trim());
@@ -415,14 +418,14 @@ impl Client {
         match error {
             // Nothing was sent.
             ureq::Error::Timeout(ureq::Timeout::Resolve | ureq::Timeout::Connect) => {
-                RequestError::Unreachable { base, reason: "nothing answers at this address".to_owned() }
+                RequestError::Unreachable { base, reason: "connection timed out".to_owned() }
             }
             ureq::Error::Timeout(_) => RequestError::TimedOut { base, after: self.timeout },
             ureq::Error::HostNotFound => {
-                RequestError::Unreachable { base, reason: "the host name has no address".to_owned() }
+                RequestError::Unreachable { base, reason: "the host name does not resolve".to_owned() }
             }
             ureq::Error::ConnectionFailed => {
-                RequestError::Unreachable { base, reason: "no connection".to_owned() }
+                RequestError::Unreachable { base, reason: "connection failed".to_owned() }
             }
             ureq::Error::Io(error) if error.kind() == ErrorKind::ConnectionRefused => {
                 RequestError::Unreachable { base, reason: "connection refused".to_owned() }
@@ -438,7 +441,7 @@ impl Client {
     }
 }
 
-/// Whether the handshake failed, before anything was asked.
+/// Whether the TLS handshake failed, so that no request was sent.
 fn is_of_tls(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>())
 }
@@ -447,20 +450,20 @@ fn untrusted(base: String, error: &io::Error) -> RequestError {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     let hint = match inner {
         Some(rustls::Error::InvalidMessage(_)) => {
-            "it does not seem to speak TLS: write http:// before its address"
+            "the server does not seem to use TLS: prefix its address with http://"
         }
         Some(rustls::Error::InvalidCertificate(
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-        )) => "ask by an address in its certificate, or say with --tls-server-name which name that has",
+        )) => "use an address that is in the server's certificate, or set --tls-server-name",
         Some(rustls::Error::AlertReceived(_)) => {
-            "it may ask for a certificate: --client-cert and --client-key"
+            "the server may require a client certificate: set --client-cert and --client-key"
         }
-        _ => "name the authority of its certificate with --ca-file",
+        _ => "pass the CA of the server's certificate with --ca-file",
     };
     RequestError::Untrusted { base, reason: error.to_string(), hint }
 }
 
-/// Looks for the server at its address, whatever name its certificate has.
+/// Resolves the server's real address, regardless of the TLS server name in the URL.
 #[derive(Debug)]
 struct Named {
     base: String,
@@ -479,10 +482,10 @@ impl Resolver for Named {
     }
 }
 
-/// An address as `http://HOST:PORT`, or with https where that can be had and nothing else is said.
+/// Normalizes an address to `SCHEME://HOST:PORT`. The scheme defaults to https if TLS is configured.
 fn base(text: &str, tls: bool) -> Result<String, RequestError> {
     let wrong = |problem: String| RequestError::Address { address: text.to_owned(), problem };
-    // Go programs, Consul's among them, take an address without a host for this machine.
+    // Go programs, including Consul, treat an address without a host as localhost.
     let port = plain(text).strip_prefix(':').and_then(|port| port.parse::<u16>().ok());
     let here = port.map(|port| format!("127.0.0.1:{port}"));
     let address = Address::parse(here.as_deref().unwrap_or(text), HTTP_PORT);
@@ -490,11 +493,11 @@ fn base(text: &str, tls: bool) -> Result<String, RequestError> {
     let (scheme, usual) = match address.scheme.as_deref() {
         None if tls => ("https", HTTP_PORT),
         None => ("http", HTTP_PORT),
-        // In a URL the port that is left out is another one: a proxy may answer there.
+        // A URL without a port uses the scheme's default port, where a proxy may listen.
         Some("http") => ("http", 80),
         Some("https") if tls => ("https", 443),
         Some("https") => {
-            return Err(wrong("https needs the authority of its certificate: --ca-file".to_owned()));
+            return Err(wrong("https requires a CA certificate: set --ca-file".to_owned()));
         }
         Some(_) => return Err(wrong("the scheme is neither http nor https".to_owned())),
     };

@@ -1,4 +1,4 @@
-//! `join`, `leave`, `force-leave`: the membership of one server; and `reload`.
+//! The `join`, `leave`, `force-leave` and `reload` subcommands.
 
 use autopilot_node::address;
 use autopilot_operator::api::autopilot::Stop;
@@ -14,7 +14,7 @@ use crate::cli::outcome::{Format, Outcome, VerbError};
 /// Arguments of `join`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct JoinArgs {
-    /// Gossip addresses of servers of the cluster to join, as HOST:PORT or HOST
+    /// Gossip addresses of existing cluster members, as HOST:PORT or HOST
     #[arg(required = true, value_name = "ADDRESS")]
     addresses: Vec<String>,
     #[command(flatten)]
@@ -24,7 +24,7 @@ pub(crate) struct JoinArgs {
 /// Arguments of `leave`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LeaveArgs {
-    /// Leave also where the others need this server, at the price of their quorum
+    /// Leave even if the remaining servers lose their quorum
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -36,8 +36,8 @@ pub(crate) fn join(args: &JoinArgs) -> Result<Outcome, VerbError> {
     join_through(&args.ask.client()?, &args.addresses, args.ask.format())
 }
 
-/// One address that answers is enough: the servers of a cluster know each other. The first error is given
-/// only when none does.
+/// One reachable address is enough, since gossip finds the other servers. Returns the first error only if every address
+/// fails.
 fn join_through(client: &Client, addresses: &[String], format: Format) -> Result<Outcome, VerbError> {
     let targets = addresses.iter().map(|text| address::gossip(text));
     let targets = targets
@@ -72,7 +72,7 @@ pub(crate) fn leave(args: &LeaveArgs) -> Result<Outcome, VerbError> {
     leave_through(&args.ask.client()?, args.force, args.ask.format())
 }
 
-/// Ends with 0 once the server has left, and with 1 where it has to stay.
+/// Exits with 0 once the server has left, and with 1 if it has to stay.
 fn leave_through(client: &Client, force: bool, format: Format) -> Result<Outcome, VerbError> {
     let request = Request::new(Method::Put, "/agent/leave").flag("force", force);
     let answer = client.send(&request)?;
@@ -93,9 +93,9 @@ fn leave_through(client: &Client, force: bool, format: Format) -> Result<Outcome
 /// Arguments of `force-leave`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ForceLeaveArgs {
-    /// Its name or id
+    /// Server name or id
     node: String,
-    /// Forget it, too, instead of showing it as left
+    /// Remove the server from the member list instead of showing it as left
     #[arg(long)]
     prune: bool,
     #[command(flatten)]
@@ -115,7 +115,7 @@ fn force_leave_through(
 ) -> Result<Outcome, VerbError> {
     let path = format!("/agent/force-leave/{}", encode(node, ""));
     let body = client.expect(&Request::new(Method::Put, path).flag("prune", prune))?;
-    let said = if prune { "counts as left, and is forgotten" } else { "counts as left" };
+    let said = if prune { "is marked as left and pruned" } else { "is marked as left" };
     Ok(Outcome::answer(format, &body, format!("{} {said}", clean(node))))
 }
 
@@ -128,7 +128,7 @@ pub(crate) fn reload(ask: &AskArgs) -> Result<Outcome, VerbError> {
 fn not_left(needed: &Stop) -> String {
     let reasons: String = needed.reasons.iter().map(|reason| sentence(reason) + "\n").collect();
     let server = clean(&needed.server);
-    format!("Not left: the others need {server}, which goes on as before\n{reasons}")
+    format!("Not left: the cluster needs {server}, which keeps running\n{reasons}")
 }
 
 #[cfg(test)]
@@ -180,7 +180,7 @@ mod tests {
             _ => (200, String::new()),
         });
         let stays = leave_through(&fake.client(), false, Format::Pretty).expect("an answer");
-        let text = "Not left: the others need id-2, which goes on as before\n   \
+        let text = "Not left: the cluster needs id-2, which keeps running\n   \
                     would leave 1 healthy voter where a quorum needs 2 [quorum-after]\n";
         assert_eq!(stays, Outcome::text(text).with_code(1));
         let left = leave_through(&fake.client(), true, Format::Pretty).expect("an answer");
@@ -192,8 +192,8 @@ mod tests {
     fn a_name_with_a_slash_is_still_one_name() {
         let fake = Fake::start(|_| (200, String::new()));
         let leave = |prune| force_leave_through(&fake.client(), "a/b", prune, Format::Pretty);
-        assert_eq!(leave(false).expect("an answer"), Outcome::line("a/b counts as left"));
-        assert_eq!(leave(true).expect("an answer"), Outcome::line("a/b counts as left, and is forgotten"));
+        assert_eq!(leave(false).expect("an answer"), Outcome::line("a/b is marked as left"));
+        assert_eq!(leave(true).expect("an answer"), Outcome::line("a/b is marked as left and pruned"));
         let path = "PUT /v1/agent/force-leave/a%2Fb";
         assert_eq!(fake.requests(), [path.to_owned(), format!("{path}?prune")]);
     }

@@ -1,4 +1,4 @@
-//! A tiny HTTP server for tests of the command line: one request a connection, answers from a closure.
+//! A minimal HTTP server for CLI tests: one request per connection, responses from a closure.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -49,7 +49,7 @@ impl Fake {
         Client::new(&self.address(), Duration::from_secs(10)).expect("a loopback address is good")
     }
 
-    /// Everything asked so far, as `METHOD target`.
+    /// All requests so far, as `METHOD target`.
     pub(crate) fn requests(&self) -> Vec<String> {
         let seen = self.seen.lock().expect("no test panics while holding it");
         seen.iter().map(|request| format!("{} {}", request.method, request.target)).collect()
@@ -83,6 +83,6 @@ fn read(stream: &TcpStream) -> Option<Seen> {
 
 fn write(mut stream: &TcpStream, status: u16, body: &str) {
     let head = format!("HTTP/1.1 {status} X\r\nContent-Length: {}\r\nConnection: close\r\n\r\n", body.len());
-    // A client that went away is the test's own doing.
+    // Some tests disconnect on purpose.
     let _ = stream.write_all(head.as_bytes()).and_then(|()| stream.write_all(body.as_bytes()));
 }

@@ -1,8 +1,8 @@
-//! `keygen`: a key for gossip.
+//! `keygen`: generates a gossip key.
 
 use super::outcome::{Outcome, VerbError};
 
-/// Prints a new one.
+/// Runs `keygen`.
 pub(crate) fn run() -> Result<Outcome, VerbError> {
     autopilot_node::gossip::generate_key().map(Outcome::line).ok_or(VerbError::NoRandom)
 }

@@ -14,22 +14,22 @@ use crate::cli::client::{Client, Method, Request};
 use crate::cli::outcome::{Format, Outcome, VerbError};
 use crate::http::entry::KvEntry;
 
-/// Largest value read from a file or standard input. Servers refuse values above 512 KiB; reading more than
-/// a little above would only fill the memory before the refusal.
+/// Limit for a value read from a file or standard input. Servers reject values above 512 KiB, so reading much more
+/// would only waste memory.
 const VALUE_BYTES_MAX: u64 = 8 << 20;
 
 /// `kv`.
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum KvVerb {
-    /// Print a value, or everything below a prefix
+    /// Read a key, or all keys with a prefix
     Get(GetArgs),
     /// Write a value
     Put(PutArgs),
-    /// Delete a key, or everything below a prefix
+    /// Delete a key, or all keys with a prefix
     Delete(DeleteArgs),
-    /// Print everything below a prefix as JSON, for kv import
+    /// Export all keys with a prefix as JSON, for kv import
     Export(ExportArgs),
-    /// Write what kv export has printed, here or by Consul
+    /// Import the output of kv export or consul kv export
     Import(ImportArgs),
 }
 
@@ -39,19 +39,19 @@ pub(crate) struct GetArgs {
     /// The key, or the prefix with --recurse and --keys
     #[arg(default_value = "")]
     key: String,
-    /// Show when the key was written, its flags and its session too
+    /// Also show the key's indexes, flags and session
     #[arg(long)]
     detailed: bool,
-    /// Show every key below the prefix with its value
+    /// Show all keys with the prefix, and their values
     #[arg(long)]
     recurse: bool,
-    /// Show only the names of the keys below the prefix; with --recurse every one whole
+    /// List only the key names with the prefix; with --recurse, at every depth
     #[arg(long)]
     keys: bool,
-    /// With --keys: cut names after this text and show each rest once; empty shows every key
+    /// With --keys: list keys only up to this separator; empty lists every key
     #[arg(long, default_value = "/", requires = "keys")]
     separator: String,
-    /// Print values in base64, for values that are not text
+    /// Print values in base64, for binary data
     #[arg(long, conflicts_with = "keys")]
     base64: bool,
     #[command(flatten)]
@@ -66,10 +66,10 @@ pub(crate) struct PutArgs {
     /// The value, @FILE to read it from a file, or - to read it from standard input
     #[arg(default_value = "", allow_hyphen_values = true)]
     value: String,
-    /// The value is given in base64
+    /// Decode the value from base64
     #[arg(long)]
     base64: bool,
-    /// A number kept with the key, for the application's own use
+    /// Opaque number stored with the key, for the application's use
     #[arg(long, value_name = "NUMBER")]
     flags: Option<u64>,
     #[command(flatten)]
@@ -83,7 +83,7 @@ pub(crate) struct PutArgs {
 pub(crate) struct DeleteArgs {
     /// The key, or the prefix with --recurse
     key: String,
-    /// Delete every key below the prefix
+    /// Delete all keys with the prefix
     #[arg(long, conflicts_with = "cas")]
     recurse: bool,
     #[command(flatten)]
@@ -92,10 +92,10 @@ pub(crate) struct DeleteArgs {
     client: ClientArgs,
 }
 
-/// Compare and set.
+/// Check-and-set flags.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct CompareArgs {
-    /// Do it only if the key has not changed since --modify-index; 0 means that it must not exist
+    /// Check-and-set: proceed only if the key is still at --modify-index; 0 means that it must not exist
     #[arg(long, requires = "modify_index")]
     cas: bool,
     /// The key's ModifyIndex, as kv get --detailed shows it
@@ -103,7 +103,7 @@ pub(crate) struct CompareArgs {
     modify_index: Option<u64>,
 }
 
-/// Runs a verb.
+/// Runs a `kv` subcommand.
 pub(crate) fn run(verb: &KvVerb) -> Result<Outcome, VerbError> {
     match verb {
         KvVerb::Get(args) => get(&args.ask.client()?, args, io::stdout().is_terminal()),
@@ -122,7 +122,7 @@ fn path(key: &str) -> String {
     format!("/kv/{}", encode(key.trim_start_matches('/'), "/"))
 }
 
-/// On a terminal keys are cleaned of control characters; everywhere else they are given as they are.
+/// Control characters in keys are replaced only on a terminal.
 fn get(client: &Client, args: &GetArgs, terminal: bool) -> Result<Outcome, VerbError> {
     let name = |key: &str| if terminal { clean(key) } else { key.to_owned() };
     let cut = args.keys && !args.recurse && !args.separator.is_empty();
@@ -134,7 +134,7 @@ fn get(client: &Client, args: &GetArgs, terminal: bool) -> Result<Outcome, VerbE
     let answer = client.send(&request)?;
     match answer.status {
         200 => {}
-        // An empty listing is an answer; a single missing key is not.
+        // An empty listing is a success; a missing single key is an error.
         404 if (args.recurse || args.keys) && answer.body.is_empty() => {
             return Ok(Outcome::text(if args.ask.format() == Format::Json { "[]\n" } else { "" }));
         }
@@ -167,7 +167,7 @@ fn get(client: &Client, args: &GetArgs, terminal: bool) -> Result<Outcome, VerbE
     Ok(Outcome { out, ..Outcome::default() })
 }
 
-/// The value as stored, or in base64 as it came.
+/// Returns the decoded value, or its base64 form.
 fn shown(entry: &KvEntry, base64: bool) -> Result<Vec<u8>, VerbError> {
     let encoded = entry.value.as_deref().unwrap_or("");
     if base64 {
@@ -179,7 +179,7 @@ fn shown(entry: &KvEntry, base64: bool) -> Result<Vec<u8>, VerbError> {
     })
 }
 
-/// A key with everything the store knows about it; the value last, since it may be anything.
+/// Formats a key with its metadata. The value comes last because it may contain any bytes.
 fn detailed(entry: &KvEntry, base64: bool) -> Result<Vec<u8>, VerbError> {
     let session = if entry.session.is_empty() { "-" } else { &entry.session };
     let mut out = Vec::new();
@@ -221,10 +221,7 @@ fn limited(source: &mut dyn Read) -> io::Result<Vec<u8>> {
     let mut value = Vec::new();
     source.take(VALUE_BYTES_MAX + 1).read_to_end(&mut value)?;
     if value.len() as u64 > VALUE_BYTES_MAX {
-        return Err(io::Error::new(
-            io::ErrorKind::InvalidData,
-            "it is larger than any value may be (512 KiB)",
-        ));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "it exceeds the value size limit (512 KiB)"));
     }
     Ok(value)
 }

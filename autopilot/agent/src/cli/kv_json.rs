@@ -1,6 +1,6 @@
-//! `kv export` and `kv import`: keys as Consul's JSON, from one store to another.
+//! `kv export` and `kv import`: copy keys between stores in Consul's JSON format.
 //!
-//! What is imported goes in batches, each of which is written at once or not at all, and each key is named once it is there.
+//! Keys are imported in atomic batches, and each key is printed once it has been written.
 
 use std::io::{self, Read};
 
@@ -19,14 +19,14 @@ use crate::cli::outcome::{Outcome, VerbError};
 use crate::http::entry::KvEntry;
 use crate::kv::command::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
-/// What servers take at once: operations, and bytes of JSON with room for what stands around it.
+/// The server's transaction limits: operations, and JSON bytes less some headroom.
 const BATCH_MAX: usize = 128;
 const BATCH_BYTES_MAX: usize = (1 << 20) - 4096;
 
 /// Arguments of `kv export`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ExportArgs {
-    /// What the keys begin with; everything without it
+    /// Key prefix; exports all keys if omitted
     #[arg(default_value = "")]
     prefix: String,
     #[command(flatten)]
@@ -36,9 +36,9 @@ pub(crate) struct ExportArgs {
 /// Arguments of `kv import`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ImportArgs {
-    /// What kv export has printed, @FILE to read it from a file, or - to read it from standard input
+    /// Output of kv export, @FILE to read it from a file, or - to read it from standard input
     data: String,
-    /// Import the keys below this path; a slash separates it from each key
+    /// Prefix to add to every key, separated by a slash
     #[arg(long, default_value = "")]
     prefix: String,
     #[command(flatten)]
@@ -134,7 +134,7 @@ fn parse(data: &str, prefix: &str) -> Result<Vec<Exported>, String> {
             [namespace, partition].iter().find(|scope| !["", "default"].contains(&scope.as_str()))
         {
             return Err(wrong(format!(
-                "is in the namespace or partition {scope:?}, and there are none here"
+                "is in namespace or partition {scope:?}, but these are not supported"
             )));
         }
         let joined =
@@ -159,7 +159,7 @@ fn operation(entry: &Exported) -> String {
     json!({"KV": {"Verb": "set", "Key": key, "Value": value, "Flags": flags}}).to_string()
 }
 
-/// As many as fit in one request, at least one.
+/// Encodes as many entries as fit in one request, and at least one.
 fn batch(entries: &[Exported]) -> (usize, String) {
     let mut body = format!("[{}", operation(&entries[0]));
     let mut count = 1;
@@ -176,7 +176,7 @@ fn batch(entries: &[Exported]) -> (usize, String) {
     (count, body)
 }
 
-/// Ends with the first batch that fails, and says which keys are written and which are not.
+/// Stops at the first failed batch, and reports which keys were written.
 fn import_into(client: &Client, entries: &[Exported]) -> Outcome {
     let mut out = String::new();
     let mut rest = entries;
@@ -193,10 +193,10 @@ fn import_into(client: &Client, entries: &[Exported]) -> Outcome {
                 }
                 _ => false,
             };
-            let doubt = if unknown { "may be written or not, together" } else { "are not written" };
+            let doubt = if unknown { "may have been written (all or none)" } else { "were not written" };
             let complaint = format!(
-                "Error: {error}\n{done} of {} keys are written, those from {first:?} to {last:?} {doubt}, and none after them; \
-                 the same command can be run again",
+                "Error: {error}\n{done} of {} keys imported; {first:?} to {last:?} {doubt}, and no later key was sent; \
+                 it is safe to run the command again",
                 entries.len()
             );
             return Outcome::text(out).with_note(Some(complaint)).with_code(1);
@@ -285,8 +285,7 @@ mod tests {
         assert_eq!(String::from_utf8(outcome.out).expect("text").lines().count(), 128);
         let complaint = outcome.complaint.expect("a complaint");
         assert!(
-            complaint
-                .contains("128 of 300 keys are written, those from \"k128\" to \"k255\" are not written"),
+            complaint.contains("128 of 300 keys imported; \"k128\" to \"k255\" were not written"),
             "{complaint}"
         );
         assert_eq!(fake.requests(), ["PUT /v1/txn", "PUT /v1/txn"]);

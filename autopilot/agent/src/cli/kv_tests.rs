@@ -11,7 +11,7 @@ struct Line {
     verb: KvVerb,
 }
 
-/// Runs a command line against a server that always gives the same answer; the requests it saw come along.
+/// Runs a command line against a server with a fixed response, and also returns the requests it received.
 fn check(line: &[&str], status: u16, body: &'static str) -> (Result<Outcome, VerbError>, Vec<String>, Fake) {
     let fake = Fake::start(move |_| (status, body.into()));
     let Line { verb } = Line::try_parse_from([&["kv"], line].concat()).expect("a good command line");

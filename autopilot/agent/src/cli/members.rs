@@ -1,4 +1,4 @@
-//! `members`: who gossip knows.
+//! `members`: lists the gossip members.
 
 use std::cmp::Reverse;
 
@@ -13,7 +13,7 @@ use crate::cli::outcome::{Format, Outcome, VerbError};
 /// Arguments of `members`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct MembersArgs {
-    /// Show every tag instead of the usual columns
+    /// Show all tags instead of the default columns
     #[arg(long)]
     detailed: bool,
     /// Show only servers in these states: alive, leaving, left or failed, separated by |
@@ -27,21 +27,21 @@ pub(crate) struct MembersArgs {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct States(Vec<String>);
 
-/// Reads `alive|failed`; the `^` and `$` that Consul's users put around a regular expression do no harm.
+/// Parses `alive|failed`. Ignores `^` and `$`, because Consul takes a regular expression here.
 fn states(text: &str) -> Result<States, String> {
     let names = text.trim_start_matches('^').trim_end_matches('$').split('|').map(str::trim);
     names
         .map(|name| match name {
             "alive" | "leaving" | "left" | "failed" | "none" => Ok(name.to_owned()),
             other => {
-                Err(format!("{other:?} is not a state; give alive, leaving, left or failed, separated by |"))
+                Err(format!("{other:?} is not a state; use alive, leaving, left or failed, separated by |"))
             }
         })
         .collect::<Result<_, _>>()
         .map(States)
 }
 
-/// Runs the verb.
+/// Runs `members`.
 pub(crate) fn run(args: &MembersArgs, palette: Palette) -> Result<Outcome, VerbError> {
     list(&args.ask.client()?, args, palette)
 }
@@ -60,20 +60,21 @@ fn list(client: &Client, args: &MembersArgs, palette: Palette) -> Result<Outcome
     }
     members.sort_by_cached_key(|member| (Reverse(kind(member) == "server"), member.name.clone()));
     Ok(match args.ask.format() {
-        // The filter must hold for the JSON too, so what was filtered is taken out of the raw answer.
+        // The filter also applies to JSON output, so remove the same members from the raw response.
         Format::Json => Outcome::text(json(&filtered(&body, args.status.as_ref(), &members))),
         Format::Pretty if args.detailed => Outcome::text(detailed(&members).text(palette)).with_note(note),
         Format::Pretty => Outcome::text(usual(&members).text(palette)).with_note(note),
     })
 }
 
-/// What to tell somebody who may have meant a server to be part of a larger cluster than the one that it formed alone.
+/// Returns a hint if the server bootstrapped a single-server cluster, which may be a mistake.
 pub(super) fn alone(members: &[Member]) -> Option<String> {
     let [member] = members else { return None };
     let is_one = |name| member.tags.get(name).is_some_and(|value| value == "1");
     (is_one("expect") && is_one("bootstrap")).then(|| {
         format!(
-            "Note: {} is a cluster of its own, for it was started with --bootstrap-expect 1; other servers join it if they are started without that, with an empty data directory and --join {}",
+            "Note: {} is a single-server cluster (--bootstrap-expect 1); to add servers, \
+             start them without that flag, with an empty data directory and --join {}",
             member.name,
             address(member)
         )
@@ -207,7 +208,7 @@ n2    127.0.0.1:8302  failed  server  0.1.0  2         dc1  default    <all>
         let members: Vec<Member> = serde_json::from_str(body).expect("JSON");
         let note = alone(&members).expect("it may be a mistake");
         assert!(
-            note.starts_with("Note: n1 is a cluster of its own") && note.ends_with("--join 10.0.0.1:8301"),
+            note.starts_with("Note: n1 is a single-server cluster") && note.ends_with("--join 10.0.0.1:8301"),
             "{note}"
         );
         assert_eq!(alone(&[members[0].clone(), members[0].clone()]), None);

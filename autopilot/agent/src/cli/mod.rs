@@ -1,12 +1,12 @@
-//! The command line: verbs, flags and what they print.
+//! The command line: subcommands, flags and output.
 //!
-//! Names, output and exit codes follow Consul's where Consul has the verb; what is added has `--format json` beside
-//! the text for people. A verb turns arguments and a [`client::Client`] into an [`Outcome`]; only [`command_line`] prints.
+//! Names, output and exit codes follow Consul where it has the same subcommand. Additional subcommands also support
+//! `--format json`. A subcommand turns arguments and a [`client::Client`] into an [`Outcome`]; only [`command_line`]
+//! prints.
 //!
-//! Exit codes: 0 for success, 1 for any error, 2 for a command line that cannot be parsed and, as in Consul, for
-//! `members` when nothing matches; `operator autopilot health` also ends with 2 when the cluster is not healthy, `apply`
-//! when a step could not be taken, `replay` when a round would have acted differently, and `safe-to-stop` with 1 when the
-//! server must not be stopped.
+//! Exit codes: 0 for success, 1 for any error, 2 for a usage error. `members` also exits with 2 if nothing matches (as
+//! in Consul), `operator autopilot health` if the cluster is unhealthy, `apply` if a step could not be performed, and
+//! `replay` if a round would have acted differently. `safe-to-stop` exits with 1 if the server must not be stopped.
 
 mod about;
 mod access;
@@ -36,9 +36,9 @@ use crate::dev;
 use outcome::Outcome;
 use render::Palette;
 
-/// Keeps a Raft cluster healthy by itself.
+/// Automatic health monitoring, promotion and dead server cleanup for Raft clusters.
 ///
-/// Long flags may be written with one dash too, as in Consul: -format=json.
+/// Long flags also accept a single dash, as in Consul: -format=json.
 #[derive(Debug, Parser)]
 #[command(name = "autopilot", version, propagate_version = true)]
 struct CommandLine {
@@ -50,53 +50,53 @@ struct CommandLine {
 enum Verb {
     /// Run a server
     Agent(Box<process::Args>),
-    /// Start a cluster on this machine to watch, or to be shown with --story
+    /// Run a local demo cluster, or a scripted scenario with --story
     Dev(dev::DevArgs),
-    /// Look after a cluster of another engine: etcd
+    /// Monitor and manage an external cluster (etcd)
     #[command(subcommand)]
     Watch(watch::WatchVerb),
-    /// List the servers that gossip knows
+    /// List the gossip members
     Members(members::MembersArgs),
-    /// Look after the cluster: autopilot and raft
+    /// Inspect and manage autopilot and Raft
     #[command(subcommand)]
     Operator(operator::OperatorVerb),
     /// Read and write the replicated key-value store
     #[command(subcommand)]
     Kv(kv::KvVerb),
-    /// Back the cluster up, and bring a backup back
+    /// Save, restore and inspect backups
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotVerb),
-    /// Tell a server to join the cluster of another
+    /// Join a server to a cluster
     Join(cluster::JoinArgs),
-    /// Tell a server to leave its cluster and stop
+    /// Gracefully leave the cluster and shut down
     Leave(cluster::LeaveArgs),
-    /// Declare a server that failed gone for good
+    /// Mark a failed server as permanently left
     ForceLeave(cluster::ForceLeaveArgs),
-    /// Tell a server to read its settings again
+    /// Reload a server's configuration
     Reload(args::AskArgs),
-    /// Print the figures of a server
+    /// Show server statistics
     Info(args::AskArgs),
-    /// Check a file of settings, without starting anything
+    /// Validate a configuration file
     Validate(about::ValidateArgs),
-    /// Print the version of this program
+    /// Print the version
     Version,
-    /// Print a new key for gossip, which all servers of a cluster share
+    /// Generate a gossip key, to be shared by all servers of a cluster
     Keygen,
-    /// Make certificates for a locked cluster
+    /// Create TLS certificates
     #[command(subcommand)]
     Tls(security::TlsVerb),
-    /// Make tokens for a locked cluster
+    /// Create ACL tokens
     #[command(subcommand)]
     Token(security::TokenVerb),
-    /// Print a completion script for a shell
+    /// Generate a shell completion script
     Completions {
-        /// Which shell
+        /// Shell to generate the script for
         #[arg(value_enum)]
         shell: clap_complete::Shell,
     },
 }
 
-/// The program `autopilot`: does what the arguments of this process say.
+/// Runs the `autopilot` command line with the arguments of this process.
 #[must_use]
 pub fn command_line() -> ExitCode {
     // Consul's flag spelling is accepted.
@@ -143,7 +143,7 @@ fn finish(outcome: &Outcome) -> ExitCode {
     }
     let mut stdout = io::stdout().lock();
     match stdout.write_all(&outcome.out).and_then(|()| stdout.flush()) {
-        // The reader has seen enough, as in `autopilot members | head -1`.
+        // The reader closed the pipe, as in `autopilot members | head -1`.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::from(outcome.code),
         Err(error) => {
             eprintln!("Error: cannot write to standard output: {error}");

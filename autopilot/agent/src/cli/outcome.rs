@@ -1,4 +1,4 @@
-//! What a verb gives back: something to print, or why it did not do its work.
+//! The result of a subcommand: its output or its error.
 
 use std::io;
 use std::time::Duration;
@@ -12,19 +12,19 @@ use clap::ValueEnum;
 use super::client::RequestError;
 use super::render;
 
-/// The form of the output.
+/// The output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// Text for people.
+    /// Human-readable text.
     Pretty,
-    /// The server's answer as JSON, indented.
+    /// The server's response as indented JSON.
     Json,
 }
 
-/// What a verb wants printed, and how the process should end.
+/// The output and exit code of a subcommand.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Outcome {
-    /// For standard output, as it is.
+    /// Written unchanged to standard output.
     pub(crate) out: Vec<u8>,
     /// One line for standard error.
     pub(crate) complaint: Option<String>,
@@ -41,17 +41,17 @@ impl Outcome {
         Self::text(text.into() + "\n")
     }
 
-    /// What the server answered, in the form that was asked for; one line for people.
+    /// Returns the response body for JSON output, and `line` otherwise.
     pub(crate) fn answer(format: Format, body: &[u8], line: impl Into<String>) -> Self {
         match format {
             Format::Pretty => Self::line(line),
-            // It answers with nothing where there is nothing to say but that it is done.
+            // An empty body means success.
             Format::Json if body.is_empty() => Self::line("true"),
             Format::Json => Self::text(render::json(body)),
         }
     }
 
-    /// With something for people to read on standard error.
+    /// Adds a note for standard error.
     pub(crate) fn with_note(mut self, note: Option<String>) -> Self {
         self.complaint = note;
         self
@@ -63,43 +63,42 @@ impl Outcome {
     }
 }
 
-/// Why a verb did not do its work. Every error ends the process with 1.
+/// Why a subcommand failed. Every error exits with code 1.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum VerbError {
-    /// The request failed; see [`RequestError`] for whether to repeat it.
+    /// The request failed; see [`RequestError`] for whether a retry is safe.
     #[error(transparent)]
     Request(#[from] RequestError),
-    /// There is nothing under the key. Nothing changed.
-    #[error("no key exists at {0:?}; list what exists with: autopilot kv get --keys \"\"")]
+    /// The key does not exist. Nothing changed.
+    #[error("no key exists at {0:?}; list the keys with: autopilot kv get --keys \"\"")]
     NoKey(String),
-    /// The key has changed since. Nothing was written; read it again and decide anew.
-    #[error(
-        "did not {verb} {key:?}: it is not at the given --modify-index any more; read it with kv get --detailed"
-    )]
+    /// The check-and-set failed. Nothing was written; read the key again before retrying.
+    #[error("did not {verb} {key:?}: --modify-index does not match; check it with kv get --detailed")]
     KeyChanged {
-        /// What was asked for.
+        /// The attempted operation.
         verb: &'static str,
         /// The key.
         key: String,
     },
     /// The configuration has changed since it was read. Nothing was written; run the command again.
     #[error(
-        "did not update the configuration: somebody else changed it at the same moment; run the command again"
+        "did not update the configuration: another client changed it concurrently; run the command again"
     )]
     LostRace,
-    /// A server is not drained yet. The order stands, and autopilot goes on with it.
+    /// The drain timed out. The override stays in effect, and autopilot keeps draining.
     #[error(
-        "{server} is not drained after {after:?}: {waiting}; the order stands, lift it with: operator autopilot uncordon {server}"
+        "{server} is not drained after {after:?}: {waiting}; the drain continues, \
+         cancel it with: operator autopilot uncordon {server}"
     )]
     NotDrained {
         /// The server.
         server: String,
-        /// How long was waited.
+        /// The timeout.
         after: Duration,
-        /// What is in the way.
+        /// What blocks the drain.
         waiting: String,
     },
-    /// A text is not the gossip address of a server. Nothing was sent.
+    /// A gossip address is invalid. Nothing was sent.
     #[error(
         "{address:?} is not a gossip address: {problem}; write HOST:PORT, such as 10.0.0.1:{GOSSIP_PORT}"
     )]
@@ -109,37 +108,37 @@ pub(crate) enum VerbError {
         /// What is wrong with it.
         problem: AddressError,
     },
-    /// The system has no random bytes. Nothing was made.
-    #[error("the system gives no random bytes; try again once it has run for a moment")]
+    /// The OS random number generator failed. Nothing was created.
+    #[error("the system's random number generator is unavailable; retry shortly")]
     NoRandom,
     /// A file or standard input cannot be read. Nothing was sent.
     #[error("cannot read {what}: {error}")]
     Input {
-        /// Which one.
+        /// The name to show in the message.
         what: String,
-        /// Why not.
+        /// The I/O error.
         error: io::Error,
     },
     /// A file cannot be written.
     #[error("cannot write {what}: {error}")]
     Output {
-        /// Which one.
+        /// The name to show in the message.
         what: String,
-        /// Why not.
+        /// The I/O error.
         error: io::Error,
     },
-    /// A file is no good snapshot. Nothing was sent.
+    /// A file is not a valid snapshot. Nothing was sent.
     #[error("{file}: {error}")]
     Snapshot {
-        /// Which one.
+        /// The name to show in the message.
         file: String,
         /// What is wrong with it.
         error: ArchiveError,
     },
-    /// Settings are wrong.
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// There is no certificate or token; see [`MakeError`] for what was written.
+    /// Creating a certificate or token failed; see [`MakeError`] for which files were written.
     #[error(transparent)]
     Make(#[from] MakeError),
     /// A text is not base64. Nothing was written.
@@ -147,7 +146,7 @@ pub(crate) enum VerbError {
     Base64 {
         /// Which text.
         what: String,
-        /// Where it breaks the form.
+        /// The decoding error.
         problem: String,
     },
 }

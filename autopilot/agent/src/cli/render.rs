@@ -1,17 +1,17 @@
-//! Text for people: aligned tables and blocks, with colour where it is wanted.
+//! Human-readable output: aligned tables and blocks, optionally coloured.
 //!
-//! Everything here turns data into lines; nothing here prints. Text that came from a server is cleaned of control
-//! characters, so that a server's name cannot move the cursor of the terminal it is shown on.
+//! This module only formats and never prints. Control characters in text from a server are replaced, so that a server
+//! name cannot inject terminal escape sequences.
 
 use std::io::IsTerminal;
 
 /// How a piece of text is shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Style {
-    /// As it is.
+    /// Unstyled.
     #[default]
     Plain,
-    /// Something is as it should be: green.
+    /// Healthy: green.
     Good,
     /// Something needs attention soon: yellow.
     Waiting,
@@ -116,7 +116,7 @@ impl Table {
         all.iter().map(|row| line(row, &widths, palette, width)).collect()
     }
 
-    /// The whole table as text, each line ended.
+    /// The whole table as newline-terminated lines.
     pub(crate) fn text(&self, palette: Palette) -> String {
         self.lines(palette, usize::MAX).iter().flat_map(|line| [line.as_str(), "\n"]).collect()
     }
@@ -151,14 +151,14 @@ pub(crate) fn cut(text: &str, width: usize) -> String {
     short
 }
 
-/// Columns a text takes, counting every character as one.
+/// Display width, counting every character as one column.
 fn length(text: &str) -> usize {
     text.chars().count()
 }
 
 /// A JSON document indented by four spaces, as Consul prints it.
 ///
-/// A body that is not JSON is given back as it is: showing it helps more than hiding it.
+/// A body that is not JSON is returned unchanged.
 pub(crate) fn json(body: &[u8]) -> String {
     let Ok(value) = serde_json::from_slice::<serde_json::Value>(body) else {
         return String::from_utf8_lossy(body).into_owned();

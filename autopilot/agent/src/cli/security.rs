@@ -1,4 +1,4 @@
-//! `tls` and `token`: make what locks a cluster. Both write files that their owner alone can read, and overwrite none.
+//! `tls` and `token`: create certificates and ACL tokens. Both write owner-only files and never overwrite one.
 
 use std::path::{Path, PathBuf};
 
@@ -13,51 +13,51 @@ use super::render::clean;
 /// `tls`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum TlsVerb {
-    /// Make an authority, and a certificate for each server; with the authority that is there once there is one
+    /// Create a CA and a certificate for each server; reuses an existing CA
     Init(InitArgs),
 }
 
 /// `token`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenVerb {
-    /// Make a token: the file NAME.token, and the entry for the settings of the servers, which is printed
+    /// Create a token: writes NAME.token and prints the entry for the server configuration
     New(NewArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct InitArgs {
-    /// Ids of the servers (--node-id), each with the addresses at which clients find it, if there are others than localhost
+    /// Server ids (--node-id), each with the addresses that clients use besides localhost
     #[arg(required_unless_present = "clients", value_name = "ID[=ADDRESS,ADDRESS]")]
     servers: Vec<Bearer>,
-    /// Make one for a client, where servers ask clients too; may be repeated
+    /// Create a client certificate for mTLS; may be repeated
     #[arg(long = "client", value_name = "NAME")]
     clients: Vec<Bearer>,
-    /// Folder for the files
+    /// Output directory
     #[arg(long, value_name = "DIR", default_value = ".")]
     dir: PathBuf,
-    /// How long the certificates last
+    /// Validity period of the certificates
     #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
     days: u32,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct NewArgs {
-    /// What to call it, in refusals and in the audit
+    /// Token name, shown in permission errors and the audit log
     #[arg(value_parser = name)]
     name: String,
-    /// It may read the keys that begin like this; may be repeated
+    /// Allow reading keys with this prefix; may be repeated
     #[arg(long, value_name = "PREFIX")]
     read: Vec<String>,
-    /// It may write, and read, the keys that begin like this; "" for all; may be repeated
+    /// Allow reading and writing keys with this prefix ("" for all); may be repeated
     #[arg(long, value_name = "PREFIX")]
     write: Vec<String>,
-    /// It may change the cluster
+    /// Allow operator actions that change the cluster
     #[arg(long)]
     operate: bool,
-    /// It is the one that servers without certificates show each other
+    /// Create the token with which servers without certificates authenticate to each other
     #[arg(long, conflicts_with_all = ["read", "write", "operate"])]
     servers: bool,
-    /// Folder for the file
+    /// Output directory
     #[arg(long, value_name = "DIR", default_value = ".")]
     dir: PathBuf,
 }
@@ -65,17 +65,18 @@ pub(crate) struct NewArgs {
 fn name(text: &str) -> Result<String, String> {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     if text.is_empty() || text.len() > 64 || text.starts_with(['.', '-']) || !text.chars().all(plain) {
-        return Err("write up to 64 letters, digits, dots and hyphens".to_owned());
+        return Err("use up to 64 letters, digits, dots, hyphens and underscores".to_owned());
     }
     if text == ANONYMOUS {
         return Err(
-            "that is for those who bring no token; write its entry by hand, without a hash".to_owned()
+            "this name is reserved for requests without a token; write its entry by hand, without a hash"
+                .to_owned(),
         );
     }
     Ok(text.to_owned())
 }
 
-/// The paths as somebody types them who is in the folder.
+/// Joins the paths for display.
 fn shown(paths: &[&Path]) -> String {
     paths.iter().map(|path| clean(&path.display().to_string())).collect::<Vec<_>>().join(" ")
 }
@@ -85,19 +86,18 @@ pub(crate) fn tls(verb: &TlsVerb) -> Result<Outcome, VerbError> {
     let made = make(dir, servers, clients, *days)?;
     let (authority, key) = (made.authority.as_path(), made.authority_key.as_path());
     let mut text = if made.known {
-        format!("Signed by the authority in {}\n", shown(&[authority]))
+        format!("Signed by the existing CA in {}\n", shown(&[authority]))
     } else {
-        format!("Made an authority: {}\n", shown(&[authority, key]))
+        format!("Created a CA: {}\n", shown(&[authority, key]))
     };
-    text += "Copy to each, and nowhere else:\n";
+    text += "Copy each set of files to its owner only:\n";
     for (bearer, [certificate, own_key]) in servers.iter().chain(clients).zip(&made.files) {
         text += &format!("   {}: {}\n", clean(&bearer.id), shown(&[authority, certificate, own_key]));
     }
     if !servers.is_empty() {
-        text +=
-            "A server takes them with --tls-ca, --tls-cert and --tls-key, or from [tls] in its settings.\n";
+        text += "Pass them to a server with --tls-ca, --tls-cert and --tls-key, or in [tls] of its configuration.\n";
     }
-    text += &format!("Keep {} where no server is: whoever has it can be each of them.\n", shown(&[key]));
+    text += &format!("Keep {} off the servers: this key can impersonate any of them.\n", shown(&[key]));
     Ok(Outcome::text(text))
 }
 
@@ -117,7 +117,7 @@ pub(crate) fn token(verb: &TokenVerb) -> Result<Outcome, VerbError> {
     let path = path.display().to_string();
     let entry = if args.servers {
         format!(
-            "# Copy {} to each server, where its owner alone can read it.\n[[token]]\nname = \"{}\"\nfile = {}\n",
+            "# Copy {} to each server, readable by its owner only.\n[[token]]\nname = \"{}\"\nfile = {}\n",
             clean(&path),
             args.name,
             text(&path)

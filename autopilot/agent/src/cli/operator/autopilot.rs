@@ -1,4 +1,4 @@
-//! `operator autopilot`: what autopilot sees, and the verbs of its other files.
+//! `operator autopilot`: the subcommand list, `state` and `health`.
 
 use autopilot_operator::api::autopilot::{AutopilotState, Health, LockedOut, ServerState, Upgrade, Zone};
 use autopilot_operator::duration;
@@ -14,9 +14,9 @@ use crate::cli::render::{Cell, Palette, Table, clean, json};
 /// `operator autopilot`.
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum AutopilotVerb {
-    /// Show the configuration
+    /// Show the autopilot configuration
     GetConfig(AskArgs),
-    /// Change parts of the configuration and keep the rest
+    /// Update the autopilot configuration; other settings are kept
     #[command(override_usage = "autopilot operator autopilot set-config CHANGE... [OPTIONS]")]
     SetConfig {
         #[command(flatten)]
@@ -24,56 +24,56 @@ pub(crate) enum AutopilotVerb {
         #[command(flatten)]
         ask: AskArgs,
     },
-    /// Show what autopilot knows about every server, and why it does what it does
+    /// Show the state of every server and the reasons for autopilot's decisions
     State(AskArgs),
-    /// Show whether the cluster is healthy; ends with 2 if it is not
+    /// Show cluster health; exits with 2 if unhealthy
     Health(AskArgs),
-    /// Say why a server, or every server, is healthy or not, votes or not, stays or goes
+    /// Explain the health, voter status and removal of one server or all servers
     Explain {
-        /// Its id or name; every server without it
+        /// Server id or name; all servers if omitted
         server: Option<String>,
         #[command(flatten)]
         ask: AskArgs,
     },
-    /// Show the next steps with the failure tolerance before, during and after each, and take none
+    /// Show the planned steps and the failure tolerance before, during and after each (dry run)
     Plan(AskArgs),
-    /// Take the steps of a plan that are due; ends with 2 if one could not be taken any more
+    /// Apply the steps of a plan that are due; exits with 2 if a step is no longer possible
     Apply {
-        /// What plan --format json printed; - for standard input
+        /// Output of plan --format json; - for standard input
         file: std::path::PathBuf,
-        /// In whose name
+        /// Name to record in the audit log
         #[arg(long, value_name = "NAME", default_value = "operator")]
         by: String,
         #[command(flatten)]
         ask: AskArgs,
     },
-    /// Show what autopilot did and saw since its leader leads, and who ordered what
+    /// Show autopilot events and operator actions since the current leader was elected
     Events(events::EventsArgs),
-    /// Show the orders that stand
+    /// List the active operator overrides
     Orders(AskArgs),
-    /// Give a server neither a vote nor leadership until uncordoned; it keeps what it has
+    /// Exclude a server from promotion and leadership until uncordoned; it keeps its current role
     Cordon {
-        /// Its id or name
+        /// Server id or name
         server: String,
         #[command(flatten)]
         order: OrderArgs,
         #[command(flatten)]
         ask: AskArgs,
     },
-    /// Lift cordon and drain: the server may vote and lead again
+    /// Cancel a cordon or drain, so that the server may vote and lead again
     Uncordon {
-        /// Its id or name
+        /// Server id or name
         server: String,
         #[command(flatten)]
         order: OrderArgs,
         #[command(flatten)]
         ask: AskArgs,
     },
-    /// Take leadership and then the vote from a server, as soon as each is safe, and wait until it may be stopped
+    /// Transfer leadership away from a server, demote it when safe, and wait until it can be stopped
     Drain(DrainArgs),
-    /// Let autopilot change nothing by itself for a while; requests are served
+    /// Pause automatic changes for a while; explicit requests are still served
     Pause {
-        /// How long; at most 365 days
+        /// Duration of the pause, at most 365 days
         #[arg(long = "for", value_name = "DURATION", default_value = "30m", value_parser = duration::checked)]
         lasts: String,
         #[command(flatten)]
@@ -81,34 +81,34 @@ pub(crate) enum AutopilotVerb {
         #[command(flatten)]
         ask: AskArgs,
     },
-    /// End a pause
+    /// Resume automatic changes after a pause
     Resume {
         #[command(flatten)]
         order: OrderArgs,
         #[command(flatten)]
         ask: AskArgs,
     },
-    /// Set a time in which what happens to a server, or to everything, is no reason to change anything
+    /// Schedule a maintenance window, in which autopilot leaves a server or the whole cluster alone
     Maintenance(MaintenanceArgs),
-    /// Say whether a server may be stopped now: ends with 0 if so, with 1 if not
+    /// Check whether a server can be stopped safely; exits with 0 if so and 1 if not
     SafeToStop(StopArgs),
-    /// Show who was removed, by whom and why
+    /// List removed servers, who removed them and why
     Tombstones(AskArgs),
-    /// Let a removed server back in without a new start
+    /// Allow a removed server to rejoin without a restart
     Readmit {
-        /// Its id or name
+        /// Server id or name
         server: String,
         #[command(flatten)]
         order: OrderArgs,
         #[command(flatten)]
         ask: AskArgs,
     },
-    /// Decide recorded rounds again under another configuration; ends with 2 if one would have acted differently
+    /// Replay recorded rounds with another configuration; exits with 2 if any would have acted differently
     #[command(override_usage = "autopilot operator autopilot replay <FILE...|--since DURATION> [OPTIONS]")]
     Replay(Box<replay::ReplayArgs>),
 }
 
-/// Runs a verb.
+/// Runs a subcommand.
 pub(crate) fn run(verb: &AutopilotVerb, palette: Palette) -> Result<Outcome, VerbError> {
     match verb {
         AutopilotVerb::GetConfig(ask) => configuration::get_config(&ask.client()?, ask.format()),
@@ -194,7 +194,7 @@ fn state_text(state: &AutopilotState) -> String {
     if let Some(domains) = &state.domain_tolerance {
         let range = match domains.worst == domains.best {
             true => domains.worst.to_string(),
-            false => format!("{} to {}, by which ones", domains.worst, domains.best),
+            false => format!("{} to {}, depending on which fail", domains.worst, domains.best),
         };
         block.field(0, HEADER_WIDTH, "Failure Domains To Lose", &range);
     }
@@ -313,7 +313,7 @@ fn server_text(block: &mut Block, id: &str, server: &ServerState) {
 fn health(client: &Client, format: Format, palette: Palette) -> Result<Outcome, VerbError> {
     let request = Request::new(Method::Get, "/operator/autopilot/health");
     let answer = client.send(&request)?;
-    // 429 is how the API says that the cluster is not healthy; the body is the same.
+    // The API returns 429 for an unhealthy cluster, with the same body.
     if !matches!(answer.status, 200 | 429) {
         return Err(client.refused(&request, &answer).into());
     }
@@ -332,7 +332,7 @@ fn health(client: &Client, format: Format, palette: Palette) -> Result<Outcome, 
     Ok(Outcome::text(text).with_code(if health.healthy { 0 } else { 2 }))
 }
 
-/// A line for each server that lives and is no member, after an empty one.
+/// Returns a blank line and then one line per server that is alive but not a member.
 fn locked_out(health: &Health) -> String {
     let line =
         |server: &LockedOut| format!("Locked out: {} ({}): {}\n", server.name, server.id, server.reason);
@@ -340,7 +340,7 @@ fn locked_out(health: &Health) -> String {
     if lines.is_empty() { lines } else { format!("\n{lines}") }
 }
 
-/// A line for each thing that people should know beside the figures, after an empty one.
+/// Returns a blank line and then one line per note.
 fn notes(health: &Health) -> String {
     let lines: String =
         health.notes.iter().map(|note| format!("Note: {}\n", clean(note.sentence()))).collect();

@@ -236,5 +236,5 @@ fn notes_are_shown_beside_the_figures() {
 fn other_statuses_of_health_are_errors() {
     let fake = Fake::start(|_| (500, "No cluster leader".into()));
     let error = health(&fake.client(), Format::Pretty, Palette::PLAIN).expect_err("500");
-    assert!(error.to_string().contains("knows no leader"), "{error}");
+    assert!(error.to_string().contains("has no cluster leader"), "{error}");
 }

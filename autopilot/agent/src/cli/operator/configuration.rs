@@ -1,4 +1,4 @@
-//! `operator autopilot get-config|set-config`: how autopilot is tuned.
+//! The `operator autopilot get-config|set-config` subcommands.
 
 use std::fmt::Write;
 
@@ -11,20 +11,20 @@ use crate::cli::client::{Client, Method, Request};
 use crate::cli::outcome::{Format, Outcome, VerbError};
 use crate::cli::render::{clean, json};
 
-/// The values to change. What is not given stays.
+/// The settings to change. Omitted settings keep their values.
 #[derive(Debug, Clone, Default, Args)]
 #[group(required = true, multiple = true)]
 pub(crate) struct ConfigChanges {
-    /// Remove dead servers when a replacement is there or quorum allows it
+    /// Remove dead servers once they are replaced or the quorum allows it
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     cleanup_dead_servers: Option<bool>,
-    /// Longest time without contact to the leader before a server is unhealthy
+    /// Maximum time without leader contact before a server is unhealthy
     #[arg(long, value_name = "DURATION", value_parser = duration::checked)]
     last_contact_threshold: Option<String>,
-    /// Most log entries a healthy server may be behind
+    /// Maximum number of log entries by which a healthy server may trail the leader
     #[arg(long, value_name = "COUNT")]
     max_trailing_logs: Option<u64>,
-    /// Fewest voters that removals of dead servers must leave
+    /// Minimum number of voters that dead server cleanup must keep
     #[arg(long, value_name = "COUNT")]
     min_quorum: Option<u32>,
     /// How long a new server must be healthy before it is promoted
@@ -36,17 +36,17 @@ pub(crate) struct ConfigChanges {
     /// Leave servers of an older version in place instead of migrating to newer ones
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     disable_upgrade_migration: Option<bool>,
-    /// Metadata key that names a server's version: votes move to the highest one; empty for none
+    /// Metadata key that holds a server's version; servers on the highest one become voters; empty for none
     #[arg(long, value_name = "KEY")]
     upgrade_version_tag: Option<String>,
-    /// Version that should vote, for a rollback or for versions without an order; empty for the highest one
+    /// Version that the voters should run, for a rollback or unordered versions; empty for the highest
     #[arg(long, value_name = "VERSION")]
     upgrade_target_version: Option<String>,
     /// Resume an upgrade that a failed canary halted
     #[arg(long)]
     resume_upgrade: bool,
-    /// Any keys at once, the groups Health, Removal, Changes and Policy among them, as a JSON object or @FILE:
-    /// '{"Removal": {"Budget": 2}}'
+    /// Any settings, including the Health, Removal, Changes and Policy groups, as a JSON object or @FILE: '{"Removal":
+    /// {"Budget": 2}}'
     #[arg(long, value_name = "OBJECT", value_parser = json_object)]
     json: Option<Map<String, Value>>,
 }
@@ -59,7 +59,7 @@ pub(super) fn json_object(text: &str) -> Result<Map<String, Value>, String> {
     serde_json::from_str(&text).map_err(|error| format!("not a JSON object: {error}"))
 }
 
-/// Lays changes over a configuration: objects key by key, anything else as a whole.
+/// Merges changes into a configuration: objects recursively, other values by replacement.
 pub(super) fn overlay(config: &mut Map<String, Value>, changes: Map<String, Value>) {
     for (name, change) in changes {
         match (config.get_mut(&name), change) {
@@ -143,7 +143,7 @@ pub(super) fn get_config(client: &Client, format: Format) -> Result<Outcome, Ver
     Ok(Outcome::text(text))
 }
 
-/// A line for each value, however deep it is.
+/// Writes one line per leaf value.
 fn policy_text(text: &mut String, name: &str, value: &Value) {
     if let Value::Object(group) = value {
         return group.iter().for_each(|(key, value)| policy_text(text, &format!("{name}.{key}"), value));
@@ -152,7 +152,7 @@ fn policy_text(text: &mut String, name: &str, value: &Value) {
     writeln!(text, "{} = {}", clean(name), clean(&value)).expect("writing to a String cannot fail");
 }
 
-/// Reads, overlays and writes back only if nobody else wrote in between. Keys this program does not know survive.
+/// Updates the configuration with check-and-set. Unknown keys are preserved.
 pub(super) fn set_config(
     client: &Client,
     changes: &ConfigChanges,

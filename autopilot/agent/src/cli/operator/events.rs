@@ -1,4 +1,4 @@
-//! `operator autopilot events`: what autopilot did and saw, once or as it happens.
+//! `operator autopilot events`: prints or follows the event log.
 
 use std::io::Write;
 use std::time::Duration;
@@ -13,18 +13,18 @@ use crate::cli::client::{Client, Method, Request, RequestError};
 use crate::cli::outcome::{Format, Outcome, VerbError};
 use crate::cli::render::{clean, json};
 
-/// How long one request waits for news; less than any client's patience.
+/// Wait time of one blocking query. Shorter than the client timeout.
 const WAIT: Duration = Duration::from_secs(10);
-/// Pause after a request that failed while following.
+/// Retry delay while following.
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// `events`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct EventsArgs {
-    /// Go on with what happens next, across changes of leader, until interrupted
+    /// Stream new events, across leader changes, until interrupted
     #[arg(long)]
     follow: bool,
-    /// Only what was changed, tried or ordered, with who did it: the audit
+    /// Show only the audit log: changes, attempts and operator overrides, with their author
     #[arg(long)]
     audit: bool,
     #[command(flatten)]
@@ -55,7 +55,7 @@ pub(super) fn events(args: &EventsArgs) -> Result<Outcome, VerbError> {
     })
 }
 
-/// Writes what there is and then what comes. Ends when nobody reads any more.
+/// Prints past events, then new ones, until the output is closed.
 fn follow(
     client: &Client,
     args: &EventsArgs,
@@ -86,7 +86,7 @@ fn follow(
             match client.expect(&self::request(args, after, Some(wait))) {
                 Ok(body) => break body,
                 Err(error @ RequestError::Refused { status: 400..500, .. }) => return Err(error.into()),
-                // A leader is being elected, or this server starts again: the next answer has what was missed.
+                // An election or a restart is in progress. The next response includes the missed events.
                 Err(_) => std::thread::sleep(PAUSE),
             }
         };
@@ -109,7 +109,7 @@ fn line(event: &Event) -> String {
     ])
 }
 
-/// Columns of a fixed width, because what comes later is not known.
+/// Uses fixed column widths, because later rows are not known yet.
 fn row([time, by, what, server, why]: [String; 5]) -> String {
     let [a, b, c, d] = COLUMNS;
     format!("{time:a$}  {by:b$}  {what:c$}  {server:d$}  {why}")

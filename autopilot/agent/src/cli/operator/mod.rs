@@ -1,4 +1,4 @@
-//! `operator`: autopilot and the members of the consensus group.
+//! `operator`: autopilot and Raft membership.
 
 mod autopilot;
 mod configuration;
@@ -16,15 +16,15 @@ use super::render::Palette;
 /// `operator`.
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum OperatorVerb {
-    /// Ask autopilot what it sees, and tune it
+    /// Inspect and configure autopilot
     #[command(subcommand)]
     Autopilot(autopilot::AutopilotVerb),
-    /// Look at and change the members of the consensus group
+    /// Inspect and change the Raft peers
     #[command(subcommand)]
     Raft(raft::RaftVerb),
 }
 
-/// Runs a verb.
+/// Runs a subcommand.
 pub(super) fn run(verb: &OperatorVerb, palette: Palette) -> Result<Outcome, VerbError> {
     match verb {
         OperatorVerb::Autopilot(verb) => autopilot::run(verb, palette),

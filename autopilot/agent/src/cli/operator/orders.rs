@@ -1,5 +1,5 @@
-//! `operator autopilot cordon|uncordon|drain|pause|resume|maintenance|orders|safe-to-stop|tombstones|readmit`: the
-//! operator's hand.
+//! Operator overrides: `operator autopilot
+//! cordon|uncordon|drain|pause|resume|maintenance|orders|safe-to-stop|tombstones|readmit`.
 
 use std::io::Write;
 use std::time::{Duration, Instant};
@@ -15,18 +15,18 @@ use crate::cli::client::{Client, Method, Request, RequestError};
 use crate::cli::outcome::{Format, Outcome, VerbError};
 use crate::cli::render::{Palette, Table, clean, json};
 
-/// How often a drain is looked at.
+/// Polling interval of `drain`.
 const LOOK: Duration = Duration::from_millis(250);
-/// How long one request of a drain may take: longer than a server looks for a leader.
+/// Request timeout of `drain`. Longer than a server waits for a leader.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Who orders, and why; both are kept with the order and told in events.
+/// The author and reason of an override. Both are stored with it and reported in events.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct OrderArgs {
-    /// Why, in your words
+    /// Reason to record in the audit log
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     why: String,
-    /// In whose name
+    /// Name to record in the audit log
     #[arg(long, value_name = "NAME", default_value = "operator")]
     by: String,
 }
@@ -34,11 +34,11 @@ pub(crate) struct OrderArgs {
 /// `drain`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct DrainArgs {
-    /// Its id or name
+    /// Server id or name
     server: String,
     #[command(flatten)]
     order: OrderArgs,
-    /// Give the order and do not wait
+    /// Start the drain and return immediately
     #[arg(long)]
     no_wait: bool,
     #[command(flatten)]
@@ -47,7 +47,7 @@ pub(crate) struct DrainArgs {
     /// [env: AUTOPILOT_HTTP_ADDR, then CONSUL_HTTP_ADDR] [default: http://127.0.0.1:8500]
     #[arg(long, value_name = "ADDRESS")]
     http_addr: Option<String>,
-    /// How long to wait until it is drained
+    /// How long to wait for the drain to finish
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = duration::parse)]
     timeout: Duration,
     #[command(flatten)]
@@ -57,15 +57,15 @@ pub(crate) struct DrainArgs {
 /// `maintenance`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct MaintenanceArgs {
-    /// Its id or name; the whole cluster without it
+    /// Server id or name; the whole cluster if omitted
     server: Option<String>,
-    /// How long it lasts; at most 365 days
+    /// Duration of the window, at most 365 days
     #[arg(long = "for", value_name = "DURATION", default_value = "30m", value_parser = duration::checked)]
     lasts: String,
-    /// When it begins, from now
+    /// Delay until the window starts
     #[arg(long = "in", value_name = "DURATION", default_value = "0s", value_parser = duration::checked)]
     starts_in: String,
-    /// Take all its windows back instead
+    /// Cancel all maintenance windows of the server or cluster instead
     #[arg(long, conflicts_with_all = ["lasts", "starts_in", "why"])]
     end: bool,
     #[command(flatten)]
@@ -77,7 +77,7 @@ pub(crate) struct MaintenanceArgs {
 /// `safe-to-stop`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct StopArgs {
-    /// Its id or name
+    /// Server id or name
     server: String,
     #[command(flatten)]
     ask: AskArgs,
@@ -100,7 +100,7 @@ pub(super) fn cordon(
     Ok(Outcome::answer(format, &body, format!("Cordoned: {}", clean(server))))
 }
 
-/// Lifts both orders that keep a server from voting.
+/// Cancels both the drain and the cordon.
 pub(super) fn uncordon(
     client: &Client,
     server: &str,
@@ -108,7 +108,7 @@ pub(super) fn uncordon(
     format: Format,
 ) -> Result<Outcome, VerbError> {
     let undrained = client.expect(&request(Method::Delete, "drain", Some(server), order))?;
-    // By its id, the server may be known by its order alone, which the request before lifted.
+    // The id may have been known only through the drain that was just cancelled.
     let body = match client.expect(&request(Method::Delete, "cordon", Some(server), order)) {
         Err(RequestError::Refused { status: 404, .. }) => undrained,
         uncordoned => uncordoned?,
@@ -123,7 +123,7 @@ pub(super) fn pause(
     format: Format,
 ) -> Result<Outcome, VerbError> {
     let body = client.expect(&request(Method::Put, "pause", None, order).parameter("for", Some(lasts)))?;
-    let line = format!("Paused for {lasts}; it goes on by itself, or with: operator autopilot resume");
+    let line = format!("Paused for {lasts}; resume earlier with: operator autopilot resume");
     Ok(Outcome::answer(format, &body, line))
 }
 
@@ -138,7 +138,7 @@ pub(super) fn maintenance(args: &MaintenanceArgs) -> Result<Outcome, VerbError> 
     let whom = clean(server.unwrap_or("the whole cluster"));
     if args.end {
         let body = client.expect(&request(Method::Delete, "maintenance", server, &args.order))?;
-        return Ok(Outcome::answer(args.ask.format(), &body, format!("No maintenance of {whom} any more")));
+        return Ok(Outcome::answer(args.ask.format(), &body, format!("Maintenance of {whom} cancelled")));
     }
     let request = request(Method::Put, "maintenance", server, &args.order)
         .parameter("for", Some(&args.lasts))
@@ -171,16 +171,16 @@ fn orders_text(orders: &Orders) -> String {
         let whom = window.server.as_deref().unwrap_or("the whole cluster");
         let when = match window.starts_in.0.is_zero() {
             true => format!("for {} more", short(window.left)),
-            false => format!("from in {} to in {}", short(window.starts_in), short(window.left)),
+            false => format!("starts in {}, ends in {}", short(window.starts_in), short(window.left)),
         };
         lines.push(format!("Maintenance of {whom} {when}{}", given(&window.given)));
     }
     for leaving in &orders.leaving {
         let left = short(leaving.left);
-        lines.push(format!("Told that it may stop: {}, counts as gone for {left} more", leaving.server));
+        lines.push(format!("Approved to stop: {}, counted as down for {left} more", leaving.server));
     }
     if lines.is_empty() {
-        lines.push("No orders stand".to_owned());
+        lines.push("No operator overrides".to_owned());
     }
     lines.iter().map(|line| clean(line) + "\n").collect()
 }
@@ -193,21 +193,21 @@ fn given(order: &Given) -> String {
 fn ask_stop(client: &Client, server: &str, by: &OrderArgs) -> Result<(Stop, Vec<u8>), RequestError> {
     let request = request(Method::Put, "safe-to-stop", Some(server), by);
     let answer = client.send(&request)?;
-    // 409 is how the API says no; the body is the same.
+    // The API returns 409 if stopping is unsafe, with the same body.
     if !matches!(answer.status, 200 | 409) {
         return Err(client.refused(&request, &answer));
     }
     Ok((client.read(&request, &answer.body)?, answer.body))
 }
 
-/// Ends with 0 if the server may be stopped and with 1 if not.
+/// Exits with 0 if the server may be stopped and with 1 if not.
 pub(super) fn safe_to_stop(args: &StopArgs) -> Result<Outcome, VerbError> {
     let (answer, body) = ask_stop(&args.ask.client()?, &args.server, &OrderArgs::default())?;
     let text = match args.ask.format() {
         Format::Json => json(&body),
         Format::Pretty if answer.safe => {
             let tolerance = answer.failure_tolerance;
-            format!("Safe: {} may be stopped; {tolerance} more may fail then\n", clean(&answer.server))
+            format!("Safe: {} may be stopped; failure tolerance will be {tolerance}\n", clean(&answer.server))
         }
         Format::Pretty => {
             let reasons: String = answer.reasons.iter().map(|reason| sentence(reason) + "\n").collect();
@@ -226,7 +226,7 @@ pub(super) fn drain(args: &DrainArgs) -> Result<Outcome, VerbError> {
     drain_at(&client, args, &mut std::io::stdout().lock())
 }
 
-/// Gives the order, tells what is still in the way, and returns when the server may be stopped.
+/// Starts the drain, prints what blocks it, and returns when the server may be stopped.
 fn drain_at(client: &Client, args: &DrainArgs, progress: &mut dyn Write) -> Result<Outcome, VerbError> {
     let deadline = Instant::now() + args.timeout;
     let name = clean(&args.server);
@@ -235,7 +235,7 @@ fn drain_at(client: &Client, args: &DrainArgs, progress: &mut dyn Write) -> Resu
     if args.no_wait {
         return Ok(Outcome::answer(format, &body, format!("Draining: {name}")));
     }
-    // Who reads it may have gone away, which is no reason to stop waiting.
+    // Keep waiting even if standard output is closed.
     let mut tell = |text: &str| match format {
         Format::Pretty => drop(writeln!(progress, "{text}").and_then(|()| progress.flush())),
         Format::Json => {}
@@ -245,12 +245,13 @@ fn drain_at(client: &Client, args: &DrainArgs, progress: &mut dyn Write) -> Resu
     loop {
         let waiting = match ask_stop(client, &args.server, &args.order) {
             Ok((Stop { safe: true, failure_tolerance, .. }, body)) => {
-                let line = format!("Drained: {name} may be stopped; {failure_tolerance} more may fail then");
+                let line =
+                    format!("Drained: {name} may be stopped; failure tolerance will be {failure_tolerance}");
                 return Ok(Outcome::answer(format, &body, line));
             }
             Ok((answer, _)) => answer.reasons.iter().map(sentence).collect::<Vec<_>>().join("\n"),
             Err(error @ RequestError::Refused { status: 400..500, .. }) => return Err(error.into()),
-            // Leadership is on its way to another server.
+            // A leadership transfer is in progress.
             Err(error) => format!("   {error}"),
         };
         if waiting != told {
@@ -273,7 +274,7 @@ pub(super) fn tombstones(client: &Client, format: Format, palette: Palette) -> R
         return Ok(Outcome::text(json(&body)));
     }
     if stones.is_empty() {
-        return Ok(Outcome::line("Nobody was removed"));
+        return Ok(Outcome::line("No removed servers"));
     }
     let mut table = Table::new(&["ID", "Removed", "By", "Reason"]);
     for stone in &stones {
@@ -294,7 +295,7 @@ pub(super) fn readmit(
     format: Format,
 ) -> Result<Outcome, VerbError> {
     let body = client.expect(&request(Method::Delete, "tombstones", Some(server), order))?;
-    Ok(Outcome::answer(format, &body, format!("Let in again: {}", clean(server))))
+    Ok(Outcome::answer(format, &body, format!("Readmitted: {}", clean(server))))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Tests of the operator's hand against a fake server.
+//! Tests of the operator overrides against a fake server.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -69,12 +69,12 @@ fn what_stands_is_told_in_lines() {
         "\
 Paused for 29m05s more, by operator at 2026-01-02T03:04:05Z: deploy
 Cordoned: id-2, by operator at 2026-01-02T03:04:05Z
-Maintenance of the whole cluster from in 1h00m to in 2h00m, by operator at 2026-01-02T03:04:05Z
-Told that it may stop: id-3, counts as gone for 59.0s more
+Maintenance of the whole cluster starts in 1h00m, ends in 2h00m, by operator at 2026-01-02T03:04:05Z
+Approved to stop: id-3, counted as down for 59.0s more
 "
     );
     let empty = Fake::start(|_| (200, r#"{"Paused":null}"#.into()));
-    assert_eq!(text(&orders(&empty.client(), Format::Pretty).expect("an answer")), "No orders stand\n");
+    assert_eq!(text(&orders(&empty.client(), Format::Pretty).expect("an answer")), "No operator overrides\n");
 }
 
 const NO: &str = r#"{"Server":"id-1","Safe":false,"FailureTolerance":1,
@@ -84,7 +84,7 @@ const YES: &str = r#"{"Server":"id-1","Safe":true,"FailureTolerance":1,"Reasons"
 #[test]
 fn an_autoscaler_reads_the_exit_code_and_a_person_the_reason() {
     for (status, body, code, printed) in [
-        (200, YES, 0, "Safe: id-1 may be stopped; 1 more may fail then\n"),
+        (200, YES, 0, "Safe: id-1 may be stopped; failure tolerance will be 1\n"),
         (409, NO, 1, "Not safe: id-1 must not be stopped now\n   it is the leader [is-leader]\n"),
     ] {
         let fake = Fake::start(move |_| (status, body.into()));
@@ -109,7 +109,10 @@ fn drain_tells_each_hindrance_once_and_ends_when_it_is_safe() {
     let mut progress = Vec::new();
     let outcome = drain_at(&fake.client(), &args(&["n1"]), &mut progress).expect("drained");
     assert_eq!(String::from_utf8(progress).expect("text"), "Draining: n1\n   it is the leader [is-leader]\n");
-    assert_eq!((outcome.code, text(&outcome)), (0, "Drained: n1 may be stopped; 1 more may fail then\n"));
+    assert_eq!(
+        (outcome.code, text(&outcome)),
+        (0, "Drained: n1 may be stopped; failure tolerance will be 1\n")
+    );
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! `operator autopilot explain|plan|apply`: why, and what next.
+//! The `operator autopilot explain|plan|apply` subcommands.
 
 use std::io::{self, Read};
 use std::path::Path;
@@ -37,7 +37,7 @@ pub(super) fn plan(client: &Client, format: Format) -> Result<Outcome, VerbError
     Ok(Outcome::text(lines(&proposal.to_string())))
 }
 
-/// The text with control characters replaced, lines kept.
+/// Replaces control characters but keeps line breaks.
 pub(super) fn lines(text: &str) -> String {
     text.lines().map(|line| clean(line) + "\n").collect()
 }

@@ -1,4 +1,4 @@
-//! Tests of the questions to autopilot, against a fake server and against files.
+//! Tests of `explain`, `plan` and `apply` against a fake server.
 
 use autopilot::testing::Situation;
 use autopilot::{Config, StablePromoter};
@@ -10,7 +10,7 @@ fn text(outcome: &Outcome) -> &str {
     std::str::from_utf8(&outcome.out).expect("text")
 }
 
-/// A failed voter under the plain rules, by which it goes at once.
+/// A failed voter under the reference configuration, which removes it immediately.
 fn night() -> Situation {
     let mut situation = Situation::new("n1").voter("n2").voter("n3").failed("n3");
     situation.inputs.config = Some(Config::reference());

@@ -1,4 +1,4 @@
-//! `operator raft`: the members of the consensus group.
+//! `operator raft`: lists and changes the Raft peers.
 
 use std::collections::BTreeMap;
 
@@ -16,21 +16,21 @@ use crate::cli::render::{Cell, Palette, Style, Table, json};
 /// `operator raft`.
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum RaftVerb {
-    /// List the members and how far each one is
+    /// List the Raft peers and their replication progress
     ListPeers(AskArgs),
-    /// Remove a member, for example one that will never come back
+    /// Remove a Raft peer, for example one that has failed permanently
     RemovePeer {
         #[command(flatten)]
         peer: PeerArgs,
-        /// In whose name
+        /// Name to record in the audit log
         #[arg(long, value_name = "NAME", default_value = "operator")]
         by: String,
         #[command(flatten)]
         ask: AskArgs,
     },
-    /// Hand leadership to another voter
+    /// Transfer leadership to another voter
     TransferLeader {
-        /// Which one; without it the leader picks one that is healthy and not held back by an order
+        /// Target server id; by default the leader picks a healthy voter that no operator override excludes
         #[arg(long)]
         id: Option<String>,
         #[command(flatten)]
@@ -38,19 +38,19 @@ pub(crate) enum RaftVerb {
     },
 }
 
-/// Names one member.
+/// Selects one peer.
 #[derive(Debug, Clone, Args)]
 #[group(required = true, multiple = false)]
 pub(crate) struct PeerArgs {
-    /// Its server id, as list-peers shows it
+    /// Server id, as shown by list-peers
     #[arg(long)]
     id: Option<String>,
-    /// Its raft address, as list-peers shows it; port 8300 if it names none
+    /// Raft address, as shown by list-peers; the port defaults to 8300
     #[arg(long)]
     address: Option<String>,
 }
 
-/// Runs a verb.
+/// Runs a subcommand.
 pub(crate) fn run(verb: &RaftVerb, palette: Palette) -> Result<Outcome, VerbError> {
     match verb {
         RaftVerb::ListPeers(ask) => list(&ask.client()?, ask.format(), palette),
@@ -79,18 +79,18 @@ fn list(client: &Client, format: Format, palette: Palette) -> Result<Outcome, Ve
     Ok(Outcome::text(table(&configuration.servers, &indexes).text(palette)).with_note(note))
 }
 
-/// Who does not answer the leader, and why.
+/// Lists the peers that do not respond to the leader, with the last error.
 fn silent(servers: &[RaftServer]) -> Option<String> {
     let line = |server: &RaftServer| {
         let why = server.last_failure.as_ref()?;
-        Some(format!("{} ({}) does not answer the leader: {why}", server.node, server.id))
+        Some(format!("{} ({}) does not respond to the leader: {why}", server.node, server.id))
     };
     let lines: Vec<String> = servers.iter().filter_map(line).collect();
     (!lines.is_empty()).then(|| lines.join("\n"))
 }
 
-/// The last index of every server, from the health report. Older servers report it only there; without
-/// a leader nobody knows it, which is no reason to hide the members.
+/// Reads every server's last index from the health report, the only place where older servers report it. Returns an
+/// empty map without a leader, so that the peers are still listed.
 fn indexes_from_health(client: &Client) -> BTreeMap<String, u64> {
     let request = Request::new(Method::Get, "/operator/autopilot/health");
     let answer = client.send(&request).ok().filter(|answer| matches!(answer.status, 200 | 429));
@@ -138,7 +138,7 @@ fn trails(leader: u64, own: u64) -> String {
 }
 
 fn remove(client: &Client, peer: &PeerArgs, by: &str, format: Format) -> Result<Outcome, VerbError> {
-    // What is no address is refused by the server, which knows whom it has.
+    // An invalid address is passed on for the server to reject.
     let completed =
         |text: &String| Address::parse(text, RAFT_PORT).map_or(text.clone(), |a| a.with_port(RAFT_PORT));
     let peer = PeerArgs { id: peer.id.clone(), address: peer.address.as_ref().map(completed) };
@@ -194,8 +194,7 @@ n2         id-2  127.0.0.2:8300  leader    true   3             1167          _
         let why = r#""LastIndex":0,"LastFailure":"cannot reach 127.0.0.3:8300: connection refused""#;
         let fake = Fake::start(move |_| (200, CONFIGURATION.replace(r#""LastIndex":1100"#, why)));
         let outcome = list(&fake.client(), Format::Pretty, Palette::PLAIN).expect("an answer");
-        let note =
-            "(unknown) (id-3) does not answer the leader: cannot reach 127.0.0.3:8300: connection refused";
+        let note = "(unknown) (id-3) does not respond to the leader: cannot reach 127.0.0.3:8300: connection refused";
         assert_eq!(outcome.complaint.as_deref(), Some(note));
     }
 

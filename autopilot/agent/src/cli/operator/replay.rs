@@ -1,4 +1,4 @@
-//! `operator autopilot replay`: would another configuration have done something else?
+//! `operator autopilot replay`: checks whether another configuration would have acted differently.
 
 use std::fmt::Write;
 use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read};
@@ -24,35 +24,35 @@ use crate::cli::client::{Client, Method, Request, RequestError};
 use crate::cli::outcome::{Format, Outcome, VerbError};
 use crate::cli::render::{clean, json};
 
-/// Which rounds, and the configuration to replay them under. What is not given is in each round as it was recorded.
+/// The rounds to replay and the settings to override. Omitted settings keep their recorded values.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ReplayArgs {
-    /// Rounds: files, or the folder autopilot-rounds of a server's data directory; - for standard input
+    /// Round files, or the autopilot-rounds directory in a server's data directory; - for standard input
     #[arg(required_unless_present = "since", conflicts_with = "since")]
     files: Vec<PathBuf>,
-    /// Ask the servers for the rounds of this last time instead, such as 12h
+    /// Fetch the rounds of this recent period from the servers instead, such as 12h
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     since: Option<Duration>,
     /// Remove dead servers
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     cleanup_dead_servers: Option<bool>,
-    /// Longest time without contact to the leader before a server is unhealthy
+    /// Maximum time without leader contact before a server is unhealthy
     #[arg(long, value_name = "DURATION", value_parser = duration::checked)]
     last_contact_threshold: Option<String>,
-    /// Most log entries a healthy server may be behind
+    /// Maximum number of log entries by which a healthy server may trail the leader
     #[arg(long, value_name = "COUNT")]
     max_trailing_logs: Option<u64>,
-    /// Fewest voters that steps must leave
+    /// Minimum number of voters to keep
     #[arg(long, value_name = "COUNT")]
     min_quorum: Option<u32>,
     /// How long a new server must be healthy before it is promoted
     #[arg(long, value_name = "DURATION", value_parser = duration::checked)]
     server_stabilization_time: Option<String>,
-    /// Any keys of the configuration at once, its groups among them, as a JSON object or @FILE:
-    /// '{"RedundancyZoneTag": "zone", "Removal": {"Budget": 2}}'
+    /// Any settings, including groups, as a JSON object or @FILE: '{"RedundancyZoneTag": "zone", "Removal": {"Budget":
+    /// 2}}'
     #[arg(long, value_name = "OBJECT", value_parser = json_object)]
     json: Option<Map<String, Value>>,
-    /// This policy alone, in the place of those that were in force
+    /// Use only this policy instead of the recorded ones
     #[arg(long, value_enum)]
     promoter: Option<PromoterKind>,
     #[command(flatten)]
@@ -60,7 +60,7 @@ pub(crate) struct ReplayArgs {
 }
 
 impl ReplayArgs {
-    /// What is given, under the names of [`Config`], and apart from it what is about [`Rules`].
+    /// Splits the overrides into those for [`Config`] and those for [`Rules`].
     fn changes(&self) -> (Map<String, Value>, Map<String, Value>) {
         let known = serde_json::to_value(Rules::default()).expect("plain numbers and texts are always JSON");
         let given = self.json.clone().unwrap_or_default().into_iter();
@@ -78,7 +78,7 @@ impl ReplayArgs {
     }
 }
 
-/// What a round is decided under again. Both change rarely, so the last answers are kept.
+/// The configuration and policy for the replay. Both rarely change between rounds, so the last of each is cached.
 struct Under {
     /// The changes, under the names of [`Config`] and of [`Rules`].
     changes: (Map<String, Value>, Map<String, Value>),
@@ -92,7 +92,7 @@ impl Under {
         Self { changes: args.changes(), promoter: args.promoter, config: None, policy: None }
     }
 
-    /// In the place of what was recorded.
+    /// Applies the overrides to a recorded configuration.
     fn config(&mut self, recorded: &Config) -> Result<Config, VerbError> {
         if let Some((_, config)) = self.config.as_ref().filter(|(from, _)| from == recorded) {
             return Ok(config.clone());
@@ -119,7 +119,7 @@ impl Under {
     }
 }
 
-/// Settings with some of their values changed.
+/// Returns `settings` with `changes` applied.
 fn changed<T: Serialize + DeserializeOwned>(
     settings: &T,
     changes: &Map<String, Value>,
@@ -132,14 +132,14 @@ fn changed<T: Serialize + DeserializeOwned>(
 }
 
 fn wrong(error: impl std::error::Error + Send + Sync + 'static) -> VerbError {
-    unreadable("the changes of the configuration", io::Error::new(ErrorKind::InvalidData, error))
+    unreadable("the configuration changes", io::Error::new(ErrorKind::InvalidData, error))
 }
 
 fn unreadable(what: impl Into<String>, error: io::Error) -> VerbError {
     VerbError::Input { what: what.into(), error }
 }
 
-/// The names of the HTTP API, such as `MinQuorum`, as those of the library, such as `min_quorum`.
+/// Converts HTTP API names such as `MinQuorum` to library names such as `min_quorum`.
 fn snake_case(keys: Map<String, Value>) -> Map<String, Value> {
     let name = |name: &str| {
         let mut snake = String::new();
@@ -158,7 +158,7 @@ fn snake_case(keys: Map<String, Value>) -> Map<String, Value> {
     keys.into_iter().map(|(key, inner)| (name(&key), value(inner))).collect()
 }
 
-/// Rounds as somebody keeps them: a round a line, gzip or plain.
+/// A stream of recorded rounds, one per line, plain or gzipped.
 struct Source {
     name: String,
     bytes: Box<dyn Read>,
@@ -174,7 +174,7 @@ impl Source {
         Ok(Self { name, bytes })
     }
 
-    /// The files, and those in folders by name: the servers' own are named after when they were begun.
+    /// Opens the files, and those in directories in name order: servers name their files by start time.
     fn open_all(files: &[PathBuf]) -> Result<Vec<Self>, VerbError> {
         let mut all = Vec::new();
         for file in files {
@@ -192,7 +192,8 @@ impl Source {
         all.iter().map(|file| Self::open(file)).collect()
     }
 
-    /// Each line with its number. What a server still writes, or wrote when it died, ends with the last whole line.
+    /// Yields each line with its position. A truncated file, still open or left by a crash, ends at its last complete
+    /// line.
     fn lines(self) -> impl Iterator<Item = Result<(String, String), VerbError>> {
         let Self { name, bytes } = self;
         let mut reader = BufReader::new(bytes);
@@ -212,18 +213,18 @@ impl Source {
     }
 }
 
-/// What a line says beside the round.
+/// Metadata recorded with a round.
 #[derive(Deserialize)]
 struct Stamp {
-    /// When it was; not in what other programs record.
+    /// The wall-clock time. Absent in records from other programs.
     #[serde(default)]
     unix_ms: Option<u64>,
-    /// What its policy went by; not in what earlier versions recorded, nor where it was the default.
+    /// The policy settings. Absent in records from earlier versions, and for the defaults.
     #[serde(default)]
     rules: Rules,
 }
 
-/// The rounds of all servers that answer since then, and who did not.
+/// Fetches the rounds since the given time from all servers, with a warning for each server that fails.
 fn ask(client: &Client, since_unix_ms: u64) -> Result<(Vec<Source>, Vec<String>), VerbError> {
     let members: Vec<Member> = client.json(&Request::new(Method::Get, "/agent/members"))?;
     let mut found: Vec<(u64, Source)> = Vec::new();
@@ -232,7 +233,7 @@ fn ask(client: &Client, since_unix_ms: u64) -> Result<(Vec<Source>, Vec<String>)
         let Some(address) = member.tags.get("http_addr") else { continue };
         match rounds_of(client, member, address, since_unix_ms) {
             Ok(sources) => found.extend(sources),
-            Err(error) => silent.push(format!("without the rounds of {}: {error}", clean(&member.name))),
+            Err(error) => silent.push(format!("skipped the rounds of {}: {error}", clean(&member.name))),
         }
     }
     found.sort_by_key(|(begun, _)| *begun);
@@ -252,13 +253,13 @@ fn rounds_of(
         .map(|part| {
             let path = format!("/agent/autopilot/rounds/{}", part.begun_unix_ms);
             let bytes = client.expect(&Request::new(Method::Get, path))?;
-            let name = format!("the rounds {} of {}", part.begun_unix_ms, clean(&member.name));
+            let name = format!("rounds file {} of {}", part.begun_unix_ms, clean(&member.name));
             Ok((part.begun_unix_ms, Source { name, bytes: Box::new(Cursor::new(bytes)) }))
         })
         .collect()
 }
 
-/// Decides recorded rounds again. Ends with 2 if one of them would have done something else, with 1 if there is none.
+/// Replays recorded rounds. Exits with 2 if any would have acted differently, and with 1 if there are no rounds.
 pub(super) fn run(args: &ReplayArgs) -> Result<Outcome, VerbError> {
     let ago = args.since.unwrap_or(Duration::MAX).as_millis();
     let since = unix_ms().saturating_sub(u64::try_from(ago).unwrap_or(u64::MAX));
@@ -276,13 +277,11 @@ pub(super) fn run(args: &ReplayArgs) -> Result<Outcome, VerbError> {
     } else {
         let begin = rounds.first().map_or(Time::ZERO, |first| first.at);
         let mut text: String = differ().map(|(round, date)| difference(round, *date, begin)).collect();
-        let _ = writeln!(text, "{} rounds, {count} would have done something else", rounds.len());
+        let _ = writeln!(text, "{} rounds, {count} would have acted differently", rounds.len());
         Outcome::text(super::plan::lines(&text))
     };
     if rounds.is_empty() {
-        complaints.push(
-            "there are no rounds to judge by; look further back, or read the files of the servers".to_owned(),
-        );
+        complaints.push("no rounds to replay; increase --since, or pass the servers' round files".to_owned());
     }
     outcome.complaint = Some(complaints.join("\n")).filter(|complaint| !complaint.is_empty());
     Ok(outcome.with_code(match (rounds.len(), count) {
@@ -292,7 +291,7 @@ pub(super) fn run(args: &ReplayArgs) -> Result<Outcome, VerbError> {
     }))
 }
 
-/// Replays one line after the other, for a night of them takes much memory. With each round comes its date, if it is known.
+/// Replays line by line to limit memory use. Also returns each round's timestamp, if known.
 fn decide(
     sources: Vec<Source>,
     since_unix_ms: u64,
@@ -320,14 +319,14 @@ fn decide(
     Ok((rounds, dates))
 }
 
-/// A round without a date is told by its distance from the first.
+/// A round without a timestamp is shown with its offset from the first round.
 fn difference(round: &ReplayedRound, unix_ms: Option<u64>, begin: Time) -> String {
     let step = |planned: &Option<autopilot::PlannedStep>| {
         planned.as_ref().map_or_else(|| String::from("nothing"), |planned| planned.step.to_string())
     };
     let at = unix_ms.and_then(date_of_unix_ms);
     let at = at.unwrap_or_else(|| duration::short(round.at.since(begin)));
-    let mut text = format!("{at}: then {}, now {}\n", step(&round.then), step(&round.replayed));
+    let mut text = format!("{at}: recorded: {}; replayed: {}\n", step(&round.then), step(&round.replayed));
     for decision in &round.decisions {
         let _ = writeln!(text, "   {decision}");
     }

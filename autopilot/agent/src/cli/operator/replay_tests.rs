@@ -15,7 +15,7 @@ fn text(outcome: &Outcome) -> &str {
     std::str::from_utf8(&outcome.out).expect("text")
 }
 
-/// A failed voter under the plain rules, by which it goes at once.
+/// A failed voter under the reference configuration, which removes it immediately.
 fn night() -> Situation {
     Situation::plain("n1").voter("n2").voter("n3").failed("n3")
 }
@@ -36,10 +36,14 @@ fn replay_tells_which_rounds_would_have_done_something_else() {
     std::fs::write(&file, line + "\n").expect("written");
     let with = |flags: &[&str]| replayed(&[file.to_str().expect("text")], flags);
     let same = with(&[]);
-    assert_eq!((text(&same), same.code), ("1 rounds, 0 would have done something else\n", 0));
+    assert_eq!((text(&same), same.code), ("1 rounds, 0 would have acted differently\n", 0));
     let stricter = with(&["--min-quorum", "3"]);
     assert_eq!(stricter.code, 2);
-    assert!(text(&stricter).contains("then remove failed voter n3, now nothing"), "{}", text(&stricter));
+    assert!(
+        text(&stricter).contains("recorded: remove failed voter n3; replayed: nothing"),
+        "{}",
+        text(&stricter)
+    );
     assert!(text(&stricter).contains("min-quorum: would leave 2 voters"), "{}", text(&stricter));
     let grouped = with(&["--json", r#"{"Removal": {"OnlyWhenReplaced": true}}"#, "--format", "json"]);
     assert_eq!(grouped.code, 2);
@@ -84,7 +88,7 @@ fn replayed(files: &[&str], flags: &[&str]) -> Outcome {
     run(&line.args).expect("replayed")
 }
 
-/// Rounds that each rest on what the one before left behind, a line each, one every two seconds from this date on.
+/// Consecutive rounds that carry their memory forward, one per line, two seconds apart.
 fn consecutive(mut situation: Situation, rounds: u64, from_unix_ms: u64) -> String {
     let mut lines = String::new();
     let start = situation.inputs.now;
@@ -100,7 +104,7 @@ fn consecutive(mut situation: Situation, rounds: u64, from_unix_ms: u64) -> Stri
     lines
 }
 
-/// A server without a vote that always answers after 150 ms, and is to be promoted in the third round.
+/// A non-voter whose last contact is always 150 ms, due for promotion in the third round.
 fn slow(from_unix_ms: u64) -> String {
     let mut situation =
         Situation::new("n1").voter("n2").nonvoter("n3").healthy_for("n3", Duration::from_secs(6));
@@ -116,9 +120,9 @@ fn replay_judges_health_from_round_to_round_by_the_given_threshold() {
     std::fs::write(&file, slow(0)).expect("written");
     let file = file.to_str().expect("text");
     assert_eq!(replayed(&[file], &[]).code, 0);
-    // One slow answer alone is a doubt, the second one makes it unhealthy.
+    // One slow response makes it suspect, the second makes it unhealthy.
     let stricter = replayed(&[file], &["--last-contact-threshold", "100ms"]);
-    assert!(text(&stricter).contains("then promote server n3"), "{}", text(&stricter));
+    assert!(text(&stricter).contains("recorded: promote server n3"), "{}", text(&stricter));
     assert!(text(&stricter).contains("n3 does not vote: last contact 150ms ago"), "{}", text(&stricter));
     assert!(text(&stricter).starts_with("1970-01-01T00:00:04Z: "), "{}", text(&stricter));
 }
@@ -136,7 +140,7 @@ fn replay_reads_the_folder_of_a_server_that_died_while_writing() {
     std::fs::write(folder.path().join("1.jsonl.gz"), zipped(first)).expect("written");
     std::fs::write(folder.path().join("2.jsonl.gz"), zipped(rest)).expect("written");
     let outcome = replayed(&[folder.path().to_str().expect("text")], &[]);
-    assert_eq!(text(&outcome), "5 rounds, 0 would have done something else\n");
+    assert_eq!(text(&outcome), "5 rounds, 0 would have acted differently\n");
 }
 
 #[test]
@@ -158,14 +162,14 @@ fn replay_asks_every_server_for_the_rounds_since_then() {
     let members = format!("[{},{}]", member("n1", &keeper.address()), member("n2", "127.0.0.1:1"));
     let asked = Fake::start(move |_| (200, members.clone()));
     let outcome = replayed(&[], &["--since", "1h", "--http-addr", &asked.address()]);
-    assert_eq!(text(&outcome), "5 rounds, 0 would have done something else\n");
+    assert_eq!(text(&outcome), "5 rounds, 0 would have acted differently\n");
     assert_eq!(
         keeper.requests(),
         ["GET /v1/agent/autopilot/rounds", "GET /v1/agent/autopilot/rounds/7"],
         "only what was written since then"
     );
     let complaint = outcome.complaint.expect("one does not answer");
-    assert!(complaint.starts_with("without the rounds of n2: cannot reach"), "{complaint}");
+    assert!(complaint.starts_with("skipped the rounds of n2: cannot reach"), "{complaint}");
 }
 
 #[test]
@@ -173,7 +177,7 @@ fn replay_without_a_round_is_no_yes() {
     let members = r#"[{"Name":"n1","Status":1,"Tags":{"http_addr":"127.0.0.1:1"}}]"#;
     let asked = Fake::start(move |_| (200, members.to_owned()));
     let outcome = replayed(&[], &["--since", "1h", "--http-addr", &asked.address()]);
-    assert_eq!((text(&outcome), outcome.code), ("0 rounds, 0 would have done something else\n", 1));
+    assert_eq!((text(&outcome), outcome.code), ("0 rounds, 0 would have acted differently\n", 1));
     let complaint = outcome.complaint.expect("nothing was judged");
-    assert!(complaint.contains("without the rounds of n1") && complaint.contains("no rounds"), "{complaint}");
+    assert!(complaint.contains("skipped the rounds of n1") && complaint.contains("no rounds"), "{complaint}");
 }

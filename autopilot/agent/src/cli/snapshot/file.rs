@@ -1,4 +1,4 @@
-//! Files of `snapshot save`.
+//! Reads the files that `snapshot save` writes.
 
 use std::fs::File;
 use std::path::Path;
@@ -15,7 +15,7 @@ pub(super) fn open(path: &Path) -> Result<File, VerbError> {
     File::open(path).map_err(|error| VerbError::Input { what: path.display().to_string(), error })
 }
 
-/// Reads a snapshot to its end. What is given back is of one that is whole.
+/// Reads and verifies a whole snapshot.
 pub(super) fn read(
     path: &Path,
     file: File,
@@ -26,7 +26,7 @@ pub(super) fn read(
         if meta.application() == Application::AGENT {
             return count(state, group);
         }
-        // Only that application can decode its state. The checksums are verified all the same.
+        // Only the owning application can decode its state. The checksums are still verified.
         let kinds = [("ApplicationState", Share { count: 1, bytes: meta.size })].into();
         Ok(Contents { kinds, ..Contents::default() })
     });

@@ -1,4 +1,4 @@
-//! `snapshot inspect`: what is in a file, without a server.
+//! `snapshot inspect`: summarizes a snapshot file offline.
 
 use std::cmp::Reverse;
 use std::fmt::Write;
@@ -20,16 +20,16 @@ use crate::kv::archived::{Contents, Share};
 /// Arguments of `snapshot inspect`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct InspectArgs {
-    /// What snapshot save has written
+    /// Snapshot file written by snapshot save
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Show too how much is below which prefix
+    /// Also show usage by key prefix
     #[arg(long)]
     kvdetails: bool,
-    /// How many parts of the keys, between slashes, make a prefix
+    /// Number of slash-separated key segments that form a prefix
     #[arg(long, value_name = "NUMBER", default_value_t = 2)]
     kvdepth: usize,
-    /// Count only keys that begin with this
+    /// Count only keys with this prefix
     #[arg(long, value_name = "PREFIX", default_value = "")]
     kvfilter: String,
     #[command(flatten)]
@@ -39,7 +39,7 @@ pub(crate) struct InspectArgs {
 pub(super) fn run(args: &InspectArgs) -> Result<Outcome, VerbError> {
     let file = open(&args.file)?;
     let wanted = args.clone();
-    // A disk has all the time that it wants.
+    // Local reads have no timeout.
     let inspected = watched(
         "reading",
         |_| Duration::MAX,
@@ -60,7 +60,7 @@ fn prefix(key: &str, depth: usize) -> String {
     key.split('/').take(depth).collect::<Vec<_>>().join("/")
 }
 
-/// The largest first.
+/// Sorts by size, largest first, and returns the total too.
 fn sorted<N: AsRef<str>>(shares: impl IntoIterator<Item = (N, Share)>) -> (Vec<(N, Share)>, u64) {
     let mut shares: Vec<_> = shares.into_iter().collect();
     shares.sort_by_key(|(_, share)| Reverse(share.bytes));

@@ -13,15 +13,15 @@ use super::outcome::{Outcome, VerbError};
 /// `snapshot`.
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum SnapshotVerb {
-    /// Write everything that the cluster holds to a file, and check the file
+    /// Save a snapshot of the cluster state to a file and verify it
     Save(save::SaveArgs),
-    /// Replace the keys and the autopilot configuration of a cluster by those of a file
+    /// Replace the cluster's keys and autopilot configuration with those of a snapshot
     Restore(restore::RestoreArgs),
-    /// Check a file, and show what is in it
+    /// Verify a snapshot file and summarize its contents
     Inspect(inspect::InspectArgs),
 }
 
-/// Runs a verb.
+/// Runs a `snapshot` subcommand.
 pub(crate) fn run(verb: &SnapshotVerb) -> Result<Outcome, VerbError> {
     match verb {
         SnapshotVerb::Save(args) => save::run(args),

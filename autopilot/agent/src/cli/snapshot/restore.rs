@@ -12,13 +12,13 @@ use crate::cli::args::ClientArgs;
 use crate::cli::client::{Client, Method, Request};
 use crate::cli::outcome::{Outcome, VerbError};
 
-/// How long the servers may take at least once they have everything.
+/// Minimum time to wait for the restore after the upload.
 const RESTORED_WITHIN: Duration = Duration::from_secs(600);
 
 /// Arguments of `snapshot restore`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct RestoreArgs {
-    /// What snapshot save has written
+    /// Snapshot file written by snapshot save
     #[arg(value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]
@@ -31,14 +31,14 @@ pub(super) fn run(args: &RestoreArgs) -> Result<Outcome, VerbError> {
     let file = args.file.clone();
     let size = open(&file)?.metadata().map_or(0, |meta| meta.len());
     let given_up = client.silent(timeout);
-    // It is read twice: to be checked, and to be sent.
+    // The file is read twice: once to verify it and once to send it.
     let patience = move |moved| if moved < 2 * size { timeout } else { timeout.max(RESTORED_WITHIN) };
     let restored = watched("restoring", patience, move |moved| restore(&client, &file, moved));
     restored.unwrap_or(Err(given_up.into()))?;
     Ok(Outcome::line("Restored snapshot"))
 }
 
-/// Sends nothing that is not whole.
+/// Verifies the file, then uploads it.
 pub(super) fn restore(client: &Client, path: &Path, moved: &Moved) -> Result<(), VerbError> {
     let failed = |error| VerbError::Input { what: path.display().to_string(), error };
     let mut file = open(path)?;
@@ -47,7 +47,7 @@ pub(super) fn restore(client: &Client, path: &Path, moved: &Moved) -> Result<(),
     let size = file.metadata().map_err(failed)?.len();
     let request = Request::new(Method::Put, "/snapshot");
     let mut answer = client.stream(&request, Some((size, Box::new(Moving::new(file, moved)))))?;
-    // There is nothing in it.
+    // The response body is empty.
     let _ = io::copy(&mut answer, &mut io::sink());
     Ok(())
 }

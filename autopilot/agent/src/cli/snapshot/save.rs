@@ -1,4 +1,4 @@
-//! `snapshot save`: a file appears under its name only once it was read again and found whole.
+//! `snapshot save`: writes a temporary file, verifies it, and only then renames it.
 
 use std::fs::File;
 use std::io;
@@ -17,24 +17,24 @@ use crate::cli::outcome::{Outcome, VerbError};
 /// Arguments of `snapshot save`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct SaveArgs {
-    /// Where to write it; a file that is there is replaced once the new one was checked
+    /// Output file; an existing file is replaced only after the new one is verified
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Add to the name of the file, before its extension, what is named here, separated by commas
+    /// Comma-separated fields to append to the file name, before the extension
     #[arg(long, value_enum, value_delimiter = ',', value_name = "WHAT")]
     append_filename: Vec<Part>,
     #[command(flatten)]
     client: ClientArgs,
 }
 
-/// What the asked server says of itself.
+/// A property of the queried server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Part {
-    /// Its version
+    /// Server version
     Version,
-    /// Its datacenter
+    /// Datacenter
     Dc,
-    /// Its name
+    /// Node name
     Node,
     /// leader or follower
     Status,
@@ -50,7 +50,7 @@ pub(super) fn run(args: &SaveArgs) -> Result<Outcome, VerbError> {
     Ok(Outcome::line(format!("Saved and verified snapshot to index {index}")))
 }
 
-/// The name with what belongs to it, in the order in which Consul has it.
+/// Appends the requested fields to the file name, in Consul's order.
 fn named(client: &Client, file: &Path, parts: &[Part]) -> Result<PathBuf, VerbError> {
     if parts.is_empty() {
         return Ok(file.to_owned());
@@ -66,7 +66,7 @@ fn named(client: &Client, file: &Path, parts: &[Part]) -> Result<PathBuf, VerbEr
             Part::Status => Some("follower"),
         };
         name.push("-");
-        // Names are for people, and may hold what no file name can.
+        // Names may contain characters that are invalid in a file name.
         name.push(text.unwrap_or_default().replace(['/', '\0'], "_"));
     }
     if let Some(extension) = file.extension() {
@@ -76,7 +76,7 @@ fn named(client: &Client, file: &Path, parts: &[Part]) -> Result<PathBuf, VerbEr
     Ok(file.with_file_name(name))
 }
 
-/// Gives the index of the last change that is in it.
+/// Returns the snapshot's last index.
 pub(super) fn save(client: &Client, file: &Path, moved: &Moved) -> Result<u64, VerbError> {
     let unverified = Unverified::new(file)?;
     let failed = |error| VerbError::Output { what: unverified.path.display().to_string(), error };
@@ -89,7 +89,7 @@ pub(super) fn save(client: &Client, file: &Path, moved: &Moved) -> Result<u64, V
     Ok(meta.index)
 }
 
-/// A file that nobody takes for a backup yet, and that goes unless it becomes one.
+/// A temporary file that is deleted on drop unless it has been renamed.
 struct Unverified {
     path: PathBuf,
     file: File,
@@ -99,9 +99,9 @@ impl Unverified {
     fn new(file: &Path) -> Result<Self, VerbError> {
         let failed = |path: &Path, error| VerbError::Output { what: path.display().to_string(), error };
         if file.metadata().is_ok_and(|there| !there.is_file()) {
-            return Err(failed(file, io::Error::other("something else than a file has this name")));
+            return Err(failed(file, io::Error::other("it exists and is not a regular file")));
         }
-        // Others may save to the same name at the same time; the last one stays.
+        // Concurrent saves to the same name use separate temporary files; the last rename wins.
         let mut path = file.as_os_str().to_owned();
         path.push(format!(".unverified-{}", std::process::id()));
         let path = PathBuf::from(path);
@@ -119,7 +119,7 @@ impl Unverified {
 
 impl Drop for Unverified {
     fn drop(&mut self) {
-        // Not there any more if it became a backup.
+        // Already gone if it was renamed.
         let _ = std::fs::remove_file(&self.path);
     }
 }

@@ -1,4 +1,4 @@
-//! What becomes of files when something goes wrong. Good ones come from real servers, in the live tests.
+//! Tests of file handling on errors. The live tests cover valid snapshots from real servers.
 
 use super::super::fake::Fake;
 use super::super::outcome::VerbError;

@@ -1,5 +1,4 @@
-//! Long work on a thread of its own: it is given up when nothing moves for too long, and whoever sits at a terminal sees how far it
-//! is.
+//! Runs a long transfer on its own thread, with a stall timeout and a progress display on terminals.
 
 use std::io::{self, IsTerminal, Read, Write};
 use std::sync::Arc;
@@ -7,15 +6,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-/// How often to look.
+/// Progress polling interval.
 const LOOK: Duration = Duration::from_millis(200);
-/// Work that takes no longer needs no progress shown.
+/// Delay before progress is shown.
 const SHOWN_AFTER: Duration = Duration::from_secs(1);
 
-/// Bytes that have moved so far.
+/// Bytes transferred so far.
 pub(super) type Moved = Arc<AtomicU64>;
 
-/// Counts what is read through it.
+/// A reader that counts bytes.
 pub(super) struct Moving<R> {
     from: R,
     moved: Moved,
@@ -35,8 +34,8 @@ impl<R: Read> Read for Moving<R> {
     }
 }
 
-/// Does the work, and gives `None` if nothing moved for as long as `patience` says, which is told how much has. Then it may still be
-/// going on, until this process ends.
+/// Runs `work`, and returns `None` if it stalls for `patience(bytes so far)`. The thread may then keep running until
+/// the process exits.
 pub(super) fn watched<T: Send + 'static>(
     doing: &str,
     patience: impl Fn(u64) -> Duration,
@@ -51,7 +50,7 @@ pub(super) fn watched<T: Send + 'static>(
     let result = loop {
         match done.recv_timeout(LOOK) {
             Ok(result) => break Some(result),
-            // It panicked, and has said so.
+            // The worker panicked and has printed its message.
             Err(RecvTimeoutError::Disconnected) => break None,
             Err(RecvTimeoutError::Timeout) => {}
         }
@@ -71,7 +70,7 @@ pub(super) fn watched<T: Send + 'static>(
     result
 }
 
-/// A number of bytes for people, as Consul writes it.
+/// Formats a byte count as Consul does.
 pub(super) fn size(bytes: u64) -> String {
     let units = [("TB", 1_u64 << 40), ("GB", 1 << 30), ("MB", 1 << 20), ("KB", 1 << 10)];
     let Some((unit, one)) = units.into_iter().find(|(_, one)| bytes >= *one) else {

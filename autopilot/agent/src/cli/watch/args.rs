@@ -1,4 +1,4 @@
-//! The flags of `watch etcd`. Those that say how to reach etcd are etcdctl's, with its variables.
+//! The flags of `watch etcd`. Connection flags and environment variables match etcdctl.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ use clap::Args;
 
 use crate::cli::args::FormatArgs;
 
-/// How long a member may take for an answer at most: a look must leave time to keep the lock.
+/// Upper limit for the request timeout: a poll must leave time to renew the lock.
 const TIMEOUT_MAX: Duration = Duration::from_secs(1);
 
 /// Hides an empty environment variable from the parser: etcdctl treats it as unset.
@@ -24,7 +24,7 @@ fn unless_empty(name: &'static str) -> Option<&'static str> {
 
 #[derive(Debug, Args)]
 pub(crate) struct EtcdArgs {
-    /// Client URLs of members, with commas between them; the others are found through them
+    /// Comma-separated client URLs; the other members are discovered through them
     #[arg(
         long,
         value_name = "URL",
@@ -33,42 +33,42 @@ pub(crate) struct EtcdArgs {
         default_value = "127.0.0.1:2379"
     )]
     endpoints: Vec<String>,
-    /// Promote learners, remove dead members and move leadership; without it nothing is written to etcd
+    /// Promote learners, remove dead members and transfer leadership; otherwise nothing is written to etcd
     #[arg(long)]
     pub(super) act: bool,
-    /// Look once and end, with 2 if the cluster is not healthy; one look is too little to act on
+    /// Check once and exit, with code 2 if the cluster is unhealthy; never acts
     #[arg(long, conflicts_with_all = ["act", "metrics_addr"])]
     pub(super) once: bool,
     #[command(flatten)]
     pub(super) format: FormatArgs,
-    /// Beyond so many voters a learner waits, until a voter is dead [default: every learner is promoted]
+    /// Target number of voters; further learners wait until a voter is dead [default: promote every learner]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
     voters: Option<u8>,
-    /// A member that is silent for so long is replaced and removed
+    /// Replace and remove a member that is unresponsive for this long
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration::parse)]
     dead_after: Duration,
-    /// Names or ids of the members that should lead, with commas between them
+    /// Comma-separated names or ids of the preferred leaders
     #[arg(long, value_name = "MEMBER", value_delimiter = ',')]
     prefer_leader: Vec<String>,
-    /// Serve figures for Prometheus here, at /metrics
+    /// Serve Prometheus metrics on this address, at /metrics
     #[arg(long, value_name = "IP:PORT")]
     pub(super) metrics_addr: Option<SocketAddr>,
-    /// Authority that signed the members' certificates, a PEM file; speaks HTTPS
+    /// CA certificate (PEM) to verify the members with; enables HTTPS
     #[arg(long, alias = "ca-file", value_name = "FILE", env = unless_empty("ETCDCTL_CACERT"))]
     cacert: Option<PathBuf>,
-    /// Own certificate, a PEM file
+    /// Client certificate (PEM) for mTLS
     #[arg(long, alias = "client-cert", value_name = "FILE", env = unless_empty("ETCDCTL_CERT"), requires_all = ["key", "cacert"])]
     cert: Option<PathBuf>,
-    /// Private key of that, a PEM file
+    /// Private key (PEM) of the client certificate
     #[arg(long, alias = "client-key", value_name = "FILE", env = unless_empty("ETCDCTL_KEY"), requires = "cert")]
     key: Option<PathBuf>,
-    /// User with the role root
+    /// etcd user with the root role
     #[arg(long, value_name = "NAME[:PASSWORD]", env = unless_empty("ETCDCTL_USER"), hide_env_values = true)]
     user: Option<String>,
-    /// Its password; every user of this machine can read it here, and not in a file
+    /// Password of the user. Visible in the process list; prefer --password-file
     #[arg(long, env = unless_empty("ETCDCTL_PASSWORD"), hide_env_values = true, requires = "user")]
     password: Option<String>,
-    /// File that holds its password
+    /// File containing the user's password
     #[arg(long, value_name = "FILE", requires = "user")]
     password_file: Option<PathBuf>,
     #[command(flatten)]
@@ -79,7 +79,7 @@ impl EtcdArgs {
     pub(super) fn settings(&self) -> anyhow::Result<Settings> {
         let agent = AgentConfig::with_autopilot(self.autopilot.clone())?;
         let mut settings = Settings::default();
-        // The agent removes a dead voter sooner, since it can come back. A member of etcd cannot.
+        // The agent removes dead voters sooner because they can rejoin. A removed etcd member cannot.
         settings.config = Config { removal: settings.config.removal, ..agent.autopilot.config() };
         let Config { removal, health, .. } = &mut settings.config;
         (removal.voter_after, removal.nonvoter_after) = (Some(self.dead_after), Some(self.dead_after));
@@ -113,7 +113,7 @@ impl EtcdArgs {
         }
         match self.password.as_deref().map(|password| (user, password)).or_else(|| user.split_once(':')) {
             Some((name, password)) => Ok((name.to_owned(), password.to_owned())),
-            None => bail!("the user {user} has no password; give --password-file, or set ETCDCTL_PASSWORD"),
+            None => bail!("the user {user} has no password; pass --password-file, or set ETCDCTL_PASSWORD"),
         }
     }
 }

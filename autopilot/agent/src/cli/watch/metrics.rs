@@ -1,4 +1,4 @@
-//! The metrics of a watcher, with the names and the path that they have in the agent.
+//! The watcher's metrics, with the same names and path as in the agent.
 
 use autopilot::{Event, Time};
 use autopilot_etcd::{Duty, Report};

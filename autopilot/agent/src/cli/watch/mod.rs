@@ -1,4 +1,4 @@
-//! `autopilot watch`: autopilot beside a cluster of another engine.
+//! `autopilot watch`: runs autopilot alongside an external cluster.
 
 mod args;
 mod metrics;
@@ -21,7 +21,7 @@ use args::EtcdArgs;
 use picture::Picture;
 use screen::Screen;
 
-/// Looks before the start is given up. The first one opens connections and logs in, and may be late.
+/// Polls to try before startup fails. The first one connects and authenticates, so it may time out.
 const FIRST_LOOKS: usize = 3;
 /// How often `--once` checks whether a lagging member has advanced.
 const PROGRESS_POLL: Duration = Duration::from_millis(250);
@@ -29,11 +29,11 @@ const PROGRESS_POLL: Duration = Duration::from_millis(250);
 /// `watch`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum WatchVerb {
-    /// Show the health of an etcd cluster and what autopilot would do; with --act, do it
+    /// Show the health of an etcd cluster and autopilot's planned changes; apply them with --act
     Etcd(Box<EtcdArgs>),
 }
 
-/// Watches until a signal comes, and gives the exit code.
+/// Watches until a signal arrives, and returns the exit code.
 pub(crate) fn run(WatchVerb::Etcd(args): &WatchVerb) -> ExitCode {
     watch(args).unwrap_or_else(|error| {
         let _ = writeln!(std::io::stderr(), "Error: {}", super::render::clean(&format!("{error:#}")));
@@ -68,7 +68,7 @@ fn watch(args: &EtcdArgs) -> anyhow::Result<ExitCode> {
             let events = watcher.events();
             metrics.report(look.as_ref().ok(), &events);
             let picture = Picture::new(&look, &events);
-            // One that acts goes on when nobody reads its output any more.
+            // With `--act`, keep running after standard output is closed.
             let unread = screen.show(&picture).is_err() && !args.act;
             if args.once && !picture.state.healthy {
                 return ExitCode::from(2);

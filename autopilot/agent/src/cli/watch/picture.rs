@@ -1,4 +1,4 @@
-//! What one look shows: as JSON, and as lines for people.
+//! The result of one poll, as JSON and as text.
 
 use autopilot::{ClusterError, Event, EventKind, Plan, State};
 use autopilot_etcd::{Duty, Report};
@@ -7,9 +7,10 @@ use autopilot_operator::api::autopilot::{AutopilotState, ServerState};
 use autopilot_operator::duration::{GoDuration, short};
 use serde::Serialize;
 
-use crate::cli::render::{Cell, Palette, Style, Table, clean};
+use crate::cli::render::{Cell, Palette, Style, Table, clean, cut};
+use crate::dev::view::quorum_at_risk;
 
-/// The agent's state of autopilot, and more keys.
+/// The agent's autopilot state, with additional keys.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Picture {
@@ -39,7 +40,7 @@ pub(super) struct Happened {
 
 impl Picture {
     pub(super) fn new(look: &Result<Report, ClusterError>, events: &[Event]) -> Self {
-        // Refusals stand among the decisions. The health in a watcher's ledger is mostly too old, by design.
+        // Refusals are already listed as decisions. The health in a watcher's ledger is usually stale, by design.
         let events = events.iter().filter(|event| {
             !matches!(event.what, EventKind::Refused | EventKind::LedgerTaken | EventKind::LedgerRefused)
         });
@@ -77,7 +78,7 @@ impl Picture {
         Self { duty, state, steps: steps.collect(), events: events.collect() }
     }
 
-    /// What it says without the numbers that move by themselves: a log needs the picture only when this changes.
+    /// A summary without counters and timers. Non-terminal output is printed only when this changes.
     pub(super) fn gist(&self) -> Vec<String> {
         let servers = self.state.servers.values().map(|it| format!("{} {} {}", it.id, it.status, it.healthy));
         let steps = self.steps.iter().map(|step| format!("{} {}", step.action, step.server));
@@ -100,7 +101,7 @@ impl Picture {
             .unwrap_or(id)
     }
 
-    /// Whether the cluster is well, and the table of its members.
+    /// Returns the health headline and the member table.
     pub(super) fn table(&self, palette: Palette, width: usize) -> Vec<String> {
         let AutopilotState { servers, severity, failure_tolerance, .. } = &self.state;
         if servers.is_empty() {
@@ -126,15 +127,16 @@ impl Picture {
                 address.into(),
             ]);
         }
-        let head = format!("etcd: {severity}, failure tolerance {failure_tolerance}");
-        [vec![head, String::new()], table.lines(palette, width), vec![String::new()]].concat()
+        let mut head = vec![format!("etcd: {severity}, failure tolerance {failure_tolerance}")];
+        head.extend(quorum_at_risk(&self.state).map(|line| cut(&line, width)));
+        [head, vec![String::new()], table.lines(palette, width), vec![String::new()]].concat()
     }
 
-    /// Why things are so, and what comes next.
+    /// Returns the explanations and planned steps.
     pub(super) fn remarks(&self) -> Vec<String> {
         let mut lines = vec![format!("{}: {}", self.duty.code, self.duty.text)];
         let is_planned = |id: &str| self.steps.iter().any(|step| step.server == id);
-        // Without a leader all are unhealthy for that one reason, which a note gives.
+        // Without a leader every member is unhealthy for the same reason, which a note reports.
         for server in self.state.servers.values().filter(|_| !self.state.leader.is_empty()) {
             let name = self.name(&server.id);
             if let Some(reason) = server.reasons.first() {
@@ -145,12 +147,12 @@ impl Picture {
             let kept = self.state.decisions.iter().find(|it| it.server == server.id && it.action == "remove");
             lines.extend(
                 kept.filter(|_| !is_planned(&server.id))
-                    .map(|it| format!("{name} stays: {}", it.reason.text)),
+                    .map(|it| format!("{name} is not removed: {}", it.reason.text)),
             );
         }
         let will = if self.duty.code == "acting" { "will" } else { "would" };
         for Step { action, server, wait, reason } in &self.steps {
-            let action = if action == "transfer" { "hand leadership to" } else { action };
+            let action = if action == "transfer" { "transfer leadership to" } else { action };
             let when = if wait.0.is_zero() { "now".to_owned() } else { format!("in {}", short(wait.0)) };
             lines.push(format!("{will} {action} {} {when}: {}", self.name(server), reason.text));
         }

@@ -1,4 +1,4 @@
-//! Where the pictures go: drawn over on a terminal; anywhere else written when something has changed.
+//! Output of `watch`: redrawn in place on a terminal, otherwise printed on change.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -13,10 +13,10 @@ use crate::dev::view::redraw;
 pub(super) struct Screen {
     format: Format,
     once: bool,
-    /// Lines of the last picture on a terminal.
+    /// Height of the last frame drawn on the terminal.
     drawn: usize,
     gist: Vec<String>,
-    /// By id. A member is out of the table by the time its removal is told.
+    /// Member names by id. A member has left the table by the time its removal event arrives.
     names: BTreeMap<String, String>,
 }
 
@@ -48,7 +48,7 @@ impl Screen {
             }
             return lines.iter().flat_map(|line| [line, "\n"]).collect();
         };
-        // Events scroll away above the picture, whose lines must be counted and so may not wrap by themselves.
+        // Events scroll above the frame. Wrap its lines here, because redrawing needs their exact count.
         let mut frame = picture.table(Palette::for_stdout(), width);
         for remark in picture.remarks() {
             frame.extend(remark.chars().collect::<Vec<_>>().chunks(width.max(1)).map(String::from_iter));
