@@ -1,20 +1,20 @@
-//! The directory that a local cluster lives in, removed with it.
+//! The data directory of a local cluster, removed with the cluster.
 
 use std::path::{Path, PathBuf};
 
-/// Why there is no directory to work in. Nothing was made.
+/// Why the data directory is unusable. Nothing was created.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DirectoryError {
-    /// The system refused.
-    #[error("cannot use {} for the servers' data: {error}; name another with --data-dir", path.display())]
+    /// An I/O operation failed.
+    #[error("cannot use {} for the servers' data: {error}; choose another directory with --data-dir", path.display())]
     System {
         /// Which directory.
         path: PathBuf,
-        /// What the system said.
+        /// The OS error.
         error: std::io::Error,
     },
-    /// There is something in it, which must not be mixed with, or removed as, our own.
-    #[error("{} is not empty; name a new directory with --data-dir", .0.display())]
+    /// The directory has contents, which must not be mixed with ours or deleted.
+    #[error("{} is not empty; choose a new directory with --data-dir", .0.display())]
     NotEmpty(PathBuf),
 }
 
@@ -26,11 +26,11 @@ pub(crate) struct Directory {
 }
 
 impl Directory {
-    /// Makes the named directory, or one of its own below the system's directory for temporary files.
+    /// Creates the named directory, or a new one in the system's temporary directory.
     ///
     /// # Errors
     ///
-    /// [`DirectoryError`] when it cannot be made or holds something already.
+    /// [`DirectoryError`] if it cannot be created or is not empty.
     pub(crate) fn make(named: Option<&Path>, keep: bool) -> Result<Self, DirectoryError> {
         let path = match named {
             Some(path) => path.to_owned(),
@@ -46,17 +46,17 @@ impl Directory {
         Ok(Self { path, keep })
     }
 
-    /// Where it is.
+    /// Returns the absolute path.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Leaves it in place from now on.
+    /// Disables removal on drop.
     pub(crate) fn keep(&mut self) {
         self.keep = true;
     }
 
-    /// Whether it is left in place.
+    /// Whether removal on drop is disabled.
     pub(crate) fn is_kept(&self) -> bool {
         self.keep
     }

@@ -1,25 +1,25 @@
-//! Ctrl-C, and the signals that mean the same.
+//! Handles Ctrl-C and other termination signals.
 
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Whether the person has had enough. Cheap to clone.
+/// Tracks termination signals. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Interrupt {
-    /// How often it happened.
+    /// The number of signals received.
     state: Arc<(Mutex<u32>, Condvar)>,
 }
 
 impl Interrupt {
-    /// Begins to listen for SIGINT, SIGTERM and SIGHUP. The first one is remembered; with the second one nobody waits for
-    /// the servers any more. The third one ends the process at once with 130, whatever it does just then: the servers stop
-    /// by themselves when their standard input closes, and their data stays.
+    /// Listens for SIGINT, SIGTERM and SIGHUP. The first signal requests a shutdown, and the second stops waiting for
+    /// the servers. The third exits immediately with 130: the servers then stop when their standard input closes, and
+    /// their data is kept.
     ///
     /// # Errors
     ///
-    /// When the system does not let signals be handled.
+    /// Fails if the signal handlers cannot be installed.
     pub(crate) fn listen() -> std::io::Result<Self> {
         let interrupt = Self::default();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
@@ -46,7 +46,7 @@ impl Interrupt {
         Ok(interrupt)
     }
 
-    /// Tells how often it has happened.
+    /// Records a signal and returns the count so far.
     fn raise(&self) -> u32 {
         let mut times = self.state.0.lock().expect("nobody panics while holding it");
         *times = times.saturating_add(1);
@@ -54,12 +54,12 @@ impl Interrupt {
         *times
     }
 
-    /// Whether it happened again: the person does not want to wait.
+    /// Whether a second signal has arrived.
     pub(crate) fn insists(&self) -> bool {
         *self.state.0.lock().expect("nobody panics while holding it") > 1
     }
 
-    /// Waits for so long or until it happens, and says whether it did.
+    /// Waits for a signal for up to `at_most`, and returns whether one has arrived.
     pub(crate) fn wait(&self, at_most: Duration) -> bool {
         let held = self.state.0.lock().expect("nobody panics while holding it");
         let waited = self.state.1.wait_timeout_while(held, at_most, |times| *times == 0);

@@ -1,4 +1,4 @@
-//! The keys of a story: what was acknowledged, and whether it is still there.
+//! Writes keys during a scenario, and verifies that acknowledged writes survive.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
@@ -12,10 +12,10 @@ use base64::engine::general_purpose::STANDARD;
 use crate::cli::client::{Client, Method, Request, RequestError};
 use crate::http::entry::KvEntry;
 
-/// Everything a story writes is below this prefix.
+/// The prefix of all keys that a scenario writes.
 const PREFIX: &str = "story/";
 
-/// How long the writer rests between two writes, so that it watches the cluster more than it loads it.
+/// Delay between writes: the writer is a probe, not a load test.
 const REST: Duration = Duration::from_millis(5);
 
 /// How long one write or read may take.
@@ -24,11 +24,11 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// Keys and values that the cluster acknowledged.
 pub(crate) type Acknowledged = BTreeMap<String, String>;
 
-/// Writes a key and value of its own through one server. The same key may be written again: the value is the same.
+/// Writes a key through one server. Idempotent, because the value is derived from the key.
 ///
 /// # Errors
 ///
-/// [`RequestError`]; the key may have been written all the same.
+/// [`RequestError`]; the key may still have been written.
 pub(crate) fn write(http: &str, name: &str) -> Result<(String, String), RequestError> {
     let key = format!("{PREFIX}{name}");
     let value = format!("value of {name}");
@@ -37,17 +37,17 @@ pub(crate) fn write(http: &str, name: &str) -> Result<(String, String), RequestE
     if client.json(&request)? {
         Ok((key, value))
     } else {
-        // Only a write with a condition may be answered so.
-        Err(client.malformed(&request, "a write without a condition was not made"))
+        // Only a conditional write may return false.
+        Err(client.malformed(&request, "an unconditional write returned false"))
     }
 }
 
-/// How to read.
+/// The read consistency mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Consistency {
     /// Everything acknowledged before must be seen.
     Linearizable,
-    /// What the asked server has itself.
+    /// The queried server's local state.
     Stale,
 }
 
@@ -60,7 +60,7 @@ impl std::fmt::Display for Consistency {
     }
 }
 
-/// Reads every key through one server and gives those that are missing or have another value.
+/// Reads all keys through one server and returns those that are missing or have another value.
 ///
 /// # Errors
 ///
@@ -149,7 +149,7 @@ impl Writer {
         lock(&self.progress).acknowledged.clone()
     }
 
-    /// From here on the next write that begins and is acknowledged counts as the first after the kill.
+    /// Records the time of the kill. The first acknowledged write that starts after it measures the failover.
     pub(crate) fn killed_at(&self, at: Instant) {
         lock(&self.progress).killed = Some(at);
     }
@@ -159,7 +159,7 @@ impl Writer {
         lock(&self.progress).first_after
     }
 
-    /// Stops and gives what was acknowledged.
+    /// Stops the writer and returns the acknowledged keys.
     pub(crate) fn stop(self) -> Acknowledged {
         let _ = self.stop.send(());
         let _ = self.thread.join();
@@ -167,7 +167,7 @@ impl Writer {
     }
 }
 
-/// Only a write that *began* after the kill proves that the cluster commits again: an answer may have been on its way
+/// Only a write that *began* after the kill proves that the cluster commits again: a response may have been in flight
 /// when the leader died.
 fn acknowledge(progress: &mut Progress, begun: Instant, key: String, value: String) {
     progress.acknowledged.insert(key, value);

@@ -1,7 +1,7 @@
-//! `autopilot dev`: a cluster of real servers on this machine, to watch or to be shown.
+//! `autopilot dev`: a local demo cluster of real server processes.
 //!
-//! Plain `dev` starts servers and shows them until Ctrl-C. `dev --story` puts a cluster through its paces and says
-//! how long each phase took. Everything runs on loopback, in a directory of its own that is removed at the end.
+//! Plain `dev` starts servers and displays them until Ctrl-C. `dev --story` runs a scripted scenario and reports how
+//! long each phase took. Everything runs on loopback, in a directory that is removed on exit.
 
 mod directory;
 pub(crate) mod interrupt;
@@ -28,39 +28,39 @@ use session::{FOUNDERS, INTERRUPTED, Interrupted, JOINERS, Session};
 use story::Plot;
 use view::Voice;
 
-/// How often the table is renewed.
+/// Refresh interval of the table.
 const REFRESH: Duration = Duration::from_millis(250);
 
-/// How long the servers may take to stop when the person has seen enough.
+/// Shutdown timeout after Ctrl-C.
 const STOP_BOUND: Duration = Duration::from_secs(10);
 
 /// Arguments of `dev`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct DevArgs {
-    /// Tell a story with real servers, check every key, print how long each phase took, and end with 0 or 1
+    /// Run a scenario on real servers, verify every key, print the phase durations, and exit with 0 or 1
     #[arg(long, value_name = "NAME", num_args = 0..=1, default_missing_value = "leader")]
     story: Option<Plot>,
     /// Write the durations of the phases to this file as JSON
     #[arg(long, value_name = "FILE", requires = "story")]
     json: Option<PathBuf>,
-    /// Keep the servers' data and logs in this directory, which must be new or empty [default: a temporary one]
+    /// Directory for the servers' data and logs; must be new or empty [default: a temporary directory]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Leave data and logs in place at the end; a failed story always does
+    /// Keep data and logs on exit; a failed scenario always keeps them
     #[arg(long)]
     keep: bool,
 }
 
-/// Why `dev` could not begin or go on.
+/// Why `dev` failed.
 #[derive(Debug, thiserror::Error)]
 enum DevError {
-    /// There is no directory to work in. Nothing was started.
+    /// The data directory is unusable. Nothing was started.
     #[error(transparent)]
     Directory(#[from] DirectoryError),
-    /// The system does not say which program this is. Nothing was started.
-    #[error("cannot find the program that is running: {0}")]
+    /// The path of the current executable is unknown. Nothing was started.
+    #[error("cannot locate the current executable: {0}")]
     Program(std::io::Error),
-    /// The system does not let signals be handled. Nothing was started.
+    /// Signal handlers cannot be installed. Nothing was started.
     #[error("cannot listen for Ctrl-C: {0}")]
     Signals(std::io::Error),
     /// A server did not start. The others were stopped.
@@ -68,7 +68,7 @@ enum DevError {
     Start(#[from] StartError),
 }
 
-/// Runs `dev` and gives the exit code.
+/// Runs `dev` and returns the exit code.
 pub(crate) fn run(args: &DevArgs) -> ExitCode {
     let begun = begin(args);
     let ended = begun.and_then(|session| match args.story {
@@ -99,7 +99,7 @@ fn watch(mut session: Session) -> Result<ExitCode, DevError> {
         "In another terminal, for example:".to_owned(),
         format!("  export AUTOPILOT_HTTP_ADDR=http://{first}"),
         "  autopilot operator raft list-peers        autopilot operator autopilot state".to_owned(),
-        "  kill -9 PID                               (and watch autopilot replace a dead leader and remove it)".to_owned(),
+        "  kill -9 PID                               (kill the leader to see failover and dead server cleanup)".to_owned(),
         "Ctrl-C stops all servers and removes their data.".to_owned(),
     ]);
     let mut joined = false;
@@ -135,7 +135,7 @@ fn watch(mut session: Session) -> Result<ExitCode, DevError> {
     if let Some(path) = session.kept_data() {
         session.screen.print(&format!("Data and logs are in {path}\n"));
     }
-    // What still runs is killed with the session, before its data is removed.
+    // Dropping the session kills any remaining servers before it removes their data.
     Ok(if session.interrupt.insists() { ExitCode::from(INTERRUPTED) } else { ExitCode::SUCCESS })
 }
 

@@ -1,4 +1,4 @@
-//! What the servers say about the cluster, asked often and with little patience.
+//! Polls the servers for the cluster state, frequently and with short timeouts.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -10,16 +10,16 @@ use autopilot_operator::duration;
 
 use crate::cli::client::{Client, Method, Request, RequestError};
 
-/// How long one answer may take. A paused server must not freeze the table for longer.
+/// Request timeout. A paused server must not freeze the table for longer.
 const PATIENCE: Duration = Duration::from_millis(600);
 
-/// Most servers asked in one look.
+/// Maximum number of servers queried per poll.
 const ASKED_MAX: usize = 2;
 
-/// A server that can be asked.
+/// A server that can be queried.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Source {
-    /// Its identity.
+    /// Its server id.
     pub(crate) id: String,
     /// Its name.
     pub(crate) name: String,
@@ -27,41 +27,41 @@ pub(crate) struct Source {
     pub(crate) http: String,
 }
 
-/// One look at the cluster.
+/// The result of one poll.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Observation {
-    /// What autopilot sees, from the first server that answered; `None` when none did.
+    /// The autopilot state from the first server that responded; `None` if none did.
     pub(crate) state: Option<AutopilotState>,
     /// Why there is no state.
     pub(crate) problem: Option<String>,
-    /// What autopilot did since the last look.
+    /// Autopilot events since the last poll.
     pub(crate) events: Vec<Event>,
-    /// What it would do next, if it was asked in this look.
+    /// The planned steps, if this poll fetched them.
     pub(crate) plan: Option<Vec<String>>,
 }
 
-/// Looks at the cluster through whichever server answers.
+/// Polls the cluster through any server that responds.
 #[derive(Debug, Default)]
 pub(crate) struct Observer {
-    /// Who answered last, and is asked first.
+    /// The server that responded last, which is tried first.
     preferred: Option<String>,
     /// The last event seen of each server that was asked for events.
     seen: BTreeMap<String, u64>,
-    /// When the plan was asked for last.
+    /// When the plan was last fetched.
     planned: Option<Instant>,
 }
 
-/// How often the plan is asked for: the leader looks at everybody to make one.
+/// Minimum interval between plan requests: the leader queries every server to compute a plan.
 const PLAN_PAUSE: Duration = Duration::from_secs(1);
 
-/// The code of the reason that the policy wants no vote for a server. Why it does not is told with what it does want.
+/// The reason code for a server that the policy keeps as a non-voter. `explain` reports why.
 pub(crate) const NOT_WANTED: &str = "not-wanted";
 
 /// Most steps of a plan that are shown.
 const STEPS_MAX: usize = 3;
 
 impl Observer {
-    /// Asks for the state, and the leader for its events. Takes at most a small multiple of a second.
+    /// Fetches the state, and the leader's events. Takes a few seconds at most.
     pub(crate) fn look(&mut self, sources: &[Source]) -> Observation {
         let mut order: Vec<&Source> = sources.iter().collect();
         order.sort_by_key(|source| Some(&source.id) != self.preferred.as_ref());
@@ -69,7 +69,7 @@ impl Observer {
         for source in order.into_iter().take(ASKED_MAX) {
             match state(&source.http) {
                 Ok(state) if state.servers.is_empty() => {
-                    problem = Some("the leader is new and has not looked at the servers yet".to_owned());
+                    problem = Some("the new leader has not checked the servers yet".to_owned());
                     break;
                 }
                 Ok(state) => {
@@ -84,7 +84,7 @@ impl Observer {
                 }
             }
         }
-        // The next look begins with somebody else.
+        // Start the next poll with another server.
         let next = sources
             .iter()
             .position(|source| Some(&source.id) == self.preferred.as_ref())
@@ -109,7 +109,7 @@ impl Observer {
         let request = Request::new(Method::Get, "/agent/autopilot/events").parameter("index", Some(*seen));
         let answer =
             Client::new(&leader.http, PATIENCE).and_then(|client| client.json::<Vec<Event>>(&request));
-        // Events are a courtesy: the table does not depend on them.
+        // Events are best effort: the table does not depend on them.
         let mut events = answer.unwrap_or_default();
         events.retain(|event| event.index > *seen);
         *seen = events.iter().map(|event| event.index).max().unwrap_or(*seen);
@@ -139,7 +139,7 @@ pub(crate) fn named(text: &str, state: &AutopilotState) -> String {
     named.fold(text.to_owned(), |text, (id, server)| text.replace(id.as_str(), &server.name))
 }
 
-/// How far the upgrade is, if there is one.
+/// Describes the progress of the upgrade, if there is one.
 fn upgrade(state: &AutopilotState) -> Option<String> {
     let upgrade =
         state.upgrade.as_ref().filter(|upgrade| !["idle", "disabled"].contains(&&*upgrade.status))?;
@@ -147,13 +147,13 @@ fn upgrade(state: &AutopilotState) -> Option<String> {
     Some(named(&format!("upgrade to {}: {}{needs}", upgrade.target_version, upgrade.status), state))
 }
 
-/// A few words for the headline.
+/// Summarizes a request error for the headline.
 fn why_not(name: &str, error: &RequestError) -> String {
     match error {
-        RequestError::NoLeader { .. } => format!("{name} knows none"),
-        // A server that knows no leader waits for one before it answers.
-        RequestError::TimedOut { .. } => format!("{name} is looking for one"),
-        RequestError::Unreachable { .. } => format!("{name} cannot be reached"),
+        RequestError::NoLeader { .. } => format!("{name} has no leader"),
+        // A server without a leader waits for one before it responds.
+        RequestError::TimedOut { .. } => format!("{name} timed out"),
+        RequestError::Unreachable { .. } => format!("{name} is unreachable"),
         other => format!("{name}: {other}"),
     }
 }
@@ -162,25 +162,25 @@ fn state(http: &str) -> Result<AutopilotState, RequestError> {
     Client::new(http, PATIENCE)?.json(&Request::new(Method::Get, "/operator/autopilot/state"))
 }
 
-/// The members as the leader's log has them.
+/// Fetches the leader's Raft configuration.
 ///
 /// # Errors
 ///
-/// [`RequestError`] when the server does not say.
+/// [`RequestError`] if the request fails.
 pub(crate) fn members(http: &str) -> Result<RaftConfiguration, RequestError> {
     Client::new(http, PATIENCE)?.json(&Request::new(Method::Get, "/operator/raft/configuration"))
 }
 
-/// What autopilot says about the removal of a server: a sentence, and whether it is a reason at all yet.
+/// Fetches autopilot's explanation of a server's removal; `None` until it considers the server dead.
 ///
 /// # Errors
 ///
-/// [`RequestError`] when the server does not say, or it is no member.
+/// [`RequestError`] if the request fails or the server is not a member.
 pub(crate) fn about_removal(http: &str, id: &str) -> Result<Option<String>, RequestError> {
     explained(http, id, |fact| fact.topic == "removal" && fact.code != "not-dead")
 }
 
-/// Why the policy wants no vote for a server, if that is so.
+/// Fetches the reason why the policy keeps a server as a non-voter, if it does.
 ///
 /// # Errors
 ///
@@ -196,34 +196,34 @@ fn explained(http: &str, id: &str, wanted: impl Fn(&Fact) -> bool) -> Result<Opt
     Ok(fact.map(|fact| fact.text))
 }
 
-/// The raft address of the leader that a server follows, as far as it knows itself; empty when it knows none.
+/// Fetches the Raft address of the leader that a server follows; empty if it has none.
 ///
 /// # Errors
 ///
-/// [`RequestError`] when the server does not say.
+/// [`RequestError`] if the request fails.
 pub(crate) fn followed(http: &str) -> Result<String, RequestError> {
     Client::new(http, PATIENCE)?.json(&Request::new(Method::Get, "/status/leader"))
 }
 
-/// Something that a person wants to know.
+/// A state change to show in the timeline.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Change {
-    /// The kind of event with which autopilot itself tells the same, if it does.
+    /// The kind of autopilot event that reports the same change, if any.
     pub(crate) kind: Option<&'static str>,
-    /// About whom.
+    /// The affected server.
     pub(crate) server: String,
-    /// In a sentence.
+    /// The description.
     pub(crate) text: String,
 }
 
 impl Change {
-    /// Whether one of these events says the same, and its reason besides.
+    /// Whether one of these events already reports this change, with its reason.
     pub(crate) fn is_told_by(&self, events: &[Event]) -> bool {
         events.iter().any(|event| Some(event.kind.as_str()) == self.kind && event.server == self.server)
     }
 }
 
-/// What changed between two looks.
+/// Returns the changes between two polls.
 pub(crate) fn changes(before: Option<&AutopilotState>, now: &AutopilotState) -> Vec<Change> {
     let empty = AutopilotState::default();
     let before = before.unwrap_or(&empty);
@@ -242,9 +242,9 @@ pub(crate) fn changes(before: Option<&AutopilotState>, now: &AutopilotState) -> 
         let earlier = before.servers.get(id);
         match (earlier.map(ServerState::is_voter), server.is_voter()) {
             (None, true) => tell(None, id, format!("{name} is a voter")),
-            (None, false) => tell(Some("added"), id, format!("{name} is a member without a vote")),
+            (None, false) => tell(Some("added"), id, format!("{name} joined as a non-voter")),
             (Some(false), true) => tell(Some("promoted"), id, format!("{name} was promoted to voter")),
-            (Some(true), false) => tell(Some("demoted"), id, format!("{name} lost its vote")),
+            (Some(true), false) => tell(Some("demoted"), id, format!("{name} was demoted to non-voter")),
             _ => {}
         }
         let was_blocked = earlier.and_then(|server| server.blocked_by.as_ref());
@@ -257,7 +257,7 @@ pub(crate) fn changes(before: Option<&AutopilotState>, now: &AutopilotState) -> 
     }
     for (id, server) in &before.servers {
         if !now.servers.contains_key(id) {
-            tell(Some("removed"), id, format!("{} is not a member any more", server.name));
+            tell(Some("removed"), id, format!("{} is no longer a member", server.name));
         }
     }
     if let Some(text) = upgrade(now).filter(|text| upgrade(before).as_ref() != Some(text)) {
@@ -313,16 +313,16 @@ mod tests {
         check(
             [&leader],
             [&leader, &waiting],
-            &["n3 is a member without a vote", "n3 is not promoted yet: probation, 2s left"],
+            &["n3 joined as a non-voter", "n3 is not promoted yet: probation, 2s left"],
         );
         check([&leader, &waiting], [&leader, &still_waiting], &[]);
         check([&leader, &waiting], [&leader, &server("n3", "voter")], &["n3 was promoted to voter"]);
         check(
             [&leader, &voter],
             [&server("n2", "leader")],
-            &["n2 is the leader", "n1 is not a member any more"],
+            &["n2 is the leader", "n1 is no longer a member"],
         );
-        check([&leader], [&voter], &["there is no leader", "n2 is a voter", "n1 is not a member any more"]);
+        check([&leader], [&voter], &["there is no leader", "n2 is a voter", "n1 is no longer a member"]);
     }
 
     #[test]
@@ -402,7 +402,7 @@ mod tests {
         let sources = [source("n1", fake.address())];
         let look = Observer::default().look(&sources);
         assert_eq!(look.state, None);
-        assert_eq!(look.problem.as_deref(), Some("n1 knows none"));
+        assert_eq!(look.problem.as_deref(), Some("n1 has no leader"));
         assert_eq!(Observer::default().look(&[]), Observation::default());
     }
 }

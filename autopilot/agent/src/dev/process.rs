@@ -1,8 +1,7 @@
-//! Servers as child processes: started, waited for, killed, stopped and never left behind.
+//! Starts, stops and kills servers as child processes.
 //!
-//! A child cannot outlive this process: [`ServerProcess`] kills it when dropped, which covers errors and panics, and
-//! its standard input is a pipe that the system closes when this process ends in any other way; the server runs
-//! with `--exit-on-stdin-close` and stops then by itself.
+//! A child cannot outlive this process. [`ServerProcess`] kills it on drop, which covers errors and panics. On any
+//! other exit the OS closes the child's standard input, and `--exit-on-stdin-close` stops it.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Seek, SeekFrom, Write};
@@ -15,47 +14,47 @@ use std::time::{Duration, Instant};
 /// How long a server may take to open its ports.
 const READY_BOUND: Duration = Duration::from_secs(20);
 
-/// How many lines of the log explain a failed start.
+/// Number of log lines shown after a failed start.
 const START_LOG_LINES: usize = 12;
 
 /// How much of the end of a log is read for a report.
 const LOG_TAIL_BYTES: u64 = 16 << 10;
 
-/// Why a server did not start. Nothing of it is left running.
+/// Why a server did not start. Its process is no longer running.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StartError {
-    /// The system refused.
+    /// Spawning the process failed.
     #[error("cannot start {name}: {error}")]
     System {
         /// The server.
         name: String,
-        /// What the system said.
+        /// The OS error.
         error: std::io::Error,
     },
-    /// It ended before it was ready.
-    #[error("{name} ended before it was ready ({status}); the end of its log:\n{log}")]
+    /// It exited before it was ready.
+    #[error("{name} exited before it was ready ({status}); last log lines:\n{log}")]
     Ended {
         /// The server.
         name: String,
-        /// How it ended.
+        /// The exit status.
         status: String,
-        /// Its last words.
+        /// The last log lines.
         log: String,
     },
-    /// It did not say that it is ready.
-    #[error("{name} did not say that it is ready within {READY_BOUND:?}; the end of its log:\n{log}")]
+    /// It did not print the ready line in time.
+    #[error("{name} was not ready within {READY_BOUND:?}; last log lines:\n{log}")]
     NotReady {
         /// The server.
         name: String,
-        /// Its last words.
+        /// The last log lines.
         log: String,
     },
-    /// It said something else.
-    #[error("{name} says that it is ready in an unknown form: {line:?}")]
+    /// Its first line was not a valid ready line.
+    #[error("{name} printed an unexpected ready line: {line:?}")]
     Form {
         /// The server.
         name: String,
-        /// What it said.
+        /// That line.
         line: String,
     },
 }
@@ -83,17 +82,17 @@ fn addresses(line: &str) -> Option<Addresses> {
 /// What to start.
 #[derive(Debug, Clone)]
 pub(crate) struct Spec<'a> {
-    /// The program: this very one.
+    /// The path of the current executable.
     pub(crate) program: &'a Path,
-    /// The name people see.
+    /// The node name.
     pub(crate) name: &'a str,
-    /// The identity for life.
+    /// The server id.
     pub(crate) id: &'a str,
     /// Holds every server's data directory and log.
     pub(crate) directory: &'a Path,
     /// The gossip address of a server to join.
     pub(crate) join: Option<&'a str>,
-    /// Form a cluster of so many; `None` to join only.
+    /// The value of `--bootstrap-expect`; `None` to only join.
     pub(crate) bootstrap_expect: Option<usize>,
     /// Further arguments, the same for every server.
     pub(crate) settings: &'a [String],
@@ -102,13 +101,13 @@ pub(crate) struct Spec<'a> {
 /// One server.
 #[derive(Debug)]
 pub(crate) struct ServerProcess {
-    /// The name people see.
+    /// The node name.
     pub(crate) name: String,
-    /// The identity for life.
+    /// The server id.
     pub(crate) id: String,
     /// Where it can be reached.
     pub(crate) addresses: Addresses,
-    /// What it writes to standard error.
+    /// The file that receives its standard error.
     pub(crate) log: PathBuf,
     child: Child,
     stdin: Option<ChildStdin>,
@@ -130,7 +129,7 @@ impl ServerProcess {
         let stdin = child.stdin.take();
         let stdout = child.stdout.take().expect("standard output was asked to be a pipe");
         let ready = first_line(stdout, log.clone());
-        // From here on dropping the value ends the process.
+        // From here on, dropping the value kills the process.
         let unknown = Addresses { http: String::new(), raft: String::new(), gossip: String::new() };
         let mut server =
             Self { name, id: spec.id.to_owned(), addresses: unknown, log, child, stdin, ended: None };
@@ -145,7 +144,7 @@ impl ServerProcess {
             Err(RecvTimeoutError::Timeout) => {
                 Err(StartError::NotReady { name, log: self.log_tail(START_LOG_LINES).join("\n") })
             }
-            // Standard output was closed, which a server does only by ending; dropping waits for it.
+            // A server closes standard output only by exiting.
             Err(RecvTimeoutError::Disconnected) => {
                 let status =
                     self.child.wait().map_or_else(|error| error.to_string(), |status| status.to_string());
@@ -159,16 +158,16 @@ impl ServerProcess {
         self.child.id()
     }
 
-    /// How the process ended, if it did.
+    /// Returns the exit status, if the process has exited.
     pub(crate) fn ended(&mut self) -> Option<ExitStatus> {
         if self.ended.is_none() {
-            // An error here means that somebody else reaped the child; it is not running in either case.
+            // An error means that the child was already reaped, so it is not running either way.
             self.ended = self.child.try_wait().ok().flatten();
         }
         self.ended
     }
 
-    /// Ends the process as a power cut would: SIGKILL, nothing flushed, no goodbye. Returns when it is gone.
+    /// Kills the process with SIGKILL and waits until it has exited.
     pub(crate) fn kill(&mut self) {
         // Killing fails only for a process that ended already.
         let _ = self.child.kill();
@@ -180,7 +179,8 @@ impl ServerProcess {
         self.stdin = None;
     }
 
-    /// Waits for the process to end by itself; `None` when it still runs at the deadline, or once nobody wants to wait.
+    /// Waits for the process to exit. Returns `None` if it is still running at the deadline or once `had_enough` is
+    /// true.
     pub(crate) fn wait_until(
         &mut self,
         deadline: Instant,
@@ -191,7 +191,7 @@ impl ServerProcess {
             if ended.is_some() || Instant::now() >= deadline || had_enough() {
                 return ended;
             }
-            // Waiting with a limit for any process needs polling: the standard library has nothing else.
+            // The standard library cannot wait for a child with a timeout, so poll.
             std::thread::sleep(Duration::from_millis(10));
         }
     }
@@ -235,25 +235,25 @@ fn command(spec: &Spec<'_>, log: &Path) -> std::io::Result<Command> {
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(File::options().create(true).append(true).open(log)?)
-        // Ctrl-C in the terminal is for the parent alone, which then stops its children in order.
+        // Only the parent receives Ctrl-C, and then stops its children gracefully.
         .process_group(0);
     Ok(command)
 }
 
-/// Gives the first line of a stream and appends the rest to a file, so that the writer never has to wait.
+/// Returns the first line of a stream and appends the rest to a file, so that the writer never blocks.
 fn first_line(stream: impl Read + Send + 'static, log: PathBuf) -> Receiver<String> {
     let (send, receive) = sync_channel(1);
     std::thread::spawn(move || {
         let mut lines = BufReader::new(stream).lines().map_while(Result::ok);
         if let Some(line) = lines.next() {
-            // Nobody waits for it any more when the start was given up.
+            // The receiver is gone if the start timed out.
             let _ = send.send(line);
         }
         drop(send);
         let mut log = File::options().append(true).open(log).ok();
         for line in lines {
             if let Some(log) = &mut log {
-                // A full disk must not block the server; its log is only for people.
+                // A full disk must not block the server; the log is best effort.
                 let _ = writeln!(log, "{line}");
             }
         }
@@ -293,8 +293,8 @@ mod tests {
         path
     }
 
-    /// A program cannot be run while a file descriptor to write it is open, and a child of another test
-    /// inherits that of this one until it runs its own program. So one test at a time.
+    /// A file cannot be executed while it is open for writing, and another test's child inherits that descriptor until
+    /// it calls exec. So run one test at a time.
     static ONE_AT_A_TIME: std::sync::Mutex<()> = std::sync::Mutex::new(());
 
     fn start(body: &str) -> (tempfile::TempDir, Result<ServerProcess, StartError>) {
@@ -356,7 +356,7 @@ mod tests {
     fn a_server_that_ends_early_is_reported() {
         let (_directory, server) = start("echo no port >&2; exit 3");
         let error = server.expect_err("it ended").to_string();
-        assert_eq!(error, "n1 ended before it was ready (exit status: 3); the end of its log:\nno port");
+        assert_eq!(error, "n1 exited before it was ready (exit status: 3); last log lines:\nno port");
         let (_directory, server) = start("echo hello; cat");
         assert!(matches!(server, Err(StartError::Form { .. })), "another first line");
     }

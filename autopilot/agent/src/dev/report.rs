@@ -1,4 +1,4 @@
-//! What a story leaves behind: how long each phase took, for people and for programs.
+//! The report of a scenario: the duration of each phase, as text and as JSON.
 
 use std::time::Duration;
 
@@ -13,27 +13,27 @@ pub(crate) struct PhaseReport {
     pub(crate) name: &'static str,
     /// How long it took.
     pub(crate) took: Duration,
-    /// How long it might take.
+    /// Its timeout.
     pub(crate) bound: Duration,
     /// What was seen, or why it failed.
     pub(crate) seen: String,
-    /// Whether it came about.
+    /// Whether it passed.
     pub(crate) ok: bool,
 }
 
-/// A whole story.
+/// The report of a whole scenario.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Report {
     /// The phases that were begun, in order.
     pub(crate) phases: Vec<PhaseReport>,
     /// From the first start to the last stop.
     pub(crate) total: Duration,
-    /// Why the story ended early.
+    /// Why the scenario was aborted.
     pub(crate) failure: Option<String>,
 }
 
 impl Report {
-    /// A table and a last line for people.
+    /// Formats the report as a table and a summary line.
     pub(crate) fn text(&self, palette: Palette) -> String {
         let mut table = Table::new(&["#", "Phase", "Took", "Bound", "Result", "Seen"]);
         for (number, phase) in self.phases.iter().enumerate() {
@@ -48,13 +48,13 @@ impl Report {
             ]);
         }
         let (last, style) = match &self.failure {
-            None => (format!("All phases came about, in {} altogether.", seconds(self.total)), Style::Good),
-            Some(_) => (format!("The story ended early, after {}.", seconds(self.total)), Style::Bad),
+            None => (format!("All phases passed in {}.", seconds(self.total)), Style::Good),
+            Some(_) => (format!("The scenario was aborted after {}.", seconds(self.total)), Style::Bad),
         };
         format!("{}\n{}\n", table.text(palette), palette.paint(&last, style))
     }
 
-    /// The same as one JSON object. Times are seconds.
+    /// Formats the report as a JSON object, with times in seconds.
     pub(crate) fn json(&self) -> String {
         let phases: Vec<_> = self
             .phases
@@ -114,7 +114,7 @@ mod tests {
 1  a      1.25s   30s    ok      n1 leads
 2  bb     30.00s  30s    FAILED  see below
 
-The story ended early, after 31.25s.
+The scenario was aborted after 31.25s.
 "
         );
     }

@@ -1,4 +1,4 @@
-//! Where the pictures go: drawn over on a terminal, written once as plain lines anywhere else.
+//! Output of `dev`: redrawn in place on a terminal, otherwise printed as plain lines.
 
 use std::io::{IsTerminal, Write};
 use std::time::Instant;
@@ -9,10 +9,10 @@ use super::observe::Observation;
 use super::view::{self, Facts, Moment, Picture, Voice};
 use crate::cli::render::Palette;
 
-/// Most moments remembered; a terminal shows fewer.
+/// Maximum number of timeline entries kept.
 const TIMELINE_MAX: usize = 200;
 
-/// Size assumed for a terminal that does not say.
+/// Size to assume if the terminal reports none.
 const FALLBACK_SIZE: (usize, usize) = (80, 24);
 
 /// Shows the cluster and what happens to it.
@@ -53,7 +53,7 @@ impl Screen {
         self.state.as_ref()
     }
 
-    /// Sets the lines below everything; without a terminal they are written once.
+    /// Sets the footer. Without a terminal it is printed once.
     pub(crate) fn hint(&mut self, hints: Vec<String>) {
         if !self.terminal {
             write(&(hints.join("\n") + "\n"));
@@ -73,7 +73,7 @@ impl Screen {
         self.timeline.push(moment);
     }
 
-    /// Takes in what the cluster says; a state and a plan stay until there is a newer one.
+    /// Records an observation. The last state and plan are kept until newer ones arrive.
     pub(crate) fn learn(&mut self, seen: &Observation) {
         if seen.state.is_some() {
             self.state.clone_from(&seen.state);
@@ -84,7 +84,7 @@ impl Screen {
         self.problem.clone_from(&seen.problem);
     }
 
-    /// Draws the picture over the last one. Does nothing without a terminal.
+    /// Redraws the frame. Does nothing without a terminal.
     pub(crate) fn draw(&mut self, facts: &[Facts]) {
         if !self.terminal {
             return;
@@ -106,7 +106,7 @@ impl Screen {
         self.drawn = lines.len();
     }
 
-    /// Writes the table once. Does nothing on a terminal, where it stands already.
+    /// Prints the table once. Does nothing on a terminal, where it is already visible.
     pub(crate) fn print_table(&self, facts: &[Facts]) {
         if !self.terminal {
             let table = view::table(facts, self.state.as_ref());
@@ -116,7 +116,7 @@ impl Screen {
         }
     }
 
-    /// Leaves the last picture where it is and writes below it.
+    /// Prints below the last frame, which stays on screen.
     pub(crate) fn print(&mut self, text: &str) {
         self.drawn = 0;
         write(text);
@@ -128,7 +128,7 @@ impl Screen {
     }
 }
 
-/// A reader of standard output that went away is no reason to stop: the exit code still tells the end.
+/// Ignores a closed standard output: the exit code still reports the result.
 fn write(text: &str) {
     let mut stdout = std::io::stdout().lock();
     let _ = stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush());

@@ -1,4 +1,4 @@
-//! A cluster of child processes together with the eyes on it.
+//! A cluster of child processes, with its observer and display.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -13,10 +13,10 @@ use super::process::{ServerProcess, Spec, StartError};
 use super::screen::Screen;
 use super::view::{Facts, Fate, Label, Voice};
 
-/// How long a new server must be healthy before it is promoted: long enough to be seen, short enough to be watched.
+/// The stabilization time: long enough to notice, short enough for a demo.
 const STABILIZATION: &str = "3s";
 
-/// Settings of every server, quicker than the defaults so that a person does not have to wait.
+/// Settings of every server, faster than the defaults to keep the demo short.
 const SETTINGS: [&str; 6] = [
     "--autopilot-server-stabilization-time",
     STABILIZATION,
@@ -26,15 +26,15 @@ const SETTINGS: [&str; 6] = [
     "1s",
 ];
 
-/// How many servers form the cluster.
+/// How many servers bootstrap the cluster.
 pub(crate) const FOUNDERS: usize = 3;
 /// How many join after it has formed.
 pub(crate) const JOINERS: usize = 2;
 
-/// Exit code after Ctrl-C where it cuts a story or the end short, as shells count it.
+/// Exit code when Ctrl-C aborts a scenario or the shutdown, by shell convention.
 pub(crate) const INTERRUPTED: u8 = 130;
 
-/// A person, or the system, wants the program to end.
+/// A termination signal arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("interrupted")]
 pub(crate) struct Interrupted;
@@ -44,11 +44,11 @@ pub(crate) struct Interrupted;
 struct Child {
     process: ServerProcess,
     label: Option<Label>,
-    /// When it was gone after this process killed it, so that its end is no surprise.
+    /// When it exited, if this process killed it.
     killed: Option<Instant>,
     /// Asked to stop by this process.
     asked: bool,
-    /// Its end was told in the timeline.
+    /// Its exit has been handled.
     told: bool,
 }
 
@@ -66,7 +66,7 @@ impl Child {
 /// The running cluster. Dropping it kills the servers, then removes their data.
 #[derive(Debug)]
 pub(crate) struct Session {
-    // Before the directory: the servers must be gone before their data is.
+    // Declared before `directory`, so that the servers are killed before their data is removed.
     children: Vec<Child>,
     directory: Directory,
     program: PathBuf,
@@ -76,16 +76,16 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// No servers yet.
+    /// Creates a session without servers.
     pub(crate) fn new(directory: Directory, program: PathBuf, screen: Screen, interrupt: Interrupt) -> Self {
         Self { children: Vec::new(), directory, program, observer: Observer::default(), screen, interrupt }
     }
 
-    /// Starts one more server and gives its id. The first [`FOUNDERS`] form the cluster; any further one joins it.
+    /// Starts another server and returns its id. The first [`FOUNDERS`] bootstrap the cluster; later ones join it.
     ///
     /// # Errors
     ///
-    /// [`StartError`] when it does not get ready; the others are not touched.
+    /// [`StartError`] if it does not become ready. The other servers are not affected.
     pub(crate) fn start(&mut self, label: Option<Label>) -> Result<String, StartError> {
         let id = format!("n{}-{:08x}", self.children.len() + 1, rand::random::<u32>());
         let child = self.launch(self.children.len(), &id, label)?;
@@ -93,7 +93,7 @@ impl Session {
         Ok(id)
     }
 
-    /// Starts a server again that has ended, with the data that it had, and the label unless there is a new one.
+    /// Restarts an exited server with its data, and with its old label unless a new one is given.
     ///
     /// # Errors
     ///
@@ -128,11 +128,11 @@ impl Session {
         Ok(Child { process, label, killed: None, asked: false, told: false })
     }
 
-    /// Runs a command of this program as a person would. It asks any of the servers unless it names one.
+    /// Runs a CLI command in a subprocess, against the first running server unless it names one.
     ///
     /// # Errors
     ///
-    /// What it says is wrong.
+    /// Returns the command's error output.
     pub(crate) fn command(&self, words: &[&str]) -> Result<(), String> {
         let asked = self.running().next().map(|process| process.addresses.http.as_str());
         let mut command = Command::new(&self.program);
@@ -144,7 +144,7 @@ impl Session {
         Err(String::from_utf8_lossy(&output.stderr).trim().to_owned())
     }
 
-    /// Kills a server with SIGKILL and says when it was gone.
+    /// Kills a server with SIGKILL and returns when it exited.
     pub(crate) fn kill(&mut self, id: &str) -> Instant {
         let child = self.children.iter_mut().find(|child| child.process.id == id);
         let child = child.expect("only servers that were started are killed");
@@ -156,18 +156,18 @@ impl Session {
         gone
     }
 
-    /// The servers whose process this process did not see end.
+    /// The servers that are not known to have exited.
     pub(crate) fn running(&self) -> impl Iterator<Item = &ServerProcess> {
         self.children.iter().filter(|child| !child.told).map(|child| &child.process)
     }
 
-    /// The servers that were killed and not started again, and when each was gone.
+    /// The servers that were killed and not restarted, with their exit times.
     pub(crate) fn killed(&self) -> Vec<(String, Instant)> {
         let killed = |child: &Child| Some((child.process.id.clone(), child.killed?));
         self.children.iter().filter_map(killed).collect()
     }
 
-    /// The servers that can be asked.
+    /// The servers that can be queried.
     pub(crate) fn sources(&self) -> Vec<Source> {
         self.running()
             .map(|process| Source {
@@ -212,13 +212,13 @@ impl Session {
         }
     }
 
-    /// Looks at the cluster, tells what changed, draws, and then waits for `pause`.
+    /// Polls the cluster, logs the changes, redraws, and then waits for `pause`.
     ///
-    /// The names of servers that ended without having been killed from here come along.
+    /// Also returns a message for each server that exited unexpectedly.
     ///
     /// # Errors
     ///
-    /// [`Interrupted`] as soon as the person wants to end.
+    /// [`Interrupted`] once a termination signal has arrived.
     pub(crate) fn tick(&mut self, pause: Duration) -> Result<(Observation, Vec<String>), Interrupted> {
         let surprises = self.notice_ends();
         let seen = self.observer.look(&self.sources());
@@ -238,11 +238,11 @@ impl Session {
         if self.interrupt.wait(pause) { Err(Interrupted) } else { Ok((seen, surprises)) }
     }
 
-    /// Draws without looking, where looking would take longer than what is being measured.
+    /// Redraws without polling, for when a poll would take longer than the interval being measured.
     ///
     /// # Errors
     ///
-    /// [`Interrupted`] as soon as the person wants to end.
+    /// [`Interrupted`] once a termination signal has arrived.
     pub(crate) fn refresh(&mut self, pause: Duration) -> Result<(), Interrupted> {
         let facts = self.facts();
         self.screen.draw(&facts);
@@ -263,7 +263,7 @@ impl Session {
         for child in self.children.iter_mut().filter(|child| !child.told) {
             if let Some(status) = child.process.ended() {
                 child.told = true;
-                surprises.push(format!("{} ended by itself ({status})", child.process.name));
+                surprises.push(format!("{} exited unexpectedly ({status})", child.process.name));
             }
         }
         for surprise in &surprises {
@@ -272,14 +272,14 @@ impl Session {
         surprises
     }
 
-    /// Writes the table where there is no terminal to draw it on.
+    /// Prints the table if standard output is not a terminal.
     pub(crate) fn print_table(&mut self) {
         let facts = self.facts();
         self.screen.print_table(&facts);
     }
 
-    /// Asks those of the running servers to stop whose id is wanted, and waits until all have, the deadline, or a second
-    /// interrupt. Names those that did not end well, with how they ended.
+    /// Stops the running servers selected by `wanted`, and waits until they exit, the deadline passes, or a second
+    /// signal arrives. Returns a message for each one that did not exit cleanly.
     pub(crate) fn stop(&mut self, wanted: impl Fn(&str) -> bool, deadline: Instant) -> Vec<String> {
         let running = |child: &&mut Child| !child.told && wanted(&child.process.id);
         let mut failures = Vec::new();
@@ -291,14 +291,14 @@ impl Session {
             child.told = true;
             match child.process.wait_until(deadline, || self.interrupt.insists()) {
                 Some(status) if status.success() => {}
-                Some(status) => failures.push(format!("{} ended with {status}", child.process.name)),
-                None => failures.push(format!("{} still runs", child.process.name)),
+                Some(status) => failures.push(format!("{} failed ({status})", child.process.name)),
+                None => failures.push(format!("{} is still running", child.process.name)),
             }
         }
         failures
     }
 
-    /// Leaves data and logs in place and says where.
+    /// Keeps data and logs, and returns their directory.
     pub(crate) fn keep_data(&mut self) -> String {
         self.directory.keep();
         self.directory.path().display().to_string()
@@ -329,8 +329,8 @@ fn event_text(session: &Session, event: &Event) -> String {
     format!("{} {}: {}", session.name(&event.server), event.kind.replace('-', " "), event.text)
 }
 
-/// The arguments of a server with a label. Who votes is what these stories are about, so a busy machine must not pass for
-/// a server that fails.
+/// Returns the flags for a labelled server. These scenarios check who votes, so the contact threshold is raised to keep
+/// a busy machine from looking like a server failure.
 fn flags(label: Label) -> [String; 4] {
     let [flag, value] = match label {
         Label::Zone(zone) => ["--zone".to_owned(), zone.to_owned()],

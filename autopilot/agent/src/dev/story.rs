@@ -1,7 +1,7 @@
-//! `dev --story`: a cluster of real servers is put through its paces, phase by phase.
+//! `dev --story`: runs a scripted scenario against real servers, phase by phase.
 //!
-//! Every phase has a bound. A phase that does not come about in its bound ends the story with its reason, the last
-//! table, the ends of the logs and exit code 1.
+//! Every phase has a timeout. A failed phase aborts the scenario, prints the reason, the last table and the log tails,
+//! and exits with 1.
 
 mod leader;
 mod phase;
@@ -22,19 +22,19 @@ use super::session::{INTERRUPTED, Session};
 /// How many lines of each log a failure shows.
 const LOG_LINES: usize = 15;
 
-/// What the cluster goes through.
+/// The scenario to run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Plot {
-    /// The leader is killed, another takes over, and a new server replaces the dead one. Without a name this is told
+    /// Failover: the leader is killed, another is elected, and a new server replaces the dead one (default)
     Leader,
-    /// One server votes in each of three zones. A voter is killed, then a whole zone, which comes back
+    /// Redundancy zones: one voter in each of three zones. A voter is killed, then a whole zone, which returns
     Zones,
-    /// New servers take over from old ones, which leave. Then they restart on the next version, one after the other
+    /// Upgrades: new servers replace the old ones, then do a rolling restart to the next version
     Upgrade,
 }
 
 impl Plot {
-    /// How it is asked for.
+    /// The command that runs this scenario.
     pub(crate) const fn title(self) -> &'static str {
         match self {
             Self::Leader => "autopilot dev --story",
@@ -52,7 +52,7 @@ impl Plot {
     }
 }
 
-/// Tells the story and gives the exit code.
+/// Runs the scenario and returns the exit code.
 pub(crate) fn run(session: Session, plot: Plot, json: Option<&Path>) -> ExitCode {
     let mut report = Report::default();
     let begun = Instant::now();
@@ -95,6 +95,6 @@ fn explain(session: &mut Session) {
     let table = super::view::table(&facts, session.screen.state()).text(session.screen.palette());
     let logs = session.log_tails(LOG_LINES);
     let kept = session.keep_data();
-    session.screen.print(&format!("\nThe last table:\n{table}\nThe ends of the logs:\n{logs}"));
+    session.screen.print(&format!("\nLast known state:\n{table}\nLast log lines:\n{logs}"));
     session.screen.print(&format!("\nData and logs are in {kept}\n"));
 }

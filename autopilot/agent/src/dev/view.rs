@@ -1,4 +1,4 @@
-//! What a person sees: data in, lines out. Nothing here prints, waits or looks at a clock.
+//! Renders the `dev` display. Pure functions without I/O or clocks.
 
 use std::time::Duration;
 
@@ -9,16 +9,16 @@ use autopilot_operator::duration;
 use super::observe::NOT_WANTED;
 use crate::cli::render::{Cell, Palette, Style, Table, clean, cut};
 
-/// What became of a server's process.
+/// The state of a server's process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Fate {
     /// It runs.
     Running,
-    /// It was killed from here.
+    /// It was killed by this process.
     Killed,
     /// It was asked to stop and did.
     Stopped,
-    /// It ended otherwise, in this way.
+    /// It exited in any other way, with this status.
     Ended(String),
 }
 
@@ -33,33 +33,33 @@ impl Fate {
     }
 }
 
-/// What tells the servers of a story apart: a column of the table.
+/// A property that distinguishes the servers of a scenario, shown as a table column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Label {
     /// The redundancy zone.
     Zone(&'static str),
-    /// The version that it says it runs.
+    /// The advertised version.
     Version(&'static str),
 }
 
-/// What this process knows about a server it started, whatever the cluster says.
+/// Local information about a child server, independent of the cluster state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Facts {
-    /// The name people see.
+    /// The node name.
     pub(crate) name: String,
-    /// The identity for life.
+    /// The server id.
     pub(crate) id: String,
-    /// What it was labelled with.
+    /// Its zone or version.
     pub(crate) label: Option<Label>,
     /// The HTTP address, `host:port`.
     pub(crate) http: String,
     /// The process id.
     pub(crate) pid: u32,
-    /// What became of the process.
+    /// The state of the process.
     pub(crate) fate: Fate,
 }
 
-/// Who said what is in the timeline.
+/// The source of a timeline entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Voice {
     /// Seen or done by this process.
@@ -73,14 +73,14 @@ pub(crate) enum Voice {
 pub(crate) struct Moment {
     /// Since the start of this process.
     pub(crate) at: Duration,
-    /// Who said it.
+    /// The source.
     pub(crate) voice: Voice,
     /// What happened.
     pub(crate) text: String,
 }
 
 impl Moment {
-    /// The moment as one line.
+    /// Formats the entry as one line.
     pub(crate) fn line(&self, palette: Palette, width: usize) -> String {
         let voice = match self.voice {
             Voice::Dev => "",
@@ -92,34 +92,34 @@ impl Moment {
     }
 }
 
-/// Everything one picture shows.
+/// The input of one frame.
 #[derive(Debug, Clone)]
 pub(crate) struct Picture<'a> {
-    /// What is going on, in a few words.
+    /// The title in the headline.
     pub(crate) title: &'a str,
     /// Since the start of this process.
     pub(crate) at: Duration,
     /// The servers that were started, in that order.
     pub(crate) facts: &'a [Facts],
-    /// The last state that the cluster gave.
+    /// The last state that the cluster reported.
     pub(crate) state: Option<&'a AutopilotState>,
-    /// What autopilot would do next, one step a line; `None` when it was not asked yet.
+    /// The planned steps, one per line; `None` until first fetched.
     pub(crate) plan: Option<&'a [String]>,
     /// Why there is no newer state.
     pub(crate) problem: Option<&'a str>,
     /// What happened, oldest first.
     pub(crate) timeline: &'a [Moment],
-    /// Lines below everything.
+    /// Footer lines.
     pub(crate) hints: &'a [String],
 }
 
-/// Fewest lines of the timeline shown, however low the terminal is.
+/// Minimum number of timeline lines, even on a short terminal.
 const TIMELINE_LINES_MIN: usize = 3;
 
-/// Sentences are broken here, however wide the terminal is.
+/// Maximum width of wrapped text, even on a wide terminal.
 pub(crate) const WIDTH_MAX: usize = 80;
 
-/// The picture as lines that fit a terminal of that size.
+/// Renders a frame that fits a terminal of the given size.
 pub(crate) fn frame(picture: &Picture<'_>, palette: Palette, width: usize, height: usize) -> Vec<String> {
     let mut lines = vec![headline(picture, palette, width)];
     lines.push(String::new());
@@ -127,7 +127,7 @@ pub(crate) fn frame(picture: &Picture<'_>, palette: Palette, width: usize, heigh
     let said = sentences(picture, palette, width.min(WIDTH_MAX));
     lines.extend(said.into_iter().take(height.saturating_sub(lines.len() + TIMELINE_LINES_MIN + 2)));
     lines.push(String::new());
-    // One line stays free for the cursor; hints give way before the timeline does.
+    // One line stays free for the cursor. Hints are dropped before the timeline is.
     let room = height.saturating_sub(lines.len() + 1);
     let hints = if room > picture.hints.len() + TIMELINE_LINES_MIN { picture.hints } else { &[] };
     let hints_room = if hints.is_empty() { 0 } else { hints.len() + 1 };
@@ -145,11 +145,13 @@ pub(crate) fn frame(picture: &Picture<'_>, palette: Palette, width: usize, heigh
 
 fn headline(picture: &Picture<'_>, palette: Palette, width: usize) -> String {
     let (verdict, style) = match (picture.problem, picture.state) {
-        (Some(problem), _) => (format!("no answer from a leader ({})", clean(problem)), Style::Bad),
+        (Some(problem), _) => (format!("no leader reachable ({})", clean(problem)), Style::Bad),
         (None, None) => ("no leader yet".to_owned(), Style::Waiting),
-        (None, Some(state)) if !state.healthy => ("not healthy".to_owned(), Style::Bad),
+        (None, Some(state)) if !state.healthy => {
+            (quorum_at_risk(state).unwrap_or_else(|| "unhealthy".to_owned()), Style::Bad)
+        }
         (None, Some(state)) => {
-            (format!("healthy, may lose {}", servers(state.failure_tolerance)), Style::Good)
+            (format!("healthy, failure tolerance is {}", state.failure_tolerance), Style::Good)
         }
     };
     let start = format!("{}  {:.1}s  ", picture.title, picture.at.as_secs_f64());
@@ -158,11 +160,22 @@ fn headline(picture: &Picture<'_>, palette: Palette, width: usize) -> String {
     palette.paint(&start, Style::Strong) + &palette.paint(&cut(&verdict, left), style)
 }
 
-fn servers(count: usize) -> String {
-    if count == 1 { "1 server".to_owned() } else { format!("{count} servers") }
+/// Names the unhealthy voters if one more failure would lose the quorum.
+pub(crate) fn quorum_at_risk(state: &AutopilotState) -> Option<String> {
+    let failed: Vec<&ServerState> =
+        state.servers.values().filter(|it| it.is_voter() && !it.healthy).collect();
+    // Without a leader every server counts as unhealthy.
+    if failed.is_empty() || state.failure_tolerance > 0 || state.leader.is_empty() {
+        return None;
+    }
+    let names: Vec<String> =
+        failed.iter().map(|it| clean(if it.name.is_empty() { &it.id } else { &it.name })).collect();
+    let verb = if names.len() == 1 { "is" } else { "are" };
+    let condition = if failed.iter().any(|it| it.node_status == "alive") { "unhealthy" } else { "down" };
+    Some(format!("Quorum at risk: {} {verb} {condition}, failure tolerance is 0", names.join(", ")))
 }
 
-/// The servers, one a line. Where they have labels, nobody is to kill them by hand, and their process ids make room.
+/// Builds the server table. Labelled servers are not meant to be killed by hand, so the label replaces the PID column.
 pub(crate) fn table(facts: &[Facts], state: Option<&AutopilotState>) -> Table {
     let mut table = Table::new(&match facts.first().and_then(|server| server.label) {
         None => ["Server", "Role", "Voter", "Health", "Stable for", "HTTP", "PID"],
@@ -209,7 +222,7 @@ fn health(server: &Facts, member: Option<&ServerState>) -> Cell {
         Some(member) if member.healthy && server.fate == Fate::Running => {
             Cell::styled("healthy", Style::Good)
         }
-        // The last answer is older than the death of the process.
+        // The last state predates the exit of the process.
         Some(member) if member.healthy => Cell::styled("unknown", Style::Waiting),
         Some(_) => Cell::styled("unhealthy", Style::Bad),
     }
@@ -219,13 +232,13 @@ fn stable_for(member: &ServerState) -> String {
     member.stable_for.map_or_else(|| "-".to_owned(), |stable| duration::short(stable.0))
 }
 
-/// Below the table: why a server is not what it should be, and what comes next.
+/// Returns the text below the table: per-server explanations and the planned steps.
 fn sentences(picture: &Picture<'_>, palette: Palette, width: usize) -> Vec<String> {
     let mut lines = remarks(picture.facts, picture.state, palette, width);
     let steps = picture.plan.filter(|_| picture.state.is_some() && picture.problem.is_none());
     match steps {
         None => {}
-        Some([]) => lines.extend(wrapped("Next", "nothing is to be done", palette, Style::Dim, width)),
+        Some([]) => lines.extend(wrapped("Next", "no changes planned", palette, Style::Dim, width)),
         Some(steps) => {
             for step in steps {
                 lines.extend(wrapped("Next", step, palette, Style::Plain, width));
@@ -235,7 +248,7 @@ fn sentences(picture: &Picture<'_>, palette: Palette, width: usize) -> Vec<Strin
     lines
 }
 
-/// Why each server that is not a healthy voter is none.
+/// Explains each server that is not a healthy voter.
 pub(crate) fn remarks(
     facts: &[Facts],
     state: Option<&AutopilotState>,
@@ -260,14 +273,14 @@ fn remark(server: &Facts, member: Option<&ServerState>, answered: bool) -> Vec<(
         (Fate::Running, None) => one("not a member yet".to_owned(), Style::Waiting),
         (Fate::Running, Some(member)) => {
             let unhealthy = |reason: &Reason| (format!("unhealthy: {}", reason.sentence()), Style::Bad);
-            let doubtful = |reason: &Reason| (format!("doubtful: {}", reason.sentence()), Style::Waiting);
+            let doubtful = |reason: &Reason| (format!("suspect: {}", reason.sentence()), Style::Waiting);
             let blocked = member.blocked_by.as_ref().filter(|_| !member.is_voter());
             let blocked = blocked.map(|by| match (&*by.code, &*member.node_type) {
                 (NOT_WANTED, "zone-standby") => {
-                    (format!("stands by for zone {}", member.redundancy_zone), Style::Dim)
+                    (format!("standby for zone {}", member.redundancy_zone), Style::Dim)
                 }
-                (NOT_WANTED, _) => ("has no vote by the policy".to_owned(), Style::Dim),
-                _ => (format!("no vote yet: {}", by.sentence()), Style::Waiting),
+                (NOT_WANTED, _) => ("non-voter by policy".to_owned(), Style::Dim),
+                _ => (format!("not promoted yet: {}", by.sentence()), Style::Waiting),
             });
             let reasons = member.reasons.iter().filter(|_| !member.healthy).map(unhealthy);
             reasons.chain(member.doubts.iter().map(doubtful)).chain(blocked).collect()
@@ -278,10 +291,10 @@ fn remark(server: &Facts, member: Option<&ServerState>, answered: bool) -> Vec<(
     }
 }
 
-/// Columns of what a sentence is about.
+/// Width of the label column.
 const LABEL_WIDTH: usize = 8;
 
-/// A sentence behind its label, broken between words, the further lines below its beginning.
+/// Word-wraps `text` after `label`, with a hanging indent.
 fn wrapped(label: &str, text: &str, palette: Palette, style: Style, width: usize) -> Vec<String> {
     let room = width.saturating_sub(LABEL_WIDTH).max(1);
     let mut parts = vec![String::new()];
@@ -305,7 +318,7 @@ fn wrapped(label: &str, text: &str, palette: Palette, style: Style, width: usize
     parts.into_iter().enumerate().map(line).collect()
 }
 
-/// What to write to a terminal so that `lines` replace the `drawn` lines written before.
+/// Returns the terminal output that replaces the previous `drawn` lines with `lines`.
 pub(crate) fn redraw(drawn: usize, lines: &[String]) -> String {
     let mut out = String::new();
     if drawn > 0 {

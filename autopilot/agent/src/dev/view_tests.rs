@@ -1,4 +1,4 @@
-//! Tests of the pictures.
+//! Tests of the rendering.
 
 use autopilot_operator::duration::GoDuration;
 
@@ -78,7 +78,7 @@ n6      dead      -      -          -           -                     -
         [
             "n1      killed; autopilot has not removed it yet",
             "n3      unhealthy: silent for 3s",
-            "n4      no vote yet: probation, 1.8s left of 3s",
+            "n4      not promoted yet: probation, 1.8s left of 3s",
             "n5      not a member yet",
             "n6      exit status: 1; removed from the cluster",
             "Next    promote server n4 at 127.0.0.1:4 in 1.8s: healthy for 3.0s, as long as",
@@ -87,7 +87,7 @@ n6      dead      -      -          -           -                     -
     );
     picture.plan = Some(&[]);
     let lines = sentences(&picture, Palette::PLAIN, 80);
-    assert_eq!(lines.last().map(String::as_str), Some("Next    nothing is to be done"));
+    assert_eq!(lines.last().map(String::as_str), Some("Next    no changes planned"));
 }
 
 #[test]
@@ -124,11 +124,11 @@ fn a_standby_is_not_said_to_wait() {
     standby.redundancy_zone = "b".into();
     standby.blocked_by = Some(filled!(Reason { code: NOT_WANTED.into(), text: "nobody asks for it".into() }));
     let said = |member: &ServerState| remark(&facts("n2", Fate::Running), Some(member), true).remove(0).0;
-    assert_eq!(said(&standby), "stands by for zone b");
+    assert_eq!(said(&standby), "standby for zone b");
     standby.node_type = "voter".into();
-    assert_eq!(said(&standby), "has no vote by the policy");
+    assert_eq!(said(&standby), "non-voter by policy");
     standby.blocked_by = Some(filled!(Reason { code: "probation".into(), text: "2s left".into() }));
-    assert_eq!(said(&standby), "no vote yet: 2s left");
+    assert_eq!(said(&standby), "not promoted yet: 2s left");
 }
 
 #[test]
@@ -190,10 +190,10 @@ fn a_frame_shows_the_newest_moments_and_the_hints() {
     let timeline = timeline(30);
     let hints = vec!["hint".to_owned()];
     let lines = frame(&picture(&facts, &state, &timeline, &hints), Palette::PLAIN, 80, 24);
-    assert_eq!(lines[0], "autopilot dev  12.3s  healthy, may lose 1 server");
+    assert_eq!(lines[0], "autopilot dev  12.3s  healthy, failure tolerance is 1");
     assert_eq!(lines[lines.len() - 3..], ["   30.00s  moment 30", "", "hint"]);
     assert_eq!(lines.len(), 23);
-    assert!(lines.contains(&"n4      no vote yet: probation, 1.8s left of 3s".to_owned()), "{lines:?}");
+    assert!(lines.contains(&"n4      not promoted yet: probation, 1.8s left of 3s".to_owned()), "{lines:?}");
     let low = frame(&picture(&facts, &state, &timeline, &hints), Palette::PLAIN, 80, 14);
     assert_eq!(low.last().map(String::as_str), Some("   30.00s  moment 30"), "hints give way first");
 }
@@ -204,10 +204,25 @@ fn the_headline_says_when_nobody_answers() {
     let mut picture = picture(&facts, &state, &[], &[]);
     picture.problem = Some("n2: it is \u{1b}gone");
     let lines = frame(&picture, Palette::PLAIN, 80, 40);
-    assert_eq!(lines[0], "autopilot dev  12.3s  no answer from a leader (n2: it is \u{fffd}gone)");
+    assert_eq!(lines[0], "autopilot dev  12.3s  no leader reachable (n2: it is \u{fffd}gone)");
     picture.problem = None;
     picture.state = None;
     assert_eq!(frame(&picture, Palette::PLAIN, 80, 40)[0], "autopilot dev  12.3s  no leader yet");
+}
+
+#[test]
+fn the_headline_names_the_voters_that_put_the_quorum_at_risk() {
+    let (_, mut state) = sample();
+    state.leader = "id-n2".to_owned();
+    assert_eq!(quorum_at_risk(&state), None);
+    state.failure_tolerance = 0;
+    for (status, condition) in [("failed", "down"), ("alive", "unhealthy")] {
+        state.servers.get_mut("id-n3").expect("a member").node_status = status.to_owned();
+        let expected = format!("Quorum at risk: n3 is {condition}, failure tolerance is 0");
+        assert_eq!(quorum_at_risk(&state), Some(expected));
+    }
+    state.leader.clear();
+    assert_eq!(quorum_at_risk(&state), None);
 }
 
 #[test]

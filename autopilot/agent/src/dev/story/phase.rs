@@ -1,4 +1,4 @@
-//! The phases of a story: each has a bound, and says what it saw or why it did not come about.
+//! The phases of a scenario. Each has a timeout and reports its result or its failure.
 
 use std::time::{Duration, Instant};
 
@@ -8,37 +8,37 @@ use crate::dev::report::{PhaseReport, Report};
 use crate::dev::session::{Interrupted, Session};
 use crate::dev::view::Voice;
 
-/// Why a phase did not come about. The story ends with the first one.
+/// Why a phase failed. The first failure aborts the scenario.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PhaseError {
     /// A server did not start.
     #[error(transparent)]
     Start(#[from] StartError),
-    /// The person wants to end.
+    /// A termination signal arrived.
     #[error(transparent)]
     Interrupted(#[from] Interrupted),
-    /// Something did not happen in time.
-    #[error("not within {bound:?}: {waiting_for}")]
+    /// The phase timed out.
+    #[error("timed out after {bound:?}: {waiting_for}")]
     NotInTime {
-        /// The bound of the phase.
+        /// The timeout of the phase.
         bound: Duration,
-        /// What was missing at the last look.
+        /// The unmet condition at the last poll.
         waiting_for: String,
     },
-    /// A server ended that nobody killed.
+    /// A server exited unexpectedly.
     #[error("{0}")]
     Died(String),
-    /// Servers became voters and were never seen to wait for it.
-    #[error("these servers got a vote without having been seen on probation: {0}")]
+    /// Servers were promoted without an observed stabilization period.
+    #[error("these servers were promoted without an observed stabilization period: {0}")]
     NoProbation(String),
-    /// Acknowledged keys are not there.
+    /// Acknowledged writes were lost.
     #[error(
         "{count} of {total} acknowledged keys are missing or changed on {server} ({read} read), the first is {first}"
     )]
     Lost {
-        /// The server asked.
+        /// The queried server.
         server: String,
-        /// How it was asked.
+        /// The read consistency mode.
         read: Consistency,
         /// How many are lost.
         count: usize,
@@ -47,12 +47,12 @@ pub(super) enum PhaseError {
         /// One of them.
         first: String,
     },
-    /// Servers did not stop well when asked.
+    /// Servers did not shut down cleanly.
     #[error("the shutdown was not clean: {0}")]
     Shutdown(String),
 }
 
-/// Bound of one phase.
+/// The timeout of one phase.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Bound {
     limit: Duration,
@@ -60,7 +60,7 @@ pub(super) struct Bound {
 }
 
 impl Bound {
-    /// The error of a phase that still waits for something, once its time is over.
+    /// Fails with the unmet condition once the deadline has passed.
     pub(super) fn check(self, waiting_for: impl FnOnce() -> String) -> Result<(), PhaseError> {
         if Instant::now() < self.deadline {
             return Ok(());
@@ -69,24 +69,23 @@ impl Bound {
     }
 }
 
-/// What should happen, within how many seconds, and how. Gives what was seen.
+/// A phase: its name, its timeout in seconds, and a function that returns a summary.
 pub(super) type Phase = (&'static str, u64, fn(&mut Story, Bound) -> Result<String, PhaseError>);
 
-/// What one phase leaves for the next.
+/// State shared between phases.
 pub(super) struct Story {
     pub(super) session: Session,
     pub(super) keys: Acknowledged,
-    /// The phase that did not come about.
+    /// The phase that failed.
     pub(super) failed: Option<String>,
 }
 
 impl Story {
-    /// Before the first phase.
     pub(super) fn new(session: Session) -> Self {
         Self { session, keys: Acknowledged::new(), failed: None }
     }
 
-    /// Goes through the phases until one does not come about.
+    /// Runs the phases until one fails.
     pub(super) fn tell(&mut self, phases: &[Phase], report: &mut Report) -> Result<(), PhaseError> {
         for (number, &(name, seconds, body)) in phases.iter().enumerate() {
             let limit = Duration::from_secs(seconds);
@@ -104,7 +103,7 @@ impl Story {
                 self.failed = Some(format!("phase {}, {name}", number + 1));
             }
             result?;
-            // At the end there is nobody left to be in a table.
+            // After the last phase no server is left to show.
             if self.session.sources().is_empty() {
                 break;
             }

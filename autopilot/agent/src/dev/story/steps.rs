@@ -1,4 +1,4 @@
-//! What several stories have in common.
+//! Steps shared by the scenarios.
 
 use std::time::{Duration, Instant};
 
@@ -8,10 +8,10 @@ use crate::dev::observe::{Observation, Source, about_vote, named};
 use crate::dev::session::Session;
 use crate::dev::view::{Label, Voice};
 
-/// How often the cluster is looked at.
+/// Polling interval.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// The same while milliseconds are being measured.
+/// Polling interval while measuring failover time.
 const CLOSE_LOOK: Duration = Duration::from_millis(20);
 
 /// How many keys are written through each server.
@@ -20,11 +20,11 @@ const KEYS_PER_SERVER: usize = 20;
 /// How long the writer runs before servers are killed.
 const WRITES_BEFORE_KILL: Duration = Duration::from_millis(500);
 
-/// The code of the reason that a server has not been healthy for long enough.
+/// The reason code for a server that is still in its stabilization period.
 const PROBATION: &str = "probation";
 
 impl Story {
-    /// Looks at the cluster until `done`, which says what is still missing.
+    /// Polls the cluster until `done` succeeds. Its error describes the unmet condition.
     pub(super) fn until(
         &mut self,
         bound: Bound,
@@ -50,7 +50,8 @@ impl Story {
         Ok(format!("{} leads", self.session.name(&leader)))
     }
 
-    /// Starts more servers and waits until they vote. Each must have been seen without a vote and told to be on probation.
+    /// Starts more servers and waits until they are voters. Each must first be seen as a non-voter in its stabilization
+    /// period.
     pub(super) fn join(&mut self, bound: Bound, labels: &[Option<Label>]) -> Result<String, PhaseError> {
         let new = labels.iter().map(|label| self.session.start(*label)).collect::<Result<Vec<_>, _>>()?;
         let mut reasons = vec![None; new.len()];
@@ -75,7 +76,7 @@ impl Story {
         Ok(format!("{} waited: {reason}", self.session.names(&new)))
     }
 
-    /// Gives a command as a person would, again and again until it succeeds.
+    /// Runs a CLI command, and retries until it succeeds.
     pub(super) fn command(&mut self, bound: Bound, words: &[&str]) -> Result<(), PhaseError> {
         let quoted = words
             .iter()
@@ -98,7 +99,7 @@ impl Story {
                         Ok(written) => break written,
                         Err(error) => bound.check(|| format!("a write through {}: {error}", source.name))?,
                     }
-                    // The same key and value again: what an unknown outcome left does no harm.
+                    // The write is idempotent, so a retry after an unknown outcome is safe.
                     self.session.tick(CLOSE_LOOK)?;
                 };
                 self.keys.insert(key, value);
@@ -108,29 +109,29 @@ impl Story {
         Ok(format!("{} keys acknowledged", self.keys.len()))
     }
 
-    /// Waits for a leader that runs.
+    /// Waits for a leader whose process is running.
     pub(super) fn leader(&mut self, bound: Bound) -> Result<String, PhaseError> {
         let mut leader = String::new();
         self.until(bound, |session, seen| {
             leader = seen.state.as_ref().map(|state| state.leader.clone()).unwrap_or_default();
             let runs = session.running().any(|process| process.id == leader);
-            if runs { Ok(()) } else { Err("a leader".to_owned()) }
+            if runs { Ok(()) } else { Err("no leader".to_owned()) }
         })?;
         Ok(leader)
     }
 
-    /// Tells why the policy wants no vote for a server, once it does.
+    /// Waits until the policy keeps a server as a non-voter, and logs the reason.
     pub(super) fn explain_vote(&mut self, bound: Bound, id: &str) -> Result<(), PhaseError> {
         let mut said = String::new();
         self.until(bound, |session, seen| {
             let Some(state) = &seen.state else { return Err(no_answer(seen)) };
-            let asked = session.running().find(|process| process.id == state.leader).ok_or("a leader")?;
+            let asked = session.running().find(|process| process.id == state.leader).ok_or("no leader")?;
             let why = about_vote(&asked.addresses.http, id).map_err(|error| error.to_string())?;
-            said = named(&why.ok_or("a policy that wants no vote for it")?, state);
+            said = named(&why.ok_or("no policy keeps it a non-voter")?, state);
             Ok(())
         })?;
         let name = self.session.name(id);
-        self.session.screen.note(Voice::Dev, format!("why does {name} not vote? {said}"));
+        self.session.screen.note(Voice::Dev, format!("why is {name} a non-voter? {said}"));
         Ok(())
     }
 
@@ -139,7 +140,7 @@ impl Story {
         self.while_writing("during", victims, |story, writer| story.new_leader(bound, victims, writer))
     }
 
-    /// Writes keys below `name` through the servers, except these, until something has happened.
+    /// Writes keys under `name` through all servers but `except` while `happens` runs.
     pub(super) fn while_writing(
         &mut self,
         name: &'static str,
@@ -167,7 +168,7 @@ impl Story {
             gone = self.session.kill(id);
         }
         writer.killed_at(gone);
-        // The servers are asked directly: autopilot's own view of the new leader comes a moment later.
+        // Query the servers directly: autopilot's state shows the new leader slightly later.
         let mut elected = None;
         loop {
             elected = elected.or_else(|| self.session.new_leader().map(|name| (name, gone.elapsed())));
@@ -179,15 +180,15 @@ impl Story {
                     self.session.screen.note(Voice::Dev, text.clone());
                     return Ok(text);
                 }
-                (None, _) => "a new leader",
-                (_, None) => "an acknowledged write",
+                (None, _) => "no new leader",
+                (_, None) => "no acknowledged write",
             };
             bound.check(|| waiting_for.to_owned())?;
             self.session.refresh(CLOSE_LOOK)?;
         }
     }
 
-    /// Reads through every server what was acknowledged until now, and goes on writing.
+    /// Verifies all keys acknowledged so far on every server, while the writer continues.
     pub(super) fn read_meanwhile(&mut self, bound: Bound, writer: &Writer) -> Result<(), PhaseError> {
         let mut keys = writer.acknowledged();
         keys.extend(self.keys.clone());
@@ -208,7 +209,7 @@ impl Story {
         Ok(format!("{} keys on each of {} servers", keys.len(), sources.len()))
     }
 
-    /// A linearizable read must have everything at once; a server's own copy may lag until the bound.
+    /// A linearizable read must return every key immediately; a stale read may lag until the deadline.
     fn read_all(
         &mut self,
         bound: Bound,
@@ -240,10 +241,10 @@ impl Story {
     pub(super) fn stop(&mut self, bound: Bound) -> Result<String, PhaseError> {
         let count = self.session.sources().len();
         self.end(bound, |_| true)?;
-        Ok(format!("{count} servers ended with exit code 0"))
+        Ok(format!("{count} servers exited with code 0"))
     }
 
-    /// Stops those running servers whose id is wanted.
+    /// Stops the running servers selected by `wanted`.
     pub(super) fn end(&mut self, bound: Bound, wanted: impl Fn(&str) -> bool) -> Result<(), PhaseError> {
         let failures = self.session.stop(wanted, bound.deadline);
         if failures.is_empty() { Ok(()) } else { Err(PhaseError::Shutdown(failures.join(", "))) }
@@ -251,10 +252,11 @@ impl Story {
 }
 
 pub(super) fn no_answer(seen: &Observation) -> String {
-    seen.problem.clone().unwrap_or_else(|| "an answer from the cluster".to_owned())
+    seen.problem.clone().unwrap_or_else(|| "no response from the cluster".to_owned())
 }
 
-/// Whether the cluster has exactly so many servers, all of them healthy voters, and a leader; otherwise what is missing.
+/// Checks that the cluster has a leader and exactly `wanted` servers, all healthy voters. The error lists what is
+/// missing.
 pub(super) fn all_voters(seen: &Observation, wanted: usize) -> Result<(), String> {
     let Some(state) = &seen.state else { return Err(no_answer(seen)) };
     let mut missing: Vec<String> = Vec::new();
@@ -264,7 +266,7 @@ pub(super) fn all_voters(seen: &Observation, wanted: usize) -> Result<(), String
     for server in state.servers.values() {
         if !server.is_voter() {
             let reason = server.blocked_by.as_ref().map_or("no reason given", |blocked| blocked.sentence());
-            missing.push(format!("{} does not vote yet ({reason})", server.name));
+            missing.push(format!("{} is not a voter yet ({reason})", server.name));
         } else if !server.healthy {
             let reason = server.reasons.first().map_or("no reason given", |reason| reason.sentence());
             missing.push(format!("{} is not healthy ({reason})", server.name));
@@ -274,12 +276,12 @@ pub(super) fn all_voters(seen: &Observation, wanted: usize) -> Result<(), String
         missing.push("there is no leader".to_owned());
     }
     if missing.is_empty() && !state.healthy {
-        missing.push("autopilot calls the cluster unhealthy".to_owned());
+        missing.push("autopilot reports the cluster as unhealthy".to_owned());
     }
     if missing.is_empty() { Ok(()) } else { Err(missing.join(", ")) }
 }
 
-/// What is said about a member that does not vote because it must prove itself first.
+/// Returns the reason text for a non-voter in its stabilization period.
 fn probation(seen: &Observation, id: &str) -> Option<String> {
     let server = seen.state.as_ref()?.servers.get(id).filter(|server| !server.is_voter())?;
     let blocked = server.blocked_by.as_ref().filter(|blocked| blocked.code == PROBATION)?;
@@ -319,12 +321,12 @@ mod tests {
             assert_eq!(all_voters(observation, wanted), Err(expected.to_owned()));
         };
         check(&seen(vec![member("n1", "leader")]), 2, "1 of 2 servers are members");
-        check(&seen(vec![member("n1", "leader"), waiting.clone()]), 2, "n2 does not vote yet (2s left)");
+        check(&seen(vec![member("n1", "leader"), waiting.clone()]), 2, "n2 is not a voter yet (2s left)");
         check(&seen(vec![sick, member("n2", "voter")]), 2, "n1 is not healthy (no reason given)");
         check(&seen(vec![member("n1", "voter")]), 1, "there is no leader");
         let mut unhealthy = seen(vec![member("n1", "leader")]);
         unhealthy.state.as_mut().expect("a state").healthy = false;
-        check(&unhealthy, 1, "autopilot calls the cluster unhealthy");
+        check(&unhealthy, 1, "autopilot reports the cluster as unhealthy");
         check(&Observation { problem: Some("n1: gone".into()), ..Observation::default() }, 1, "n1: gone");
         assert_eq!(probation(&seen(vec![waiting.clone()]), "n2"), Some("2s left".to_owned()));
         assert_eq!(probation(&seen(vec![member("n2", "voter")]), "n2"), None);

@@ -1,6 +1,6 @@
-//! A cluster gets a new version twice: from new servers that take over, and from restarts, one after the other.
+//! The upgrade scenario: a migration to new servers, then a rolling restart.
 //!
-//! All servers are this very program. So the version is metadata, and autopilot is told where it stands.
+//! All servers run the same binary, so the version is a metadata tag that autopilot is configured to read.
 
 use super::phase::{Bound, Phase, PhaseError, Story};
 use super::steps::{all_voters, no_answer};
@@ -12,13 +12,13 @@ const NEW: Option<Label> = Some(Label::Version("1.4.0"));
 const NEXT: Option<Label> = Some(Label::Version("1.5.0"));
 
 pub(super) const PHASES: &[Phase] = &[
-    ("three servers of 1.3.0 form a cluster", 30, |story, bound| story.form(bound, &[OLD; 3])),
+    ("three servers on 1.3.0 form a cluster", 30, |story, bound| story.form(bound, &[OLD; 3])),
     ("keys are written through every server", 30, Story::write_keys),
-    ("three of 1.4.0 join, and get votes and leadership", 60, migrate),
+    ("three on 1.4.0 join, are promoted and take leadership", 60, migrate),
     ("the old servers leave", 60, leave),
-    ("each restarts on 1.5.0, as autopilot says who may", 60, restart),
+    ("rolling restart to 1.5.0, in autopilot's order", 60, restart),
     ("every key is read from every server", 30, Story::read_keys),
-    ("all servers stop when asked", 20, Story::stop),
+    ("all servers shut down cleanly", 20, Story::stop),
 ];
 
 fn migrate(story: &mut Story, bound: Bound) -> Result<String, PhaseError> {
@@ -40,7 +40,7 @@ fn leave(story: &mut Story, bound: Bound) -> Result<String, PhaseError> {
     old.retain(|server| server.label == OLD);
     story.while_writing("departures", &[], |story, writer| {
         for server in &old {
-            story.session.screen.note(Voice::Dev, format!("{} has done its work and leaves", server.name));
+            story.session.screen.note(Voice::Dev, format!("{} was replaced and leaves", server.name));
             story.command(bound, &["leave", "--http-addr", &server.http])?;
             story.end(bound, |id| id == server.id)?;
             writer.through(story.session.addresses(&[]));
@@ -65,7 +65,7 @@ fn restart(story: &mut Story, bound: Bound) -> Result<String, PhaseError> {
                 Ok(())
             })?;
             let name = story.session.name(&next);
-            story.session.screen.note(Voice::Dev, format!("{name} stops, to start on the next version"));
+            story.session.screen.note(Voice::Dev, format!("restarting {name} on the next version"));
             story.end(bound, |id| id == next)?;
             story.session.start_again(&next, NEXT)?;
             writer.through(story.session.addresses(&[]));
@@ -77,27 +77,27 @@ fn restart(story: &mut Story, bound: Bound) -> Result<String, PhaseError> {
     })
 }
 
-/// Whether these servers vote and no others; otherwise who is in the way.
+/// Checks that exactly these servers are voters. The error names the first mismatch.
 fn only_these_vote(seen: &Observation, wanted: &[String]) -> Result<(), String> {
     let Some(state) = &seen.state else { return Err(no_answer(seen)) };
     if !wanted.iter().all(|id| state.servers.contains_key(id)) {
         return Err("not all new servers are members yet".to_owned());
     }
     match state.servers.values().find(|server| server.is_voter() != wanted.contains(&server.id)) {
-        Some(server) if server.is_voter() => Err(format!("{} still votes", server.name)),
-        Some(server) => Err(format!("{} does not vote yet", server.name)),
+        Some(server) if server.is_voter() => Err(format!("{} is still a voter", server.name)),
+        Some(server) => Err(format!("{} is not a voter yet", server.name)),
         None => Ok(()),
     }
 }
 
-/// Who may restart next, or what that waits for. Nobody knows of a version before a server runs it: so the first one is
-/// any that does not lead.
+/// Returns the next server to restart, or what blocks it. Autopilot does not know a version until a server runs it, so
+/// the first one is any follower.
 fn may_restart(seen: &Observation, restarted: &[String]) -> Result<String, String> {
     let Some(state) = &seen.state else { return Err(no_answer(seen)) };
     if restarted.is_empty() {
-        return state.servers.keys().find(|id| **id != state.leader).cloned().ok_or("a follower".to_owned());
+        return state.servers.keys().find(|id| **id != state.leader).cloned().ok_or("no follower".to_owned());
     }
     let upgrade = state.upgrade.clone().unwrap_or_default();
     let next = upgrade.next.filter(|id| !restarted.contains(id));
-    next.ok_or_else(|| format!("whose turn it is ({})", upgrade.needs.unwrap_or(upgrade.status)))
+    next.ok_or_else(|| format!("no server may restart yet ({})", upgrade.needs.unwrap_or(upgrade.status)))
 }

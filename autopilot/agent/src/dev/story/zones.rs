@@ -1,4 +1,4 @@
-//! One server votes in each of three zones, another one stands by. A voter dies, then a whole zone.
+//! The zones scenario: each of three zones has a voter and a standby. A voter fails, then a whole zone.
 
 use super::phase::{Bound, Phase, PhaseError, Story};
 use super::steps::no_answer;
@@ -10,14 +10,14 @@ const ZONES: [Option<Label>; 3] = [Some(Label::Zone("a")), Some(Label::Zone("b")
 pub(super) const PHASES: &[Phase] = &[
     ("a server in each of three zones forms a cluster", 30, |story, bound| story.form(bound, &ZONES)),
     ("one more joins in each zone and is promoted", 40, |story, bound| story.join(bound, &ZONES)),
-    ("one server votes in each zone, the other stands by", 60, use_zones),
+    ("each zone has one voter and one standby", 60, use_zones),
     ("keys are written through every server", 60, Story::write_keys),
     ("a voter is killed, the standby of its zone takes over", 60, lose_voter),
-    ("the dead server comes back and stands by", 60, come_back),
-    ("a whole zone is killed, another one votes twice", 60, lose_zone),
-    ("the zone comes back, and one votes in each again", 60, come_back),
+    ("the dead server returns as a standby", 60, come_back),
+    ("a whole zone is killed, another gets a second voter", 60, lose_zone),
+    ("the zone returns, each zone has one voter again", 60, come_back),
     ("every key is read from every server", 30, Story::read_keys),
-    ("all servers stop when asked", 20, Story::stop),
+    ("all servers shut down cleanly", 20, Story::stop),
 ];
 
 fn use_zones(story: &mut Story, bound: Bound) -> Result<String, PhaseError> {
@@ -52,17 +52,12 @@ fn lose_voter(story: &mut Story, bound: Bound) -> Result<String, PhaseError> {
         let Some(state) = &seen.state else { return Err(no_answer(seen)) };
         let votes = state.servers.get(&standby.id).is_some_and(|server| server.is_voter());
         match state.failure_tolerance {
-            _ if !votes => Err(format!("{} does not vote yet", standby.name)),
-            0 => Err("no other server may fail yet".to_owned()),
+            _ if !votes => Err(format!("{} is not a voter yet", standby.name)),
+            0 => Err("failure tolerance is still 0".to_owned()),
             _ => Ok(()),
         }
     })?;
-    Ok(format!(
-        "{} votes in place of {} after {:.2}s",
-        standby.name,
-        voter.name,
-        gone.elapsed().as_secs_f64()
-    ))
+    Ok(format!("{} replaced voter {} after {:.2}s", standby.name, voter.name, gone.elapsed().as_secs_f64()))
 }
 
 fn come_back(story: &mut Story, bound: Bound) -> Result<String, PhaseError> {
@@ -72,7 +67,7 @@ fn come_back(story: &mut Story, bound: Bound) -> Result<String, PhaseError> {
     one_voter_each(story, bound)
 }
 
-/// The zone of the leader, since that is the hardest loss.
+/// Kills the leader's zone, which is the worst case.
 fn lose_zone(story: &mut Story, bound: Bound) -> Result<String, PhaseError> {
     let leader = story.leader(bound)?;
     let servers = story.session.facts();
@@ -83,13 +78,13 @@ fn lose_zone(story: &mut Story, bound: Bound) -> Result<String, PhaseError> {
     story.until(bound, |_, seen| {
         let Some(state) = &seen.state else { return Err(no_answer(seen)) };
         let found = state.servers.values().find(|server| server.node_type == "zone-extra-voter");
-        extra = found.ok_or("no zone votes twice yet")?.name.clone();
-        if state.failure_tolerance == 0 { Err("no other server may fail yet".to_owned()) } else { Ok(()) }
+        extra = found.ok_or("no zone has a second voter yet")?.name.clone();
+        if state.failure_tolerance == 0 { Err("failure tolerance is still 0".to_owned()) } else { Ok(()) }
     })?;
-    Ok(format!("{seen}; {extra} votes for the lost zone"))
+    Ok(format!("{seen}; {extra} replaces the lost zone's voter"))
 }
 
-/// The voters, if there is one in each zone and a standby beside it; otherwise what is missing.
+/// Returns the voters if each zone has one voter and one standby. The error says what is missing.
 fn voter_of_each(seen: &Observation) -> Result<Vec<String>, String> {
     let Some(state) = &seen.state else { return Err(no_answer(seen)) };
     let zones = &state.redundancy_zones;
@@ -102,7 +97,7 @@ fn voter_of_each(seen: &Observation) -> Result<Vec<String>, String> {
         return Err(format!("{} of {} servers vote in zone {name}", zone.voters.len(), zone.servers.len()));
     }
     if !state.healthy {
-        return Err("autopilot calls the cluster unhealthy".to_owned());
+        return Err("autopilot reports the cluster as unhealthy".to_owned());
     }
     Ok(zones.values().flat_map(|zone| zone.voters.clone()).collect())
 }
@@ -128,7 +123,7 @@ mod tests {
         };
         let [a, b, c] = ["a", "b", "c"].map(|name| zone(name, 1, 2));
         check(true, &[a.clone(), b.clone(), c.clone()], Ok(&["a0", "b0", "c0"]));
-        check(false, &[a.clone(), b.clone(), c], Err("autopilot calls the cluster unhealthy"));
+        check(false, &[a.clone(), b.clone(), c], Err("autopilot reports the cluster as unhealthy"));
         check(true, &[a.clone(), b.clone()], Err("autopilot knows 2 of 3 zones"));
         check(true, &[a.clone(), b.clone(), zone("c", 2, 2)], Err("2 of 2 servers vote in zone c"));
         check(true, &[a, b, zone("c", 1, 1)], Err("1 of 1 servers vote in zone c"));
