@@ -3,28 +3,27 @@ use std::sync::Arc;
 
 use crate::Time;
 
-/// Tells one server's time. Cores are given moments; what drives them reads this.
+/// A server's monotonic clock. Drivers read it and pass the time to the cores.
 ///
-/// Time never goes back on a good clock. Where one does, what counts from it counts nothing until it has caught up.
+/// If a faulty clock goes backwards, timers based on it pause until it has caught up.
 #[derive(Clone)]
 pub struct Clock(Arc<dyn Fn() -> Time + Send + Sync>);
 
 impl Clock {
-    /// The system's clock, from an arbitrary start, which goes on while the machine is suspended: `CLOCK_BOOTTIME` on Linux
-    /// and Android. Elsewhere it is that of [`std::time::Instant`], which promises nothing of the kind and stands still
-    /// meanwhile on some systems.
+    /// The system's monotonic clock. On Linux and Android this is `CLOCK_BOOTTIME`, which keeps running
+    /// during suspend. Elsewhere it is [`std::time::Instant`], which stops during suspend on some systems.
     #[must_use]
     pub fn system() -> Self {
         system()
     }
 
-    /// A clock that asks `now`; for simulations, and for programs that have a clock of their own.
+    /// A clock that calls `now`, for simulations and for programs with their own time source.
     #[must_use]
     pub fn new(now: impl Fn() -> Time + Send + Sync + 'static) -> Self {
         Self(Arc::new(now))
     }
 
-    /// The present.
+    /// The current time.
     #[must_use]
     pub fn now(&self) -> Time {
         (self.0)()

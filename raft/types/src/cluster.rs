@@ -1,9 +1,9 @@
 use std::fmt;
 
-/// Tells one cluster from another: drawn when a cluster is founded, and carried by every configuration since. People see it as 16
+/// Identifies a cluster. Generated at bootstrap, stored in every configuration, and displayed as 16
 /// hexadecimal digits.
 ///
-/// The last four digits say where it comes from, for each kind is believed by others.
+/// The last four digits encode the id's origin, which determines when other servers accept it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(transparent))]
 pub struct ClusterId(pub u64);
@@ -12,22 +12,26 @@ impl ClusterId {
     const ORIGIN: u64 = 0xffff;
     const FOUNDED: u64 = 0xc1a0;
     const GIVEN: u64 = 0xc1a1;
-    /// Stands where a server has not learned the id yet, because it got its state from one that keeps none.
+    /// Placeholder for an id that is not known yet, because the server got its state from an implementation
+    /// that stores none.
+    #[doc(alias = "UNKNOWN")]
     pub const UNLEARNED: Self = Self(0xc1a2);
 
-    /// The id of a cluster that is founded now.
+    /// Creates the id of a cluster that is being bootstrapped.
+    #[doc(alias = "bootstrapped")]
     #[must_use]
     pub const fn founded(random: u64) -> Self {
         Self(random & !Self::ORIGIN | Self::FOUNDED)
     }
 
-    /// The id for a cluster that had none and runs already: its members take it from each other.
+    /// Creates an id for a running cluster that had none. Its members adopt it from each other.
+    #[doc(alias = "assigned")]
     #[must_use]
     pub const fn given(random: u64) -> Self {
         Self(random & !Self::ORIGIN | Self::GIVEN)
     }
 
-    /// The id of a cluster that was brought back by force, from a hash of what it was made of.
+    /// Creates the id of a cluster after a forced recovery, from a hash of the recovered state.
     #[must_use]
     pub const fn recovered(hash: u64) -> Self {
         // Zero means that there is no id.
@@ -35,19 +39,21 @@ impl ClusterId {
         Self(if other { hash ^ 4 } else { hash })
     }
 
-    /// Whether it was drawn together with the first entry of a log.
+    /// Whether the id was generated at bootstrap.
+    #[doc(alias = "is_bootstrapped")]
     #[must_use]
     pub const fn is_founded(self) -> bool {
         self.0 & Self::ORIGIN == Self::FOUNDED
     }
 
-    /// Whether it was given to a cluster that ran already.
+    /// Whether the id was assigned to a running cluster.
+    #[doc(alias = "is_assigned")]
     #[must_use]
     pub const fn is_given(self) -> bool {
         self.0 & Self::ORIGIN == Self::GIVEN
     }
 
-    /// Reads what people see.
+    /// Parses the 16 hexadecimal digits that `Display` prints. Zero is not a valid id.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let digits = text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());

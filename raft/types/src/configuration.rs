@@ -9,7 +9,8 @@ use crate::{ClusterId, Incarnation, ServerAddress, ServerId};
 pub enum Suffrage {
     /// Votes, and counts for commits.
     Voter,
-    /// Receives the log and never counts (other systems say learner).
+    /// Receives the log but does not vote or count for commits. Also known as a learner.
+    #[doc(alias = "Learner")]
     Nonvoter,
 }
 
@@ -17,14 +18,14 @@ pub enum Suffrage {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Server {
-    /// Who it is.
+    /// The server's id.
     pub id: ServerId,
-    /// Where the others reach it.
+    /// The server's Raft address.
     pub address: ServerAddress,
     /// Whether it votes.
     pub suffrage: Suffrage,
-    /// Of a voter, the only incarnation that counts. Of a non-voter, other than [`Incarnation::FOUNDER`] if the leader is to
-    /// give it a vote as soon as it has answered and caught up.
+    /// For a voter, the only incarnation that counts towards quorums. For a non-voter, any value other than
+    /// [`Incarnation::FOUNDER`] tells the leader to promote it once it has responded and caught up.
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Incarnation::is_founder"))]
     pub incarnation: Incarnation,
 }
@@ -48,15 +49,15 @@ impl Server {
 
 /// The members of a cluster, in the order in which they were added.
 ///
-/// While several servers change at once it is *joint* (Raft paper, section 6): everything needs a quorum of the new voters
-/// and a quorum of the voters that are being left.
+/// While several voters change at once the configuration is *joint* (Raft paper, section 6): every decision
+/// needs a quorum of both the old and the new voters.
 ///
-/// Two are equal if they have the same members, whichever clusters they belong to ([`Configuration::cluster`]).
+/// Equality compares only the members and ignores the cluster id ([`Configuration::cluster`]).
 #[derive(Clone, Debug, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Configuration {
     servers: Vec<Server>,
-    /// The members that are being left; empty unless joint.
+    /// The members of the old configuration; empty unless joint.
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Vec::is_empty"))]
     outgoing: Vec<Server>,
     /// See [`Configuration::epoch`].
@@ -64,9 +65,9 @@ pub struct Configuration {
     epoch: u64,
 }
 
-/// For serde alone.
+/// Used by `skip_serializing_if`.
 #[cfg(feature = "serde")]
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde wants it so")]
+#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
 const fn is_zero(number: &u64) -> bool {
     *number == 0
 }
@@ -86,40 +87,45 @@ impl Hash for Configuration {
 }
 
 impl Configuration {
-    /// Takes any list, also one that [`Configuration::validate`] refuses: decoders and tests need that.
+    /// Creates a configuration without validating it, as decoders and tests require. See
+    /// [`Configuration::validate`].
     #[must_use]
     pub const fn new(servers: Vec<Server>) -> Self {
         Self { servers, outgoing: Vec::new(), epoch: 0 }
     }
 
-    /// A joint configuration on the way from `outgoing` to `servers`; not joint if `outgoing` is empty.
+    /// A joint configuration for the transition from `outgoing` to `servers`; not joint if `outgoing` is
+    /// empty.
     #[must_use]
     pub const fn joint(servers: Vec<Server>, outgoing: Vec<Server>) -> Self {
         Self { servers, outgoing, epoch: 0 }
     }
 
-    /// The same members in the cluster of this number ([`ClusterId`]).
+    /// Sets the raw cluster id ([`ClusterId`]).
+    #[doc(alias = "with_cluster_id")]
     #[must_use]
     pub const fn in_epoch(mut self, epoch: u64) -> Self {
         self.epoch = epoch;
         self
     }
 
-    /// The number of [`Configuration::cluster`]; zero without one.
+    /// The raw value of [`Configuration::cluster`]; zero if there is none.
+    #[doc(alias = "cluster_id")]
     #[must_use]
     pub const fn epoch(&self) -> u64 {
         self.epoch
     }
 
-    /// Which cluster this is: drawn when it was founded, and another one after a forced recovery, shared only by those who were
-    /// recovered to the same members from the same last entry. Servers of different clusters refuse each other. `None` only in a
-    /// cluster that has members which do not understand it: of an older version, or of another implementation.
+    /// The cluster id. It is generated at bootstrap and replaced by a forced recovery; servers get the same
+    /// new id only if they recover to the same members from the same last entry. Servers with different ids
+    /// reject each other. `None` only if some members do not support cluster ids (older versions or other
+    /// implementations).
     #[must_use]
     pub fn cluster(&self) -> Option<ClusterId> {
         (self.epoch != 0 && self.epoch != ClusterId::UNLEARNED.0).then_some(ClusterId(self.epoch))
     }
 
-    /// The same with this in the place of the member of the same id; unchanged without one.
+    /// Returns a copy in which `server` replaces the member with the same id, if there is one.
     #[must_use]
     pub fn with(&self, server: Server) -> Self {
         let mut next = self.clone();
@@ -135,7 +141,7 @@ impl Configuration {
         &self.servers
     }
 
-    /// The members that are being left; empty unless joint.
+    /// The members of the old configuration; empty unless joint.
     #[must_use]
     pub fn outgoing(&self) -> &[Server] {
         &self.outgoing
@@ -147,32 +153,35 @@ impl Configuration {
         !self.outgoing.is_empty()
     }
 
-    /// The configuration that a joint one leads to; itself otherwise.
+    /// The final configuration that a joint one leads to; otherwise a copy.
+    #[doc(alias = "leave_joint")]
     #[must_use]
     pub fn settled(&self) -> Self {
         Self::new(self.servers.clone()).in_epoch(self.epoch)
     }
 
-    /// The members as a cluster begins with them: settled, and each in the incarnation of a founder.
+    /// The bootstrap form of this configuration: not joint, with [`Incarnation::FOUNDER`] for every member.
+    #[doc(alias = "for_bootstrap")]
     #[must_use]
     pub fn as_founders(&self) -> Self {
         let founder = |server: &Server| Server { incarnation: Incarnation::FOUNDER, ..server.clone() };
         Self::new(self.servers.iter().map(founder).collect()).in_epoch(self.epoch)
     }
 
-    /// Everybody who receives the log: the members and, while joint, those who are being left.
+    /// All servers that receive the log, including outgoing members while joint.
+    #[doc(alias = "all_servers")]
     pub fn everyone(&self) -> impl Iterator<Item = &Server> {
         let leaving = |server: &&Server| !self.servers.iter().any(|s| s.id == server.id);
         self.servers.iter().chain(self.outgoing.iter().filter(leaving))
     }
 
-    /// The one with this id, among everybody who receives the log.
+    /// Finds a server by id, including outgoing members.
     #[must_use]
     pub fn server(&self, id: &ServerId) -> Option<&Server> {
         self.servers.iter().chain(&self.outgoing).find(|s| s.id == *id)
     }
 
-    /// The one at this address, among everybody who receives the log.
+    /// Finds a server by address, including outgoing members.
     #[must_use]
     pub fn server_at(&self, address: &ServerAddress) -> Option<&Server> {
         self.servers.iter().chain(&self.outgoing).find(|s| s.address == *address)
@@ -191,14 +200,15 @@ impl Configuration {
         self.electorates().any(|set| set.iter().any(is))
     }
 
-    /// The one with this id as a voter, in either set while joint, or else as whatever member it is.
+    /// Finds a server by id. While joint, prefers the set in which it is a voter.
     #[must_use]
     pub fn voter_or_member(&self, id: &ServerId) -> Option<&Server> {
         let mut all = self.electorates().flatten();
         all.find(|s| s.id == *id && s.suffrage == Suffrage::Voter).or_else(|| self.server(id))
     }
 
-    /// The sets of servers of which each must have a quorum of its voters: one, or two while joint.
+    /// The member sets that each need their own quorum: one, or two while joint.
+    #[doc(alias = "quorum_sets")]
     pub fn electorates(&self) -> impl Iterator<Item = &[Server]> {
         [self.servers.as_slice(), self.outgoing.as_slice()].into_iter().take(1 + usize::from(self.is_joint()))
     }
@@ -214,13 +224,14 @@ impl Configuration {
         self.voters().count()
     }
 
-    /// How many voters make a quorum: more than half. One for a configuration without voters, so that nothing passes unasked.
+    /// The quorum size: a majority of the voters. It is one if there are no voters, so that nothing can
+    /// commit.
     #[must_use]
     pub fn quorum(&self) -> usize {
         self.voters_count() / 2 + 1
     }
 
-    /// Whether nobody is a member, which is how a server that was never bootstrapped or joined looks.
+    /// Whether there are no members, as on a server that has neither bootstrapped nor joined a cluster.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.servers.is_empty()
@@ -229,7 +240,8 @@ impl Configuration {
     /// Checks what every configuration in a log must satisfy.
     ///
     /// # Errors
-    /// Empty, unfit (see [`is_plain_name`]) or repeated ids and addresses, and a set of members in which nobody votes.
+    /// An id or address is empty, invalid (see [`is_plain_name`]) or duplicated, or a member set has no
+    /// voter.
     pub fn validate(&self) -> Result<(), ConfigurationError> {
         self.electorates().try_for_each(Self::validate_set)
     }
@@ -268,8 +280,8 @@ impl Configuration {
         }
     }
 
-    /// The joint configuration through which several changes take effect at once, or the plain one if at most one vote
-    /// changes hands, for then any two quorums share a server anyway.
+    /// Applies several changes at once. The result is joint unless at most one voter is added or removed, in
+    /// which case the old and new quorums already overlap.
     ///
     /// # Errors
     /// Those of [`Configuration::apply`], for the result of all changes together.
@@ -286,14 +298,14 @@ impl Configuration {
         Ok(next)
     }
 
-    /// The configuration after one single-server change. Any quorum of the result and any quorum of `self` share a
-    /// server (Raft dissertation, section 4.1).
+    /// The configuration after one single-server change. Any quorum of the result and any quorum of `self`
+    /// share a server (Raft dissertation, section 4.1).
     ///
-    /// Adding a server that is there already updates its address; adding a voter as non-voter leaves it a voter, as
+    /// Adding an existing member updates its address; adding a voter as non-voter leaves it a voter, as
     /// hashicorp/raft does.
     ///
     /// # Errors
-    /// An unknown server to demote or remove, and whatever [`Configuration::validate`] finds in the result.
+    /// The server to demote or remove is unknown, or the result fails [`Configuration::validate`].
     pub fn apply(&self, change: &ConfigurationChange) -> Result<Self, ConfigurationError> {
         let mut next = self.clone();
         next.change(change)?;
@@ -335,32 +347,32 @@ impl Configuration {
     }
 }
 
-/// A change of one server.
+/// A single-server membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum ConfigurationChange {
-    /// Add a voter, give a non-voter its vote, or change a voter's address.
+    /// Add a voter, promote a non-voter, or change a voter's address.
     AddVoter {
-        /// Who.
+        /// The server's id.
         id: ServerId,
-        /// Where it is reached.
+        /// The server's address.
         address: ServerAddress,
     },
-    /// Add a member without a vote, or change a member's address.
+    /// Add a non-voter, or change a member's address.
     AddNonvoter {
-        /// Who.
+        /// The server's id.
         id: ServerId,
-        /// Where it is reached.
+        /// The server's address.
         address: ServerAddress,
     },
-    /// Take the vote from a member, which stays.
+    /// Demote a voter to non-voter.
     DemoteVoter {
-        /// Who.
+        /// The server's id.
         id: ServerId,
     },
-    /// Take a member out.
+    /// Remove a member.
     RemoveServer {
-        /// Who.
+        /// The server's id.
         id: ServerId,
     },
 }
@@ -389,19 +401,20 @@ impl fmt::Display for ConfigurationChange {
     }
 }
 
-/// Longest id and address of a server, in bytes. Longer ones are refused on the wire, so a configuration that held one could
-/// never be replicated.
+/// The maximum length of a server id or address, in bytes. The wire protocol rejects longer ones, so a
+/// configuration that contained one could never be replicated.
 pub const NAME_BYTES_MAX: usize = 1024;
 
-/// Whether this is fit to be a server's id or address: at most [`NAME_BYTES_MAX`] bytes, and nothing in it that would start
-/// a new line in a log or control a terminal.
+/// Whether `text` is valid as a server id or address: at most [`NAME_BYTES_MAX`] bytes, with no line breaks
+/// or control characters.
+#[doc(alias = "is_valid_name")]
 #[must_use]
 pub fn is_plain_name(text: &str) -> bool {
     let breaks = |c: char| c.is_control() || matches!(c, '\u{2028}' | '\u{2029}');
     text.len() <= NAME_BYTES_MAX && !text.contains(breaks)
 }
 
-/// Why a configuration cannot stand. Nothing was changed; a retry of the same change fails again.
+/// Why a configuration is invalid. Nothing was changed, and retrying the same change fails again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ConfigurationError {
@@ -415,34 +428,36 @@ pub enum ConfigurationError {
         /// Its id.
         id: ServerId,
     },
-    /// Two servers under one id.
+    /// Two servers have the same id.
     RepeatedId {
         /// The id.
         id: ServerId,
     },
-    /// Two servers at one address.
+    /// Two servers have the same address.
     RepeatedAddress {
         /// The address.
         address: ServerAddress,
-        /// Who has it.
+        /// The server that already has the address.
         first: ServerId,
-        /// Who would have it too.
+        /// The conflicting server.
         second: ServerId,
     },
-    /// An id or address that is too long or holds control characters. The text itself is left out: this may be logged.
+    /// An id or address is too long or contains control characters. The value is omitted, so the error is
+    /// safe to log.
+    #[doc(alias = "InvalidName")]
     UnfitName {
         /// "id" or "address".
         what: &'static str,
-        /// The server's place in the list.
+        /// The server's zero-based position in the list.
         position: usize,
     },
-    /// Nobody would vote, so nothing could ever be decided again.
+    /// The configuration would have no voter, so nothing could be committed again.
     NoVoters,
-    /// The configuration is on its way to another one; it cannot be changed before it is there.
+    /// The configuration is joint and cannot be changed until that transition completes.
     Joint,
-    /// The server to demote or remove is no member.
+    /// The server to demote or remove is not a member.
     UnknownServer {
-        /// The id asked for.
+        /// The requested id.
         id: ServerId,
     },
 }
@@ -455,14 +470,14 @@ impl fmt::Display for ConfigurationError {
             Self::RepeatedId { id } => write!(f, "server id {id} appears twice"),
             Self::UnfitName { what, position } => write!(
                 f,
-                "the {what} of server {} is longer than {NAME_BYTES_MAX} bytes or holds control characters",
+                "the {what} of server {} is longer than {NAME_BYTES_MAX} bytes or contains control characters",
                 position + 1
             ),
             Self::RepeatedAddress { address, first, second } => {
                 write!(f, "address {address} of server {second} already belongs to server {first}")
             }
             Self::NoVoters => f.write_str("the configuration would have no voter"),
-            Self::Joint => f.write_str("a change of several servers is under way"),
+            Self::Joint => f.write_str("a joint configuration change is in progress"),
             Self::UnknownServer { id } => write!(f, "server {id} is not in the configuration"),
         }
     }

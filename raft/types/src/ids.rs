@@ -9,13 +9,13 @@ macro_rules! string_id {
         pub struct $name(Arc<str>);
 
         impl $name {
-            /// The text itself.
+            /// Returns the value as a string slice.
             #[must_use]
             pub fn as_str(&self) -> &str {
                 &self.0
             }
 
-            /// Whether the text is empty, which no member of a configuration may be.
+            /// Whether the string is empty, which is invalid in a configuration.
             #[must_use]
             pub fn is_empty(&self) -> bool {
                 self.0.is_empty()
@@ -49,30 +49,33 @@ macro_rules! string_id {
 }
 
 string_id! {
-    /// Names a server for its whole life; an opaque string, cheap to clone.
+    /// A server's permanent identifier: an opaque string, cheap to clone.
     ServerId
 }
 string_id! {
-    /// Where a server is reached, usually `host:port`; may change while the [`ServerId`] stays.
+    /// A server's network address, usually `host:port`. It may change while the [`ServerId`] stays the same.
     ServerAddress
 }
 
-/// One life of a server's data under its id. A server whose disk is lost begins another one, and what the former one
-/// voted and acknowledged does not bind it.
+/// Identifies one instance of a server's persistent state. A server that loses its disk starts a new
+/// incarnation, which is not bound by the votes and acknowledgements of the previous one.
 ///
-/// Only a server that came to a running cluster without a past has one of its own, drawn at random. Members that the cluster
-/// was founded with, and servers of other implementations, are all [`Incarnation::FOUNDER`].
+/// A server that joins a running cluster with empty storage gets a random incarnation. Bootstrap members and
+/// servers of other implementations all use [`Incarnation::FOUNDER`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(transparent))]
 pub struct Incarnation(pub u64);
 
 impl Incarnation {
-    /// Was there when the cluster was founded, or says nothing about it.
+    /// The incarnation of bootstrap members, and of servers that report none.
+    #[doc(alias = "BOOTSTRAP")]
     pub const FOUNDER: Self = Self(0);
-    /// Nobody: stands for the one that a member is still to show.
+    /// Placeholder that matches no server: the member has yet to report its incarnation.
+    #[doc(alias = "PENDING")]
     pub const AWAITED: Self = Self(u64::MAX);
 
-    /// Whether this is the founder's.
+    /// Whether this is [`Incarnation::FOUNDER`], the bootstrap incarnation.
+    #[doc(alias = "is_bootstrap")]
     #[must_use]
     pub const fn is_founder(&self) -> bool {
         self.0 == 0
@@ -147,12 +150,12 @@ impl fmt::Display for LogIndex {
 pub struct EntryId {
     /// The term in which a leader created the entry.
     pub term: Term,
-    /// Where the entry stands.
+    /// The entry's position in the log.
     pub index: LogIndex,
 }
 
 impl EntryId {
-    /// Puts a term and an index together.
+    /// Creates an id from a term and an index.
     #[must_use]
     pub const fn new(term: u64, index: u64) -> Self {
         Self { term: Term(term), index: LogIndex(index) }

@@ -1,7 +1,7 @@
-//! The vocabulary of a Raft cluster, shared by `raft` and `autopilot` and re-exported by both. Without its features it has no
-//! dependencies; what drivers need beyond data, a clock, is behind the feature `clock`.
+//! Basic Raft types, shared and re-exported by `raft` and `autopilot`. The crate has no dependencies unless a
+//! feature is enabled. The `clock` feature adds a clock for drivers.
 //!
-//! Read in this order: ids, configuration, time.
+//! Reading order: ids, configuration, time.
 
 #[cfg(feature = "clock")]
 mod clock;
