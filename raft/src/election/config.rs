@@ -4,40 +4,41 @@ use thiserror::Error;
 
 use crate::config::ConfigError;
 
-/// Durations are no longer than this, so that arithmetic with times never overflows.
+/// The upper limit for timeouts, so that time arithmetic cannot overflow.
 const DURATION_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
-/// A tenth of it is a timer's step.
+/// The lower limit for timeouts. The timer ticks at a tenth of the heartbeat timeout.
 const HEARTBEAT_TIMEOUT_MIN: Duration = Duration::from_millis(10);
 
-/// One server's part in an election. All servers should have the same timeouts. They are 10 ms to 365 days.
+/// One server's election settings. Timeouts range from 10 ms to 365 days and should be the same on all
+/// servers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ElectionConfig {
     /// The name of this server among the peers, usually the address at which it takes requests.
     pub id: String,
-    /// Everybody in the election, this server too.
+    /// All servers in the election, including this one.
     pub peers: Vec<String>,
-    /// With fewer peers than this, nobody leads. Default 0. It keeps a server from leading alone whose list
-    /// of peers has shrunk because it is cut off.
+    /// No leader is elected with fewer peers than this. Default 0. It keeps a partitioned server whose peer
+    /// list has shrunk from electing itself.
     pub minimum_quorum: usize,
-    /// A follower that hears nothing for so long, times a random factor of 1 to 2, wants to lead itself.
-    /// Default 6 s. A leader sends three heartbeats in that time.
+    /// A follower becomes a candidate after this long without a heartbeat, times a random factor of 1 to 2.
+    /// Default 6 s. A leader sends three heartbeats per timeout.
     pub heartbeat_timeout: Duration,
-    /// A candidate that does not win within so long, times a random factor of 1 to 2, asks again. Default 6 s.
+    /// A candidate retries after this long, times a random factor of 1 to 2. Default 6 s.
     pub election_timeout: Duration,
-    /// A leader whom no majority answers for so long steps down. Default 12 s; at least `heartbeat_timeout`.
-    /// By as much as it is longer than that, two servers may lead at the same time.
+    /// A leader steps down after this long without responses from a majority. Default 12 s; at least
+    /// `heartbeat_timeout`. Two leaders may overlap by the difference between the two timeouts.
     pub leader_quorum_timeout: Duration,
-    /// A request that takes longer is given up. Default 3 s.
+    /// The request timeout. Default 3 s.
     pub network_timeout: Duration,
 }
 
-/// Why there is no such election.
+/// An invalid election configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum ElectionError {
     /// The list of peers is empty.
-    #[error("there are no peers; the list names every server, {id} too")]
+    #[error("the peer list is empty; it must name every server, including {id}")]
     NoPeers {
         /// This server.
         id: String,
@@ -51,7 +52,7 @@ pub enum ElectionError {
     /// A peer has no name.
     #[error("a peer has an empty name")]
     EmptyName,
-    /// Two peers would have one vote each under the same name.
+    /// The peer list contains a duplicate.
     #[error("{peer} is among the peers twice")]
     PeerTwice {
         /// The name.
@@ -97,7 +98,7 @@ impl ElectionConfig {
     }
 }
 
-/// Whether `id` can take part in an election of these.
+/// Validates the peer list of server `id`.
 pub(super) fn check_peers(id: &str, peers: &[String]) -> Result<(), ElectionError> {
     if peers.is_empty() {
         return Err(ElectionError::NoPeers { id: id.to_owned() });

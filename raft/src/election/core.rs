@@ -1,12 +1,13 @@
-//! Who leads, decided without a clock, a network or a disk.
+//! The election state machine. It reads no clock and does no I/O.
 //!
-//! **Why two do not lead for long.** Whoever answers a leader's heartbeat promises to answer no other server's
-//! for `heartbeat_timeout`, unless that leader says that it leads no more. A server leads only once a majority
-//! has answered it, and for `leader_quorum_timeout` after the last such heartbeat was sent. Two majorities share
-//! a server. So two lead at once for as long as the second timeout exceeds the first, and no longer.
+//! **Bound on overlapping leaders.** A server that acknowledges a heartbeat promises not to acknowledge
+//! another leader's for `heartbeat_timeout`, unless that leader announces that it has stepped down. A server
+//! leads only once a majority has acknowledged a heartbeat, and for `leader_quorum_timeout` after the last
+//! such heartbeat was sent. Any two majorities overlap, so two leaders coexist for at most the difference
+//! between the two timeouts.
 //!
-//! Votes and terms only help to agree soon. They follow the rules of holster, where a leader takes over a
-//! higher term that it meets.
+//! Votes and terms only speed up convergence. They follow the rules of holster, where a leader adopts any
+//! higher term that it sees.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,64 +19,65 @@ use rand::{RngExt, SeedableRng};
 use super::config::{ElectionConfig, ElectionError, check_peers};
 use super::message::{Request, Response, Role, State};
 
-/// How far a message may be ahead in terms. More cannot be reached by elections, and would use up all terms.
+/// The largest accepted term increase. Elections cannot cause a larger one, and it could exhaust the term
+/// space.
 const TERM_JUMP_MAX: u64 = 1 << 32;
 
-/// Something happened.
+/// An event for the core to process.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// Time passed; every other input lets it pass too.
+    /// Advances time. Every other input does so too.
     Tick,
-    /// A server, or this program itself, asks. The effects hold one [`Effect::Respond`].
+    /// A request from a peer or the local application. Produces exactly one [`Effect::Respond`].
     Request(Request),
-    /// A server answered what it was sent with [`Effect::Send`].
+    /// The response to an [`Effect::Send`].
     Response {
-        /// Who was asked.
+        /// The peer that the request was sent to.
         from: String,
         /// The time of the step that sent the request.
         sent: Time,
-        /// The answer.
+        /// The response.
         response: Response,
     },
-    /// Leave the election for good.
+    /// Leave the election permanently.
     Stop,
 }
 
-/// Something to do, in this order.
+/// An action for the driver. Perform effects in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Send a request, and report the answer, if there is one, with [`Input::Response`].
+    /// Send a request, and report any response with [`Input::Response`].
     Send {
-        /// To whom.
+        /// The recipient.
         to: String,
-        /// What.
+        /// The request.
         request: Request,
     },
-    /// Answer the request of this step.
+    /// Respond to this step's request.
     Respond(Response),
 }
 
-/// How long an answer to a heartbeat binds: a fifth more than it must, for a clock that runs faster than the
-/// leader's, or jumps.
+/// How long acknowledging a heartbeat binds a follower. Includes a 20% margin for clock drift and jumps.
 fn promise(config: &ElectionConfig) -> Duration {
     config.heartbeat_timeout * 6 / 5
 }
 
-/// One server's part in an election.
+/// One server's election state machine.
 #[derive(Debug)]
 pub struct ElectionCore {
     config: ElectionConfig,
     rng: Xoshiro256PlusPlus,
     now: Time,
     term: u64,
-    /// The last vote: in which term, for whom.
+    /// The term and candidate of the last vote.
     vote: Option<(u64, String)>,
-    part: Part,
-    /// For how long a follower or candidate has waited, and for how long it will.
+    role: RoleState,
+    /// The elapsed time and the timeout of the follower's or candidate's timer.
     waited: Duration,
-    patience: Duration,
-    /// For so long it promises nothing: before its start it may have promised to follow somebody else.
-    silence: Duration,
+    wait_limit: Duration,
+    /// The remaining startup delay. Until it ends this server acknowledges no heartbeat, because it may have
+    /// promised to follow another leader before it restarted.
+    startup_delay: Duration,
     /// Whether it has postponed its own campaign for a candidate since it last heard a leader or asked for
     /// votes. It does so only once, or a candidate that cannot win would block all others.
     deferred: bool,
@@ -83,12 +85,12 @@ pub struct ElectionCore {
 }
 
 #[derive(Debug)]
-enum Part {
+enum RoleState {
     Follower {
         leader: Option<String>,
     },
     Candidate {
-        /// Who voted for it; `None` until it asks.
+        /// The votes received; `None` until it requests them.
         votes: Option<BTreeSet<String>>,
     },
     /// It won the vote.
@@ -104,31 +106,31 @@ struct Leading {
     won: Time,
     /// When it won, or when it last heard from a majority of an earlier list of peers.
     since: Time,
-    /// Whether a majority has answered a heartbeat: only then it leads.
+    /// Whether a majority has acknowledged a heartbeat. Only then is it reported as leader.
     confirmed: bool,
     next_heartbeat: Time,
-    /// When the last heartbeat was sent that a peer answered.
+    /// The send time of the last heartbeat that each peer acknowledged.
     answered: BTreeMap<String, Time>,
 }
 
 impl ElectionCore {
-    /// A server that starts now, as a follower: it disturbs no leader that there is.
+    /// Creates a server. It starts as a follower, so it does not disrupt an existing leader.
     ///
     /// # Errors
-    /// The configuration makes no sense.
+    /// The configuration is invalid.
     pub fn new(config: ElectionConfig, seed: u64, now: Time) -> Result<Self, ElectionError> {
         config.validate()?;
         let alone = config.peers.len() == 1;
         let mut core = Self {
-            silence: if alone { Duration::ZERO } else { promise(&config) },
+            startup_delay: if alone { Duration::ZERO } else { promise(&config) },
             config,
             rng: Xoshiro256PlusPlus::seed_from_u64(seed),
             now,
             term: 0,
             vote: None,
-            part: Part::Stopped,
+            role: RoleState::Stopped,
             waited: Duration::ZERO,
-            patience: Duration::ZERO,
+            wait_limit: Duration::ZERO,
             deferred: false,
             out: Vec::new(),
         };
@@ -136,46 +138,46 @@ impl ElectionCore {
         Ok(core)
     }
 
-    /// Lets time pass until `now`, takes the input, and appends what is to be done.
+    /// Advances time to `now`, processes the input, and appends the resulting effects.
     pub fn step(&mut self, now: Time, input: Input, effects: &mut Vec<Effect>) {
-        self.pass(now);
+        self.advance_time(now);
         match input {
             Input::Tick => {}
             Input::Request(request) => {
                 let response = self.answer(request).unwrap_or_else(|error| Response::Refused { error });
                 self.out.push(Effect::Respond(response));
             }
-            Input::Response { from, sent, response } => self.hear(&from, sent, &response),
+            Input::Response { from, sent, response } => self.on_response(&from, sent, &response),
             Input::Stop => {
-                if matches!(self.part, Part::Leader(_)) {
+                if matches!(self.role, RoleState::Leader(_)) {
                     self.step_down(None);
                 }
-                self.part = Part::Stopped;
+                self.role = RoleState::Stopped;
             }
         }
         effects.append(&mut self.out);
     }
 
-    /// When to step it next at the latest; [`Time::NEVER`] once it has stopped.
+    /// The deadline for the next step; [`Time::NEVER`] once stopped.
     #[must_use]
     pub fn next_wake(&self) -> Time {
-        let due = match &self.part {
-            Part::Stopped => return Time::NEVER,
-            Part::Leader(leading) => leading.next_heartbeat.min(self.leads_until(leading)),
-            _ => self.now + self.patience.saturating_sub(self.waited),
+        let due = match &self.role {
+            RoleState::Stopped => return Time::NEVER,
+            RoleState::Leader(leading) => leading.next_heartbeat.min(self.leads_until(leading)),
+            _ => self.now + self.wait_limit.saturating_sub(self.waited),
         };
         due.min(self.now + self.tick())
     }
 
-    /// What it knew at the last step.
+    /// The state as of the last step.
     #[must_use]
     pub fn state(&self) -> State {
         let me = || Some(self.config.id.clone());
-        let (role, leader) = match &self.part {
-            Part::Follower { leader } => (Role::Follower, leader.clone()),
-            Part::Leader(Leading { confirmed: true, .. }) => (Role::Leader, me()),
-            Part::Candidate { .. } | Part::Leader(_) => (Role::Candidate, None),
-            Part::Stopped => (Role::Shutdown, None),
+        let (role, leader) = match &self.role {
+            RoleState::Follower { leader } => (Role::Follower, leader.clone()),
+            RoleState::Leader(Leading { confirmed: true, .. }) => (Role::Leader, me()),
+            RoleState::Candidate { .. } | RoleState::Leader(_) => (Role::Candidate, None),
+            RoleState::Stopped => (Role::Shutdown, None),
         };
         State { leader, role, peers: self.config.peers.clone() }
     }
@@ -190,8 +192,8 @@ impl ElectionCore {
     /// it can fence.
     #[must_use]
     pub const fn leader_term(&self) -> Option<u64> {
-        match &self.part {
-            Part::Leader(Leading { confirmed: true, term, .. }) => Some(*term),
+        match &self.role {
+            RoleState::Leader(Leading { confirmed: true, term, .. }) => Some(*term),
             _ => None,
         }
     }
@@ -200,55 +202,55 @@ impl ElectionCore {
         self.config.heartbeat_timeout / 10
     }
 
-    fn pass(&mut self, now: Time) {
+    fn advance_time(&mut self, now: Time) {
         let went_back = now < self.now;
-        // After a jump of the clock, or a pause of this process, the leader gets time to be heard again.
+        // Cap the elapsed time, so that after a clock jump or a process pause the leader can still be heard.
         let passed = now.since(self.now).min(self.tick());
         self.now = now;
         self.waited += passed;
-        self.silence = self.silence.saturating_sub(passed);
-        match &self.part {
-            Part::Stopped => {}
-            // It cannot tell any more when others answered.
-            Part::Leader(_) if went_back => self.step_down(None),
-            Part::Leader(_) => self.lead(),
-            _ if self.waited < self.patience => {}
-            Part::Candidate { votes: None } => self.ask_for_votes(),
-            Part::Follower { .. } | Part::Candidate { .. } => self.campaign(),
+        self.startup_delay = self.startup_delay.saturating_sub(passed);
+        match &self.role {
+            RoleState::Stopped => {}
+            // The recorded acknowledgement times are no longer reliable.
+            RoleState::Leader(_) if went_back => self.step_down(None),
+            RoleState::Leader(_) => self.lead(),
+            _ if self.waited < self.wait_limit => {}
+            RoleState::Candidate { votes: None } => self.ask_for_votes(),
+            RoleState::Follower { .. } | RoleState::Candidate { .. } => self.campaign(),
         }
     }
 
-    /// One to two times as long.
-    fn about(&mut self, least: Duration) -> Duration {
+    /// Multiplies a duration by a random factor of 1 to 2.
+    fn jittered(&mut self, least: Duration) -> Duration {
         least.mul_f64(self.rng.random_range(1.0..2.0))
     }
 
-    fn wait(&mut self, patience: Duration) {
+    fn wait(&mut self, wait_limit: Duration) {
         self.waited = Duration::ZERO;
-        self.patience = patience;
+        self.wait_limit = wait_limit;
     }
 
     fn follow(&mut self, leader: Option<String>) {
         let timeout = self.config.heartbeat_timeout;
-        let patience = if leader.is_none() && self.config.peers.len() == 1 {
-            self.about(timeout / 5)
+        let wait_limit = if leader.is_none() && self.config.peers.len() == 1 {
+            self.jittered(timeout / 5)
         } else {
-            self.about(timeout) + promise(&self.config).saturating_sub(timeout)
+            self.jittered(timeout) + promise(&self.config).saturating_sub(timeout)
         };
-        self.part = Part::Follower { leader };
-        self.wait(patience);
+        self.role = RoleState::Follower { leader };
+        self.wait(wait_limit);
     }
 
-    /// Draws lots first, so that not all ask for votes at the same time.
+    /// Becomes a candidate. A random delay before requesting votes avoids split votes.
     fn campaign(&mut self) {
-        self.part = Part::Candidate { votes: None };
-        let lot = self.about(self.config.heartbeat_timeout / 10);
-        self.wait(lot.max(self.silence));
+        self.role = RoleState::Candidate { votes: None };
+        let delay = self.jittered(self.config.heartbeat_timeout / 10);
+        self.wait(delay.max(self.startup_delay));
     }
 
     fn ask_for_votes(&mut self) {
-        let patience = self.about(self.config.election_timeout);
-        self.wait(patience);
+        let wait_limit = self.jittered(self.config.election_timeout);
+        self.wait(wait_limit);
         self.deferred = false;
         let mut votes = BTreeSet::new();
         if self.config.peers.len() >= self.config.minimum_quorum {
@@ -258,15 +260,15 @@ impl ElectionCore {
             votes.insert(candidate.clone());
             self.send_all(&Request::Vote { candidate, term: self.term }, None);
         }
-        self.part = Part::Candidate { votes: Some(votes) };
+        self.role = RoleState::Candidate { votes: Some(votes) };
         self.count_votes();
     }
 
     fn count_votes(&mut self) {
-        let Part::Candidate { votes: Some(votes) } = &self.part else { return };
+        let RoleState::Candidate { votes: Some(votes) } = &self.role else { return };
         let peers = &self.config.peers;
         if peers.iter().filter(|peer| votes.contains(*peer)).count() > peers.len() / 2 {
-            self.part = Part::Leader(Leading {
+            self.role = RoleState::Leader(Leading {
                 term: self.term,
                 won: self.now,
                 since: self.now,
@@ -278,8 +280,8 @@ impl ElectionCore {
         }
     }
 
-    /// When the heartbeats were sent that a majority has answered: the oldest among its newest ones.
-    fn heard(&self, leading: &Leading) -> Option<Time> {
+    /// The latest time such that a majority has acknowledged a heartbeat sent at or after it.
+    fn quorum_contact(&self, leading: &Leading) -> Option<Time> {
         let answered = |peer: &String| match *peer == self.config.id {
             true => Some(self.now),
             false => leading.answered.get(peer).copied(),
@@ -290,17 +292,17 @@ impl ElectionCore {
     }
 
     fn leads_until(&self, leading: &Leading) -> Time {
-        let heard = self.heard(leading).unwrap_or(Time::ZERO);
+        let heard = self.quorum_contact(leading).unwrap_or(Time::ZERO);
         heard.max(leading.since) + self.config.leader_quorum_timeout
     }
 
     fn lead(&mut self) {
-        let Part::Leader(leading) = &self.part else { return };
-        let (heard, until) = (self.heard(leading), self.leads_until(leading));
+        let RoleState::Leader(leading) = &self.role else { return };
+        let (heard, until) = (self.quorum_contact(leading), self.leads_until(leading));
         if self.now >= until {
             return self.step_down(None);
         }
-        let Part::Leader(leading) = &mut self.part else { return };
+        let RoleState::Leader(leading) = &mut self.role else { return };
         leading.confirmed |= heard.is_some();
         if self.now >= leading.next_heartbeat {
             leading.next_heartbeat = self.now + self.config.heartbeat_timeout / 3;
@@ -308,11 +310,11 @@ impl ElectionCore {
         }
     }
 
-    /// Follows `heir`, if there is one, and lets everybody else do so.
-    fn step_down(&mut self, heir: Option<String>) {
+    /// Steps down and follows `successor`, if any. Releases the other peers from their promise.
+    fn step_down(&mut self, successor: Option<String>) {
         let reset = Request::ResetElection { from: Some(self.config.id.clone()), term: self.term };
-        self.send_all(&reset, heir.as_deref());
-        self.follow(heir);
+        self.send_all(&reset, successor.as_deref());
+        self.follow(successor);
     }
 
     fn send_all(&mut self, request: &Request, except: Option<&str>) {
@@ -323,39 +325,39 @@ impl ElectionCore {
 
     /// The leader that this server has promised to follow.
     fn promised(&self) -> Option<&str> {
-        match &self.part {
-            Part::Follower { leader } if self.waited < promise(&self.config) => leader.as_deref(),
-            Part::Leader(leading) => {
-                let heard = self.heard(leading)?;
+        match &self.role {
+            RoleState::Follower { leader } if self.waited < promise(&self.config) => leader.as_deref(),
+            RoleState::Leader(leading) => {
+                let heard = self.quorum_contact(leading)?;
                 (self.now.since(heard) < self.config.heartbeat_timeout).then_some(&self.config.id)
             }
             _ => None,
         }
     }
 
-    /// Whether to listen to this server. Who is no peer can neither lead here nor be elected.
+    /// Validates a message's sender and term. Only another peer can lead or be elected.
     fn check(&self, from: &str, term: u64) -> Result<(), String> {
         let id = &self.config.id;
         if from == id || !self.config.peers.iter().any(|peer| peer == from) {
-            return Err(format!("{from} is no other peer of {id}"));
+            return Err(format!("{from} is not a remote peer of {id}"));
         }
         if term > self.term.saturating_add(TERM_JUMP_MAX) {
-            return Err(format!("no election leads from term {} to term {term}", self.term));
+            return Err(format!("term {term} is too far ahead of the current term {}", self.term));
         }
         Ok(())
     }
 
     fn answer(&mut self, request: Request) -> Result<Response, String> {
         let id = self.config.id.clone();
-        if matches!(self.part, Part::Stopped) && request != (Request::GetState {}) {
+        if matches!(self.role, RoleState::Stopped) && request != (Request::GetState {}) {
             return Err(format!("{id} has left the election"));
         }
         match request {
             Request::Heartbeat { from, term } => self.answer_heartbeat(from, term),
             Request::Vote { candidate, term } => self.answer_vote(candidate, term),
             Request::ResetElection { from, term } => {
-                let of_leader = matches!(&self.part, Part::Follower { leader } if *leader == from);
-                // One of an earlier time when it led is late.
+                let of_leader = matches!(&self.role, RoleState::Follower { leader } if *leader == from);
+                // Ignore a delayed reset from an earlier term of the same leader.
                 if from.is_some() && of_leader && term >= self.term {
                     self.campaign();
                 }
@@ -385,11 +387,11 @@ impl ElectionCore {
         }
         self.term = self.term.max(term);
         self.deferred = false;
-        match self.part {
-            Part::Leader(_) => self.step_down(Some(from)),
+        match self.role {
+            RoleState::Leader(_) => self.step_down(Some(from)),
             _ => self.follow(Some(from)),
         }
-        if !self.silence.is_zero() {
+        if !self.startup_delay.is_zero() {
             return Err(format!("{id} has only just started"));
         }
         Ok(Response::Heartbeat { from: id, term: self.term })
@@ -397,8 +399,8 @@ impl ElectionCore {
 
     fn answer_vote(&mut self, candidate: String, term: u64) -> Result<Response, String> {
         self.check(&candidate, term)?;
-        let has_leader =
-            matches!(self.part, Part::Leader(_)) || self.promised().is_some_and(|leader| leader != candidate);
+        let has_leader = matches!(self.role, RoleState::Leader(_))
+            || self.promised().is_some_and(|leader| leader != candidate);
         let voted_for_another =
             matches!(&self.vote, Some((voted, whom)) if *voted == term && *whom != candidate);
         let granted = !has_leader && term >= self.term && !voted_for_another;
@@ -409,9 +411,9 @@ impl ElectionCore {
             if self.promised().is_none() {
                 if !std::mem::replace(&mut self.deferred, true) {
                     self.follow(None);
-                } else if !matches!(self.part, Part::Candidate { votes: None }) {
+                } else if !matches!(self.role, RoleState::Candidate { votes: None }) {
                     // Its timer keeps running.
-                    self.part = Part::Follower { leader: None };
+                    self.role = RoleState::Follower { leader: None };
                 }
             }
         }
@@ -419,12 +421,13 @@ impl ElectionCore {
     }
 
     fn set_peers(&mut self, peers: Vec<String>) {
-        let heard = if let Part::Leader(leading) = &self.part { self.heard(leading) } else { None };
+        let heard =
+            if let RoleState::Leader(leading) = &self.role { self.quorum_contact(leading) } else { None };
         let old = std::mem::replace(&mut self.config.peers, peers);
         if old.len() == self.config.peers.len() && old.iter().all(|peer| self.config.peers.contains(peer)) {
             return;
         }
-        if let Part::Leader(leading) = &mut self.part {
+        if let RoleState::Leader(leading) = &mut self.role {
             // New peers get the time that is left from the old majority. The change itself adds none.
             leading.since = leading.since.max(heard.unwrap_or(Time::ZERO));
             leading.next_heartbeat = self.now;
@@ -435,27 +438,29 @@ impl ElectionCore {
         }
     }
 
-    fn hear(&mut self, peer: &str, at: Time, response: &Response) {
+    fn on_response(&mut self, peer: &str, at: Time, response: &Response) {
         let (Response::Heartbeat { from, term } | Response::Vote { candidate: from, term, .. }) = response
         else {
             return;
         };
-        // What another server answers went astray.
+        // Ignore a response from a server other than the one addressed.
         if from != peer || self.check(from, *term).is_err() {
             return;
         }
-        match (&mut self.part, response) {
-            (Part::Leader(leading), Response::Heartbeat { .. }) if (leading.won..=self.now).contains(&at) => {
+        match (&mut self.role, response) {
+            (RoleState::Leader(leading), Response::Heartbeat { .. })
+                if (leading.won..=self.now).contains(&at) =>
+            {
                 let last = leading.answered.entry(from.clone()).or_insert(at);
                 *last = at.max(*last);
                 self.term = self.term.max(*term);
                 self.lead();
             }
-            (Part::Candidate { votes: Some(_) }, Response::Vote { .. }) if *term > self.term => {
+            (RoleState::Candidate { votes: Some(_) }, Response::Vote { .. }) if *term > self.term => {
                 self.term = *term;
                 self.follow(None);
             }
-            (Part::Candidate { votes: Some(votes) }, Response::Vote { granted: true, .. })
+            (RoleState::Candidate { votes: Some(votes) }, Response::Vote { granted: true, .. })
                 if *term == self.term =>
             {
                 votes.insert(from.clone());

@@ -18,13 +18,13 @@ use super::config::{ElectionConfig, ElectionError, check_peers};
 use super::core::{Effect, ElectionCore, Input};
 use super::message::{Request, Response, Role, State};
 
-/// The network of an election: yours.
+/// The transport of an election, implemented by the application.
 pub trait ElectionRpc: Send + Sync + 'static {
-    /// Carries a request to a peer, hands it to [`Election::receive`] there, and brings back the answer. As
-    /// text both are JSON, by serde. Dropped when it takes too long.
+    /// Sends a request to a peer, which passes it to [`Election::receive`], and returns the response. Both
+    /// serialize to JSON with serde. The future is dropped on timeout.
     ///
     /// # Errors
-    /// Any reason for which there is no answer. The election goes on.
+    /// Any failure to get a response. The election continues.
     fn send(
         &self,
         peer: &str,
@@ -43,27 +43,27 @@ struct Shared {
     id: String,
     core: Mutex<ElectionCore>,
     clock: Clock,
-    /// Written under the lock of the core; programs get no reference into it that could hold that up.
+    /// Updated while the core is locked. Callers only get clones, so they cannot block an update.
     state: watch::Sender<State>,
     rpc: Box<dyn Fn(String, Request) -> Answer + Send + Sync>,
-    /// What a request may take.
-    patience: Duration,
+    /// The request timeout.
+    request_timeout: Duration,
     requests: TaskTracker,
     runtime: Handle,
 }
 
 impl Election {
-    /// Takes part in an election from now on. Take requests before you call this, or soon after.
+    /// Joins the election. Start serving requests before calling this, or soon after.
     ///
     /// # Errors
-    /// The configuration makes no sense. Nothing was started.
+    /// The configuration is invalid. Nothing was started.
     ///
     /// # Panics
-    /// Outside of a tokio runtime.
+    /// If called outside a tokio runtime.
     pub fn start(config: ElectionConfig, rpc: impl ElectionRpc) -> Result<Self, ElectionError> {
         let (id, clock) = (config.id.clone(), Clock::system());
-        // A later answer says nothing about the present.
-        let patience = config.network_timeout.min(config.heartbeat_timeout);
+        // A response that takes longer than the heartbeat timeout is stale.
+        let request_timeout = config.network_timeout.min(config.heartbeat_timeout);
         let core = ElectionCore::new(config, rand::random(), clock.now())?;
         let rpc = Arc::new(rpc);
         let shared = Arc::new(Shared {
@@ -75,7 +75,7 @@ impl Election {
                 let rpc = Arc::clone(&rpc);
                 Box::pin(async move { rpc.send(&peer, request).await })
             }),
-            patience,
+            request_timeout,
             requests: TaskTracker::new(),
             runtime: Handle::current(),
         });
@@ -94,15 +94,15 @@ impl Election {
         Ok(Self(shared))
     }
 
-    /// Takes a request that a peer sent with [`ElectionRpc::send`]. The result is the answer to it.
+    /// Handles a request that a peer sent with [`ElectionRpc::send`], and returns the response.
     ///
-    /// Whoever can call this can also have the server resign and change its peers.
+    /// Any client that can reach this method can also make the server resign and change its peers.
     #[must_use]
     pub fn receive(&self, request: Request) -> Response {
         self.0.step(Input::Request(request)).expect("the core answers every request")
     }
 
-    /// Who leads, as far as this server knows.
+    /// The leader, if this server knows one.
     #[must_use]
     pub fn leader(&self) -> Option<String> {
         self.state().leader
@@ -114,10 +114,10 @@ impl Election {
         self.state().role == Role::Leader
     }
 
-    /// What this server knows of the election at this moment. Asks nobody.
+    /// This server's current view of the election. Sends no query to peers.
     #[must_use]
     pub fn state(&self) -> State {
-        // Time that passed unseen ends a leadership: the process may have stood still.
+        // Tick first: leadership may have expired while the process was paused.
         self.0.step(Input::Tick);
         self.0.state.borrow().clone()
     }
@@ -141,7 +141,7 @@ impl Election {
         self.0.core.lock().unwrap_or_else(PoisonError::into_inner).leader_term()
     }
 
-    /// The present state, then each change.
+    /// Subscribes to the current state and every later change.
     #[must_use]
     pub fn changes(&self) -> ElectionWatch {
         let mut receiver = self.0.state.subscribe();
@@ -149,24 +149,24 @@ impl Election {
         ElectionWatch { receiver, ended: false }
     }
 
-    /// Calls `tell` with each new leader, and with `None` when there is none any more.
-    pub fn on_change(&self, mut tell: impl FnMut(Option<&str>) + Send + 'static) {
+    /// Calls `callback` with each new leader, and with `None` when there is no leader any more.
+    pub fn on_change(&self, mut callback: impl FnMut(Option<&str>) + Send + 'static) {
         let mut changes = self.changes();
         self.0.runtime.spawn(async move {
             let mut leader = None;
             while let Some(state) = changes.next().await {
                 if state.leader != leader {
                     leader = state.leader;
-                    tell(leader.as_deref());
+                    callback(leader.as_deref());
                 }
             }
         });
     }
 
-    /// From now on these are the peers. Tell all servers at about the same time.
+    /// Replaces the peer list. Update all servers at about the same time.
     ///
     /// # Errors
-    /// The list makes no sense. Nothing was changed.
+    /// The list is invalid. Nothing was changed.
     pub fn set_peers(&self, peers: impl IntoIterator<Item = impl Into<String>>) -> Result<(), ElectionError> {
         let peers: Vec<String> = peers.into_iter().map(Into::into).collect();
         check_peers(&self.0.id, &peers)?;
@@ -174,12 +174,12 @@ impl Election {
         Ok(())
     }
 
-    /// Stops leading, so that others elect one of themselves. `false` if this server did not lead.
+    /// Steps down, so that the peers elect a new leader. Returns `false` if this server was not the leader.
     pub fn resign(&self) -> bool {
         self.receive(Request::Resign {}) == Response::Resign { success: true }
     }
 
-    /// Leaves the election for good. Returns once the others have been told, if this server led.
+    /// Leaves the election permanently. On a leader, returns after notifying the peers.
     pub async fn stop(&self) {
         self.0.step(Input::Stop);
         self.0.requests.close();
@@ -194,7 +194,7 @@ impl fmt::Debug for Election {
 }
 
 impl Drop for Shared {
-    /// Those who still watch learn that it leads no more.
+    /// Notifies the remaining watchers of the shutdown.
     fn drop(&mut self) {
         self.state.send_modify(|state| (state.leader, state.role) = (None, Role::Shutdown));
     }
@@ -205,12 +205,12 @@ impl Shared {
         self.core.lock().unwrap_or_else(PoisonError::into_inner).next_wake()
     }
 
-    /// Steps the core and does what it wants. Returns the answer if the input was a request.
+    /// Steps the core and performs its effects. Returns the response if the input was a request.
     fn step(self: &Arc<Self>, input: Input) -> Option<Response> {
         let mut effects = Vec::new();
         let now = {
             let mut core = self.core.lock().unwrap_or_else(PoisonError::into_inner);
-            // Read under the lock, so that the core sees no time go back.
+            // Read the clock while holding the lock, so that the core sees monotonic time.
             let now = self.clock.now();
             core.step(now, input, &mut effects);
             self.state.send_if_modified(|shown| {
@@ -233,32 +233,32 @@ impl Shared {
 
     fn send(self: &Arc<Self>, sent: Time, to: String, request: Request) {
         let answer = (self.rpc)(to.clone(), request);
-        let (weak, patience) = (Arc::downgrade(self), self.patience);
+        let (weak, request_timeout) = (Arc::downgrade(self), self.request_timeout);
         let task = async move {
-            match timeout(patience, answer).await {
+            match timeout(request_timeout, answer).await {
                 Ok(Ok(response)) => {
                     if let Some(shared) = weak.upgrade() {
                         shared.step(Input::Response { from: to, sent, response });
                     }
                 }
-                Ok(Err(error)) => debug!(peer = to, %error, "no answer"),
-                Err(_) => debug!(peer = to, "no answer in time"),
+                Ok(Err(error)) => debug!(peer = to, %error, "election request failed"),
+                Err(_) => debug!(peer = to, "election request timed out"),
             }
         };
         self.requests.spawn_on(task, &self.runtime);
     }
 }
 
-/// The states of a server in an election. A slow reader misses what was overtaken and never the newest.
+/// Watches a server's election state. A slow reader may skip intermediate states, but always sees the latest.
 #[derive(Clone, Debug)]
 pub struct ElectionWatch {
     receiver: watch::Receiver<State>,
-    /// The last state was taken.
+    /// Whether the final state has been returned.
     ended: bool,
 }
 
 impl ElectionWatch {
-    /// The present, then each change. `None` once the server has stopped. Cancel safe.
+    /// Returns the current state, then each change, and `None` once the server has stopped. Cancel safe.
     pub async fn next(&mut self) -> Option<State> {
         if self.ended {
             return None;

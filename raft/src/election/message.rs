@@ -1,12 +1,12 @@
-//! What servers say to each other, with the JSON of the `election` package of mailgun/holster.
+//! Election RPCs, in the JSON format of the `election` package of mailgun/holster.
 
 use serde::{Deserialize, Serialize};
 
-/// What one server asks another one.
+/// An election RPC request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "rpc", content = "request", rename_all = "kebab-case")]
 pub enum Request {
-    /// Follow me.
+    /// Asserts leadership.
     Heartbeat {
         /// The leader.
         from: String,
@@ -14,102 +14,101 @@ pub enum Request {
         #[serde(default)]
         term: u64,
     },
-    /// Vote for me.
+    /// Requests a vote.
     Vote {
-        /// Who asks.
+        /// The candidate.
         candidate: String,
         /// The term of the vote.
         #[serde(default)]
         term: u64,
     },
-    /// I lead no more: elect somebody.
+    /// Announces that the leader has stepped down, which starts a new election.
     ResetElection {
-        /// The leader that was. A server of holster does not say it; then nothing happens, as it could be
-        /// anybody.
+        /// The former leader. holster omits it; the request is then ignored, because its sender is unknown.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         from: Option<String>,
         /// Its term.
         #[serde(default)]
         term: u64,
     },
-    /// Stop leading.
+    /// Asks the leader to step down.
     Resign {},
-    /// From now on these are the peers.
+    /// Replaces the peer list.
     SetPeers {
-        /// All of them, the receiver too.
+        /// All peers, including the receiver.
         #[serde(default)]
         peers: Vec<String>,
     },
-    /// Who leads?
+    /// Asks for the receiver's [`State`].
     GetState {},
 }
 
-/// The answer to a [`Request`] of the same name.
+/// The response to the [`Request`] of the same name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "rpc", content = "response", rename_all = "kebab-case")]
-#[serde(expecting = "neither an answer of an election nor an error")]
+#[serde(expecting = "neither an election response nor an error")]
 pub enum Response {
-    /// The heartbeat was heard.
+    /// The heartbeat was accepted.
     Heartbeat {
-        /// Who answers.
+        /// The responder.
         from: String,
         /// Its term.
         #[serde(default)]
         term: u64,
     },
-    /// The vote, or none.
+    /// The result of a vote request.
     Vote {
-        /// Who answers.
+        /// The responder.
         candidate: String,
         /// Its term.
         #[serde(default)]
         term: u64,
-        /// Whether it votes for the one that asked.
+        /// Whether the vote was granted.
         #[serde(default)]
         granted: bool,
     },
-    /// Heard.
+    /// The request was received.
     ResetElection {},
-    /// Whether the server led until now.
+    /// The result of a request to resign.
     Resign {
-        /// It did.
+        /// Whether the server was the leader.
         #[serde(default)]
         success: bool,
     },
-    /// These are the peers now.
+    /// The peer list was replaced.
     SetPeers {},
     /// The state.
     GetState(State),
-    /// Nothing was done.
+    /// The request was rejected.
     #[serde(untagged)]
     Refused {
-        /// Why.
+        /// The reason.
         error: String,
     },
 }
 
-/// What a server knows of the election.
+/// A server's view of the election.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
-    /// Who leads, if anybody is known to.
+    /// The leader, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<String>,
-    /// The part that this server has.
+    /// This server's role.
     #[serde(rename = "state")]
     pub role: Role,
-    /// Everybody in the election, this server too.
+    /// All servers in the election, including this one.
     #[serde(default)]
     pub peers: Vec<String>,
 }
 
-/// The part of a server in the election.
+/// A server's role in the election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Role {
     /// It follows a leader, or waits for one.
     Follower,
-    /// It wants to lead.
+    /// It is campaigning.
     Candidate,
-    /// It leads.
+    /// It is the leader.
     Leader,
     /// It has stopped.
     Shutdown,

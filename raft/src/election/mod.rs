@@ -1,10 +1,10 @@
-//! Leader election alone: no log, no disk, and the network is yours.
+//! Standalone leader election, with no log and no storage. The application provides the transport.
 //!
-//! Some servers agree which one of them leads. [`ElectionCore`] decides, `Election` (feature `tokio`) runs
-//! it. It uses the messages of the `election` package of [mailgun/holster](https://github.com/mailgun/holster);
-//! that compatibility is tested only against a model of holster.
-//! While the network is broken, two servers may lead at the same time, by default for up to six seconds:
-//! `docs/election.md` says on what that rests, and when you need [`Raft`](crate) instead.
+//! [`ElectionCore`] is the state machine and `Election` (feature `tokio`) drives it. It uses the messages of
+//! the `election` package of [mailgun/holster](https://github.com/mailgun/holster); that compatibility is
+//! tested only against a model of holster. During a network partition there may be two leaders, by default
+//! for up to six seconds. `docs/election.md` explains the assumptions behind that bound, and when you need
+//! [`Raft`](crate) instead.
 //!
 //! Reading order: [`Request`] and [`Response`], [`ElectionConfig`], [`ElectionCore`], `Election`.
 

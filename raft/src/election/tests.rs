@@ -64,7 +64,7 @@ fn json_of_another_version_is_refused_with_a_reason_or_read_without_what_is_new(
     assert!(error.contains("unknown variant `pre-vote`, expected one of `heartbeat`"), "{error}");
     for text in [r#"{"rpc":"","response":null}"#, r#"{"rpc":"vote","response":{"granted":true}}"#, "[]"] {
         let error = from_str::<Response>(text).unwrap_err().to_string();
-        assert!(error.contains("neither an answer of an election nor an error"), "{error}");
+        assert!(error.contains("neither an election response nor an error"), "{error}");
     }
     let newer = r#"{"rpc":"vote","request":{"candidate":"n1","term":3,"priority":9},"version":2}"#;
     assert_eq!(from_str(newer).ok(), Some(Request::Vote { candidate: String::from("n1"), term: 3 }));
@@ -162,7 +162,7 @@ fn only_answers_to_what_was_asked_make_a_leader() {
 fn a_list_of_peers_that_makes_no_sense_is_refused_with_its_reason() {
     let mut one = One::of_three();
     for (peers, reason) in [
-        (vec![], "there are no peers; the list names every server, n1 too"),
+        (vec![], "the peer list is empty; it must name every server, including n1"),
         (vec!["n2", "n3"], "n1 is not among its peers; to leave the election, stop it"),
         (vec!["n1", "n2", "n2"], "n2 is among the peers twice"),
         (vec!["n1", "n2", ""], "a peer has an empty name"),
