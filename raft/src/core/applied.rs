@@ -1,10 +1,8 @@
-//! Whether the state machine keeps up: how old its state is, and when a leader hands over because its own
-//! hangs.
+//! Apply progress: staleness of the state machine, and leadership transfer when it stalls.
 //!
-//! A leader whose state machine hangs goes on committing and serves nobody. After
-//! [`Config::apply_stall_limit`] it hands over to a voter whose state machine has taken in everything. A
-//! voter whose state machine is busy with the same slow command does not say so, and leadership stays where
-//! it is.
+//! A leader with a stalled state machine keeps committing but serves no clients. After
+//! [`Config::apply_stall_limit`] it transfers leadership to a voter that has applied everything. If the other
+//! voters are busy with the same slow command, none qualifies and the leader stays.
 //!
 //! [`Config::apply_stall_limit`]: crate::Config::apply_stall_limit
 
@@ -17,7 +15,7 @@ use super::io::{Effect, Event};
 use super::message::Features;
 use super::role::RoleState;
 
-/// What the state machine has to take in, and since when.
+/// The index that the state machine must reach next, and when it was set.
 #[derive(Debug)]
 pub(super) struct ApplyMark {
     through: LogIndex,
@@ -30,12 +28,12 @@ impl ApplyMark {
     }
 }
 
-/// As of when everything that a leader had committed is applied.
+/// Tracks the latest time at which everything that the leader had committed is now applied.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Freshness {
     reached: Option<Time>,
-    /// A later moment, and what was committed then. It stays until that is applied, else a server that always
-    /// lags a little would never get anywhere.
+    /// A later time and the commit index at that time. It is kept until that index is applied; otherwise a
+    /// server that always lags slightly would never advance.
     next: Option<(Time, LogIndex)>,
 }
 
@@ -53,44 +51,48 @@ impl Freshness {
 }
 
 impl RaftCore {
-    /// Sets the next mark once the state machine has reached the last one, or what is committed went back
-    /// behind it.
+    /// Sets the next mark once the state machine has reached the last one, or the commit index if that fell
+    /// below it.
     pub(super) fn move_apply_mark(&mut self) {
         if self.applied >= self.apply_mark.through.min(self.commit) {
             self.apply_mark = ApplyMark::new(self.commit, self.now);
         }
     }
 
-    /// What this server says that it can do.
+    /// The features that this server advertises.
     pub(super) fn features(&self) -> Features {
         let applied = if self.applied >= self.commit { Features::APPLIED.0 } else { 0 };
         Features(Features::OURS.0 | applied)
     }
 
-    /// For how long the state machine has not got through what was committed, if that is longer than the
-    /// limit.
+    /// How long the state machine has been behind the mark, if that exceeds the limit.
     fn apply_stalled(&self) -> Option<Duration> {
         let waits = self.now.since(self.apply_mark.since);
         let limit = self.config.apply_stall_limit?.max(self.config.election_timeout);
         (self.applied < self.apply_mark.through && waits > limit).then_some(waits)
     }
 
-    /// Hands leadership over, once a term, if the state machine stands still and another voter's does not.
-    pub(super) fn hand_over_if_apply_stalls(&mut self) {
+    /// Transfers leadership, at most once per term, if the state machine is stalled and another voter's is
+    /// not.
+    pub(super) fn transfer_if_apply_stalls(&mut self) {
         let RoleState::Leader(leader) = &self.role else { return };
-        if leader.handed_over_for_apply || !leader.ready || leader.transfer.is_some() || self.is_restoring() {
+        if leader.transferred_for_apply_stall
+            || !leader.ready
+            || leader.transfer.is_some()
+            || self.is_restoring()
+        {
             return;
         }
         let Some(stalled) = self.apply_stalled() else { return };
         let Some(to) = self.ready_voter() else { return };
         if let Some(leader) = self.leader_mut() {
-            leader.handed_over_for_apply = true;
+            leader.transferred_for_apply_stall = true;
         }
         self.begin_transfer(None, &to);
         self.out.push(Effect::Notify(Event::ApplyStalled { stalled, to }));
     }
 
-    /// The other voter with the longest log among those that answer and could serve at once.
+    /// The other voter with the longest log among those that are responsive and fully applied.
     fn ready_voter(&self) -> Option<ServerId> {
         self.best_voter(|progress| {
             progress.features.contains(Features::APPLIED)
@@ -99,13 +101,13 @@ impl RaftCore {
         })
     }
 
-    /// A leader, maybe this one, had committed this much at that moment.
+    /// Records that a leader, possibly this server, had commit index `commit` at time `at`.
     pub(super) fn note_committed(&mut self, at: Time, commit: LogIndex) {
         self.freshness.note(at, commit, self.applied);
     }
 
-    /// The moment as of which the state machine holds everything that the leader had committed; `None` before
-    /// there was one.
+    /// The latest time for which the state machine has applied everything that the leader had committed by
+    /// then; `None` if there is no such time yet. Use it to measure staleness.
     #[must_use]
     pub fn fresh_as_of(&self) -> Option<Time> {
         self.freshness.as_of(self.applied)

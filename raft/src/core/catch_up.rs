@@ -1,13 +1,13 @@
-//! A server gets its vote only once it has the log (Raft dissertation, section 4.2.1): a voter that lags, or
-//! never answers, would stand in the way of every commit.
+//! Catch-up before promotion (Raft dissertation, section 4.2.1). A lagging or unresponsive voter could delay
+//! every commit.
 //!
-//! A server that is no member yet first becomes a non-voter. Then its replication is watched in rounds, each
-//! up to what the log held when the round began. After a round that was shorter than an election timeout the
-//! server becomes a voter; there are ten rounds at most, and a server from which nothing comes for ten
-//! election timeouts is given up. It stays a non-voter then.
+//! A new server is first added as a non-voter. Replication is then measured in rounds, each up to the last
+//! index at the start of the round. The server is promoted after a round shorter than an election timeout.
+//! Promotion fails after ten rounds, or after ten election timeouts without progress, and the server remains
+//! a non-voter.
 //!
-//! A vote can also be given unchecked, to a server that may lag. Even then its first answer is waited for: it
-//! tells which life of its data gets the vote.
+//! An unchecked promotion allows the server to lag. It still waits for a first response, which identifies the
+//! incarnation to promote.
 
 use raft_types::{ConfigurationChange, LogIndex, ServerAddress, ServerId, Suffrage, Time};
 
@@ -18,26 +18,26 @@ use super::role::RoleState;
 
 /// Rounds before a server counts as too slow; the dissertation's number.
 const ROUNDS_MAX: u32 = 10;
-/// Election timeouts without progress before a server is given up.
-const PATIENCE: u32 = 10;
+/// Election timeouts without progress before the promotion fails.
+const STALL_TIMEOUTS_MAX: u32 = 10;
 
-/// A server on its way to its vote.
+/// A pending promotion.
 #[derive(Debug)]
 pub(super) struct CatchUp {
     pub(super) request: RequestId,
     server: ServerId,
-    /// The configuration must still stand here when the vote is given.
+    /// The configuration index required at promotion time.
     expected: Option<LogIndex>,
-    /// Whether the server must have the log, and not only answer.
+    /// Whether the server must catch up, rather than just respond.
     checked: bool,
     rounds: u32,
     round_end: LogIndex,
     round_began: Time,
-    /// The last round was short enough; only another change in flight can be in the way.
+    /// The last round was short enough; only another pending change can delay the promotion.
     done: bool,
     matched: LogIndex,
     moved: Time,
-    /// Snapshots that were sent to it, and whether one is on its way.
+    /// The number of snapshots sent to the server, and whether one is in flight.
     snapshots: u32,
     receives: bool,
 }
@@ -57,7 +57,7 @@ impl RaftCore {
         }
     }
 
-    /// Makes a server that has no vote a member, and gives it the vote later.
+    /// Adds the server as a non-voter if necessary, and starts tracking it for promotion.
     pub(super) fn begin_catch_up(
         &mut self,
         request: RequestId,
@@ -104,7 +104,7 @@ impl RaftCore {
         self.continue_catch_up();
     }
 
-    /// Looks where the server that is to become a voter stands now.
+    /// Checks the progress of the pending promotion.
     pub(super) fn continue_catch_up(&mut self) {
         let (now, last) = (self.now, self.log.last().index);
         let timeout = self.config.election_timeout;
@@ -119,7 +119,7 @@ impl RaftCore {
         let receives = progress.mode == Mode::Snapshot;
         catch_up.snapshots += u32::from(receives && !catch_up.receives);
         catch_up.receives = receives;
-        // The next snapshot goes on where this one broke off, but there is a limit.
+        // An interrupted snapshot resumes, so it counts as progress, up to a limit.
         let comes = receives && catch_up.snapshots <= ROUNDS_MAX;
         if progress.matched > catch_up.matched || comes {
             (catch_up.matched, catch_up.moved) = (progress.matched, now);
@@ -135,13 +135,13 @@ impl RaftCore {
             (catch_up.round_end, catch_up.round_began) = (last, now);
         }
         // A snapshot may take its time as long as its receiver answers heartbeats.
-        let silent = now.since(progress.contact.max(catch_up.round_began)) > timeout * PATIENCE;
-        let stuck = now.since(catch_up.moved) > timeout * PATIENCE;
+        let silent = now.since(progress.contact.max(catch_up.round_began)) > timeout * STALL_TIMEOUTS_MAX;
+        let stuck = now.since(catch_up.moved) > timeout * STALL_TIMEOUTS_MAX;
         if silent || (stuck && !receives && !catch_up.done) {
             return self.give_up_catching_up();
         }
         if catch_up.done {
-            self.give_vote();
+            self.promote();
         }
     }
 
@@ -154,16 +154,16 @@ impl RaftCore {
         self.refuse(catch_up.request, Refusal::NotCaughtUp { server, behind });
     }
 
-    fn give_vote(&mut self) {
+    fn promote(&mut self) {
         match self.check_change(None) {
             Ok(_) => {}
-            // What is in the way passes, and this is called again then.
+            // The obstacle is temporary, and this is called again afterwards.
             Err(_) => return,
         }
         let Some(catch_up) = self.leader_mut().and_then(|leader| leader.catch_up.take()) else { return };
         let next = self.check_change(catch_up.expected).and_then(|now| {
-            // Where it is now: it may have moved meanwhile, and its own vote be needed to undo an address at
-            // which nobody reaches it.
+            // Use the current address, which may have changed. Promoting it at an unreachable address could
+            // need its own vote to undo.
             let member = now.server(&catch_up.server).map(|server| server.address.clone());
             let address = member.ok_or(Refusal::ConfigurationMoved { index: self.configuration_index() })?;
             let change = ConfigurationChange::AddVoter { id: catch_up.server, address };
@@ -172,9 +172,10 @@ impl RaftCore {
         self.begin_or_refuse(catch_up.request, next);
     }
 
-    /// A server that would have to vote after these changes without having the log, and by how much it lags:
-    /// one that gets its vote by them, or one without which the new voters have no quorum. A server lags that
-    /// has not answered this leader, or misses more than one append request holds.
+    /// Finds a lagging server that these changes would depend on, and returns it with its lag in entries.
+    /// That is a server being promoted, or one without which the new voters have no quorum. A server lags if
+    /// it misses more entries than fit in one append request; one that has not responded counts as missing
+    /// the whole log.
     #[must_use]
     pub fn lagging_voter(&self, changes: &[ConfigurationChange]) -> Option<(ServerId, u64)> {
         let RoleState::Leader(leader) = &self.role else { return None };
@@ -204,7 +205,7 @@ impl RaftCore {
     }
 }
 
-/// Whether a follower has answered anything in this leader's term.
+/// Whether the follower has responded in this term.
 fn heard(progress: &Progress) -> bool {
     progress.acknowledged > Sequence(0)
 }

@@ -1,40 +1,41 @@
-//! Which cluster this is, and to whom a server listens.
+//! Cluster ids, and which senders a server accepts.
 //!
-//! The first configuration of a log carries an id that was drawn with it, and all later ones keep it.
-//! Requests say of which cluster their sender is. A sender of another one is ignored, whatever its term and
-//! log: two clusters whose servers meet, by a wrong address or an old disk, would otherwise become one, and
-//! lose what the one with the lower term has acknowledged.
+//! The first configuration in a log carries a random cluster id, and all later ones inherit it. Requests
+//! carry the sender's id. Requests from another cluster are ignored regardless of term and log. Otherwise a
+//! wrong address or an old disk could merge two clusters, and the one with the lower term would lose
+//! acknowledged writes.
 //!
-//! Members of one cluster may know different ids for a while, and listen to each other all the same:
-//! * Founders that each wrote the first entry have each drawn one. That of the first leader counts: until
-//!   something is committed, a founder gives up its own log for the leader's.
-//! * A cluster of an older version has none. Its leader gives it one as soon as every member understands it
-//!   and has the leader's log; a member that is away while that is committed hears of it from another one,
-//!   and a joiner from the leader. If the leader joined in the meantime, the member accepts it once another
-//!   member has refused a request for a vote and reported the same id.
-//! * hashicorp/raft keeps no id. A configuration that one of its servers wrote keeps the id of the one
-//!   before. A server that got its state from one learns the id from a member that leads, or that refuses it
-//!   because it has none.
+//! Members of one cluster may temporarily have different ids and still accept each other:
+//! * Servers that were bootstrapped separately each generated an id. The first leader's wins: until an entry
+//!   is committed, a bootstrap member replaces its log with the leader's.
+//! * A cluster created by an older version has no id. The leader assigns one once every member supports ids
+//!   and has the leader's log. A member that is down during that commit learns the id from another member,
+//!   and a joining server from the leader. If the leader joined in the meantime, the member accepts it once
+//!   another member has rejected a vote request and reported the same id.
+//! * hashicorp/raft stores no id. A configuration that it wrote inherits the id of the previous one. A server
+//!   that got its state from hashicorp/raft learns the id from a leader, or from a member that rejects it for
+//!   having none.
 
 use raft_types::{ClusterId, Configuration, LogIndex, ServerId};
 use rand::RngExt;
 
 use super::RaftCore;
 use super::entries::Kept;
-use super::incarnation::FOUNDING;
+use super::incarnation::BOOTSTRAP_ENTRY;
 use super::io::Peer;
 use super::message::{EntryKind, Features, Regard};
 use super::role::RoleState;
 
 impl RaftCore {
-    /// Which cluster this server belongs to; `None` while it belongs to none, or that has no id yet.
+    /// This server's cluster id; `None` if it has not joined a cluster or the cluster has no id yet.
     #[must_use]
     pub fn cluster(&self) -> Option<ClusterId> {
         self.configuration().cluster()
     }
 
-    /// Whether a server that is no member is listened to: it is of this server's cluster, or this server is
-    /// of none yet.
+    /// Whether requests from a non-member are accepted: the sender has this server's cluster id, or this
+    /// server has not joined a cluster yet.
+    #[doc(alias = "accepts_cluster")]
     #[must_use]
     pub fn listens_to(&self, regard: Option<Regard>) -> bool {
         let Some(regard) = regard else { return true };
@@ -42,18 +43,19 @@ impl RaftCore {
             || self.configurations.since(self.commit).any(|known| number(known) == regard.epoch)
     }
 
-    /// Whether the server with this id is listened to: any that [`RaftCore::listens_to`] lets pass, and a
-    /// member that knows another id for a reason.
+    /// Whether requests from `from` are accepted: [`RaftCore::listens_to`] accepts them, or the sender is a
+    /// member with a legitimate reason to have a different cluster id.
+    #[doc(alias = "accepts_sender")]
     #[must_use]
     pub fn hears(&self, from: &ServerId, regard: Option<Regard>) -> bool {
         let Some(Regard { epoch, .. }) = regard.filter(|_| !self.listens_to(regard)) else { return true };
         let (own, theirs) = (self.configuration(), ClusterId(epoch));
         let member = own.server(from).is_some();
-        // A server that hears its leader may have acknowledged something to it that is committed by now.
+        // A server in contact with its leader may have acknowledged entries that are committed by now.
         let founding =
             self.commit == LogIndex::ZERO && theirs.is_founded() && !self.bound_to_another_leader(from);
         let unlearned = own.epoch() == ClusterId::UNLEARNED.0;
-        // A joiner reads of times at which its leader was no member.
+        // A joining server replays old configurations that may not contain its leader.
         let joins = self.configurations.never_had(&self.me.id);
         let unnamed = own.epoch() == 0 && theirs.is_given();
         let reported = self.reported_cluster == Some(theirs);
@@ -62,13 +64,14 @@ impl RaftCore {
 
     /// Like [`RaftCore::hears`], but also checks the sender's address where its id is not enough.
     ///
-    /// A founder that has entries from a leader may not know that they are committed, for example after a
-    /// restart. Another cluster may use the same server ids, so such a founder accepts a different cluster id
+    /// A bootstrap member that has entries from a leader may not know that they are committed, for example
+    /// after a restart. Another cluster may use the same server ids, so it accepts a different cluster id
     /// only from a member at its configured address.
+    #[doc(alias = "accepts_peer")]
     #[must_use]
     pub fn hears_peer(&self, from: &Peer, regard: Option<Regard>) -> bool {
         let at_risk = self.commit == LogIndex::ZERO
-            && self.log.last() > FOUNDING
+            && self.log.last() > BOOTSTRAP_ENTRY
             && self.cluster().is_some_and(ClusterId::is_founded);
         if at_risk && self.configuration().server(&from.id).is_some_and(|known| known.address != from.address)
         {
@@ -77,8 +80,8 @@ impl RaftCore {
         self.hears(&from.id, regard)
     }
 
-    /// Takes the id of a leader where this server got its state from one that keeps none. Nobody else does:
-    /// what the leader says may be an id that it is about to give, and is never committed.
+    /// Adopts the leader's cluster id, but only if this server got its state from an implementation that
+    /// stores none. In other cases the leader's id may be a newly assigned one that never commits.
     pub(super) fn learn_cluster(&mut self, regard: Option<Regard>) {
         let theirs = regard.map_or(0, |regard| regard.epoch);
         if self.configuration().epoch() == ClusterId::UNLEARNED.0 && theirs != 0 {
@@ -86,13 +89,15 @@ impl RaftCore {
         }
     }
 
-    /// Takes the id of a member that does not listen to this server, where this one got its state from a
-    /// leader that keeps none: it may be the only one left with the newest entries, and then no other can be
-    /// elected. Tells whether that is why it was refused.
+    /// Learns the cluster id from a member that rejected this server. Returns whether a missing id explains
+    /// the rejection.
     ///
-    /// A candidate that missed the entry that gave its cluster an id only starts to accept requests with that
-    /// id, because it may not know the current leader as a member. It takes the id itself from the log: if
-    /// the refusal came from another cluster at a wrong address, using its id would merge the two clusters.
+    /// A server that got its state from a leader that stores no id adopts the member's id. It may be the only
+    /// server left with the newest entries, in which case no other can be elected.
+    ///
+    /// A candidate that missed the entry that assigned the id only starts to accept requests with that id,
+    /// because it may not know the current leader as a member. It takes the id itself from the log: if the
+    /// rejection came from another cluster at a wrong address, using its id would merge the two clusters.
     pub fn learn_from_refusal(&mut self, member: &ServerId, theirs: Option<ClusterId>) -> bool {
         let own = self.configuration();
         let missed_it = own.epoch() == 0 && own.server(member).is_some();
@@ -109,35 +114,38 @@ impl RaftCore {
         true
     }
 
-    /// A configuration with which a log may begin: it says which cluster it founds.
-    pub(super) fn founded(&self, configuration: Configuration) -> Configuration {
+    /// Gives a bootstrap configuration a new cluster id unless it has one.
+    pub(super) fn with_new_cluster_id(&self, configuration: Configuration) -> Configuration {
         if configuration.epoch() != 0 {
             return configuration;
         }
-        // From a copy, so that the timeouts do not depend on it.
+        // Use a clone of the generator, so that election timeouts are unaffected.
         let random = self.rng.clone().random();
         configuration.in_epoch(ClusterId::founded(random).0)
     }
 
-    /// Whether this founder began a log of its own, of which nothing is committed, and the leader another
-    /// one: it takes the leader's.
-    pub(super) fn follows_another_founder(&self, regard: Option<Regard>) -> bool {
+    /// Whether this server and the leader were bootstrapped separately and nothing is committed here, so that
+    /// the leader's log replaces this one.
+    pub(super) fn was_bootstrapped_separately(&self, regard: Option<Regard>) -> bool {
         let theirs = regard.map(|regard| ClusterId(regard.epoch)).filter(|id| id.is_founded());
         let first = self.log.get(LogIndex(1)).filter(|_| self.commit == LogIndex::ZERO);
         let Some(EntryKind::Configuration(configuration)) = first.map(Kept::kind) else {
             return false;
         };
         let own = configuration.cluster().filter(|id| id.is_founded());
-        // A leader of another kind says nothing of its id. It has begun a log of its own if this one holds
-        // nothing that it sent.
-        let theirs_is_another =
-            if regard.is_some() { theirs.is_some() && own != theirs } else { self.log.last() == FOUNDING };
+        // Other implementations send no cluster id. Assume a separate bootstrap if this log has no entries
+        // from a leader.
+        let theirs_is_another = if regard.is_some() {
+            theirs.is_some() && own != theirs
+        } else {
+            self.log.last() == BOOTSTRAP_ENTRY
+        };
         own.is_some() && theirs_is_another
     }
 
-    /// Gives a cluster without an id one, once all members understand it and have what this leader has begun
-    /// with: nobody then holds one that another leader drew.
-    pub(super) fn name_cluster(&mut self) {
+    /// Assigns an id to a cluster that has none, once all members support ids and have this leader's first
+    /// entry. No member can then hold an id generated by another leader.
+    pub(super) fn assign_cluster_id(&mut self) {
         let RoleState::Leader(leader) = &self.role else { return };
         if self.cluster().is_some() || self.check_change(None).is_err() {
             return;
@@ -146,7 +154,7 @@ impl RaftCore {
             leader.followers.get(id).is_some_and(|progress| {
                 progress.features.contains(Features::CLUSTER)
                     && progress.matched >= leader.first
-                    && self.is_present(progress)
+                    && self.is_responsive(progress)
             })
         };
         if self.configuration().everyone().all(|server| server.id == self.me.id || knows(&server.id)) {
@@ -156,7 +164,7 @@ impl RaftCore {
     }
 }
 
-/// As requests say it: zero where there is no id, or none is known.
+/// The cluster id as sent in requests; zero if there is none or it is unknown.
 pub(super) fn number(configuration: &Configuration) -> u64 {
     configuration.cluster().map_or(0, |id| id.0)
 }

@@ -1,8 +1,8 @@
-//! Becoming and ceasing to be leader: pre-vote, votes, check-quorum.
+//! Elections and step-down: pre-vote, voting and check-quorum.
 //!
-//! Votes are judged by term and log alone, not by this server's view of the configuration: a voter may not
-//! know yet that it is one (Raft dissertation section 4.1). Removed servers are kept quiet by pre-vote and by
-//! the rule that a server which hears a leader grants nothing.
+//! Votes depend only on term and log, not on the local configuration, because a voter may not know yet that
+//! it is one (Raft dissertation, section 4.1). Pre-vote and leader stickiness (a server in contact with a
+//! leader grants no votes) keep removed servers from disrupting the cluster.
 
 use std::time::Duration;
 
@@ -59,8 +59,8 @@ impl RaftCore {
         }
     }
 
-    /// Whether this server may ask for votes: it is a voter, or was one before a change that is not committed
-    /// and that it may have to bring about itself (Raft dissertation, section 4.2.2).
+    /// Whether this server may campaign: it is a voter, or was one before an uncommitted change that it may
+    /// have to commit itself (Raft dissertation, section 4.2.2).
     pub(super) fn may_campaign(&self) -> bool {
         let before = self.configurations.at(self.configuration_index().previous()).1;
         let undecided = self.configuration_index() > self.commit && self.votes_in(before);
@@ -68,8 +68,8 @@ impl RaftCore {
         votes && !self.disk_stalled() && !self.is_storing() && !self.is_leaving()
     }
 
-    /// Whether a configuration gives a vote to this life of this server. Another life's is not its to use: it
-    /// does not know what that one promised.
+    /// Whether this incarnation is a voter in `configuration`. It must not use another incarnation's vote,
+    /// because it does not know what that one promised.
     pub(super) fn votes_in(&self, configuration: &Configuration) -> bool {
         configuration.is_voter_as(&self.me.id, self.hard_state.incarnation)
     }
@@ -79,8 +79,8 @@ impl RaftCore {
         self.writes.oldest().is_some_and(|since| self.now.since(since) > self.config.disk_stall_limit)
     }
 
-    /// Enters the next term and votes for itself. The requests leave once both are durable: after a crash it
-    /// could vote for another in this term.
+    /// Increments the term and votes for itself. Vote requests are sent only once both are durable; otherwise
+    /// it could vote again in this term after a crash.
     pub(super) fn campaign(&mut self, transfer: bool) {
         let term = self.hard_state.term.next();
         self.enter_term(term, Some(self.me.id.clone()));
@@ -148,7 +148,7 @@ impl RaftCore {
         if !candidate.pre_vote {
             self.become_leader();
         } else if self.may_campaign() {
-            // Its disk may have come to a standstill since it asked.
+            // Checked again, because the disk may have stalled since the pre-vote began.
             self.campaign(false);
         }
     }
@@ -171,7 +171,7 @@ impl RaftCore {
             ready: false,
             heartbeat_due: self.now,
             commit_due: Time::NEVER,
-            commit_told: LogIndex::ZERO,
+            commit_to_announce: LogIndex::ZERO,
             uncommitted_bytes: self.uncommitted_bytes_here(),
             change: None,
             catch_up: None,
@@ -180,7 +180,7 @@ impl RaftCore {
             restoring: None,
             reads: std::collections::VecDeque::new(),
             read_round: None,
-            handed_over_for_apply: false,
+            transferred_for_apply_stall: false,
         }));
         self.leader_contact = None;
         self.set_leader(Some(self.me.clone()));
@@ -190,7 +190,7 @@ impl RaftCore {
         self.advance_commit();
     }
 
-    /// Follows `leader` in `term`, which is at least the present one.
+    /// Follows `leader` in `term`, which must not be lower than the current term.
     pub(super) fn become_follower(&mut self, term: Term, leader: Option<Peer>) {
         let was = self.role.role();
         let before = self.hard_state.term;
@@ -239,7 +239,7 @@ impl RaftCore {
 
     fn leave_leadership(&mut self, old: Leader) {
         self.out.push(Effect::Abandon { from: self.commit.next() });
-        self.witness(&old);
+        self.record_known_held(&old);
         if let Some((request, _)) = old.change {
             self.refuse(request, Refusal::LeadershipLost);
         }
@@ -263,7 +263,7 @@ impl RaftCore {
         }
     }
 
-    /// Makes a new term and vote pending. What waited to be said in the old term is not said any more.
+    /// Queues a write of the new term and vote. Responses held back in the old term become rejections.
     fn enter_term(&mut self, term: Term, voted_for: Option<ServerId>) {
         debug_assert!(term > self.hard_state.term);
         self.hard_state.term = term;
@@ -284,7 +284,7 @@ impl RaftCore {
                 Effect::Respond { reply, response: Response::ReadIndex { .. } } => {
                     (reply, Response::ReadIndex { term, index: None })
                 }
-                // Campaigns of older terms are over.
+                // Drop vote requests of older terms.
                 Effect::Send { .. } => continue,
                 other => {
                     self.out.extend(self.writes.after_entries(last_log, other));
@@ -314,8 +314,8 @@ impl RaftCore {
         self.out.push(Effect::Notify(Event::Role { role, term }));
     }
 
-    /// Whether a leader other than `asker` was heard less than an election timeout ago. Remembered by time,
-    /// so that the memory of a dead leader blocks nobody.
+    /// Whether a leader other than `asker` was heard within the election timeout (leader stickiness). This
+    /// expires, so a dead leader cannot block elections.
     pub(super) fn bound_to_another_leader(&self, asker: &ServerId) -> bool {
         let recent = |contact| self.now.since(contact) < self.config.election_timeout;
         let follows_another = self.leader.as_ref().is_some_and(|leader| leader.id != *asker)
@@ -340,7 +340,7 @@ impl RaftCore {
         self.respond_after_hard_state(reply, response);
     }
 
-    /// Refuses a vote and changes nothing.
+    /// Rejects a vote request without changing any state.
     pub(super) fn refuse_vote(&mut self, reply: ReplyToken) {
         let incarnation = self.hard_state.incarnation;
         let response = Response::Vote { term: self.hard_state.term, granted: false, incarnation };
@@ -356,9 +356,9 @@ impl RaftCore {
         reply: ReplyToken,
     ) {
         // The target of a transfer is a voter, and campaigns in the very next term.
-        let handed_over =
+        let is_transfer =
             transfer && term == self.hard_state.term.next() && self.configuration().is_voter(&from.id);
-        if term < self.hard_state.term || (!handed_over && self.bound_to_another_leader(&from.id)) {
+        if term < self.hard_state.term || (!is_transfer && self.bound_to_another_leader(&from.id)) {
             self.refuse_vote(reply);
             return;
         }
@@ -367,7 +367,7 @@ impl RaftCore {
             self.become_follower(term, None);
         }
         let free = self.hard_state.voted_for.as_ref().is_none_or(|id| *id == from.id);
-        // The candidate has to hold everything that this server does (Raft paper, section 5.4.1).
+        // The candidate's log must be at least as up to date as ours (Raft paper, section 5.4.1).
         let granted = free && last >= self.vote_floor() && !matches!(self.role, RoleState::Leader(_));
         if granted {
             if self.hard_state.voted_for.is_none() {
@@ -388,8 +388,7 @@ impl RaftCore {
         granted: bool,
         incarnation: Incarnation,
     ) {
-        // Only a term above the one that was asked for is news: hashicorp/raft answers with the term of the
-        // request.
+        // hashicorp/raft echoes the requested term, so only a term above that one is really higher.
         if term > self.hard_state.term.next() {
             self.become_follower(term, None);
         } else if granted {
@@ -417,8 +416,8 @@ impl RaftCore {
         }
     }
 
-    /// Steps down when a quorum has not answered anything sent within an election timeout (check-quorum), or
-    /// when the disk stalls.
+    /// Steps down if no quorum has responded to a request sent within the leader lease timeout
+    /// (check-quorum), or if the disk is stalled.
     pub(super) fn check_quorum(&mut self) {
         let RoleState::Leader(leader) = &self.role else { return };
         let now = self.now;

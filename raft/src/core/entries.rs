@@ -1,7 +1,8 @@
-//! Entries as a log keeps them, in blocks: growing copies none of them, and memory goes back block by block.
+//! In-memory storage of log entries in blocks, so that growth copies no entries and memory is freed per
+//! block.
 //!
-//! Everything here takes many entries at once. An [`Entry`] is so large that moving it by itself costs more
-//! than all else that a log does with it.
+//! All operations work on batches, because an [`Entry`] is large enough that moving entries one by one would
+//! dominate the cost.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -11,13 +12,13 @@ use raft_types::EntryId;
 
 use super::message::{Entry, EntryKind};
 
-/// An entry in less than half the room: what a plain command does not have is elsewhere.
+/// A stored entry, less than half the size of an [`Entry`]: fields that plain commands lack are boxed.
 #[derive(Clone, Debug)]
 pub(crate) struct Kept {
     pub(crate) id: EntryId,
     data: Bytes,
     rest: Option<Box<(EntryKind, Bytes)>>,
-    /// The sizes of all entries before it, also of those that are gone. It may wrap around.
+    /// The total size of all earlier entries, including removed ones. May wrap around.
     offset: usize,
 }
 
@@ -48,7 +49,7 @@ impl Entries {
         self.blocks.back()?.last()
     }
 
-    /// The block that holds a position, and the place in it.
+    /// The block index and the offset in that block for a position.
     fn place(&self, position: usize) -> (usize, usize) {
         let first = self.blocks.front().map_or(0, Vec::len);
         match position.checked_sub(first) {
@@ -103,12 +104,12 @@ impl Entries {
         entries
     }
 
-    /// Appends entries that the caller keeps.
+    /// Appends clones of the entries.
     pub(crate) fn share(&mut self, entries: &[Entry]) {
         self.extend(entries.iter().map(|entry| (entry.size(), entry.data.clone(), entry)));
     }
 
-    /// Appends entries that the caller gives up.
+    /// Appends the entries by value.
     pub(crate) fn take(&mut self, mut entries: Vec<Entry>) {
         self.extend(entries.iter_mut().map(|entry| (entry.size(), std::mem::take(&mut entry.data), &*entry)));
     }
@@ -134,7 +135,7 @@ impl Entries {
         }
     }
 
-    /// Drops so many of the first entries, or all.
+    /// Drops up to `count` entries from the front.
     pub(crate) fn drop_first(&mut self, count: usize) {
         if count >= self.len {
             return self.clear();
@@ -145,7 +146,7 @@ impl Entries {
         self.len -= count;
     }
 
-    /// Keeps so many of the first entries, or all.
+    /// Keeps at most the first `count` entries.
     pub(crate) fn truncate(&mut self, count: usize) {
         if count < self.len {
             let (block, place) = self.place(count);

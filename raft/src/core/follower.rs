@@ -7,21 +7,20 @@ use super::message::{Entry, Features, Regard, Response};
 use super::role::RoleState;
 use super::{RaftCore, Role};
 
-/// What every request of a leader says.
+/// The fields common to all requests from a leader.
 #[derive(Debug)]
 pub(super) struct Claim {
-    /// Who says that it leads.
+    /// The server that claims to be leader.
     pub(super) from: Peer,
-    /// In which term.
     pub(super) term: Term,
-    /// What it takes this server for.
+    /// The identity that the sender expects this server to have.
     pub(super) regard: Option<Regard>,
     pub(super) reply: ReplyToken,
 }
 
 impl RaftCore {
-    /// Takes note of a leader. False if its term is over, or if it cannot lead this term because this server
-    /// does; the request is answered then.
+    /// Accepts the sender as leader. Returns false, after rejecting or dropping the request, if its term is
+    /// stale or already has another leader.
     pub(super) fn follow(&mut self, claim: Claim, refusal: Response) -> bool {
         let Claim { from, term, regard, reply } = claim;
         let blank = self.is_blank();
@@ -31,7 +30,7 @@ impl RaftCore {
         }
         let other = self.leader.as_ref().is_some_and(|leader| leader.id != from.id);
         if term == self.hard_state.term && (other || matches!(self.role, RoleState::Leader(_))) {
-            // A term has one leader, so the sender is not of this cluster.
+            // A term has one leader, so the sender belongs to another cluster.
             self.out.push(Effect::Ignore { reply });
             return false;
         }
@@ -45,10 +44,10 @@ impl RaftCore {
         self.leader_contact = Some(self.now);
         self.learn_cluster(regard);
         self.reset_election_deadline();
-        // A server without a past that hears the leader of a running cluster had no part in founding it.
+        // An empty server contacted by the leader of a running cluster is not a bootstrap member.
         let outsider = blank && regard.is_some();
-        if outsider || self.is_shown_a_loss(term, regard) {
-            self.start_over();
+        if outsider || self.detects_lost_entries(term, regard) {
+            self.start_new_incarnation();
         }
         true
     }
@@ -88,14 +87,14 @@ impl RaftCore {
             return;
         }
         if self.is_storing() {
-            // What is acknowledged now could be gone at the next start.
+            // A restore is being stored, so entries acknowledged now could be lost on restart.
             self.out.push(Effect::Ignore { reply });
             return;
         }
-        if self.follows_another_founder(regard) {
+        if self.was_bootstrapped_separately(regard) {
             if prev.index > LogIndex::ZERO {
-                // The leader is to send its whole log. Until that comes this one stays: a founder without a
-                // log would take part in nothing.
+                // Ask for the leader's whole log. Keep ours until it arrives, because a bootstrap member
+                // without a log could not take part in elections.
                 let refusal = self.append_refusal(LogIndex::ZERO);
                 self.respond_after_hard_state(reply, refusal);
                 return;
@@ -105,20 +104,20 @@ impl RaftCore {
             }
         }
         if self.any_contradicts_base(prev, &entries) {
-            self.on_left_behind(reply);
+            self.on_divergence(reply);
             return;
         }
-        if self.is_shown_another(regard, prev) {
-            self.start_over();
+        if self.detects_conflicting_entry(regard, prev) {
+            self.start_new_incarnation();
         }
         self.compare(prev, entries, commit, reply);
     }
 
-    /// Takes what follows the entry that both logs hold, or says that they do not agree.
+    /// Runs the log matching check, then appends the entries or rejects the request.
     fn compare(&mut self, prev: EntryId, entries: Vec<Entry>, commit: LogIndex, reply: ReplyToken) {
         let matched = LogIndex(prev.index.0 + entries.len() as u64);
         let Some(entries) = self.after_base(prev, entries) else {
-            // All of it is compacted here, so it is committed, and equal as far as that can still be told.
+            // All entries are compacted here, so they are committed, and they match as far as can be checked.
             self.acknowledge(matched, reply);
             return;
         };
@@ -131,13 +130,13 @@ impl RaftCore {
             return;
         }
         if self.is_full_for(&entries) {
-            // The commit index is taken all the same: only what is committed can be applied and make room.
+            // Still advance the commit index: only committed entries can be applied and compacted.
             self.commit_through(commit.min(at.index));
             self.out.push(Effect::Ignore { reply });
             return;
         }
         if !self.take_entries(entries) {
-            // It contradicts what is committed; no leader of this cluster sends that.
+            // The entries conflict with committed ones, which no leader of this cluster would send.
             self.out.push(Effect::Ignore { reply });
             return;
         }
@@ -153,11 +152,11 @@ impl RaftCore {
         prev.index < base && std::iter::once(prev).chain(early).any(|id| self.contradicts_base(id))
     }
 
-    /// Whether there is no memory for more entries after the last one: the state machine or the snapshots do
-    /// not keep up. The leader tries again with each heartbeat.
+    /// Whether the in-memory log is too full to grow, because the state machine or snapshots lag. The leader
+    /// retries on each heartbeat.
     ///
-    /// Only what is committed counts. It makes room by itself, while the rest may need the very next entry to
-    /// be committed.
+    /// Only committed entries count towards the limit. They are eventually compacted, whereas uncommitted
+    /// ones may need the very next entry in order to commit.
     fn is_full_for(&self, entries: &[Entry]) -> bool {
         let news = entries.iter().find(|entry| self.log.term_at(entry.id.index) != Some(entry.id.term));
         news.is_some_and(|entry| entry.id.index > self.log.last().index)
@@ -165,7 +164,7 @@ impl RaftCore {
             && self.log.bytes() - self.uncommitted_bytes_here() >= self.config.log_bytes_max
     }
 
-    /// Cuts off what was compacted here; `None` if that is everything.
+    /// Drops the entries that are already compacted here; `None` if that is all of them.
     fn after_base(&self, prev: EntryId, mut entries: Vec<Entry>) -> Option<Vec<Entry>> {
         let base = self.log.base().index;
         let compacted = usize::try_from(base.ahead_of(prev.index)).unwrap_or(usize::MAX);
@@ -178,8 +177,8 @@ impl RaftCore {
         Some(entries.split_off(compacted))
     }
 
-    /// Adds what is not here yet. Removes entries only where the terms differ, never because a request ends
-    /// earlier: it may be an old one that comes late. False if committed entries would go.
+    /// Appends the missing entries. Truncates only on a term conflict, never because the request ends early:
+    /// it may be a delayed one. Returns false if committed entries would be removed.
     fn take_entries(&mut self, mut entries: Vec<Entry>) -> bool {
         for (known, entry) in entries.iter().enumerate() {
             let index = entry.id.index;
@@ -196,7 +195,7 @@ impl RaftCore {
         true
     }
 
-    /// Answers success once everything through `matched` is durable.
+    /// Responds with success once the log is durable through `matched`.
     fn acknowledge(&mut self, matched: LogIndex, reply: ReplyToken) {
         let last_log = self.log.last().index;
         let response = self.append_response(true, last_log);
@@ -205,7 +204,7 @@ impl RaftCore {
     }
 }
 
-/// Whether the entries follow `prev` one by one and belong to terms that can be.
+/// Whether the entries follow `prev` consecutively and have valid terms.
 fn well_formed(term: Term, prev: EntryId, entries: &[Entry]) -> bool {
     if prev.index.0.checked_add(entries.len() as u64).is_none() || prev.term > term {
         return false;

@@ -1,14 +1,13 @@
-//! Linearizable reads on servers that do not lead: the leader makes a read index for them.
+//! Linearizable follower reads, using a read index from the leader.
 //!
-//! The asker sends [`Request::ReadIndex`] to the leader that it follows. The leader treats it as a read of
-//! its own (see `read`) and answers with the index; the read is served here once that index is committed here
-//! and applied. The token of the round is the leader's; the number of the request is the asker's, so that an
-//! answer to an earlier request confirms no later read. Reads that come while a request is on its way share
-//! the next one.
+//! The follower sends [`Request::ReadIndex`]. The leader confirms it like a local read (see `read`) and
+//! returns the index. The follower serves the read once it has committed and applied that index. It matches
+//! responses by its own sequence number, so a response to an earlier request cannot confirm a later read.
+//! Reads that arrive while a request is in flight share the next one.
 //!
-//! Every read ends: confirmed, or refused when the leader changes, the request is lost, the store fails, or
-//! its time is up. Only a leader that says that it knows the call is asked: another implementation would
-//! close the connection. Until the leader's first heartbeat has said so, reads wait.
+//! Every read completes: it is confirmed, or rejected on a leader change, a lost request, a storage failure
+//! or a timeout. The RPC is sent only to a leader that advertises it, because other implementations would
+//! close the connection. Reads wait until the leader's first heartbeat reveals its features.
 
 use std::collections::VecDeque;
 
@@ -20,18 +19,17 @@ use super::message::{Features, Request, Response};
 use super::read::READS_MAX;
 use super::role::Reader;
 
-/// What a server asks its leader on behalf of its clients.
+/// A follower's pending reads.
 #[derive(Debug, Default)]
 pub(super) struct FollowerReads {
     /// Not confirmed yet, oldest first.
     waiting: VecDeque<Wait>,
-    /// How many of them, from the first, are what the request under way is for.
+    /// How many reads at the front of `waiting` the in-flight request covers.
     asked: usize,
     under_way: Option<Sequence>,
     /// Confirmed at an index that is not committed here yet. Neither indexes nor deadlines decrease.
     behind: VecDeque<(LogIndex, Wait)>,
-    /// What the leader that is followed has shown that it can do; `None` until its first heartbeat, which an
-    /// append may overtake.
+    /// The current leader's features; `None` until its first heartbeat, which may arrive after an append.
     features: Option<Features>,
 }
 
@@ -42,7 +40,7 @@ struct Wait {
 }
 
 impl FollowerReads {
-    /// When the first read must end.
+    /// The earliest deadline of any pending read.
     pub(super) fn deadline(&self) -> Time {
         let first = |wait: Option<&Wait>| wait.map_or(Time::NEVER, |wait| wait.deadline);
         first(self.waiting.front()).min(first(self.behind.front().map(|(_, wait)| wait)))
@@ -52,13 +50,13 @@ impl FollowerReads {
         self.waiting.len() + self.behind.len()
     }
 
-    /// Takes the reads of the request under way.
+    /// Takes the reads that the in-flight request covers.
     fn take_asked(&mut self) -> Vec<Wait> {
         self.under_way = None;
         self.waiting.drain(..std::mem::take(&mut self.asked)).collect()
     }
 
-    /// Takes all that are not confirmed.
+    /// Takes all unconfirmed reads.
     fn take_unconfirmed(&mut self) -> Vec<Wait> {
         (self.asked, self.under_way) = (0, None);
         self.waiting.drain(..).collect()
@@ -70,13 +68,13 @@ impl FollowerReads {
         self.behind.drain(..count).collect()
     }
 
-    /// Takes the reads whose time is up.
+    /// Takes the expired reads.
     fn take_expired(&mut self, now: Time) -> Vec<Wait> {
         let due = |wait: &&Wait| wait.deadline <= now;
         let count = self.waiting.iter().take_while(due).count();
         self.asked = self.asked.saturating_sub(count);
         if self.asked == 0 {
-            // Nobody waits for that answer any more.
+            // No read needs that response any more.
             self.under_way = None;
         }
         let mut expired: Vec<Wait> = self.waiting.drain(..count).collect();
@@ -87,7 +85,7 @@ impl FollowerReads {
 }
 
 impl RaftCore {
-    /// A client reads here, and this server does not lead.
+    /// Handles a read on a server that is not the leader.
     pub(super) fn ask_leader_to_read(&mut self, request: RequestId) {
         let Some(leader) = self.leader.clone() else {
             let refusal = self.not_leader();
@@ -99,8 +97,8 @@ impl RaftCore {
         if self.follower_reads.len() >= READS_MAX {
             return self.refuse(request, Refusal::Overloaded);
         }
-        // A leader that cannot confirm anything gives up within an election timeout; what it saw needs as
-        // long to get here.
+        // Allow one election timeout for the leader to confirm or step down, and one for the entries to
+        // arrive.
         let limit = self.now + self.config.election_timeout * 2;
         let before = self.follower_reads.waiting.back().map_or(Time::ZERO, |wait| wait.deadline);
         let wait = Wait { request, deadline: limit.max(before) };
@@ -108,7 +106,7 @@ impl RaftCore {
         self.ask_for_read_index(&leader);
     }
 
-    /// Sends a request for all reads that wait, unless one is under way.
+    /// Sends one request for all waiting reads, unless one is in flight.
     fn ask_for_read_index(&mut self, leader: &Peer) {
         let reads = &self.follower_reads;
         if reads.under_way.is_some() || reads.waiting.is_empty() || reads.features.is_none() {
@@ -121,7 +119,7 @@ impl RaftCore {
         self.out.push(Effect::Send { to: leader.clone(), sequence, request, regard });
     }
 
-    /// The leader says in a heartbeat what it can do.
+    /// Records the features advertised in the leader's heartbeat.
     pub(super) fn note_leaders_features(&mut self, features: Features) {
         self.follower_reads.features = Some(features);
         let Some(leader) = self.leader.clone() else { return };
@@ -139,7 +137,7 @@ impl RaftCore {
         }
     }
 
-    /// Whether this is the answer, or the end, of the request under way.
+    /// Whether this response or failure belongs to the in-flight request.
     fn is_under_way(&self, from: &ServerId, sequence: Sequence) -> bool {
         let of_the_leader = self.leader.as_ref().is_some_and(|leader| leader.id == *from);
         of_the_leader && self.follower_reads.under_way == Some(sequence)
@@ -156,8 +154,8 @@ impl RaftCore {
         }
         let asked = self.follower_reads.take_asked();
         match index {
-            // An index below an installed snapshot is of a state that is gone; no quorum may have the present
-            // one.
+            // An index below an installed snapshot refers to replaced state, and the new state may not be on
+            // a quorum yet.
             Some(index) if index >= self.restore.installed() => {
                 self.confirm_follower_reads(index, asked);
             }
@@ -176,8 +174,8 @@ impl RaftCore {
         self.serve_follower_reads();
     }
 
-    /// Hands over the reads whose index is committed here; the driver has them wait until it is applied. An
-    /// index says nothing about a state that may not be of the leader's history.
+    /// Resolves the reads whose index is committed here; the driver then waits until it is applied. The index
+    /// is meaningless while the local state may have diverged from the leader's.
     pub(super) fn serve_follower_reads(&mut self) {
         if !self.shares_history() {
             return;
@@ -187,8 +185,8 @@ impl RaftCore {
         }
     }
 
-    /// A snapshot takes the place of the state for which these reads were confirmed. It may be one from
-    /// outside that no quorum has yet, so it says nothing about the index.
+    /// Rejects reads whose state was replaced by a snapshot. The snapshot may come from a restore that no
+    /// quorum has yet, so it cannot stand in for their index.
     pub(super) fn drop_overtaken_reads(&mut self) {
         let overtaken = self.follower_reads.take_reached(self.restore.installed());
         self.refuse_reads(overtaken.into_iter().map(|(_, wait)| wait).collect(), &Refusal::ReadUnconfirmed);
@@ -211,14 +209,14 @@ impl RaftCore {
         self.ask_again();
     }
 
-    /// Another leader is followed, or none. What is confirmed already stays: it holds whoever leads.
+    /// Rejects unconfirmed reads after a leader change. Confirmed reads stay valid under any leader.
     pub(super) fn forget_asked_leader(&mut self) {
         self.follower_reads.features = None;
         let unconfirmed = self.follower_reads.take_unconfirmed();
         self.refuse_reads(unconfirmed, &Refusal::NotLeader { leader: None });
     }
 
-    /// The store failed: nothing more will be committed here.
+    /// Rejects all reads after a storage failure, since nothing more will be committed here.
     pub(super) fn abandon_follower_reads(&mut self) {
         self.forget_asked_leader();
         let behind = std::mem::take(&mut self.follower_reads.behind);
@@ -231,12 +229,11 @@ impl RaftCore {
         }
     }
 
-    /// A follower asks for a read index: a read like those of this server's clients, but the follower gets
-    /// the answer.
+    /// Handles a follower's read index request like a local read.
     pub(super) fn on_read_index(&mut self, reply: ReplyToken) {
         if self.queue_read(Reader::Peer(reply)) {
-            // The follower's client waits until that is committed there.
-            self.tell_commit();
+            // The read waits until the follower learns the commit index, so send it now.
+            self.announce_commit();
             self.replicate_to_all();
         } else {
             self.answer_read_index(reply, None);

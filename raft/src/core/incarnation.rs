@@ -1,23 +1,22 @@
-//! Who a server is beyond its id: which life of its data speaks, and which cluster it is of.
+//! Incarnations: detecting servers that have lost their persistent state.
 //!
-//! What a quorum rests on is a pair of id and [`Incarnation`]. A server that was there when the cluster was
-//! founded has the founder's, and so has everybody who says nothing about it. A server whose disk is empty
-//! and that is spoken to by a running cluster begins an incarnation of its own; so does one that is shown
-//! that it held more than it does. It then votes and counts where the configuration names that very
-//! incarnation, and nowhere else, so that what another life under the same id promised is never taken for its
-//! own.
+//! Quorums count pairs of server id and [`Incarnation`]. Bootstrap members, and servers that report no
+//! incarnation, have [`Incarnation::FOUNDER`]. A server starts a new incarnation when a running cluster
+//! contacts it while its disk is empty, or when it learns that it has lost acknowledged entries. It then
+//! votes and counts only in configurations that name that incarnation, so the promises of an earlier
+//! incarnation are never attributed to it.
 //!
-//! The leader names incarnations where it gives a vote. A voter that answers as another one gets its vote
-//! taken and, once it has caught up, given back: two changes of one server each, so all that holds for
-//! changes of members holds for these.
+//! The leader records a server's incarnation when it promotes it. A voter that responds with a different one
+//! is demoted, and promoted again once it has caught up. These are two ordinary single-server changes, so the
+//! usual safety argument applies.
 //!
-//! **Old copies of a disk.** A copy is found out if a running server that leads, or led, saw the lost disk
-//! acknowledge more than the copy holds, and speaks to it before anybody else does. Not found out are:
-//! * a copy that first meets a candidate which lacks the same entries;
+//! **Stale disk copies.** A stale copy is detected if it is first contacted by a running current or former
+//! leader that saw the lost disk acknowledge more than the copy holds. These cases are not detected:
+//! * a copy that is first contacted by a candidate that lacks the same entries;
 //! * a copy that lacks only a term and a vote;
-//! * a wiped founder that is asked for its vote, before a leader speaks to it, by a member that holds nothing
-//!   but the first entry: it takes that for the founding;
-//! * a wiped server that is bootstrapped by hand.
+//! * a wiped bootstrap member that, before any leader contacts it, gets a vote request from a member that has
+//!   only the first entry: this looks like the initial election;
+//! * a wiped server that an operator bootstraps again.
 
 use std::collections::BTreeMap;
 
@@ -32,14 +31,15 @@ use super::quorum;
 use super::role::{Leader, RoleState};
 use super::{RaftCore, Role};
 
-/// The one entry of a cluster that was just founded.
-pub(super) const FOUNDING: EntryId = EntryId::new(1, 1);
+/// The only entry of a newly bootstrapped cluster.
+pub(super) const BOOTSTRAP_ENTRY: EntryId = EntryId::new(1, 1);
 
-/// What others were known to hold when this server last led: outlives its terms, not its process.
-pub(super) type Witnessed = BTreeMap<ServerId, (Incarnation, LogIndex)>;
+/// The index that each peer was known to hold when this server last led. Kept across terms, but not across
+/// restarts.
+pub(super) type KnownHeld = BTreeMap<ServerId, (Incarnation, LogIndex)>;
 
 impl RaftCore {
-    /// Whether this server has no past at all, and nobody has told it what cluster it is in.
+    /// Whether this server has no Raft state and has not been contacted by a cluster.
     pub(super) fn is_blank(&self) -> bool {
         self.hard_state.term.0 == 0
             && self.hard_state.incarnation.is_founder()
@@ -47,9 +47,9 @@ impl RaftCore {
             && self.snapshot.is_none()
     }
 
-    /// Begins a life in which nothing was promised yet. What is in the log stays: it may be right, it does
-    /// not count. What the former life was about to say, once it is durable, is not said any more.
-    pub(super) fn start_over(&mut self) {
+    /// Starts a new incarnation, which has made no promises. The log is kept, since it may be correct, but
+    /// does not count towards quorums. Messages that the old incarnation was holding back are dropped.
+    pub(super) fn start_new_incarnation(&mut self) {
         if self.role.role() != Role::Follower {
             self.become_follower(self.hard_state.term, None);
         }
@@ -60,7 +60,7 @@ impl RaftCore {
         for effect in self.writes.take_held() {
             match effect {
                 Effect::Respond { reply, .. } => self.out.push(Effect::Ignore { reply }),
-                // The former life campaigned, or led.
+                // Sent by the old incarnation as candidate or leader.
                 Effect::Send { .. } => {}
                 other => self.out.extend(self.writes.after_entries(last, other)),
             }
@@ -68,12 +68,13 @@ impl RaftCore {
         self.out.push(Effect::Notify(Event::StartedOver { incarnation }));
     }
 
-    /// Gives up this server's incarnation where the configuration names none for its vote. A hashicorp/raft
-    /// leader counts whoever answers under an id, and its changes of members take the incarnations out of the
-    /// configuration. Servers that kept theirs would not count for each other once that leader is gone, and
-    /// if they are many nobody could be elected. Not before this server holds what was committed until that
-    /// leader's term: the former life of its id may have held that.
-    pub(super) fn adopt_unnamed_vote(&mut self, term: Term, committed: LogIndex) {
+    /// Reverts to the bootstrap incarnation if the configuration lists this server as a voter without one.
+    ///
+    /// A hashicorp/raft leader ignores incarnations, and its membership changes strip them from the
+    /// configuration. Once that leader is gone, servers that kept theirs would not count each other's votes,
+    /// which could prevent any election. This waits until the server has everything committed up to that
+    /// leader's term, because its previous incarnation may have acknowledged those entries.
+    pub(super) fn adopt_bootstrap_incarnation(&mut self, term: Term, committed: LogIndex) {
         let follows = self.role.role() == Role::Follower && self.hard_state.term == term;
         let holds = self.commit >= committed && self.log.term_at(self.commit) == Some(term);
         let unnamed = self.configuration().is_voter_as(&self.me.id, Incarnation::FOUNDER);
@@ -83,30 +84,31 @@ impl RaftCore {
         }
     }
 
-    /// Whether the sender says that this life of this server held more than it does. The caller has to know
-    /// that the sender can be believed: it is the leader that is followed, or a voter that asks for a vote.
-    /// To begin a new life costs a vote, so the word of a stranger is not enough, nor is a pre-vote, which
-    /// must change nothing.
-    pub(super) fn is_shown_a_loss(&self, term: Term, regard: Option<Regard>) -> bool {
+    /// Whether the sender reports that this incarnation acknowledged entries that it no longer has.
+    ///
+    /// A new incarnation costs the cluster a vote, so act on this only if the sender is the current leader or
+    /// a voter requesting a vote. Do not act on an unknown sender, or on a pre-vote, which must not change
+    /// state.
+    pub(super) fn detects_lost_entries(&self, term: Term, regard: Option<Regard>) -> bool {
         let meant =
             regard.filter(|regard| regard.incarnation == self.hard_state.incarnation && !self.is_blank());
-        // What was acknowledged before a restore that was left is still to come again.
+        // After an abandoned restore, entries acknowledged before it are expected to be missing for a while.
         term >= self.hard_state.term
             && !self.is_leaving()
             && meant.is_some_and(|regard| self.log.last().index < regard.held)
     }
 
-    /// The same of an entry: its log has another one at a place up to which a leader knows the logs to agree.
-    /// An older copy of a disk can be longer than what was acknowledged from the disk, and differ from it.
-    pub(super) fn is_shown_another(&self, regard: Option<Regard>, prev: EntryId) -> bool {
+    /// Whether the log conflicts with `prev` at an index that the leader knows to have matched. A stale disk
+    /// copy can be longer than the acknowledged log and still differ from it.
+    pub(super) fn detects_conflicting_entry(&self, regard: Option<Regard>, prev: EntryId) -> bool {
         let meant =
             regard.filter(|regard| regard.incarnation == self.hard_state.incarnation && !self.is_blank());
         meant.is_some_and(|regard| prev.index <= regard.held)
             && self.log.term_at(prev.index).is_some_and(|term| term != prev.term)
     }
 
-    /// Whether this server may give this candidate its vote at all, as far as it is about which life of it is
-    /// meant.
+    /// Whether this incarnation may vote for the candidate. Starts a new incarnation if a voter's request
+    /// reveals data loss.
     pub(super) fn is_fit_to_vote(
         &mut self,
         from: &Peer,
@@ -114,21 +116,21 @@ impl RaftCore {
         last: EntryId,
         regard: Option<Regard>,
     ) -> bool {
-        let lost = self.is_shown_a_loss(term, regard);
+        let lost = self.detects_lost_entries(term, regard);
         if lost && self.configuration().is_voter(&from.id) {
-            self.start_over();
+            self.start_new_incarnation();
         }
         !lost && self.may_vote_for(last, regard)
     }
 
-    /// Whether a candidate means this life of this server, and whether it may judge the candidate at all: a
-    /// server without a past only takes part in founding a cluster.
+    /// Whether the candidate addresses this incarnation. A server without state votes only in the initial
+    /// election after bootstrap.
     pub(super) fn may_vote_for(&self, last: EntryId, regard: Option<Regard>) -> bool {
         let meant = regard.is_none_or(|regard| regard.incarnation == self.hard_state.incarnation);
-        meant && (!self.is_blank() || last == FOUNDING)
+        meant && (!self.is_blank() || last == BOOTSTRAP_ENTRY)
     }
 
-    /// What a request to this server says about it.
+    /// The expected identity to send with a request to `id`.
     pub(super) fn regard(&self, id: &ServerId) -> Regard {
         let configuration = self.configuration();
         let named = configuration.voter_or_member(id).map(|server| server.incarnation).unwrap_or_default();
@@ -137,34 +139,34 @@ impl RaftCore {
             RoleState::Follower | RoleState::Candidate(_) => None,
         };
         let incarnation = progress.and_then(|progress| progress.incarnation).unwrap_or(named);
-        // A follower that returned from another history may be back in it after a crash.
+        // A follower that has recovered from divergence may revert to the diverged state after a crash.
         let sure = progress.filter(|progress| progress.divergence == Divergence::No);
         let matched = sure.map_or(LogIndex::ZERO, |progress| progress.matched);
-        let witnessed = self.witnessed.get(id).filter(|(known, _)| *known == incarnation);
-        let held = witnessed.map_or(matched, |(_, index)| matched.max(*index));
+        let known_held = self.known_held.get(id).filter(|(known, _)| *known == incarnation);
+        let held = known_held.map_or(matched, |(_, index)| matched.max(*index));
         Regard { incarnation, held, epoch: number(configuration) }
     }
 
-    /// Remembers what followers are sure to hold: what is committed is never given up.
-    pub(super) fn witness(&mut self, leader: &Leader) {
-        if self.may_be_undecided() {
-            // The snapshot may be one from outside that is never decided.
+    /// Records the committed index that each follower holds. Committed entries are never truncated.
+    pub(super) fn record_known_held(&mut self, leader: &Leader) {
+        if self.may_hold_uncommitted_restore() {
+            // The snapshot may come from a restore that never commits.
             return;
         }
         for (id, progress) in &leader.followers {
             let Some(incarnation) = progress.incarnation else { continue };
             let held = progress.matched.min(self.commit);
-            let known = self.witnessed.entry(id.clone()).or_insert((incarnation, held));
+            let known = self.known_held.entry(id.clone()).or_insert((incarnation, held));
             *known =
                 if known.0 == incarnation { (incarnation, known.1.max(held)) } else { (incarnation, held) };
         }
         let members = self.configurations.latest().1;
-        self.witnessed.retain(|id, _| members.server(id).is_some());
+        self.known_held.retain(|id, _| members.server(id).is_some());
     }
 
-    /// Takes note of whose answer it is. Another incarnation starts from nothing: what was known of the
-    /// former one, and answers of that one that are still on their way, say nothing of this one.
-    pub(super) fn meet(&mut self, from: &ServerId, sequence: Sequence, response: &Response) {
+    /// Records the responder's incarnation. If it changed, the follower's progress is reset, which also
+    /// discards in-flight responses from the old incarnation.
+    pub(super) fn note_incarnation(&mut self, from: &ServerId, sequence: Sequence, response: &Response) {
         let Some(incarnation) = response.incarnation() else { return };
         let (now, next) = (self.now, self.log.last().index.next());
         let named = self.configuration().voter_or_member(from);
@@ -184,8 +186,8 @@ impl RaftCore {
         }
     }
 
-    /// `next` with the incarnation of every server that gets a vote in it.
-    pub(super) fn name_voters(&self, mut next: Configuration) -> Configuration {
+    /// Fills in the incarnation of every server that `next` promotes.
+    pub(super) fn with_voter_incarnations(&self, mut next: Configuration) -> Configuration {
         let now = self.configuration();
         let gaining: Vec<Server> =
             next.voters().filter(|server| !now.is_voter(&server.id)).cloned().collect();
@@ -196,8 +198,8 @@ impl RaftCore {
         next
     }
 
-    /// Whether a quorum of these voters has answered this leader as the ones that are meant. Otherwise the
-    /// change would be stuck, and with it the next one, which could take in anew whoever does not count.
+    /// Whether a quorum of `next` has responded with the expected incarnations. Otherwise the change could
+    /// not commit, and would block the later change that readmits the mismatched voters.
     pub(super) fn can_commit_with(&self, next: &Configuration) -> bool {
         quorum::has_quorum(next, |server| {
             self.incarnation_of(&server.id).is_some_and(|known| known == server.incarnation)
@@ -212,39 +214,36 @@ impl RaftCore {
         }
     }
 
-    /// Whether this would give a vote to a server that does not answer this leader: which life of it would
-    /// get the vote is then not known.
-    pub(super) fn is_unheard(&self, id: &ServerId) -> bool {
+    /// Whether `id` is not yet a voter and is not responding, so that the incarnation to promote is unknown.
+    pub(super) fn is_unresponsive_nonvoter(&self, id: &ServerId) -> bool {
         let RoleState::Leader(leader) = &self.role else { return false };
-        let answers = |progress: &Progress| progress.incarnation.is_some() && self.is_present(progress);
+        let answers = |progress: &Progress| progress.incarnation.is_some() && self.is_responsive(progress);
         !self.configuration().is_voter(id)
             && *id != self.me.id
             && !leader.followers.get(id).is_some_and(answers)
     }
 
-    /// Whether a follower has answered something that was sent less than an election timeout ago.
-    pub(super) fn is_present(&self, progress: &Progress) -> bool {
+    /// Whether the follower has responded to a request sent within the election timeout.
+    pub(super) fn is_responsive(&self, progress: &Progress) -> bool {
         self.now.since(progress.contact) <= self.config.election_timeout
     }
 
-    /// Takes the vote from a voter that is not the one it was, and gives it to a non-voter that is to have
-    /// it. Called when nothing else happens, so that nothing else is judged by two configurations in one
-    /// step.
+    /// Demotes a voter whose incarnation changed, or promotes a non-voter that awaits readmission. Runs only
+    /// on a tick, so that no other input is processed under two configurations in one step.
     pub(super) fn readmit_restarted_voters(&mut self) {
-        let due =
-            matches!(&self.role, RoleState::Leader(leader) if leader.may_need_mending(self.configuration()));
+        let due = matches!(&self.role, RoleState::Leader(leader) if leader.may_need_readmission(self.configuration()));
         if !due || self.check_change(None).is_err() {
             return;
         }
-        let level = self.level_members();
+        let level = self.caught_up_nonvoters();
         let members = self.configuration().servers();
-        if let Some(next) = members.iter().find_map(|server| self.mended(server, &level)) {
+        if let Some(next) = members.iter().find_map(|server| self.next_readmission_step(server, &level)) {
             self.start_change(next);
         }
     }
 
-    /// The non-voters that are to have a vote and keep up. Under load something is always on its way to them.
-    fn level_members(&mut self) -> Vec<ServerId> {
+    /// The non-voters that await readmission and keep up with the log. Under load they always lag slightly.
+    fn caught_up_nonvoters(&mut self) -> Vec<ServerId> {
         let (now, last, limit) = (self.now, self.log.last().index, self.config.election_timeout);
         let waits =
             |server: &&Server| server.suffrage == Suffrage::Nonvoter && !server.incarnation.is_founder();
@@ -255,12 +254,12 @@ impl RaftCore {
         level
     }
 
-    /// The configuration after the next step for one member, if there is one to take.
-    fn mended(&self, server: &Server, level: &[ServerId]) -> Option<Configuration> {
+    /// The configuration for this member's next readmission step, if one is due.
+    fn next_readmission_step(&self, server: &Server, level: &[ServerId]) -> Option<Configuration> {
         let RoleState::Leader(leader) = &self.role else { return None };
         let progress = leader.followers.get(&server.id)?;
         let incarnation = progress.incarnation?;
-        if !self.is_present(progress) {
+        if !self.is_responsive(progress) {
             return None;
         }
         match server.suffrage {
@@ -273,7 +272,7 @@ impl RaftCore {
                 });
                 let enough = quorum::has_quorum(&without, |other| {
                     other.id == self.me.id
-                        || leader.counted(other).is_some_and(|progress| self.is_present(progress))
+                        || leader.counted(other).is_some_and(|progress| self.is_responsive(progress))
                 });
                 enough.then_some(without)
             }
@@ -291,15 +290,15 @@ impl RaftCore {
 }
 
 impl Leader {
-    /// What this leader knows of a member, unless it was another incarnation that answered.
+    /// A member's progress, unless it responded with a different incarnation than the configuration records.
     pub(super) fn counted(&self, server: &Server) -> Option<&Progress> {
         let means =
             |progress: &&Progress| progress.incarnation.is_none_or(|known| known == server.incarnation);
         self.followers.get(&server.id).filter(means)
     }
 
-    /// Cheap, and mostly false.
-    fn may_need_mending(&self, configuration: &Configuration) -> bool {
+    /// A cheap check for whether any member may need readmission.
+    fn may_need_readmission(&self, configuration: &Configuration) -> bool {
         configuration.servers().iter().any(|server| match server.suffrage {
             Suffrage::Voter => self
                 .followers

@@ -1,8 +1,8 @@
-//! What goes into [`RaftCore::step`](super::RaftCore::step) and what comes out of it.
+//! Inputs and effects of [`RaftCore::step`](super::RaftCore::step).
 //!
-//! Effects are one ordered list. The core holds a message back until what it depends on was reported durable,
-//! so a driver may perform effects in any order that keeps each kind in sequence.
-#![allow(missing_docs, reason = "a variant says what its fields are where their names do not")]
+//! Effects form one ordered list. The core holds a message back until the writes it depends on are reported
+//! durable, so a driver may reorder effects as long as those of each kind stay in order.
+#![allow(missing_docs, reason = "fields are documented where their names are not enough")]
 
 use std::fmt;
 use std::time::Duration;
@@ -15,59 +15,58 @@ use raft_types::{
 
 use super::message::{Entry, Regard, Request, Response, SnapshotMeta};
 
-/// The sender of a request, as its header names it.
+/// A server's id and address, as given in a request header.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
     pub id: ServerId,
     pub address: ServerAddress,
 }
 
-/// Names one request of a client of the core (a proposal, a read, a change); chosen by the driver.
+/// Identifies a client request (a proposal, read or membership change). Chosen by the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
-/// Names one incoming request until it is answered; chosen by the driver.
+/// Identifies an incoming RPC until it is answered. Chosen by the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReplyToken(pub u64);
 
-/// Numbers the requests that this core sends, over all peers, without repeating.
+/// Sequence number of an outgoing RPC, unique across all peers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Sequence(pub u64);
 
-/// Numbers the writes that this core asks for; completions are reported in order.
+/// Sequence number of a storage write. Completions are reported in order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WriteId(pub u64);
 
-/// Something happened.
+/// An event for the core to process.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// Time passed; due timers run. Every other input runs them too.
     Tick,
-    /// A peer asks.
+    /// An RPC request from a peer.
     Request {
         from: Peer,
         request: Request,
         reply: ReplyToken,
-        /// What the sender takes this server for; `None` from a server of another kind.
+        /// The identity that the sender expects this server to have; `None` from other Raft implementations.
         regard: Option<Regard>,
     },
-    /// A peer answered.
+    /// An RPC response from a peer.
     Response { from: ServerId, sequence: Sequence, response: Response },
-    /// A request got no answer: refused, timed out, connection lost. It may have been carried out.
+    /// An RPC failed (refused, timed out or disconnected). The peer may still have processed it.
     SendFailed { to: ServerId, sequence: Sequence },
     /// All writes up to this one are durable.
     Persisted { through: WriteId },
-    /// The store failed or stalls; nothing written from now on can be trusted. Final: the server must be
-    /// restarted.
+    /// Storage has failed or stalled, so later writes cannot be trusted. The server must be restarted.
     StorageFailed,
     /// The state machine has applied all entries up to this one.
     Applied { index: LogIndex },
-    /// A snapshot of the own state machine is durable.
+    /// A snapshot of the local state machine is durable.
     SnapshotTaken {
-        /// What it stands for.
+        /// The snapshot's metadata.
         meta: SnapshotMeta,
     },
-    /// Put the first entry, a configuration, into an empty log.
+    /// Bootstrap the cluster: write the initial configuration to an empty log.
     Bootstrap { request: RequestId, configuration: Configuration },
     /// Replicate these commands, in this order, as one batch.
     Propose {
@@ -75,149 +74,152 @@ pub enum Input {
         /// The commands, each with its extensions.
         commands: Vec<(Bytes, Bytes)>,
     },
-    /// Append an entry that is answered when everything before it is applied.
+    /// Append a barrier entry, which completes once all earlier entries are applied.
     Barrier { request: RequestId },
-    /// Find an index from which a read is linearizable; on a server that does not lead, by asking the leader.
+    /// Get a read index for a linearizable read. A follower asks the leader for it.
     Read { request: RequestId },
-    /// Have a quorum confirm that this server leads; answered like [`Input::Read`].
+    /// Confirm leadership with a quorum. Resolves like [`Input::Read`].
     VerifyLeader { request: RequestId },
-    /// Like [`Input::Read`], without asking anybody while a quorum has answered recently enough; otherwise
-    /// the same.
+    /// Like [`Input::Read`], but needs no round trip while the leader lease is valid.
     LeaseRead { request: RequestId },
     /// Change one member.
     Change {
         request: RequestId,
         change: ConfigurationChange,
-        /// Refuse unless the configuration in force stands at this index.
+        /// If set, reject the request unless the latest configuration has this index.
         expected: Option<LogIndex>,
     },
-    /// Change several members at once, through a joint configuration where more than one vote changes hands.
+    /// Change several members at once. Uses joint consensus if more than one voter is added or removed.
     ChangeMembership {
         request: RequestId,
-        /// What to change, in this order.
+        /// The changes, applied in order.
         changes: Vec<ConfigurationChange>,
-        /// Refuse unless the configuration in force stands at this index.
+        /// If set, reject the request unless the latest configuration has this index.
         expected: Option<LogIndex>,
     },
-    /// Give a server its vote once it has the log; one that is no member becomes a non-voter first. Refused
-    /// if it does not catch up. For a voter the same as [`Input::Change`].
+    /// Promote a server to voter once it has caught up; an unknown server is first added as a non-voter.
+    /// Rejected if it does not catch up. For an existing voter this is the same as [`Input::Change`].
     AddVoter {
         request: RequestId,
         id: ServerId,
         address: ServerAddress,
-        /// Refuse unless the configuration in force stands at this index.
+        /// If set, reject the request unless the latest configuration has this index.
         expected: Option<LogIndex>,
     },
-    /// Make ready for a snapshot from outside that is to replace the state of the whole cluster.
+    /// Prepare to replace the state of the whole cluster with an external snapshot.
     BeginRestore {
         request: RequestId,
-        /// The last index that the state in the snapshot knows of; zero if it knows of none.
+        /// The highest log index that the snapshot's state refers to, or zero.
         above: LogIndex,
     },
-    /// The snapshot of [`Outcome::RestoreBegun`] is durable here; or it is not on the disk, and never will
-    /// be. If a durable one is refused, the driver removes it and then says that it is gone: until then this
-    /// server acknowledges nothing.
+    /// Reports whether the snapshot of [`Outcome::RestoreBegun`] was stored durably, or is not on disk and
+    /// never will be. If the core rejects a stored snapshot, the driver must delete it and report again with
+    /// `size: None`. Until then this server acknowledges nothing.
     RestoreStored {
-        /// Who waits for the end of the restore.
+        /// The request to resolve when the restore finishes.
         request: RequestId,
         last: EntryId,
-        /// Its size in bytes, if it was stored; `None` once it is sure that no restart will find it.
+        /// The size in bytes if it was stored; `None` once it is certain that no restart will find it.
         size: Option<u64>,
     },
-    /// Campaign now instead of when the election timeout ends; asks for pre-votes first where those are on. A
-    /// leader goes on leading. A server that may not vote does nothing, nor does one on whose answer
-    /// another's lease may rest ([`Config::lease_reads`](crate::Config::lease_reads)).
-    Campaign,
-    /// Forget who leads and that it was heard, so that others may be elected at once. Does nothing on a
-    /// leader, and none where leases rest on the memory
+    /// Start an election now, with a pre-vote round if that is enabled. Has no effect on a leader, on a
+    /// server that may not vote, or while another server's lease may depend on this one
     /// ([`Config::lease_reads`](crate::Config::lease_reads)).
+    Campaign,
+    /// Forget the current leader, so that this server can vote for another one immediately. Has no effect on
+    /// a leader or with [`Config::lease_reads`](crate::Config::lease_reads).
     ForgetLeader,
-    /// Hand leadership over.
+    /// Transfer leadership.
     Transfer {
         request: RequestId,
-        /// To whom; the voter with the longest log when `None`.
+        /// The target; `None` selects the voter with the longest log.
         to: Option<ServerId>,
     },
 }
 
-/// A durable term and vote, and whose they are.
+/// The persistent term and vote, and the incarnation they belong to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
     /// The highest term seen.
     pub term: Term,
-    /// Who got this server's vote in that term.
+    /// The candidate that this server voted for in that term.
     pub voted_for: Option<ServerId>,
-    /// The life that this log, term and vote belong to.
+    /// The incarnation that the log, term and vote belong to.
     pub incarnation: Incarnation,
 }
 
-/// One change of what is on disk. Fields apply in the order in which they stand here.
+/// One storage write. Apply the fields in declaration order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Write {
-    /// Its number; each is one above the one before.
+    /// The write's id. Ids are consecutive.
     pub id: WriteId,
     /// The new term and vote.
     pub hard_state: Option<HardState>,
-    /// Forget the whole log; the next entry comes right after this one (a snapshot replaced it).
+    /// Discard the whole log because a snapshot replaced it. The next entry follows this one.
     pub reset_to: Option<EntryId>,
     /// Remove the entries from this index on.
     pub truncate_from: Option<LogIndex>,
-    /// Add these entries; the first follows the last one there.
+    /// Append these entries to the end of the log.
     pub entries: Vec<Entry>,
     /// The entries up to and including this one are in a durable snapshot and may be dropped. Needs no sync.
     pub compact_through: Option<EntryId>,
-    /// The log is known to be committed through here. Carried along by writes that are made anyway; a server
-    /// that starts again need not wait for a leader to apply what it knew (`RestoreCommittedLogs` of
-    /// hashicorp/raft). What was said before `reset_to` says nothing about the log after it.
+    /// The commit index, piggybacked on writes that happen anyway. It lets a restarted server apply entries
+    /// without waiting for a leader (`RestoreCommittedLogs` in hashicorp/raft). `reset_to` invalidates any
+    /// commit index stored earlier.
     pub commit: Option<LogIndex>,
 }
 
-/// Why a request of a client was refused. Unless a variant says otherwise nothing was changed, save that the
-/// server of an [`Input::AddVoter`] may have become a non-voter.
+/// Why a client request was rejected. Nothing was changed unless the variant says otherwise, except that
+/// [`Input::AddVoter`] may have added its server as a non-voter.
+#[doc(alias = "rejection")]
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// Ask the leader, if one is known.
+    /// This server is not the leader. Retry on the leader, if one is known.
     NotLeader { leader: Option<Peer> },
-    /// Leadership was lost while the request waited. **It may still happen.** Read before trying again.
+    /// Leadership was lost while the request was pending. **It may still take effect.** Check before
+    /// retrying.
     LeadershipLost,
-    /// Leadership is being handed over. Retry in an election timeout.
+    /// A leadership transfer is in progress. Retry after an election timeout.
     TransferInProgress,
-    /// Too much is waiting to be committed. Retry later.
+    /// Too many requests are pending. Retry later.
     Overloaded,
     /// The leader has not committed an entry of its own term yet. Retry shortly.
     NotReady,
     /// An earlier change, at this index, is not committed yet. Retry later.
     ChangeInProgress { index: LogIndex },
-    /// The configuration in force, at this index, is not the expected one. Read it and decide again.
+    /// The latest configuration has this index, not the expected one. Read it again before retrying.
     ConfigurationMoved { index: LogIndex },
-    /// The change makes no valid configuration.
+    /// The change would produce an invalid configuration.
     Invalid(ConfigurationError),
-    /// This member has not shown that it understands joint configurations. Change one server at a time.
+    /// This member has not advertised support for joint consensus. Change one server at a time.
+    #[doc(alias = "JointConsensusUnsupported")]
     NotSpoken { server: ServerId },
-    /// The server does not catch up, or does not answer. It has no vote; it may have become a non-voter.
+    /// The server is too slow or does not respond. It was not promoted, but may have been added as a
+    /// non-voter.
     NotCaughtUp { server: ServerId, behind: u64 },
-    /// A snapshot from outside is being restored into the cluster. Retry later.
+    /// A snapshot restore is in progress. Retry later.
     RestoreInProgress,
-    /// The snapshot from outside was not stored. Nothing was restored.
+    /// The external snapshot was not stored. Nothing was restored.
     RestoreFailed,
-    /// The leader that this server follows has not shown that it answers for reads on other servers. Ask it
-    /// directly.
+    /// The leader has not advertised support for follower reads. Read from the leader instead.
+    #[doc(alias = "FollowerReadsUnsupported")]
     ReadNotSpoken { leader: Peer },
-    /// The leader did not confirm the read in time, or what it had committed did not get here in time. Retry.
+    /// Timed out waiting for the read index, or for the entries up to it. Retry.
     ReadUnconfirmed,
-    /// Too few of the voters that would remain have answered this leader as who they are meant to be: nothing
-    /// could ever be committed if they do not. Retry once they do.
+    /// No quorum of the new configuration has responded to this leader with the expected incarnation, so the
+    /// change might never commit. Retry once those voters respond.
+    #[doc(alias = "QuorumUnreachable")]
     VotersUnheard,
-    /// This server has a log, a snapshot or a term already, or has met a running cluster.
+    /// This server already has a log, snapshot or term, or was contacted by a running cluster.
     AlreadyBootstrapped,
-    /// This server has no vote in the configuration that it was to begin with. Nothing was changed.
+    /// This server is not a voter in the bootstrap configuration. Nothing was changed.
     NotVoter,
-    /// The target cannot take over: no voter, unknown, or the leader itself.
+    /// The transfer target is a non-voter, unknown, or the leader itself.
     InvalidTarget,
-    /// The target did not take over in time; leadership stays here.
+    /// The leadership transfer timed out. This server is still the leader.
     TransferFailed,
-    /// The store has failed; this server takes no part any more until it is restarted.
+    /// Storage has failed. This server is out of service until it is restarted.
     StorageFailed,
 }
 
@@ -229,8 +231,8 @@ impl fmt::Display for Refusal {
             }
             Self::NotLeader { leader: None } => f.write_str("not the leader, and no leader is known"),
             Self::LeadershipLost => f.write_str("leadership was lost; the outcome is unknown"),
-            Self::TransferInProgress => f.write_str("leadership is being handed over"),
-            Self::Overloaded => f.write_str("too much is waiting to be committed"),
+            Self::TransferInProgress => f.write_str("leadership transfer in progress"),
+            Self::Overloaded => f.write_str("overloaded: too many pending requests"),
             Self::NotReady => f.write_str("the leader has not committed an entry of its own term yet"),
             Self::ChangeInProgress { index } => {
                 write!(f, "the configuration change at index {index} is not committed yet")
@@ -240,105 +242,104 @@ impl fmt::Display for Refusal {
             }
             Self::Invalid(error) => error.fmt(f),
             Self::NotSpoken { server } => {
-                write!(f, "{server} has not shown that it understands changes of several servers at once")
+                write!(f, "{server} is not known to support joint consensus")
             }
             Self::NotCaughtUp { server, behind } => {
-                write!(f, "{server} does not catch up: it is {behind} entries behind")
+                write!(f, "{server} is not catching up: it is {behind} entries behind")
             }
             Self::RestoreInProgress => f.write_str("a snapshot is being restored into the cluster"),
             Self::RestoreFailed => f.write_str("the snapshot was not stored"),
             Self::ReadNotSpoken { leader } => {
-                write!(f, "the leader {} has not shown that it answers for reads on other servers", leader.id)
+                write!(f, "the leader {} is not known to support follower reads", leader.id)
             }
             Self::ReadUnconfirmed => f.write_str("the leader did not confirm the read in time"),
-            Self::VotersUnheard => f.write_str("too few of the voters that would remain have answered"),
+            Self::VotersUnheard => f.write_str("too few of the voters that would remain have responded"),
             Self::AlreadyBootstrapped => f.write_str("this server already has Raft state"),
-            Self::NotVoter => f.write_str("this server has no vote in the configuration"),
-            Self::InvalidTarget => f.write_str("leadership can only go to another voter"),
-            Self::TransferFailed => f.write_str("the target did not take over in time"),
-            Self::StorageFailed => f.write_str("the store has failed; restart the server"),
+            Self::NotVoter => f.write_str("this server is not a voter in the configuration"),
+            Self::InvalidTarget => f.write_str("leadership can only be transferred to another voter"),
+            Self::TransferFailed => f.write_str("leadership transfer timed out"),
+            Self::StorageFailed => f.write_str("storage has failed; restart the server"),
         }
     }
 }
 
-/// What became of a client's request.
+/// The result of a client request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// A batch of proposals is in the log: the first of `count` consecutive entries. They are done when
+    /// The batch was appended as `count` consecutive entries starting at `first`. Each is complete once
     /// applied.
     Proposed { first: EntryId, count: u64 },
     /// A read at or after this applied index is linearizable.
     Read { index: LogIndex },
-    /// The same, by lease: only while the clock, read after the state, shows no less than `since` and less
-    /// than `until`.
+    /// Like [`Outcome::Read`], but based on the leader lease. Read the state first and then the clock: the
+    /// read is valid only if the time is in `since..until`.
     LeaseRead {
         index: LogIndex,
-        /// What the clock showed. One that shows less went back, and says nothing about the lease.
+        /// When the read was granted. An earlier time means that the clock went backwards and the lease
+        /// cannot be trusted.
         since: Time,
         until: Time,
     },
-    /// The configuration change at this index is committed; one of several servers is over and done with.
+    /// The configuration change at this index is committed. For a joint change, the final configuration is.
     Changed { index: LogIndex },
-    /// Store the snapshot from outside under this identity, then report [`Input::RestoreStored`].
+    /// Store the external snapshot with this metadata, then report [`Input::RestoreStored`].
     RestoreBegun {
-        /// What it is to stand for; the size is not known yet.
+        /// The snapshot's metadata. The size is not known yet.
         meta: SnapshotMeta,
     },
-    /// The snapshot from outside is the state of the cluster.
+    /// The external snapshot is now the state of the cluster.
     Restored { last: EntryId },
     /// The first configuration is durable.
     Bootstrapped,
-    /// The target took over: it was told to campaign, and was then heard in a newer term.
+    /// Leadership was transferred: the target was sent `TimeoutNow` and was then seen in a higher term.
     Transferred,
     /// Nothing was done, unless the variant says otherwise.
     Refused(Refusal),
 }
 
-/// Something to do.
+/// An action for the driver to perform.
 #[derive(Clone, Debug)]
 pub enum Effect {
     /// Write this and report it with [`Input::Persisted`]. Writes are in order; several may share one sync.
     Persist(Write),
-    /// Send a request; report the answer with [`Input::Response`] or its absence with [`Input::SendFailed`].
+    /// Send an RPC. Report the result with [`Input::Response`] or [`Input::SendFailed`].
     Send {
         to: Peer,
         sequence: Sequence,
-        /// What. A snapshot's state is read from the snapshot store.
+        /// The request. For a snapshot, the driver reads the data from the snapshot store.
         request: Request,
-        /// What the receiver is taken for.
+        /// The identity that the receiver is expected to have.
         regard: Regard,
     },
-    /// Answer a request.
+    /// Respond to an RPC.
     Respond { reply: ReplyToken, response: Response },
-    /// Drop a request without an answer.
+    /// Drop an RPC without responding.
     Ignore { reply: ReplyToken },
     /// Entries up to this index are committed: apply them in order and report [`Input::Applied`].
     Commit { through: LogIndex },
-    /// Replace the state machine's state by the stored snapshot at this entry, then go on applying after it.
-    /// Reads that were confirmed at or below it and not served yet are not to be served from it: it may be
-    /// one from outside. It may end before what was applied, where that came from a snapshot from outside
-    /// that was never decided.
+    /// Restore the state machine from this stored snapshot, then apply the entries after it. Pending reads
+    /// confirmed at or below its index must not be served from it, because it may be an external snapshot. It
+    /// may end before the applied index if the applied state came from a restore that never committed.
     Restore {
-        /// What the snapshot stands for.
+        /// The snapshot's metadata.
         meta: SnapshotMeta,
     },
-    /// Tell a client.
+    /// Complete a client request.
     Resolve { request: RequestId, outcome: Outcome },
-    /// Proposals at and above this index that were not applied yet have an unknown outcome: leadership is
-    /// lost.
+    /// Leadership was lost. Unapplied proposals at or above this index have an unknown outcome.
     Abandon { from: LogIndex },
-    /// Tell observers.
+    /// Notify observers.
     Notify(Event),
 }
 
-/// A server's part in its term.
+/// A server's Raft role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Role {
     /// Follows a leader or waits for one.
     Follower,
-    /// Asks for votes, or first for pre-votes.
+    /// Requests votes or pre-votes.
     Candidate,
-    /// Leads.
+    /// Accepts proposals and replicates the log.
     Leader,
 }
 
@@ -352,32 +353,33 @@ impl fmt::Display for Role {
     }
 }
 
-/// What observers may want to know.
+/// A notification for observers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// The role or the term changed.
     Role { role: Role, term: Term },
-    /// Another leader is known, or none.
+    /// The known leader changed.
     Leader { leader: Option<Peer> },
-    /// Another configuration is in force.
+    /// The latest configuration changed.
     Configuration { index: LogIndex },
-    /// A member answers the leader as another incarnation than the configuration means: its disk is another
-    /// one than when it became a voter. It counts for nothing until its vote was taken and given back, which
-    /// the leader does by itself where the others are a quorum.
+    /// A voter responded with a different incarnation than the configuration records: its disk was replaced
+    /// since it was promoted. It does not count towards quorums until it is demoted and promoted again. The
+    /// leader does that automatically if the other voters form a quorum.
+    #[doc(alias = "IncarnationMismatch")]
     NotCounted { id: ServerId },
-    /// This server has no past, or has lost it: it neither votes nor counts until the leader has taken it in
-    /// anew.
+    /// This server started a new incarnation because its storage is empty or has lost data. It does not vote
+    /// or count towards quorums until the leader readmits it.
+    #[doc(alias = "NewIncarnation")]
     StartedOver { incarnation: Incarnation },
-    /// The leader's first own entry is committed: it may change members and serve reads.
+    /// The leader has committed an entry in its term, and can now change membership and serve reads.
     Ready { term: Term },
-    /// The clock shows less than before, which it must not. Until it has caught up no timer runs; if this
-    /// server leads, it has no lease in this term any more.
+    /// The monotonic clock went backwards. No timer fires until it has caught up, and a leader loses its
+    /// lease for the rest of the term.
     ClockWentBack { by: Duration },
-    /// This leader's state machine has not got through what was committed within
-    /// [`Config::apply_stall_limit`](crate::Config), and leadership is handed to a voter whose state machine
-    /// has.
+    /// The leader's state machine has not applied committed entries within
+    /// [`Config::apply_stall_limit`](crate::Config), so leadership is being transferred to a voter that has.
     ApplyStalled {
-        /// For how long it has not.
+        /// How long the state machine has been stalled.
         stalled: Duration,
         to: ServerId,
     },

@@ -1,4 +1,4 @@
-//! The leader's side: appending, sending, counting.
+//! The leader's side of replication: appending, sending and committing entries.
 
 use std::time::Duration;
 
@@ -12,8 +12,8 @@ use super::progress::{Divergence, Mode, Sent};
 use super::quorum;
 use super::role::{Leader, RoleState};
 
-/// How long the news that something is committed waits for entries that carry it along. Followers are told at
-/// once where somebody waits for it, and with every heartbeat.
+/// How long a new commit index waits to be piggybacked on new entries. It is sent immediately if a follower
+/// may be waiting for it, and on every heartbeat tick.
 const COMMIT_WAIT: Duration = Duration::from_millis(2);
 
 impl RaftCore {
@@ -24,7 +24,7 @@ impl RaftCore {
         }
     }
 
-    /// Appends an entry of the own term.
+    /// Appends an entry in the current term.
     pub(super) fn append_own(&mut self, kind: EntryKind, data: Bytes, extensions: Bytes) -> EntryId {
         let id = EntryId { term: self.hard_state.term, index: self.log.last().index.next() };
         self.push_own(vec![Entry { id, kind, data, extensions }]);
@@ -99,7 +99,7 @@ impl RaftCore {
         }
     }
 
-    /// Sends a follower whatever it may get now.
+    /// Sends a follower as much as flow control allows.
     pub(super) fn replicate(&mut self, id: &ServerId) {
         while let Some((next, mode)) = self.may_send(id) {
             let prev = next.previous();
@@ -115,25 +115,25 @@ impl RaftCore {
                 self.config.append_entries_max,
                 self.config.append_bytes_max,
             );
-            if entries.is_empty() && mode == Mode::Replicate && self.is_told_commit(id) {
+            if entries.is_empty() && mode == Mode::Replicate && self.has_announced_commit(id) {
                 return;
             }
             self.send_append(id, EntryId { term: prev_term, index: prev }, entries);
         }
     }
 
-    /// Whether a follower knows as much of the commit index as a message of its own would be for.
-    fn is_told_commit(&self, id: &ServerId) -> bool {
+    /// Whether the follower needs no separate message for the commit index.
+    fn has_announced_commit(&self, id: &ServerId) -> bool {
         let RoleState::Leader(leader) = &self.role else { return true };
-        leader.followers.get(id).is_none_or(|progress| progress.commit_sent >= leader.commit_told)
+        leader.followers.get(id).is_none_or(|progress| progress.commit_sent >= leader.commit_to_announce)
     }
 
-    /// Has the followers told the commit index without waiting for the next entries.
-    pub(super) fn tell_commit(&mut self) {
+    /// Makes the next replication pass send the commit index even without new entries.
+    pub(super) fn announce_commit(&mut self) {
         let commit = self.commit;
         if let Some(leader) = self.leader_mut() {
             leader.commit_due = Time::NEVER;
-            leader.commit_told = commit;
+            leader.commit_to_announce = commit;
         }
     }
 
@@ -201,7 +201,7 @@ impl RaftCore {
         let Some(leader) = self.leader_mut() else { return };
         if now < leader.heartbeat_due {
             if now >= leader.commit_due {
-                self.tell_commit();
+                self.announce_commit();
                 self.replicate_to_all();
             }
             return;
@@ -210,20 +210,20 @@ impl RaftCore {
         for progress in leader.followers.values_mut() {
             progress.paused = false;
             if progress.in_flight().0 == 0 {
-                // A heartbeat carries no commit index, and a follower that was restarted has forgotten its
-                // own.
+                // Resend the commit index: heartbeats do not carry it, and a restarted follower may have lost
+                // it.
                 progress.commit_sent = LogIndex::ZERO;
             }
         }
         self.check_quorum();
-        self.hand_over_if_apply_stalls();
+        self.transfer_if_apply_stalls();
         self.send_heartbeats();
-        self.tell_commit();
+        self.announce_commit();
         self.replicate_to_all();
         self.continue_catch_up();
     }
 
-    /// Starts a round of heartbeats out of turn, so that a read need not wait for the next one.
+    /// Sends an extra round of heartbeats, so that a read need not wait for the next interval.
     pub(super) fn send_read_round(&mut self) -> Sequence {
         let first = Sequence(self.next_sequence);
         self.send_heartbeats();
@@ -258,18 +258,18 @@ impl RaftCore {
             Some(Sent::Append { prev, .. }) => {
                 let probing = progress.mode == Mode::Probe;
                 if probing && prev <= progress.matched && progress.features == Features(0) {
-                    // A server of another implementation came back without its log, and has no other way to
-                    // say so.
+                    // A server of another implementation restarted without its log and cannot report that in
+                    // any other way.
                     progress.matched = LogIndex::ZERO;
                 }
                 let next = LogIndex(last_log.0.saturating_add(1)).min(prev).max(LogIndex(1));
                 progress.probe_from(next);
-                // The same request again would be refused again.
+                // Pause if the next probe would repeat the rejected one.
                 progress.paused = probing && progress.next > prev;
                 self.replicate(from);
             }
             Some(Sent::Heartbeat) => {
-                // A follower that lost requests without a word is found again here.
+                // Resume replication to a follower whose requests were silently lost.
                 progress.paused = false;
                 self.replicate(from);
             }
@@ -285,8 +285,8 @@ impl RaftCore {
         };
         match progress.failed(sequence) {
             Some(sent @ (Sent::Append { .. } | Sent::Snapshot { .. })) => {
-                // A probe that nobody answered says nothing about where the logs agree. Going back for it
-                // would send a snapshot to a follower that was only away for a moment.
+                // An unanswered probe says nothing about where the logs match. Backing up could send a
+                // snapshot to a follower that was only briefly unreachable.
                 let probing = progress.mode == Mode::Probe;
                 progress.probe_from(if probing { progress.next } else { progress.matched.next() });
                 progress.paused = true;
@@ -299,8 +299,8 @@ impl RaftCore {
         }
     }
 
-    /// Commits by counting, own-term entries only (Raft paper, section 5.4.2). The leader counts itself
-    /// for what it has synced and only if it is a voter.
+    /// Advances the commit index to the highest entry of the current term that a quorum has (Raft paper,
+    /// section 5.4.2). The leader counts only its synced entries, and only if it is a voter.
     pub(super) fn advance_commit(&mut self) {
         let RoleState::Leader(leader) = &self.role else { return };
         let matched = |server: &Server| {
@@ -314,7 +314,8 @@ impl RaftCore {
             return;
         }
         let from = self.commit.next();
-        // Members may act on another configuration, or a new leader's first entry, as soon as they know.
+        // Followers can act on a committed configuration or a new leader's first entry, so notify them at
+        // once.
         let urgent = (from..=index).contains(&self.configuration_index()) || !leader.ready;
         let released = self.log.bytes_between(self.commit, index);
         let due = self.now + COMMIT_WAIT;
@@ -324,7 +325,7 @@ impl RaftCore {
         }
         self.commit_through(index);
         if urgent {
-            self.tell_commit();
+            self.announce_commit();
         }
         self.after_commit();
     }

@@ -1,8 +1,8 @@
-//! Leases: for how long nobody else can lead, so that a leader may serve reads without asking anybody.
+//! Leader leases, which let a leader serve reads without a round trip.
 //!
-//! A server that answers a leader promises it to vote for nobody else for an election timeout. What a quorum
-//! has promised is that leader's lease, shortened by what clocks may drift. Clients that read by it are told
-//! when it ends.
+//! A server that responds to a leader promises not to vote for another server for one election timeout. The
+//! promises of a quorum, shortened by the maximum clock drift, form the leader's lease. Each lease read
+//! carries the lease's expiry time.
 
 use raft_types::{Server, ServerId, Term, Time};
 
@@ -11,29 +11,35 @@ use super::io::{Effect, Outcome, RequestId, Sequence};
 use super::quorum;
 use super::role::RoleState;
 
-/// What this server has promised to leaders, and what it may rely on while it leads itself.
+/// This server's promises to leaders, and the state of its own lease while it leads.
 #[derive(Debug)]
 pub(super) struct Lease {
-    /// No vote before this moment, but for a hand-over.
+    /// No vote is granted before this time, except in a leadership transfer.
     vote_after: Time,
-    /// Whom this server answered as its leader, and until when that one may rest a lease on it. Neither a
-    /// newer term nor a campaign of its own takes that back.
+    /// The leader that this server last responded to, and until when that leader's lease may depend on the
+    /// response. Neither a higher term nor this server's own campaign revokes it.
     promised: Option<(ServerId, Time)>,
-    /// The clock shows less than it has shown: whatever is counted by it lasts too long.
+    /// The clock is behind its highest reading, so any duration measured with it lasts too long.
     clock_behind: bool,
-    /// This leader has no lease for the rest of its term: its clock went back, or it told somebody to
-    /// campaign, and whenever that arrives it is elected past all leases.
+    /// This leader has no lease for the rest of its term: its clock went backwards, or it sent `TimeoutNow`,
+    /// which may arrive at any time and starts an election that bypasses leases.
     void: bool,
-    /// Until when clients may read by lease who were told so, by this leader or, at most, by an earlier one.
-    told: Time,
+    /// The latest expiry of any lease read granted by this leader or, as an upper bound, by an earlier one.
+    reads_granted_until: Time,
 }
 
 impl Lease {
     pub(super) const fn new() -> Self {
-        Self { vote_after: Time::ZERO, promised: None, clock_behind: false, void: false, told: Time::ZERO }
+        Self {
+            vote_after: Time::ZERO,
+            promised: None,
+            clock_behind: false,
+            void: false,
+            reads_granted_until: Time::ZERO,
+        }
     }
 
-    /// Takes note of whether the clock shows less than it has shown. True if that is new.
+    /// Records whether the clock is behind its highest reading. Returns true if it has just fallen behind.
     pub(super) const fn note_clock(&mut self, behind: bool) -> bool {
         let was_behind = std::mem::replace(&mut self.clock_behind, behind);
         self.void |= behind;
@@ -45,47 +51,48 @@ impl Lease {
         self.void = true;
     }
 
-    /// When the last client has stopped reading by lease.
-    pub(super) const fn told(&self) -> Time {
-        self.told
+    /// When all granted lease reads have expired.
+    pub(super) const fn reads_granted_until(&self) -> Time {
+        self.reads_granted_until
     }
 }
 
 impl RaftCore {
-    /// After a restart a server cannot know what it promised, so it votes for nobody for as long as a lease
-    /// may last.
+    /// A restarted server has forgotten its promises, so it grants no votes for the maximum lease duration.
     pub(super) fn wait_out_forgotten_promises(&mut self) {
         if self.config.lease_reads && self.hard_state.term > Term(0) {
             self.lease.vote_after = self.now + self.config.election_timeout;
         }
     }
 
-    /// Answers a leader, which may rest a lease on that.
+    /// Records a response to `leader`, whose lease may now depend on it.
     pub(super) fn promise_lease(&mut self, leader: &ServerId) {
         if self.config.lease_reads {
             self.lease.promised = Some((leader.clone(), self.now + self.config.election_timeout));
         }
     }
 
-    /// Whether another server than `candidate` may hold a lease that rests on an answer of this one. The
-    /// newer term of somebody who was never elected ends no lease, so it does not end this either.
+    /// Whether a server other than `candidate` may hold a lease that depends on this server. A higher term
+    /// from a server that was never elected ends no lease, so it does not end the promise either.
     pub(super) fn bound_by_lease(&self, candidate: &ServerId) -> bool {
         let promised = |(leader, until): &(ServerId, Time)| leader != candidate && self.now < *until;
         self.now < self.lease.vote_after || self.lease.promised.as_ref().is_some_and(promised)
     }
 
-    /// Begins to lead. A leader promises clients no more once it has told somebody to campaign, but what it
-    /// has promised before outlives its leadership: by less than an election timeout, by any clock.
+    /// Resets the lease for a new leader. The previous leader grants no lease reads after sending
+    /// `TimeoutNow`, but those it granted earlier outlive its leadership, by less than an election timeout on
+    /// any clock.
     pub(super) fn begin_lease(&mut self) {
         let leases = self.config.lease_reads;
         self.lease.void = self.lease.clock_behind;
-        self.lease.told = if leases { self.now + self.config.election_timeout } else { Time::ZERO };
+        self.lease.reads_granted_until =
+            if leases { self.now + self.config.election_timeout } else { Time::ZERO };
     }
 
     pub(super) fn on_lease_read(&mut self, request: RequestId) {
         match self.lease() {
             Some(until) if until > self.now => {
-                self.lease.told = self.lease.told.max(until);
+                self.lease.reads_granted_until = self.lease.reads_granted_until.max(until);
                 let outcome = Outcome::LeaseRead { index: self.commit, since: self.now, until };
                 self.out.push(Effect::Resolve { request, outcome });
             }
@@ -93,12 +100,12 @@ impl RaftCore {
         }
     }
 
-    /// Until when nobody else can lead, by this server's clock, as far as this leader knows; `None` for all
-    /// others, for a leader that may not rely on it, and without
-    /// [`Config::lease_reads`](crate::Config::lease_reads).
+    /// When the leader lease expires, by this server's clock. Until then no other server can become leader.
+    /// `None` if this server is not the leader, cannot rely on its lease, or has
+    /// [`Config::lease_reads`](crate::Config::lease_reads) disabled.
     ///
-    /// That is an election timeout, shortened by what clocks may drift, from when the newest requests that a
-    /// quorum has answered were **sent**: the answers may have been on their way for long.
+    /// The lease lasts one election timeout, shortened by the maximum clock drift. It starts when the latest
+    /// requests acknowledged by a quorum were **sent**, because the responses may have been delayed.
     #[must_use]
     pub fn lease(&self) -> Option<Time> {
         let RoleState::Leader(leader) = &self.role else { return None };

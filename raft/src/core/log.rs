@@ -1,7 +1,7 @@
 //! The log as the core sees it: everything after the last compaction, in memory.
 //!
-//! Entries are dropped only behind a durable snapshot, so the core never waits for the disk to read. What of
-//! it is durable is kept in [`super::writes`].
+//! Entries are dropped only behind a durable snapshot, so the core never waits for the disk to read.
+//! Durability is tracked in [`super::writes`].
 
 use raft_types::{EntryId, LogIndex, Term};
 
@@ -63,12 +63,12 @@ impl Log {
         self.entries.copy(start..end)
     }
 
-    /// How many of the entries here stand at or before an index.
+    /// The number of stored entries at or before `index`.
     fn count_through(&self, index: LogIndex) -> usize {
         usize::try_from(index.ahead_of(self.base.index)).unwrap_or(usize::MAX).min(self.entries.len())
     }
 
-    /// Bytes of the entries here that stand after one index, through another.
+    /// Total size of the stored entries after `after`, up to and including `through`.
     pub(super) fn bytes_between(&self, after: LogIndex, through: LogIndex) -> usize {
         self.entries.bytes(self.count_through(after)..self.count_through(through))
     }
@@ -81,7 +81,7 @@ impl Log {
         let mut last = self.last();
         for entry in entries {
             assert_eq!(entry.id.index, last.index.next(), "entries are consecutive");
-            assert!(entry.id.term >= last.term, "terms never fall along the log");
+            assert!(entry.id.term >= last.term, "terms never decrease along the log");
             last = entry.id;
         }
         self.entries.share(entries);
@@ -112,11 +112,11 @@ impl Log {
         self.bytes = 0;
     }
 
-    /// Where a leader should try next after `prev` did not match here: below every entry that cannot match,
-    /// and never below `floor`, which is known to.
+    /// The index at which the leader should retry after `prev` did not match: below every entry that cannot
+    /// match, but not below `floor`, which is known to match.
     ///
     /// The wire carries one index and no term, so whole terms are skipped at once: a leader needs at most one
-    /// round a term (Raft paper, end of section 5.3).
+    /// round trip per term (Raft paper, end of section 5.3).
     pub(super) fn conflict_hint(&self, prev: EntryId, floor: LogIndex) -> LogIndex {
         let here = self.term_at(prev.index);
         let mut index = prev.index.previous();

@@ -1,5 +1,5 @@
-//! Configurations: which one is in force, and changing it: by one server at a time (Raft dissertation,
-//! chapter 4), or by several through a joint one (Raft paper, section 6).
+//! Membership changes: one server at a time (Raft dissertation, chapter 4), or several through joint
+//! consensus (Raft paper, section 6).
 
 use raft_types::{Configuration, ConfigurationChange, LogIndex, ServerId};
 
@@ -10,8 +10,8 @@ use super::message::{EntryKind, Features, SnapshotMeta};
 use super::progress::Progress;
 use super::role::RoleState;
 
-/// The configurations in snapshot and log, by index. The last one is in force, committed or not; there is
-/// always one, at index zero and empty where nobody was bootstrapped.
+/// The configurations in the snapshot and log, by index. The last one is active, committed or not. The list
+/// is never empty: before bootstrap it holds an empty configuration at index zero.
 #[derive(Debug)]
 pub(super) struct Configurations(Vec<(LogIndex, Configuration)>);
 
@@ -30,7 +30,7 @@ impl Configurations {
         all
     }
 
-    /// Adds one. An index that is here already is the snapshot's and the log's copy of the same entry.
+    /// Adds a configuration. A known index is skipped: the snapshot and the log hold the same entry.
     pub(super) fn push(&mut self, index: LogIndex, configuration: Configuration) {
         if index > self.latest().0 {
             let configuration = self.in_this_cluster(configuration);
@@ -38,42 +38,42 @@ impl Configurations {
         }
     }
 
-    /// One without an id was written by a server that knows none.
+    /// Inherits the cluster id if the configuration was written by a server that knows none.
     fn in_this_cluster(&self, configuration: Configuration) -> Configuration {
         let known = self.latest().1.epoch();
         if configuration.epoch() == 0 { configuration.in_epoch(known) } else { configuration }
     }
 
-    /// Whether a server is in none of them.
+    /// Whether `id` appears in no known configuration.
     pub(super) fn never_had(&self, id: &ServerId) -> bool {
         self.0.iter().all(|(_, configuration)| configuration.server(id).is_none())
     }
 
-    /// Puts those without an id into this cluster.
+    /// Sets the cluster id of all configurations that have none.
     pub(super) fn learn(&mut self, epoch: u64) {
         for (_, configuration) in self.0.iter_mut().filter(|(_, known)| known.cluster().is_none()) {
             *configuration = std::mem::take(configuration).in_epoch(epoch);
         }
     }
 
-    /// The newest one at or below an index, and all after it.
+    /// The configuration active at `index`, and all later ones.
     pub(super) fn since(&self, index: LogIndex) -> impl Iterator<Item = &Configuration> {
         let first = self.at(index).0;
         self.0.iter().filter(move |(at, _)| *at >= first).map(|(_, configuration)| configuration)
     }
 
-    /// Whether there is one at this index, and all that was changed since is the id of the cluster.
+    /// Whether there is a configuration at `index` and later ones changed only the cluster id.
     fn holds_since(&self, index: LogIndex) -> bool {
         let (found, configuration) = self.at(index);
         found == index && self.since(index).all(|later| later == configuration)
     }
 
     pub(super) fn latest(&self) -> (LogIndex, &Configuration) {
-        let (index, configuration) = self.0.last().expect("there is always one");
+        let (index, configuration) = self.0.last().expect("the configuration list is never empty");
         (*index, configuration)
     }
 
-    /// The newest one at or below an index.
+    /// The configuration active at `index`.
     pub(super) fn at(&self, index: LogIndex) -> (LogIndex, &Configuration) {
         let (found, configuration) =
             self.0.iter().rev().find(|(at, _)| *at <= index).unwrap_or_else(|| &self.0[0]);
@@ -88,7 +88,7 @@ impl Configurations {
         );
     }
 
-    /// Forgets everything but the newest one at or below `index`: the log after it is gone.
+    /// Keeps only the configuration active at `index`, after a log reset.
     pub(super) fn truncate_after_reset(&mut self, index: LogIndex) {
         let (at, configuration) = self.at(index);
         self.0 = vec![(at, configuration.clone())];
@@ -100,7 +100,7 @@ impl Configurations {
         self.0.drain(..keep);
     }
 
-    /// Takes a snapshot's, and with it whatever the log keeps after it.
+    /// Replaces the configurations that a snapshot covers with the snapshot's, and keeps later ones.
     pub(super) fn replace(&mut self, meta: &SnapshotMeta) {
         let configuration = self.in_this_cluster(meta.configuration.clone());
         self.0.retain(|(at, _)| *at > meta.last.index);
@@ -118,9 +118,9 @@ impl RaftCore {
             self.refuse(request, Refusal::Invalid(error));
             return;
         }
-        let configuration = self.founded(configuration.as_founders());
+        let configuration = self.with_new_cluster_id(configuration.as_founders());
         if !configuration.is_voter(&self.me.id) {
-            // It would wait for a leader that nobody elects.
+            // It would wait forever for a leader.
             self.refuse(request, Refusal::NotVoter);
             return;
         }
@@ -140,7 +140,7 @@ impl RaftCore {
         expected: Option<LogIndex>,
     ) {
         if let ConfigurationChange::AddVoter { id, address } = change
-            && self.is_unheard(id)
+            && self.is_unresponsive_nonvoter(id)
         {
             return self.begin_catch_up(request, id.clone(), address.clone(), expected, false);
         }
@@ -163,9 +163,9 @@ impl RaftCore {
         self.begin_or_refuse(request, next);
     }
 
-    /// A member that stays, or is new, and would not understand a joint configuration. New ones have to be
-    /// added as non-voters first. A member that only leaves need not understand it: it votes and acknowledges
-    /// as before, and finds itself in no configuration with which it would campaign.
+    /// Finds a member of the new configuration that has not advertised joint consensus. New servers must
+    /// therefore be added as non-voters first. An outgoing member needs no support: it votes and acknowledges
+    /// as before, and sees no configuration in which it would campaign.
     fn member_without_joint(&self, next: &Configuration) -> Option<ServerId> {
         let RoleState::Leader(leader) = &self.role else { return None };
         let speaks = |id: &ServerId| {
@@ -189,7 +189,7 @@ impl RaftCore {
                 self.out.push(Effect::Resolve { request, outcome: Outcome::Changed { index } });
             }
             Ok(next) => {
-                let next = self.name_voters(next);
+                let next = self.with_voter_incarnations(next);
                 if self.can_commit_with(&next) {
                     self.begin_change(request, next);
                 } else {
@@ -200,7 +200,7 @@ impl RaftCore {
         }
     }
 
-    /// The configuration in force, if it may be changed now.
+    /// Returns the active configuration if a change is allowed now.
     pub(super) fn check_change(&self, expected: Option<LogIndex>) -> Result<&Configuration, Refusal> {
         let RoleState::Leader(leader) = &self.role else { return Err(self.not_leader()) };
         if leader.transfer.is_some() {
@@ -209,7 +209,7 @@ impl RaftCore {
         if self.is_restoring() {
             return Err(Refusal::RestoreInProgress);
         }
-        // Without an entry of its own term committed a leader may not know of a change that is.
+        // Until it commits an entry in its term, a leader may not know about a committed change.
         if !leader.ready {
             return Err(Refusal::NotReady);
         }
@@ -218,7 +218,7 @@ impl RaftCore {
         if expected.is_some_and(moved) {
             return Err(Refusal::ConfigurationMoved { index });
         }
-        // One that only gives the cluster an id has the quorums of the one before.
+        // An entry that only assigns the cluster id leaves the quorums unchanged, so it blocks no change.
         let committed = self.configurations.at(self.commit).0;
         if !self.configurations.holds_since(committed) || self.configuration().is_joint() {
             return Err(Refusal::ChangeInProgress { index });
@@ -231,18 +231,18 @@ impl RaftCore {
         if let Some(leader) = self.leader_mut() {
             leader.change = Some((request, index));
         }
-        self.spread_change();
+        self.replicate_change();
     }
 
-    /// Makes a change that nobody waits for.
+    /// Starts an internal change that has no client request.
     pub(super) fn start_change(&mut self, next: Configuration) {
         self.append_configuration(next);
-        self.spread_change();
+        self.replicate_change();
     }
 
-    fn spread_change(&mut self) {
+    fn replicate_change(&mut self) {
         self.replicate_to_all();
-        // Fewer voters may be enough for what is waiting.
+        // A smaller quorum may be enough for pending entries and reads.
         self.advance_commit();
         self.confirm_reads();
     }
@@ -253,7 +253,7 @@ impl RaftCore {
         id.index
     }
 
-    /// Follows exactly the members of the configuration in force, at their present addresses.
+    /// Updates the tracked followers and their addresses to match the active configuration.
     fn update_followers(&mut self) {
         let configuration = self.configuration().clone();
         let (now, next, me) = (self.now, self.log.last().index.next(), self.me.id.clone());
@@ -269,8 +269,8 @@ impl RaftCore {
         }
     }
 
-    /// Answers a change that is committed now. A leader that is no voter any more hands over and steps down
-    /// (Raft dissertation, section 4.2.2).
+    /// Resolves the pending change once it is committed. A leader that is no longer a voter transfers
+    /// leadership and steps down (Raft dissertation, section 4.2.2).
     pub(super) fn finish_change(&mut self) {
         let commit = self.commit;
         if self.configuration().is_joint() {
@@ -282,14 +282,14 @@ impl RaftCore {
             self.out.push(Effect::Resolve { request, outcome: Outcome::Changed { index } });
         }
         if self.configuration_index() <= commit && !self.configuration().is_voter(&self.me.id) {
-            if let Some(heir) = self.best_voter(|_| true) {
-                self.send_timeout_now(&heir);
+            if let Some(successor) = self.best_voter(|_| true) {
+                self.send_timeout_now(&successor);
             }
             self.become_follower(self.hard_state.term, None);
         }
     }
 
-    /// Leaves a joint configuration once it is committed, this leader's own or one that it found.
+    /// Leaves a joint configuration once it is committed, even if an earlier leader appended it.
     fn leave_joint(&mut self) {
         if self.configuration_index() > self.commit || !self.is_ready() {
             return;
@@ -303,7 +303,7 @@ impl RaftCore {
         self.advance_commit();
     }
 
-    /// The other voter with the longest log, among those that are fit.
+    /// The other voter with the longest log among those that satisfy `is_fit`.
     pub(super) fn best_voter(&self, is_fit: impl Fn(&Progress) -> bool) -> Option<ServerId> {
         let RoleState::Leader(leader) = &self.role else { return None };
         self.configuration()

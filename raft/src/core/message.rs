@@ -1,23 +1,23 @@
-//! What servers say to each other: plain requests and responses, paired by whoever carries them.
+//! RPC messages and log entries. The transport pairs each response with its request.
 //!
-//! They map one to one on the five calls of the hashicorp/raft wire protocol and one of our own. A response
-//! holds no copy of its request: the core numbers each request it sends and keeps what it needs, so a late,
-//! repeated or foreign answer proves nothing.
-#![allow(missing_docs, reason = "the enums say what the fields that they share are")]
+//! The requests map to the five RPCs of the hashicorp/raft wire protocol, plus `ReadIndex`. A response does
+//! not echo its request: the core numbers and tracks the requests it sends, so late, duplicate or unrelated
+//! responses are not mistaken for acknowledgements.
+#![allow(missing_docs, reason = "shared fields are documented on the enums")]
 
 use bytes::Bytes;
 use raft_types::{Configuration, EntryId, Incarnation, LogIndex, Term};
 
-/// What an entry is for.
+/// The type of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum EntryKind {
     /// A client's command for the state machine.
     Command,
     /// A new leader's first entry; the state machine does not see it.
     Noop,
-    /// Waits for everything before it to be applied; the state machine does not see it.
+    /// Completes once all earlier entries are applied; the state machine does not see it.
     Barrier,
-    /// A configuration, in force from the moment it is in the log.
+    /// A configuration. It takes effect as soon as it is appended.
     Configuration(Configuration),
 }
 
@@ -26,7 +26,7 @@ pub enum EntryKind {
 pub struct Entry {
     /// Term and index.
     pub id: EntryId,
-    /// What it is for.
+    /// The entry's type.
     pub kind: EntryKind,
     /// The command; empty for other kinds.
     pub data: Bytes,
@@ -41,7 +41,7 @@ impl Entry {
         Self { id, kind, data, extensions: Bytes::new() }
     }
 
-    /// What the entry counts for in limits on bytes: payload plus a fixed overhead.
+    /// The size used for byte limits: the payload plus a fixed overhead.
     #[must_use]
     pub fn size(&self) -> usize {
         let members = match &self.kind {
@@ -52,22 +52,23 @@ impl Entry {
     }
 }
 
-/// What a snapshot stands for.
+/// Snapshot metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotMeta {
-    /// The last entry whose effect it contains.
+    /// The last entry included in the snapshot.
     pub last: EntryId,
     /// The newest committed configuration at that entry.
     pub configuration: Configuration,
-    /// Where that configuration stands in the log.
+    /// The log index of that configuration.
     pub configuration_index: LogIndex,
-    /// Bytes of state.
+    /// The size of the snapshot data in bytes.
     pub size: u64,
 }
 
 impl SnapshotMeta {
-    /// Whether a leader of this term can have sent this. Nothing else may be stored: a start takes the newest
-    /// snapshot as it is.
+    /// Whether this metadata is valid for a snapshot sent by the leader of `term`. Never store an invalid
+    /// one: startup loads the newest snapshot unchecked.
+    #[doc(alias = "is_valid")]
     #[must_use]
     pub fn is_sound_in(&self, term: Term) -> bool {
         self.last.index > LogIndex::ZERO
@@ -77,21 +78,21 @@ impl SnapshotMeta {
     }
 }
 
-/// Asks another server for something. `term` is the sender's unless the field says otherwise, `last` its last
-/// entry.
+/// An RPC request. Unless documented otherwise, `term` is the sender's term and `last` its last log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// Would you vote for me? Changes nothing at the receiver (Raft dissertation, section 9.6).
+    /// Asks whether the receiver would grant a vote, without changing its state (Raft dissertation, section
+    /// 9.6).
     PreVote {
-        /// The term the asker would campaign in: its own plus one.
+        /// The term that the sender would campaign in: its current term plus one.
         term: Term,
         last: EntryId,
     },
-    /// Vote for me.
+    /// Requests a vote.
     Vote {
         term: Term,
         last: EntryId,
-        /// The old leader asked for this campaign, so a live leader is no reason to refuse.
+        /// The election is part of a leadership transfer, so a live leader is no reason to reject it.
         transfer: bool,
     },
     /// Append these entries after `prev`.
@@ -103,18 +104,19 @@ pub enum Request {
         entries: Vec<Entry>,
         commit: LogIndex,
     },
-    /// I lead. Says nothing about the log, and its success moves no match index.
+    /// Asserts leadership. It carries no log position, so a successful response does not advance the match
+    /// index.
     Heartbeat { term: Term, features: Features },
-    /// Replace your log by this snapshot. The state travels beside the request; when the core sees the
-    /// request, the receiver has stored all of it durably.
+    /// Replaces the receiver's log with a snapshot. The data is sent separately, and is already durable when
+    /// the receiver's core sees the request.
     InstallSnapshot { term: Term, meta: SnapshotMeta },
-    /// Campaign at once, I am handing over to you.
+    /// Leadership transfer: tells the receiver to start an election immediately.
     TimeoutNow {
         /// The leader's term; absent from a hashicorp/raft leader.
         term: Option<Term>,
     },
-    /// At which index is a read linearizable that my client asks for now? Only for a leader that has shown
-    /// [`Features::READ_INDEX`]. Says nothing of terms: whoever reads must depose nobody.
+    /// Asks the leader for a read index for a follower read. Sent only to a leader that has advertised
+    /// [`Features::READ_INDEX`]. It carries no term, so that a read can never depose a leader.
     ReadIndex,
 }
 
@@ -134,95 +136,96 @@ impl Request {
     }
 }
 
-/// What the sender of a request takes the receiver for. A server of another kind neither says so nor looks at
-/// it.
+/// The identity that the sender of a request expects the receiver to have. Other Raft implementations neither
+/// send nor check it.
+#[doc(alias = "ExpectedPeerIdentity")]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Regard {
-    /// The incarnation that the sender would count.
+    /// The incarnation that the sender counts towards quorums.
     pub incarnation: Incarnation,
-    /// What that incarnation is known to have stored durably and cannot have given up since: whoever holds
-    /// less has lost its past.
+    /// The index up to which that incarnation is known to have stored the log durably, with no truncation
+    /// since. A receiver with a shorter log has lost data.
     pub held: LogIndex,
-    /// The number of the sender's cluster ([`Configuration::epoch`]).
+    /// The sender's cluster id ([`Configuration::epoch`]).
     pub epoch: u64,
 }
 
-/// What a server can do beyond the hashicorp/raft protocol: one bit each. A server of another kind says
-/// nothing.
+/// Bit flags for extensions to the hashicorp/raft protocol. Other implementations set none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Features(pub u64);
 
 impl Features {
-    /// Understands configurations that are joint.
+    /// Supports joint consensus.
     pub const JOINT: Self = Self(1);
-    /// Answers [`Request::ReadIndex`].
+    /// Supports [`Request::ReadIndex`].
     pub const READ_INDEX: Self = Self(2);
-    /// Says of a snapshot from which byte on it wants the state.
+    /// Can resume a snapshot transfer from a byte offset.
     pub const SNAPSHOT_OFFSET: Self = Self(4);
-    /// Said only where it refuses entries: its state is of a history that the leader's log shows to be over,
-    /// and the leader's snapshot is wanted, however short. No other server says so, and none but ours looks
-    /// at it.
+    /// Set only when rejecting entries: the follower's state has diverged from the leader's log after an
+    /// uncommitted restore, and it needs the leader's snapshot even if that is older. Other implementations
+    /// neither set nor check it.
+    #[doc(alias = "DIVERGED")]
     pub const LEFT_BEHIND: Self = Self(8);
-    /// Said in answers while its state machine has taken in everything that it knows to be committed: it
-    /// could lead and serve at once.
+    /// Set in responses while the server has applied all entries it knows to be committed, so that it could
+    /// serve immediately as leader.
     pub const APPLIED: Self = Self(16);
-    /// Understands that a cluster without an id is given one ([`raft_types::ClusterId`]).
+    /// Supports assigning a [`raft_types::ClusterId`] to a running cluster.
     pub const CLUSTER: Self = Self(32);
-    /// Everything this version can do.
+    /// All features that this version supports.
     pub const OURS: Self =
         Self(Self::JOINT.0 | Self::READ_INDEX.0 | Self::SNAPSHOT_OFFSET.0 | Self::CLUSTER.0);
 
-    /// Whether all of `wanted` is among these.
+    /// Whether all flags in `wanted` are set.
     #[must_use]
     pub const fn contains(self, wanted: Self) -> bool {
         self.0 & wanted.0 == wanted.0
     }
 }
 
-/// Answers a [`Request`] of the same name. `term` and `incarnation` are the responder's, `features` is what
-/// it can do beyond the protocol.
+/// The response to the [`Request`] of the same name. `term`, `incarnation` and `features` are the
+/// responder's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Response {
-    /// Answer to [`Request::PreVote`].
+    /// Response to [`Request::PreVote`].
     PreVote {
         term: Term,
-        /// Whether it would vote for the asker.
+        /// Whether the responder would vote for the sender.
         granted: bool,
         incarnation: Incarnation,
     },
-    /// Answer to [`Request::Vote`].
+    /// Response to [`Request::Vote`].
     Vote {
         term: Term,
         /// Whether it voted for the candidate; durable before this is sent.
         granted: bool,
         incarnation: Incarnation,
     },
-    /// Answer to [`Request::Append`] and [`Request::Heartbeat`]: the wire has one for both.
+    /// Response to [`Request::Append`] and [`Request::Heartbeat`], which share one wire message.
     Append {
         term: Term,
-        /// Whether everything in the request is durable in the responder's log (for a heartbeat: whether it
-        /// follows).
+        /// Whether all entries of the request are durable in the responder's log. For a heartbeat, whether it
+        /// accepts the sender as leader.
         success: bool,
-        /// On success the responder's last index. On refusal a hint: the leader need not try above this
+        /// On success the responder's last index. On rejection, a hint: the leader need not try above this
         /// index.
         last_log: LogIndex,
         features: Features,
         incarnation: Incarnation,
     },
-    /// Answer to [`Request::InstallSnapshot`].
+    /// Response to [`Request::InstallSnapshot`].
     InstallSnapshot {
         term: Term,
-        /// Whether the snapshot, or something newer, is in place.
+        /// Whether the responder now has the snapshot or newer state.
         success: bool,
         incarnation: Incarnation,
     },
-    /// Answer to [`Request::TimeoutNow`].
+    /// Response to [`Request::TimeoutNow`].
     TimeoutNow,
-    /// Answer to [`Request::ReadIndex`].
+    /// Response to [`Request::ReadIndex`].
     ReadIndex {
         term: Term,
-        /// A read that has applied everything up to here is linearizable; `None` if the responder does not
-        /// lead, or lost leadership before it had it confirmed, or has too many reads waiting.
+        /// A read is linearizable once this index is applied. `None` if the responder is not the leader, lost
+        /// leadership before confirming the read, or has too many pending reads.
         index: Option<LogIndex>,
     },
 }
@@ -241,7 +244,7 @@ impl Response {
         }
     }
 
-    /// Which life of the responder's data speaks.
+    /// The responder's incarnation.
     #[must_use]
     pub const fn incarnation(&self) -> Option<Incarnation> {
         match self {

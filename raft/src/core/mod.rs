@@ -1,14 +1,14 @@
-//! The consensus core: one server's part of Raft as a pure state machine.
+//! The consensus core: one Raft server as a pure state machine.
 //!
-//! **What.** [`RaftCore::step`] takes the time and one [`Input`] and appends [`Effect`]s to one ordered list.
-//! It reads no clock, does no I/O, and draws randomness only from the seed given at construction, so that a
-//! simulator can run it.
+//! [`RaftCore::step`] takes the time and one [`Input`] and appends [`Effect`]s to one ordered list. It reads
+//! no clock, does no I/O, and draws randomness only from the seed given at construction, so that a simulator
+//! can run it.
 //!
-//! **Invariants**, asserted after every step: compacted ≤ snapshot ≤ commit ≤ last; the configuration in
-//! force is the last one in snapshot + log; a leader's view of a follower never passes its own log. Nothing
-//! leaves this module before what it depends on was reported durable.
+//! **Invariants**, asserted after every step: compacted ≤ snapshot ≤ commit ≤ last; the active configuration
+//! is the latest one in the snapshot and log; a follower's match index never exceeds the leader's last index.
+//! No effect is emitted before the writes it depends on are reported durable.
 //!
-//! **Not here.** Threads, sockets, files, the state machine: [`crate::Raft`] has those.
+//! Threads, sockets, files and the state machine belong to the driver, [`crate::Raft`].
 //!
 //! Reading order: [`Input`] and [`Effect`], [`Request`] and [`Response`], this file, `election`, `follower`,
 //! `leader`, `membership`, `cluster`, `incarnation`, `catch_up`, `transfer`, `applied`, `read`,
@@ -54,7 +54,7 @@ pub use status::{FollowerView, Status};
 use applied::{ApplyMark, Freshness};
 use follower::Claim;
 use follower_read::FollowerReads;
-use incarnation::Witnessed;
+use incarnation::KnownHeld;
 use lease::Lease;
 use log::Log;
 use membership::Configurations;
@@ -62,10 +62,10 @@ use restore::Restore;
 use role::RoleState;
 use writes::Writes;
 
-/// How far a message may be ahead in terms. An election a millisecond takes 49 days to get there.
+/// The largest accepted term increase. At one election per millisecond it takes 49 days to reach.
 const TERM_JUMP_MAX: u64 = 1 << 32;
 
-/// What a server finds on its disk when it starts.
+/// The persistent state that a server loads at startup.
 #[derive(Clone, Debug, Default)]
 pub struct Persisted {
     /// Term and vote.
@@ -76,11 +76,11 @@ pub struct Persisted {
     pub base: EntryId,
     /// The log.
     pub entries: Vec<Entry>,
-    /// How far the log was known to be committed; zero where the store does not say.
+    /// The stored commit index; zero if the store keeps none.
     pub commit: LogIndex,
 }
 
-/// The disk's content cannot be a server's state: entries are missing between the snapshot and the log.
+/// The persistent state is invalid: entries are missing between the snapshot and the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the log starts after {base}, but the newest snapshot ends at {snapshot}: entries are missing between them"
@@ -102,7 +102,7 @@ pub struct RaftCore {
     hard_state: HardState,
     role: RoleState,
     leader: Option<Peer>,
-    /// When the leader of this term was last heard.
+    /// The time of the last contact with the current leader.
     leader_contact: Option<Time>,
     /// The cluster id that a member reported when it refused this server for having none.
     reported_cluster: Option<raft_types::ClusterId>,
@@ -115,14 +115,14 @@ pub struct RaftCore {
     snapshot: Option<SnapshotMeta>,
     /// Bytes of the applied entries that are in no snapshot yet.
     bytes_since_snapshot: usize,
-    /// The log is to be dropped through here, step by step.
+    /// The target index of incremental log compaction.
     compact_to: LogIndex,
-    /// When the next part of that goes.
+    /// When the next compaction step is due.
     compact_due: Time,
     restore: Restore,
     configurations: Configurations,
     writes: Writes,
-    witnessed: Witnessed,
+    known_held: KnownHeld,
     follower_reads: FollowerReads,
     freshness: Freshness,
     next_sequence: u64,
@@ -133,11 +133,11 @@ pub struct RaftCore {
 }
 
 impl RaftCore {
-    /// Rebuilds a server from its disk. The state machine must already hold `persisted.snapshot`'s state, if
-    /// there is one.
+    /// Rebuilds a server from its persistent state. The state machine must already hold
+    /// `persisted.snapshot`'s state, if there is one.
     ///
-    /// If the newest snapshot replaced the log and a crash came between the two, the log is reset again here;
-    /// `effects` then holds the write.
+    /// If the newest snapshot replaced the log but the server crashed before the log was reset, the log is
+    /// reset again here; `effects` then holds the write.
     ///
     /// # Errors
     /// Entries are missing between the snapshot and the log.
@@ -151,18 +151,18 @@ impl RaftCore {
     ) -> Result<Self, RestoreError> {
         let Persisted { mut hard_state, snapshot, base, entries, commit } = persisted;
         let snapshot_last = snapshot.as_ref().map_or_else(EntryId::default, |meta| meta.last);
-        // A snapshot of a newer term that ends before the log begins is of those who went on without a
-        // restore that only this server took: the log is of a history that did not happen.
+        // A gap is allowed if the snapshot has a higher term than the log's base: the cluster continued
+        // without a restore that only this server applied, so the log is obsolete.
         if base.index > snapshot_last.index && base.term >= snapshot_last.term {
             return Err(RestoreError { base, snapshot: snapshot_last });
         }
         let log = Log::new(base, entries);
-        // A leader's snapshot was stored, and a crash came before it was noted whose it is.
-        let nameless = hard_state.term == Term(0) && snapshot.is_some();
-        // A log that was written was written in a term that had been made durable before.
+        // The server crashed after storing a leader's snapshot but before persisting its incarnation.
+        let incarnation_missing = hard_state.term == Term(0) && snapshot.is_some();
+        // A term is always persisted before its entries are.
         let newest = log.last().term.max(snapshot_last.term);
         if newest > hard_state.term {
-            // No vote was given in a term that was not durable yet.
+            // No vote can have been sent in a term that was not durable yet.
             hard_state = HardState { term: newest, voted_for: None, ..hard_state };
         }
         let durable = log.last().index;
@@ -189,7 +189,7 @@ impl RaftCore {
             compact_due: now,
             restore: Restore::new(snapshot_last.index),
             writes: Writes::new(durable),
-            witnessed: Witnessed::new(),
+            known_held: KnownHeld::new(),
             follower_reads: FollowerReads::default(),
             freshness: Freshness::default(),
             next_sequence: 1,
@@ -202,12 +202,13 @@ impl RaftCore {
             // A configuration in the log that the snapshot replaced was never committed.
             core.configurations = Configurations::recompute(core.snapshot.as_ref(), &core.log);
         } else {
-            // A crash between the snapshot and the compaction; a log that stays full would take nothing more.
+            // The server may have crashed between snapshot and compaction. A full log would accept no
+            // entries.
             core.compact();
         }
-        core.commit_again(commit);
-        if nameless {
-            core.start_over();
+        core.restore_commit_index(commit);
+        if incarnation_missing {
+            core.start_new_incarnation();
         }
         core.wait_out_forgotten_promises();
         core.reset_election_deadline();
@@ -215,8 +216,8 @@ impl RaftCore {
         Ok(core)
     }
 
-    /// Commits what was known to be committed before the restart, as far as the log still goes.
-    fn commit_again(&mut self, known: LogIndex) {
+    /// Restores the stored commit index, capped at the last log index.
+    fn restore_commit_index(&mut self, known: LogIndex) {
         let known = known.min(self.log.last().index);
         if known > self.commit {
             self.commit = known;
@@ -224,12 +225,13 @@ impl RaftCore {
         }
     }
 
-    /// Takes one input at a time that never runs backwards, runs the timers that are due, and appends what
-    /// should happen to `effects`. An earlier `now` counts as the latest one seen and shows that the clock is
-    /// not to be relied on: a leader has no lease for the rest of its term.
+    /// Processes one input, runs due timers, and appends the resulting effects to `effects`.
+    ///
+    /// `now` must be monotonic. An earlier value is replaced by the latest one seen and marks the clock as
+    /// unreliable: a leader loses its lease for the rest of its term.
     ///
     /// # Panics
-    /// If one of the module's invariants is broken: going on would risk committed data.
+    /// If one of the module's invariants is violated, because continuing would risk committed data.
     pub fn step(&mut self, now: Time, input: Input, effects: &mut Vec<Effect>) {
         self.take_time(now);
         if self.storage_failed {
@@ -251,9 +253,10 @@ impl RaftCore {
         self.now = self.now.max(now);
     }
 
-    /// Takes other tunables from now on; timers that run keep their deadline. The caller has validated them.
+    /// Applies new settings, which the caller must have validated. Running timers keep their deadlines.
     ///
-    /// What leases rest on stays as it was at the start: the others could not know.
+    /// Settings that leases depend on keep their startup values, because other servers would not learn of the
+    /// change.
     pub fn reload(&mut self, config: &Config) {
         let Config { lease_reads, clock_drift_permille, election_timeout, .. } = self.config;
         self.config = Config { lease_reads, clock_drift_permille, ..config.clone() };
@@ -265,7 +268,7 @@ impl RaftCore {
     fn dispatch(&mut self, input: Input) {
         match input {
             Input::Tick => {
-                self.name_cluster();
+                self.assign_cluster_id();
                 self.readmit_restarted_voters();
             }
             Input::Request { from, request, reply, regard } => self.on_request(from, request, reply, regard),
@@ -297,7 +300,9 @@ impl RaftCore {
     }
 
     fn on_request(&mut self, from: Peer, request: Request, reply: ReplyToken, regard: Option<Regard>) {
-        if request.term().is_some_and(|term| self.is_out_of_reach(term)) || !self.hears_peer(&from, regard) {
+        if request.term().is_some_and(|term| self.is_term_too_far_ahead(term))
+            || !self.hears_peer(&from, regard)
+        {
             self.out.push(Effect::Ignore { reply });
             return;
         }
@@ -313,7 +318,7 @@ impl RaftCore {
             Request::Append { term, prev, entries, commit } => {
                 self.on_append(Claim { from, term, regard, reply }, prev, entries, commit);
                 if regard.is_none() {
-                    self.adopt_unnamed_vote(term, commit);
+                    self.adopt_bootstrap_incarnation(term, commit);
                 }
             }
             Request::Heartbeat { term, features } => {
@@ -327,18 +332,17 @@ impl RaftCore {
         }
     }
 
-    /// Whether no cluster gets from the present term to this one: adopting it would only use up the terms
-    /// there are.
-    fn is_out_of_reach(&self, term: Term) -> bool {
+    /// Whether `term` is implausibly far ahead. Adopting it could exhaust the term space.
+    fn is_term_too_far_ahead(&self, term: Term) -> bool {
         term.0.saturating_sub(self.hard_state.term.0) > TERM_JUMP_MAX
     }
 
     fn on_response(&mut self, from: &ServerId, sequence: Sequence, response: Response) {
-        if response.term().is_some_and(|term| self.is_out_of_reach(term)) {
+        if response.term().is_some_and(|term| self.is_term_too_far_ahead(term)) {
             return;
         }
-        // A rejected pre-vote carries the term that was asked for when a hashicorp/raft server answers, so
-        // its term is judged where the answer is.
+        // hashicorp/raft echoes the requested term when it rejects a pre-vote, so `on_pre_vote_response`
+        // checks the term of those responses itself.
         if !matches!(response, Response::PreVote { .. })
             && let Some(term) = response.term()
             && term > self.hard_state.term
@@ -347,7 +351,7 @@ impl RaftCore {
             self.become_follower(term, None);
             return;
         }
-        self.meet(from, sequence, &response);
+        self.note_incarnation(from, sequence, &response);
         match response {
             Response::PreVote { term, granted, incarnation } => {
                 self.on_pre_vote_response(from, sequence, term, granted, incarnation);
@@ -357,7 +361,7 @@ impl RaftCore {
             }
             Response::Append { success, last_log, features, .. } => {
                 self.note_features(from, features);
-                self.note_left_behind(from, sequence, success, features);
+                self.note_follower_divergence(from, sequence, success, features);
                 self.on_append_response(from, sequence, success, last_log);
             }
             Response::InstallSnapshot { success, .. } => self.on_snapshot_response(from, sequence, success),
@@ -373,7 +377,7 @@ impl RaftCore {
         self.advance_commit();
     }
 
-    /// Ends a step: closes the pending write and hands the effects over.
+    /// Ends a step: flushes the pending write and emits the effects.
     fn finish(&mut self, effects: &mut Vec<Effect>) {
         if let Some(write) = self.writes.flush(self.now, self.log.last().index, self.commit) {
             self.out.push(Effect::Persist(write));
@@ -386,18 +390,18 @@ impl RaftCore {
     fn check_invariants(&self) {
         let last = self.log.last().index;
         let snapshot = self.snapshot_last().index;
-        assert!(self.log.base().index <= snapshot, "nothing is compacted that no snapshot holds");
+        assert!(self.log.base().index <= snapshot, "compacted <= snapshot");
         assert!(snapshot <= self.commit && self.commit <= last, "snapshot <= commit <= last");
-        assert!(self.writes.durable() <= last, "nothing is durable that is not in the log");
+        assert!(self.writes.durable() <= last, "durable <= last");
         if let RoleState::Leader(leader) = &self.role {
             for progress in leader.followers.values() {
                 assert!(progress.matched < progress.next, "matched < next");
-                assert!(progress.matched <= last, "a follower matches no more than there is");
+                assert!(progress.matched <= last, "matched <= last");
             }
         }
     }
 
-    /// When [`RaftCore::step`] must be called again, if nothing else happens before.
+    /// When [`RaftCore::step`] must be called next if no input arrives earlier.
     #[must_use]
     pub fn next_wake(&self) -> Time {
         if self.storage_failed {
@@ -418,7 +422,7 @@ impl RaftCore {
         by_role.min(self.follower_reads.deadline()).min(compact)
     }
 
-    // The log and what changes with it.
+    // Log mutation.
 
     /// Appends entries in memory and to the pending write.
     fn push_entries(&mut self, mut entries: Vec<Entry>) {
@@ -437,7 +441,7 @@ impl RaftCore {
         }
     }
 
-    /// Removes what is not committed from here on.
+    /// Removes the uncommitted entries from `index` on.
     fn truncate_from(&mut self, index: LogIndex) {
         self.log.truncate_from(index);
         self.configurations.truncate_from(index);
@@ -459,7 +463,7 @@ impl RaftCore {
         self.out.push(Effect::Notify(Event::Configuration { index }));
     }
 
-    /// Bytes of the entries that are not known to be committed, of whatever term.
+    /// Total size of the entries after the commit index, of any term.
     fn uncommitted_bytes_here(&self) -> usize {
         self.log.bytes_between(self.commit, self.log.last().index)
     }
@@ -489,7 +493,7 @@ impl RaftCore {
 }
 
 impl Peer {
-    /// Puts an id and an address together.
+    /// Creates a peer.
     pub fn new(id: impl Into<ServerId>, address: impl Into<ServerAddress>) -> Self {
         Self { id: id.into(), address: address.into() }
     }

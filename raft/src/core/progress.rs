@@ -1,4 +1,4 @@
-//! What a leader knows of one follower and what is on its way to it.
+//! The leader's replication progress and in-flight requests for one follower.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,33 +8,33 @@ use raft_types::{EntryId, Incarnation, LogIndex, Time};
 use super::io::{Peer, Sequence};
 use super::message::Features;
 
-/// Requests that say nothing about the log and wait unanswered; beyond it no further heartbeat is sent.
+/// The maximum number of unanswered heartbeats per follower.
 const HEARTBEATS_MAX: usize = 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mode {
-    /// Where the logs agree is unknown: one request at a time.
+    /// The match index is unknown: one request at a time.
     Probe,
     /// The logs agree up to `matched`: requests are pipelined.
     Replicate,
-    /// A snapshot is on its way.
+    /// A snapshot is in flight.
     Snapshot,
 }
 
-/// Whether a follower holds another history.
+/// Whether a follower's state has diverged because of an uncommitted restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Divergence {
-    /// None that is known.
+    /// No known divergence.
     No,
-    /// It said so, and wants the snapshot, whatever entries are here.
+    /// The follower reported divergence and needs a snapshot, even if the log could serve it.
     WantsSnapshot,
-    /// It has the snapshot. After a crash it may hold the other history again.
+    /// The follower has installed the snapshot, but may revert to the diverged state after a crash.
     Returning,
 }
 
 impl Divergence {
-    /// It has a snapshot of this history.
-    pub(super) const fn begins_anew(&mut self) {
+    /// Records that the follower installed this leader's snapshot.
+    pub(super) const fn snapshot_installed(&mut self) {
         if matches!(self, Self::WantsSnapshot) {
             *self = Self::Returning;
         }
@@ -52,29 +52,28 @@ pub(super) enum Sent {
 #[derive(Debug)]
 pub(super) struct Progress {
     pub(super) peer: Peer,
-    /// Which life of it answers; `None` until it has answered this leader.
+    /// The follower's incarnation; `None` until it responds to this leader.
     pub(super) incarnation: Option<Incarnation>,
     pub(super) mode: Mode,
     /// The next entry to send.
     pub(super) next: LogIndex,
-    /// Everything up to here is durable there and equal to ours.
+    /// The match index: the follower's log is durable and equal to ours up to here.
     pub(super) matched: LogIndex,
     /// The newest commit index sent.
     pub(super) commit_sent: LogIndex,
-    /// Whether it holds another history.
     pub(super) divergence: Divergence,
-    /// The last append was not answered: nothing more until the next heartbeat.
+    /// The last append failed: send no more until the next heartbeat.
     pub(super) paused: bool,
-    /// A snapshot failed: no other before this moment.
+    /// The earliest time to retry after a failed snapshot.
     pub(super) snapshot_after: Time,
-    /// What it has shown that it can do.
+    /// The features that the follower has advertised.
     pub(super) features: Features,
-    /// When the newest answered request was **sent**: the answer may have been on its way for long.
+    /// When the latest answered request was **sent**; the response may have been delayed.
     pub(super) contact: Time,
     /// The newest answered request.
     pub(super) acknowledged: Sequence,
     outstanding: BTreeMap<Sequence, (Time, Sent)>,
-    /// Where the log ended when a round of [`Progress::keeps_up`] began, and when that was.
+    /// The last log index and the time at the start of the current [`Progress::keeps_up`] round.
     round: Option<(LogIndex, Time)>,
 }
 
@@ -102,12 +101,12 @@ impl Progress {
         self.outstanding.insert(sequence, (now, what));
     }
 
-    /// Whether an answer to this request is still of interest.
+    /// Whether this request is still outstanding.
     pub(super) fn awaits(&self, sequence: Sequence) -> bool {
         self.outstanding.contains_key(&sequence)
     }
 
-    /// Takes note of an answer. `None` for one to a request that is not waited for any more.
+    /// Records a response. Returns `None` if the request is no longer outstanding.
     pub(super) fn answered(&mut self, sequence: Sequence) -> Option<Sent> {
         let (sent, what) = self.outstanding.remove(&sequence)?;
         self.contact = self.contact.max(sent);
@@ -115,12 +114,12 @@ impl Progress {
         Some(what)
     }
 
-    /// Forgets a request that got no answer.
+    /// Forgets a failed request.
     pub(super) fn failed(&mut self, sequence: Sequence) -> Option<Sent> {
         self.outstanding.remove(&sequence).map(|(_, what)| what)
     }
 
-    /// How many appends are on their way, and the bytes in them.
+    /// The number and total size of the appends in flight.
     pub(super) fn in_flight(&self) -> (usize, usize) {
         let appends = self.outstanding.values().filter_map(|(_, what)| match what {
             Sent::Append { bytes, .. } => Some(*bytes),
@@ -129,7 +128,7 @@ impl Progress {
         appends.fold((0, 0), |(count, all), bytes| (count + 1, all + bytes))
     }
 
-    /// The last entry in the snapshot that is on its way.
+    /// The last entry in the snapshot in flight.
     pub(super) fn snapshot_in_flight(&self) -> Option<LogIndex> {
         self.outstanding.values().find_map(|(_, what)| match what {
             Sent::Snapshot { last } => Some(last.index),
@@ -141,8 +140,8 @@ impl Progress {
         self.outstanding.values().filter(|(_, what)| *what == Sent::Heartbeat).count() < HEARTBEATS_MAX
     }
 
-    /// Whether it gets whatever the log holds within `limit`, however much comes meanwhile. Measured in
-    /// rounds from one call to a later one.
+    /// Whether the follower reached, within `limit`, the index that was last when the round began. Entries
+    /// appended since do not count. A round spans several calls.
     pub(super) fn keeps_up(&mut self, last: LogIndex, now: Time, limit: Duration) -> bool {
         let (end, began) = *self.round.get_or_insert((last, now));
         let ended = self.matched >= end;
@@ -152,14 +151,14 @@ impl Progress {
         ended && now.since(began) <= limit
     }
 
-    /// Starts over from `next`. Answers to appends and snapshots sent before mean nothing from now on.
+    /// Restarts probing at `next`. Responses to earlier appends and snapshots are ignored.
     pub(super) fn probe_from(&mut self, next: LogIndex) {
         self.mode = Mode::Probe;
         self.next = next.max(self.matched.next());
         self.outstanding.retain(|_, (_, what)| !matches!(what, Sent::Append { .. } | Sent::Snapshot { .. }));
     }
 
-    /// Everything up to `index` is there.
+    /// Advances the match index to `index`.
     pub(super) fn matched_through(&mut self, index: LogIndex) {
         self.matched = self.matched.max(index);
         self.next = self.next.max(self.matched.next());

@@ -10,7 +10,7 @@ pub(super) fn reached_by_quorum<T: Ord + Copy>(
 ) -> Option<T> {
     let reached = |servers: &[Server]| {
         let voters = || servers.iter().filter(|server| server.suffrage == Suffrage::Voter).map(&value);
-        // It is asked for with each answer, and few clusters have more voters.
+        // This runs for every response, so avoid allocating for up to nine voters.
         let (mut few, mut many) = ([None; 9], Vec::new());
         let count = voters().count();
         let values = match few.get_mut(..count) {
@@ -32,8 +32,7 @@ pub(super) fn reached_by_quorum<T: Ord + Copy>(
     found
 }
 
-/// The same without any cleverness: the highest value of a voter that more than half of the voters of every
-/// set have reached.
+/// Naive reference implementation: the highest value that a majority of every voter set has reached.
 fn by_counting<T: Ord + Copy>(configuration: &Configuration, value: impl Fn(&Server) -> T) -> Option<T> {
     let reached = |set: &[Server], least: T| {
         let voters = set.iter().filter(|server| server.suffrage == Suffrage::Voter);

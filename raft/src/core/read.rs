@@ -1,8 +1,8 @@
-//! Linearizable reads by read index (Raft dissertation, section 6.4): the leader notes its commit index,
-//! makes sure that it still leads, and serves the read once that index is applied.
+//! Linearizable reads by read index (Raft dissertation, section 6.4): the leader records its commit index,
+//! confirms its leadership, and serves the read once that index is applied.
 //!
-//! A round is confirmed only by answers to requests sent after the read came, told apart by numbers that the
-//! leader makes. All reads that come during a round share the next one.
+//! Only responses to requests sent after the read arrived can confirm it; sequence numbers identify them. All
+//! reads that arrive during a round share the next one.
 
 use raft_types::Server;
 
@@ -11,7 +11,7 @@ use super::io::{Effect, Outcome, Refusal, RequestId, Sequence};
 use super::quorum;
 use super::role::{PendingRead, Reader, RoleState};
 
-/// Reads that may wait for confirmation at a time.
+/// The maximum number of pending reads.
 pub(super) const READS_MAX: usize = 65_536;
 
 impl RaftCore {
@@ -32,8 +32,7 @@ impl RaftCore {
         }
     }
 
-    /// Has a read wait for a round that starts after now. False if too many wait, or if this server does not
-    /// lead.
+    /// Queues a read for the next round. Returns false if the queue is full or this server is not the leader.
     pub(super) fn queue_read(&mut self, reader: Reader) -> bool {
         let index = self.commit;
         let Some(leader) = self.leader_mut().filter(|leader| leader.reads.len() < READS_MAX) else {
@@ -44,8 +43,8 @@ impl RaftCore {
         true
     }
 
-    /// Starts a round for the reads that belong to none, unless one is under way. Before the first own entry
-    /// is committed, the commit index may be behind what was acknowledged, so reads wait.
+    /// Starts a round for the queued reads unless one is in progress. Reads wait until the leader has
+    /// committed an entry in its term, because until then its commit index may be stale.
     pub(super) fn start_read_round(&mut self) {
         let commit = self.commit;
         let Some(leader) = self.leader_mut() else { return };

@@ -1,44 +1,44 @@
-//! Replacing the state of the whole cluster by a snapshot from outside, as `Restore` of hashicorp/raft does.
+//! Restoring the whole cluster from an external snapshot, like `Restore` in hashicorp/raft.
 //!
-//! The leader takes the snapshot under an identity of its own: the present term, and an index above
-//! everything in the log and in the snapshot, so that indexes never fall. The log starts anew right after it,
-//! without a gap, and since no follower can have the entry before, all of them get the snapshot. The
-//! configuration and where it stands stay as they are. Done when an entry after the snapshot is committed,
-//! which takes a quorum that has the snapshot; until then nothing is read.
+//! The leader gives the snapshot a new entry id: the current term, and an index above everything in the log
+//! and the snapshot, so that indexes never decrease. The log restarts right after it, without a gap. No
+//! follower can have the preceding entry, so all of them receive the snapshot. The configuration and its
+//! index are unchanged. The restore completes when an entry after the snapshot commits, which requires a
+//! quorum to have the snapshot. No reads are served until then.
 //!
-//! A leader that fails before that may be left behind with a state that the others do not have.
-//! [`RaftCore::contradicts_base`] keeps it from acknowledging entries of theirs as its own, and
-//! [`RaftCore::shares_history`] from serving reads out of that state. How it gets theirs is told below.
+//! A leader that fails earlier may be left with state that the others lack. [`RaftCore::contradicts_base`]
+//! keeps it from acknowledging their entries as matching, and [`RaftCore::shares_history`] from serving reads
+//! from that state. The next section describes how it recovers.
 //!
-//! While the snapshot is being stored it may already be what a restart finds, which would drop the log for
-//! it. So until the driver has said what became of it, this server gives no word that such a restart would
-//! break: it acknowledges nothing to another leader, and does not campaign.
+//! While the snapshot is being stored, a restart may already load it and discard the log. So until the driver
+//! reports the result, this server makes no promise that such a restart would break: it acknowledges nothing
+//! to another leader and does not campaign.
 //!
-//! # Leaving a history that is over
+//! # Abandoning an uncommitted restore
 //!
-//! A restore may reach some servers, also more than half of them, and nothing after it be committed; then
-//! somebody is elected who lacks it. Terms never fall along a log, so that leader's entries give it away: one
-//! of a newer term before the restore's index, or another one at it. Had an entry after the restore been
-//! committed, this leader would hold the restore (leader completeness, Raft paper, section 5.4.3). So none
-//! was, and the restore may be given up, as any follower gives up entries that its leader lacks. But there is
-//! no log to cut here: what was before the restore is gone. The leader's snapshot takes its place, and the
-//! follower asks for that by refusing with [`Features::LEFT_BEHIND`].
+//! A restore may reach some servers, even a majority, without any later entry committing, and a server that
+//! lacks it may then be elected. Terms never decrease along a log, so the new leader's entries reveal this:
+//! one has a higher term at an index before the restore, or a different term at the restore's index. Had an
+//! entry after the restore been committed, this leader would have the restore (leader completeness, Raft
+//! paper, section 5.4.3). So none was, and the restore can be abandoned like any conflicting entry. But the
+//! log before the restore is gone, so truncation is impossible. The follower instead requests the leader's
+//! snapshot by rejecting the append with [`Features::LEFT_BEHIND`].
 //!
-//! **What was acknowledged before the restore** may be committed on the strength of that, and the leader's
-//! snapshot may end before it. The restore stood above it all: no candidate without those entries could get
-//! this server's vote. So until the log ends in an entry of a newer term than the restore's, candidates are
-//! still compared with the restore, and this server does not campaign. An entry that the leader's count can
-//! rest on comes no earlier.
+//! **Entries acknowledged before the restore** may have been committed because of that acknowledgement, and
+//! the leader's snapshot may end before them. The restore's id was above all of them, so no candidate that
+//! lacked them could get this server's vote. To preserve that, candidates are still compared with the
+//! restore's id, and this server does not campaign, until its log ends in a higher term than the restore's.
+//! The leader cannot commit by counting replicas of any earlier entry.
 //!
-//! **The restore stays on the disk**, and a start before that entry is durable finds it and all is as before.
-//! Afterwards the log refutes it
-//! ([`Recovered::newest_snapshot`](crate::storage::Recovered::newest_snapshot)): whoever restores has an
-//! entry of its term committed, so this leader's log goes on with entries of that term, which are all below
-//! the restore, and then with newer ones.
+//! **The restored snapshot stays on disk.** A restart before that entry is durable loads it and returns to
+//! the previous state. Afterwards the log shows it to be obsolete
+//! ([`Recovered::newest_snapshot`](crate::storage::Recovered::newest_snapshot)): a leader that restores has
+//! committed an entry in its term, so the new leader's log continues with entries of that term, all below the
+//! restore's index, and then with higher terms.
 //!
-//! **Not solved.** A leader that was started anew, has no snapshot, and does not know yet what is committed
-//! has nothing to send. A leader of another implementation sends its snapshot only when its own log begins
-//! after it.
+//! **Limitations.** A restarted leader that has no snapshot and does not know the commit index yet has
+//! nothing to send. A leader of another implementation sends its snapshot only if its own log starts after
+//! it.
 
 use raft_types::{EntryId, LogIndex, ServerId, Term, Time};
 
@@ -49,55 +49,61 @@ use super::message::{EntryKind, Features, Response, SnapshotMeta};
 use super::progress::{Divergence, Progress};
 use super::role::RoleState;
 
-/// Beyond it no log could go on for long.
+/// The highest index that a restore may use, which leaves the log enough index space to grow.
 const INDEX_MAX: u64 = 1 << 63;
 
-/// A snapshot from outside that may be on the disk, or may come there, and is not this server's state.
+/// An external snapshot that is being stored, or is on disk but has not become this server's state.
 #[derive(Debug)]
 pub(super) struct Storing {
     meta: SnapshotMeta,
-    /// Whoever waited for it was told that it comes too late.
+    /// The request was already rejected because the snapshot was stored too late.
     refused: bool,
 }
 
-/// What this server knows of restores, its own and those that others led.
+/// State for restores, whether this server or another leader started them.
 #[derive(Debug)]
 pub(super) struct Restore {
     storing: Option<Storing>,
-    /// The newest term whose leader showed that what is here is of a history that is over.
-    left_behind: Term,
-    /// The last entry of a restore that was left for a shorter history, until the log ends in something
-    /// newer.
-    left: EntryId,
-    /// Where the newest snapshot ends that was not taken here: it may be one from outside that no quorum has.
+    /// The latest term whose leader revealed that the local state has diverged.
+    diverged_in: Term,
+    /// The entry id of an abandoned restore, kept until the log ends in a newer entry.
+    abandoned: EntryId,
+    /// The last index of the newest snapshot not taken locally. It may come from a restore that no quorum
+    /// has.
     installed: LogIndex,
-    /// The newest term in which the log was shown to be of one history with the leader's.
+    /// The latest term in which the log was verified to match the leader's.
     agreed: Term,
 }
 
 impl Restore {
     pub(super) fn new(installed: LogIndex) -> Self {
-        Self { storing: None, left_behind: Term(0), left: EntryId::default(), installed, agreed: Term(0) }
+        Self {
+            storing: None,
+            diverged_in: Term(0),
+            abandoned: EntryId::default(),
+            installed,
+            agreed: Term(0),
+        }
     }
 
-    /// Below this index the state was another one, so an index from before says nothing about it.
+    /// The state was replaced at this index, so lower read indexes do not apply to it.
     pub(super) const fn installed(&self) -> LogIndex {
         self.installed
     }
 }
 
-/// A snapshot from outside that is this leader's state, and of which no quorum is known to have it.
+/// A restore that this leader has applied, but that is not yet known to be on a quorum.
 #[derive(Debug)]
 pub(super) struct Restoring {
     last: EntryId,
-    /// Who waits for its end.
+    /// The request to resolve on completion.
     pub(super) request: RequestId,
 }
 
 impl RaftCore {
-    /// Says under which identity the snapshot is to be stored, once nobody may read by lease any more:
-    /// whoever was told so, here or at the leader before, looks at the state later. Nothing is appended until
-    /// [`RaftCore::on_restore_stored`].
+    /// Requests a restore. The snapshot gets its entry id only after all lease reads granted by this or the
+    /// previous leader have expired, because those clients read the state after the grant. Nothing is
+    /// appended until [`RaftCore::on_restore_stored`].
     pub(super) fn on_begin_restore(&mut self, request: RequestId, above: LogIndex) {
         if let Err(refusal) = self.check_change(None) {
             self.refuse(request, refusal);
@@ -116,10 +122,10 @@ impl RaftCore {
         self.begin_restore();
     }
 
-    /// When the restore that was asked for may begin; `None` if there is none.
+    /// When the requested restore may begin; `None` if there is none.
     pub(super) fn restore_due(&self) -> Option<Time> {
         let RoleState::Leader(leader) = &self.role else { return None };
-        leader.restore_asked.map(|_| self.lease.told())
+        leader.restore_asked.map(|_| self.lease.reads_granted_until())
     }
 
     pub(super) fn begin_restore(&mut self) {
@@ -144,10 +150,10 @@ impl RaftCore {
         self.out.push(Effect::Resolve { request, outcome: Outcome::RestoreBegun { meta } });
     }
 
-    /// The snapshot is durable, or is not on the disk and never will be.
+    /// Handles the result of storing the external snapshot.
     ///
-    /// One that comes too late, after leadership was lost, is refused and stays fenced off until it is gone
-    /// from the disk.
+    /// If leadership was lost in the meantime the restore is rejected, and this server stays fenced until the
+    /// snapshot is deleted from disk.
     pub(super) fn on_restore_stored(&mut self, request: RequestId, last: EntryId, size: Option<u64>) {
         let leads = matches!(self.role, RoleState::Leader(_)) && last.term == self.hard_state.term;
         let refusal = if leads { Refusal::RestoreFailed } else { self.not_leader() };
@@ -165,13 +171,13 @@ impl RaftCore {
         }
     }
 
-    /// Whether nothing may be appended, because a snapshot from outside is about to take the place of it all.
+    /// Whether appends are blocked because a restore is about to replace the log.
     pub(super) fn awaits_restore(&self) -> bool {
         self.restore.storing.is_some() || self.restore_due().is_some()
     }
 
-    /// Whether a restart might find a snapshot from outside that is not this server's state, so that its log
-    /// may vanish.
+    /// Whether a restart might load an external snapshot that is not this server's state, and discard the
+    /// log.
     pub(super) fn is_storing(&self) -> bool {
         self.restore.storing.is_some()
     }
@@ -187,7 +193,7 @@ impl RaftCore {
         self.out.push(Effect::Restore { meta });
         let Some(leader) = self.leader_mut() else { return };
         leader.restoring = Some(Restoring { last, request });
-        // What is read now would be gone if this leader failed.
+        // Block reads: the restored state would be lost if this leader failed now.
         leader.first = last.index.next();
         leader.ready = false;
         leader.uncommitted_bytes = 0;
@@ -203,7 +209,7 @@ impl RaftCore {
         self.advance_commit();
     }
 
-    /// Answers a restore whose first entry afterwards is committed.
+    /// Resolves the restore once the first entry after it is committed.
     pub(super) fn finish_restore(&mut self) {
         let Some(leader) = self.leader_mut().filter(|leader| leader.ready) else { return };
         if let Some(Restoring { last, request }) = leader.restoring.take() {
@@ -211,22 +217,22 @@ impl RaftCore {
         }
     }
 
-    /// Whether a snapshot from outside is on its way into the cluster.
+    /// Whether a restore is in progress.
     pub(super) fn is_restoring(&self) -> bool {
         self.awaits_restore() || matches!(&self.role, RoleState::Leader(leader) if leader.restoring.is_some())
     }
 
-    /// Whether an entry of a leader proves that it does not share what is compacted here: terms never fall
-    /// along a log, so no log has an entry of a newer term before this base. Without a restore that failed
-    /// half-way this cannot be.
+    /// Whether a leader's entry proves that its log diverges from the compacted prefix here. Terms never
+    /// decrease along a log, so no entry before the base can have a higher term. This happens only after an
+    /// interrupted restore.
     pub(super) fn contradicts_base(&self, id: EntryId) -> bool {
         let base = self.log.base();
         (id.index < base.index && id.term > base.term) || (id.index == base.index && id.term != base.term)
     }
 
-    /// Has the state machine take in the leader's snapshot, which the log and the configuration follow
-    /// already.
-    pub(super) fn take_over_state(&mut self, meta: SnapshotMeta) {
+    /// Restores the state machine from the leader's snapshot. The log and configuration must already reflect
+    /// it.
+    pub(super) fn restore_state_machine(&mut self, meta: SnapshotMeta) {
         self.notify_configuration();
         self.restore.installed = meta.last.index;
         self.drop_overtaken_reads();
@@ -234,30 +240,30 @@ impl RaftCore {
         self.note_agreement();
     }
 
-    /// Notes that the log was just compared with the leader's where both begin or later, and found to be the
-    /// same history. What was left is forgotten once the log ends in something newer.
+    /// Records that the log matches the leader's at or after the start of both. Forgets an abandoned restore
+    /// once the log ends in a newer entry.
     pub(super) fn note_agreement(&mut self) {
         self.restore.agreed = self.hard_state.term;
-        if self.log.last() >= self.restore.left {
-            self.restore.left = EntryId::default();
+        if self.log.last() >= self.restore.abandoned {
+            self.restore.abandoned = EntryId::default();
         }
         self.serve_follower_reads();
     }
 
-    /// Whether the state here is known to be the leader's, so that an index of the leader's means the same
+    /// Whether the local state is known to match the leader's log, so that the leader's indexes are valid
     /// here.
     pub(super) fn shares_history(&self) -> bool {
         self.restore.agreed == self.hard_state.term
     }
 
-    /// The leader's entries are of another history than what is compacted here.
-    pub(super) fn on_left_behind(&mut self, reply: ReplyToken) {
-        if !self.may_be_undecided() {
+    /// Handles entries that diverge from the compacted prefix of the log.
+    pub(super) fn on_divergence(&mut self, reply: ReplyToken) {
+        if !self.may_hold_uncommitted_restore() {
             // No leader of this cluster sends that.
             self.out.push(Effect::Ignore { reply });
             return;
         }
-        self.restore.left_behind = self.hard_state.term;
+        self.restore.diverged_in = self.hard_state.term;
         let refusal = Response::Append {
             term: self.hard_state.term,
             success: false,
@@ -268,55 +274,57 @@ impl RaftCore {
         self.respond_after_hard_state(reply, refusal);
     }
 
-    /// Whether what is here rests on a snapshot that was not taken here, and nothing after it is known to be
-    /// committed: only then it can be a restore that was never decided.
-    pub(super) fn may_be_undecided(&self) -> bool {
+    /// Whether the state may come from an uncommitted restore: it is based on a snapshot not taken locally,
+    /// and no later entry is known to be committed.
+    pub(super) fn may_hold_uncommitted_restore(&self) -> bool {
         self.commit == self.restore.installed && self.log.base().index == self.restore.installed
     }
 
-    /// Whether a leader's snapshot is taken that ends at or before the commit index: the present leader has
-    /// shown that what is here is of a history that is over, or the snapshot shows it. Not while the state
-    /// machine has that still to take in.
+    /// Whether to roll back to a leader's snapshot that ends at or before the commit index. True if the
+    /// leader or the snapshot itself shows that the local state comes from an abandoned restore, and the
+    /// state machine has finished applying that state.
+    #[doc(alias = "should_roll_back")]
     #[must_use]
     pub fn takes_back(&self, last: EntryId) -> bool {
-        let shown = self.restore.left_behind == self.hard_state.term || self.contradicts_base(last);
+        let shown = self.restore.diverged_in == self.hard_state.term || self.contradicts_base(last);
         shown
-            && self.may_be_undecided()
+            && self.may_hold_uncommitted_restore()
             && self.applied == self.commit
             && last.index <= self.commit
             && last != self.log.base()
     }
 
-    /// Takes the leader's snapshot, which is durable here already, in place of everything.
-    pub(super) fn go_back(&mut self, meta: SnapshotMeta, reply: ReplyToken) {
-        self.restore.left = self.restore.left.max(self.log.base());
+    /// Replaces all local state with the leader's snapshot, which is already durable here.
+    pub(super) fn roll_back_to_snapshot(&mut self, meta: SnapshotMeta, reply: ReplyToken) {
+        self.restore.abandoned = self.restore.abandoned.max(self.log.base());
         let to = meta.last;
         self.reset_log(to);
         self.commit = to.index;
-        // Nothing is applied until the driver says so.
+        // Nothing counts as applied until the driver reports it.
         self.applied = LogIndex::ZERO;
         self.snapshot = Some(meta.clone());
         self.configurations = Configurations::recompute(self.snapshot.as_ref(), &self.log);
-        self.take_over_state(meta);
+        self.restore_state_machine(meta);
         self.acknowledge_snapshot(reply);
     }
 
-    /// Whether this server has left a restore that its next start may find. What would make room for a
-    /// snapshot of its own might be the restore, or the one that its log follows, so none is to be taken.
+    /// Whether this server has abandoned a restore that a restart may still load. Take no snapshot in this
+    /// state: retention could delete the restored snapshot, or the one that the log is based on.
+    #[doc(alias = "is_abandoning_restore")]
     #[must_use]
     pub fn is_leaving(&self) -> bool {
-        self.restore.left > EntryId::default()
+        self.restore.abandoned > EntryId::default()
     }
 
-    /// What a candidate's log must not be older than.
+    /// The lowest last entry that a candidate needs to get this server's vote.
     pub(super) fn vote_floor(&self) -> EntryId {
-        self.log.last().max(self.restore.left)
+        self.log.last().max(self.restore.abandoned)
     }
 
-    /// Takes note of a follower that holds another history. What it acknowledged before it found out was
-    /// compacted there, and taken for committed; or it had left that history, and a crash has brought it
-    /// back.
-    pub(super) fn note_left_behind(
+    /// Records that a follower has diverged, and resets its match index. Its earlier acknowledgements were
+    /// for entries that it had compacted and assumed committed, or a crash has since reverted it to the
+    /// diverged state.
+    pub(super) fn note_follower_divergence(
         &mut self,
         from: &ServerId,
         sequence: Sequence,
@@ -332,8 +340,8 @@ impl RaftCore {
         }
     }
 
-    /// Whether a follower can only be helped by a snapshot, and there is none yet: the driver takes one,
-    /// however few entries it would hold.
+    /// Whether a diverged follower needs a snapshot and none exists yet. The driver should then take one,
+    /// however few entries it covers.
     #[must_use]
     pub fn wants_snapshot(&self) -> bool {
         let RoleState::Leader(leader) = &self.role else { return false };

@@ -1,4 +1,4 @@
-//! What a server holds only while it plays a certain part.
+//! Per-role state.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -26,12 +26,13 @@ impl RoleState {
     }
 }
 
-/// One round of asking for votes. A new round is a new value, so answers to an earlier one find nothing.
+/// One round of vote requests. Each round starts with a new value, so responses to earlier rounds are
+/// ignored.
 #[derive(Debug, Default)]
 pub(super) struct Candidate {
-    /// Only asking whether a campaign would succeed.
+    /// Whether this is a pre-vote round.
     pub(super) pre_vote: bool,
-    /// Who granted, and which life of it.
+    /// The servers that granted their vote, with their incarnations.
     pub(super) granted: BTreeMap<ServerId, Incarnation>,
     pub(super) asked: BTreeMap<Sequence, ServerId>,
 }
@@ -44,36 +45,36 @@ pub(super) struct Leader {
     /// Whether that entry is committed.
     pub(super) ready: bool,
     pub(super) heartbeat_due: Time,
-    /// When followers are told the commit index if no entries carry it before.
+    /// When to send the commit index separately, unless new entries carry it first.
     pub(super) commit_due: Time,
-    /// Followers that know less get a message of its own about it.
-    pub(super) commit_told: LogIndex,
+    /// Followers that were sent a lower commit index get an empty append request.
+    pub(super) commit_to_announce: LogIndex,
     /// Bytes of the entries after the commit index, those of earlier terms included.
     pub(super) uncommitted_bytes: usize,
-    /// Who waits for the configuration change in flight.
+    /// The request and log index of the pending configuration change.
     pub(super) change: Option<(RequestId, LogIndex)>,
-    /// The server that is being brought up to date before it may vote.
+    /// The server that is catching up before its promotion.
     pub(super) catch_up: Option<CatchUp>,
     pub(super) transfer: Option<Transfer>,
-    /// Who asks for a restore that has not begun, and above which index.
+    /// A restore that has not started yet, and the index that its snapshot must exceed.
     pub(super) restore_asked: Option<(RequestId, LogIndex)>,
     pub(super) restoring: Option<Restoring>,
     pub(super) reads: VecDeque<PendingRead>,
-    /// The first request number of the read round under way.
+    /// The first sequence number of the read round in progress.
     pub(super) read_round: Option<Sequence>,
-    /// Leadership was to be handed over because the state machine does not keep up.
-    pub(super) handed_over_for_apply: bool,
+    /// Whether a leadership transfer was already attempted because the state machine stalled.
+    pub(super) transferred_for_apply_stall: bool,
 }
 
 #[derive(Debug)]
 pub(super) struct Transfer {
-    /// Who asked for it, unless it was this leader.
+    /// The client request; `None` if the leader started the transfer itself.
     pub(super) request: Option<RequestId>,
     pub(super) target: ServerId,
     pub(super) deadline: Time,
-    /// The TimeoutNow that has left.
-    pub(super) told: Option<Sequence>,
-    /// The target was heard in a newer term.
+    /// The sequence number of the `TimeoutNow` request, once sent.
+    pub(super) timeout_now: Option<Sequence>,
+    /// Whether the target was seen in a higher term.
     pub(super) taken_over: bool,
 }
 
@@ -81,15 +82,16 @@ pub(super) struct Transfer {
 pub(super) struct PendingRead {
     pub(super) reader: Reader,
     pub(super) index: LogIndex,
-    /// Answers to requests from this number on confirm it; `None` until a round starts after it came.
+    /// Responses from this sequence number on confirm the read. `None` until a round starts after its
+    /// arrival.
     pub(super) after: Option<Sequence>,
 }
 
-/// Who is told that a read is confirmed.
+/// The origin of a read.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Reader {
     /// A client of this server.
     Client(RequestId),
-    /// A server that asks on behalf of its clients.
+    /// A follower that requested a read index.
     Peer(ReplyToken),
 }

@@ -1,4 +1,4 @@
-//! Snapshots: sent to followers whose next entry is gone, installed, and used to shorten the log.
+//! Sending and installing snapshots, and log compaction.
 
 use std::time::Duration;
 
@@ -11,13 +11,13 @@ use super::message::{Features, Request, Response, SnapshotMeta};
 use super::progress::{Mode, Sent};
 use super::role::RoleState;
 
-/// Entries that are dropped in one step.
+/// The number of entries compacted per step.
 const COMPACT_AT_ONCE: u64 = 4096;
-/// The time between two such steps. A busy server makes many steps for one batch of its clients.
+/// The pause between compaction steps. A busy server runs many core steps per client batch.
 const COMPACT_PAUSE: Duration = Duration::from_millis(1);
 
 impl RaftCore {
-    /// Sends the newest snapshot; the state itself is the driver's to send along.
+    /// Sends the newest snapshot. The driver attaches the data.
     pub(super) fn send_snapshot(&mut self, id: &ServerId) {
         let Some(meta) = self.snapshot.clone() else { return };
         let sequence = self.take_sequence();
@@ -35,7 +35,7 @@ impl RaftCore {
         self.out.push(Effect::Send { to, sequence, request, regard });
     }
 
-    /// Whether a follower has shown that it says from which byte on it wants a snapshot.
+    /// Whether the follower has advertised that it can resume a snapshot transfer from a byte offset.
     #[must_use]
     pub fn resumes_snapshots(&self, id: &ServerId) -> bool {
         let RoleState::Leader(leader) = &self.role else { return false };
@@ -48,7 +48,7 @@ impl RaftCore {
         };
         let Some(Sent::Snapshot { last }) = progress.answered(sequence) else { return };
         if success {
-            progress.divergence.begins_anew();
+            progress.divergence.snapshot_installed();
             progress.matched_through(last.index);
         }
         let next = progress.matched.next();
@@ -61,7 +61,7 @@ impl RaftCore {
         self.continue_transfer(from);
     }
 
-    /// A snapshot is expensive: the next one waits until what made this one fail may have passed.
+    /// Backs off after a failure, because snapshots are expensive to send.
     pub(super) fn postpone_snapshot(&mut self, to: &ServerId) {
         let after = self.now + 2 * self.config.election_timeout;
         if let Some(progress) = self.leader_mut().and_then(|leader| leader.followers.get_mut(to)) {
@@ -69,10 +69,10 @@ impl RaftCore {
         }
     }
 
-    /// Takes a leader's snapshot, which is durable here already.
+    /// Installs a leader's snapshot, which is already durable here.
     ///
-    /// Entries after it are kept only if this log holds the snapshot's last entry; otherwise they are of a
-    /// history that did not happen (Raft paper, figure 13, rules 6 and 7).
+    /// Later entries are kept only if the log contains the snapshot's last entry; otherwise they conflict
+    /// with the leader's log (Raft paper, figure 13, rules 6 and 7).
     pub(super) fn on_install_snapshot(&mut self, claim: Claim, meta: SnapshotMeta) {
         let reply = claim.reply;
         let incarnation = self.hard_state.incarnation;
@@ -85,17 +85,17 @@ impl RaftCore {
             return;
         }
         if self.is_storing() {
-            // What is acknowledged now could be gone at the next start.
+            // A restore is being stored, so a snapshot acknowledged now could be lost on restart.
             self.out.push(Effect::Ignore { reply });
             return;
         }
         if self.takes_back(meta.last) {
-            self.go_back(meta, reply);
+            self.roll_back_to_snapshot(meta, reply);
             return;
         }
         let other = self.log.term_at(meta.last.index).is_some_and(|term| term != meta.last.term);
         if meta.last.index <= self.commit && (other || self.contradicts_base(meta.last)) {
-            // What is committed here has another identity; no leader of this cluster sends that.
+            // The snapshot conflicts with committed entries, which no leader of this cluster would send.
             self.out.push(Effect::Ignore { reply });
             return;
         }
@@ -107,7 +107,7 @@ impl RaftCore {
             self.configurations.replace(&meta);
             self.snapshot = Some(meta.clone());
             self.compact();
-            self.take_over_state(meta);
+            self.restore_state_machine(meta);
         }
         self.acknowledge_snapshot(reply);
     }
@@ -140,7 +140,7 @@ impl RaftCore {
         }
         self.snapshot = Some(meta);
         self.bytes_since_snapshot = self.applied_bytes_after(self.snapshot_last().index);
-        self.compact_to = self.needless();
+        self.compact_to = self.compaction_limit();
     }
 
     pub(super) fn on_applied(&mut self, index: LogIndex) {
@@ -153,30 +153,30 @@ impl RaftCore {
         self.log.bytes_between(index, self.applied)
     }
 
-    /// The entries after this index are still to go to followers that are there: once the snapshot on its way
-    /// to one of them has arrived, or as it reads on. Without them it would need the next snapshot, and under
-    /// load never catch up.
-    fn needed_by_a_reader(&self) -> LogIndex {
+    /// The index after which responsive followers still need entries, including those that are receiving a
+    /// snapshot. Compacting these would force another snapshot, and under load the follower would never catch
+    /// up.
+    fn needed_by_followers(&self) -> LogIndex {
         let RoleState::Leader(leader) = &self.role else { return LogIndex(u64::MAX) };
         let base = self.log.base().index;
         let read = leader.followers.values().filter_map(|progress| match progress.mode {
             Mode::Snapshot => progress.snapshot_in_flight(),
-            // Where nothing is known to match, entries may not help.
-            Mode::Probe | Mode::Replicate => {
-                (progress.matched > LogIndex::ZERO && self.is_present(progress)).then_some(progress.matched)
-            }
+            // Without a known match index, keeping entries may not help.
+            Mode::Probe | Mode::Replicate => (progress.matched > LogIndex::ZERO
+                && self.is_responsive(progress))
+            .then_some(progress.matched),
         });
-        // A follower that needs what is gone already gets a snapshot.
+        // A follower that needs compacted entries gets a snapshot anyway.
         read.filter(|index| *index >= base).min().unwrap_or(LogIndex(u64::MAX))
     }
 
-    /// The last entry that a log with this snapshot can do without. Followers that are a little late need the
-    /// newest entries before it, within limits on count and bytes.
-    fn needless(&self) -> LogIndex {
+    /// The last index that may be compacted. Trailing entries are kept for slightly lagging followers, within
+    /// limits on count and bytes.
+    fn compaction_limit(&self) -> LogIndex {
         let snapshot = self.snapshot_last().index;
         let base = self.log.base().index;
         let trailing = LogIndex(snapshot.0.saturating_sub(self.config.trailing_logs));
-        let oldest_kept = trailing.min(self.needed_by_a_reader()).max(base);
+        let oldest_kept = trailing.min(self.needed_by_followers()).max(base);
         let mut through = oldest_kept;
         let limit = if oldest_kept < trailing {
             self.config.log_bytes_max
@@ -189,19 +189,19 @@ impl RaftCore {
         through
     }
 
-    /// Drops what the snapshot makes needless.
+    /// Compacts the log in one step.
     pub(super) fn compact(&mut self) {
         self.bytes_since_snapshot = self.applied_bytes_after(self.snapshot_last().index);
-        self.compact_through(self.needless());
+        self.compact_through(self.compaction_limit());
     }
 
-    /// Whether some of the log is to be dropped soon.
+    /// Whether incremental compaction is in progress.
     pub(super) const fn is_compacting(&self) -> bool {
         self.compact_to.0 > self.log.base().index.0
     }
 
-    /// Drops some of what is to go. All at once would hold up whatever else there is to do. Only a log
-    /// that fills up takes no pause.
+    /// Runs one step of incremental compaction, so that other work is not blocked for long. Skips the pause
+    /// between steps if the log is filling up.
     pub(super) fn compact_some(&mut self) {
         if self.now < self.compact_due && self.log.bytes() < self.config.log_bytes_max / 2 {
             return;

@@ -1,4 +1,4 @@
-//! Everything about a server at a glance, for whoever drives a core of their own.
+//! Read-only accessors, for applications that drive the core themselves.
 
 use std::collections::BTreeMap;
 
@@ -13,9 +13,9 @@ use super::{Entry, RaftCore, SnapshotMeta};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Status {
-    /// Who this is.
+    /// This server's id and address.
     pub me: Peer,
-    /// Its part in the term.
+    /// The current role.
     pub role: Role,
     /// Term and vote.
     pub hard_state: HardState,
@@ -31,56 +31,56 @@ pub struct Status {
     pub applied: LogIndex,
     /// The newest durable snapshot.
     pub snapshot: Option<SnapshotMeta>,
-    /// The configuration in force.
+    /// The latest configuration, committed or not.
     pub configuration: Configuration,
-    /// Where it stands.
+    /// The log index of that configuration.
     pub configuration_index: LogIndex,
-    /// To whom leadership is being handed over.
+    /// The target of the leadership transfer in progress.
     pub transfer_to: Option<ServerId>,
-    /// What a leader knows of each follower; empty elsewhere.
+    /// Replication progress per follower; empty unless this server is the leader.
     pub followers: BTreeMap<ServerId, FollowerView>,
 }
 
-/// What a leader knows of a follower.
+/// A follower's replication progress, as seen by the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FollowerView {
-    /// The last entry known to be durable there and equal to the leader's.
+    /// The last entry known to be durable on the follower and to match the leader's log.
     pub matched: EntryId,
     /// The next entry to send.
     pub next: LogIndex,
-    /// When the newest answered request was sent.
+    /// The send time of the latest request that the follower responded to.
     pub contact: Time,
-    /// Whether it has answered anything in this leader's term yet.
+    /// Whether the follower has responded in this term.
     pub heard: bool,
     /// Whether the logs are known to agree up to `matched`, so that requests are pipelined.
     pub replicating: bool,
-    /// Whether a snapshot is on its way to it.
+    /// Whether a snapshot is being sent to the follower.
     pub snapshotting: bool,
-    /// Which life of its data answers; `None` while none has in this leader's term.
+    /// The follower's incarnation; `None` until it responds in this term.
     pub incarnation: Option<Incarnation>,
-    /// Whether its answers count, in so far as it votes: it is the one that the configuration means.
+    /// Whether its incarnation matches the configuration. A voter counts towards quorums only if it does.
     pub counted: bool,
-    /// Append requests on their way to it.
+    /// The number of append requests in flight.
     pub requests_in_flight: usize,
-    /// Bytes of the entries in them.
+    /// The total size of the entries in flight.
     pub bytes_in_flight: usize,
 }
 
 impl RaftCore {
-    /// Who this is.
+    /// This server's id and address.
     #[must_use]
     pub const fn me(&self) -> &Peer {
         &self.me
     }
 
-    /// Which life of its data this is.
+    /// This server's incarnation.
     #[must_use]
     pub const fn incarnation(&self) -> Incarnation {
         self.hard_state.incarnation
     }
 
-    /// The role in the present term.
+    /// The current role.
     #[must_use]
     pub const fn role(&self) -> Role {
         self.role.role()
@@ -98,19 +98,19 @@ impl RaftCore {
         &self.hard_state
     }
 
-    /// The leader of the present term, if known.
+    /// The leader of the current term, if known.
     #[must_use]
     pub const fn leader(&self) -> Option<&Peer> {
         self.leader.as_ref()
     }
 
-    /// When a leader of the present term was last heard; `None` for the leader itself.
+    /// The time of the last contact with the current leader; `None` on the leader itself.
     #[must_use]
     pub const fn leader_contact(&self) -> Option<Time> {
         self.leader_contact
     }
 
-    /// Whether this is a leader whose first own entry is committed.
+    /// Whether this server is the leader and has committed an entry in its term.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         matches!(&self.role, RoleState::Leader(leader) if leader.ready)
@@ -152,19 +152,19 @@ impl RaftCore {
         self.snapshot.as_ref()
     }
 
-    /// The configuration in force: the last one in the log, committed or not.
+    /// The active configuration: the latest one in the log, committed or not.
     #[must_use]
     pub fn configuration(&self) -> &Configuration {
         self.configurations.latest().1
     }
 
-    /// Where the configuration in force stands.
+    /// The log index of the active configuration.
     #[must_use]
     pub fn configuration_index(&self) -> LogIndex {
         self.configurations.latest().0
     }
 
-    /// The newest configuration at or below an index, and where it stands.
+    /// The newest configuration at or below an index, and its log index.
     #[must_use]
     pub fn configuration_at(&self, index: LogIndex) -> (LogIndex, &Configuration) {
         self.configurations.at(index)
@@ -176,7 +176,8 @@ impl RaftCore {
         self.log.term_at(index)
     }
 
-    /// Entries in a range, at most `bytes` beyond the first; fewer where the log does not reach.
+    /// The entries in `from..=through` that are in the log, limited to `bytes`. The first entry is returned
+    /// even if it is larger.
     #[must_use]
     pub fn entries(&self, from: LogIndex, through: LogIndex, bytes: usize) -> Vec<Entry> {
         self.log.slice(from, through, usize::MAX, bytes)
@@ -200,7 +201,7 @@ impl RaftCore {
         self.storage_failed
     }
 
-    /// Everything about this server at a glance. Copies; for a single figure there are cheaper calls.
+    /// Returns a copy of the server's state. The individual accessors are cheaper.
     #[must_use]
     pub fn status(&self) -> Status {
         let (transfer_to, followers) = match &self.role {
@@ -227,7 +228,7 @@ impl RaftCore {
         }
     }
 
-    /// What the leader knows of a follower; `None` unless this is the leader and knows it.
+    /// A follower's replication progress; `None` if this server is not the leader or `id` is unknown.
     #[must_use]
     pub fn follower(&self, id: &ServerId) -> Option<FollowerView> {
         let RoleState::Leader(leader) = &self.role else { return None };

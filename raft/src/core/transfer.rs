@@ -1,4 +1,4 @@
-//! Handing leadership over (Raft dissertation, section 3.10).
+//! Leadership transfer (Raft dissertation, section 3.10).
 
 use raft_types::{ServerId, Term};
 
@@ -9,7 +9,8 @@ use super::progress::Sent;
 use super::role::{RoleState, Transfer};
 
 impl RaftCore {
-    /// Whether this server leads and hands over: nothing is appended meanwhile.
+    /// Whether a leadership transfer is in progress. Nothing is appended during one.
+    #[doc(alias = "is_transferring_leadership")]
     #[must_use]
     pub const fn is_handing_over(&self) -> bool {
         matches!(&self.role, RoleState::Leader(leader) if leader.transfer.is_some())
@@ -30,7 +31,7 @@ impl RaftCore {
             return;
         }
         let target = to.or_else(|| self.best_voter(|_| true));
-        // A server that votes only until a joint configuration is left could not lead after it.
+        // An outgoing voter of a joint configuration could not remain leader.
         let has_vote = |id: &ServerId| self.configuration().voters().any(|server| server.id == *id);
         let valid = |id: &ServerId| *id != self.me.id && has_vote(id);
         let Some(target) = target.filter(valid) else {
@@ -40,30 +41,35 @@ impl RaftCore {
         self.begin_transfer(Some(request), &target);
     }
 
-    /// Hands over to a voter, which is not this server. No other transfer is under way.
+    /// Starts a transfer. `target` must be another voter, and no transfer may be in progress.
     pub(super) fn begin_transfer(&mut self, request: Option<RequestId>, target: &ServerId) {
         let deadline = self.now + self.config.election_timeout;
         if let Some(leader) = self.leader_mut() {
-            leader.transfer =
-                Some(Transfer { request, target: target.clone(), deadline, told: None, taken_over: false });
+            leader.transfer = Some(Transfer {
+                request,
+                target: target.clone(),
+                deadline,
+                timeout_now: None,
+                taken_over: false,
+            });
         }
         self.replicate(target);
         self.continue_transfer(target);
     }
 
-    /// Tells the target to campaign once it has everything. From the start of a transfer nothing is appended,
-    /// so it catches up.
+    /// Sends `TimeoutNow` once the target has the whole log. Nothing is appended during a transfer, so it can
+    /// catch up.
     pub(super) fn continue_transfer(&mut self, from: &ServerId) {
         let (now, last) = (self.now, self.log.last().index);
         let Some(leader) = self.leader_mut() else { return };
         let Some(transfer) = &mut leader.transfer else { return };
         let caught_up = leader.followers.get(from).is_some_and(|progress| progress.matched == last);
-        // Once its time is over this leader goes on to append, which the target would lack.
+        // After the deadline this leader resumes appending entries, which the target would lack.
         let in_time = now < transfer.deadline;
-        if transfer.target == *from && transfer.told.is_none() && caught_up && in_time {
-            let told = self.send_timeout_now(from);
+        if transfer.target == *from && transfer.timeout_now.is_none() && caught_up && in_time {
+            let sequence = self.send_timeout_now(from);
             if let Some(transfer) = self.leader_mut().and_then(|leader| leader.transfer.as_mut()) {
-                transfer.told = Some(told);
+                transfer.timeout_now = Some(sequence);
             }
         }
     }
@@ -82,12 +88,11 @@ impl RaftCore {
         sequence
     }
 
-    /// Takes note that somebody speaks in a newer term: if it is the one that was told to campaign, it took
-    /// over.
+    /// Marks the transfer as successful if its target appears in a higher term after `TimeoutNow` was sent.
     pub(super) fn note_takeover(&mut self, from: &ServerId, term: Term) {
         let newer = term > self.hard_state.term;
         if let Some(transfer) = self.leader_mut().and_then(|leader| leader.transfer.as_mut()) {
-            transfer.taken_over |= newer && transfer.told.is_some() && transfer.target == *from;
+            transfer.taken_over |= newer && transfer.timeout_now.is_some() && transfer.target == *from;
         }
     }
 
@@ -100,11 +105,11 @@ impl RaftCore {
         }
     }
 
-    /// TimeoutNow did not arrive.
+    /// Handles a failure to send `TimeoutNow`.
     pub(super) fn on_timeout_now_failed(&mut self, sequence: Sequence) {
-        // One of an earlier transfer says nothing about this one.
+        // Ignore failures from an earlier transfer.
         let of_this_one = |leader: &mut super::role::Leader| {
-            leader.transfer.as_ref().is_some_and(|transfer| transfer.told == Some(sequence))
+            leader.transfer.as_ref().is_some_and(|transfer| transfer.timeout_now == Some(sequence))
         };
         if self.leader_mut().is_some_and(of_this_one) {
             self.fail_transfer();
@@ -127,9 +132,9 @@ impl RaftCore {
         }
     }
 
-    /// Campaigns without asking first, if it is the leader that says so, in this term, and this server may
-    /// lead. One that names no term may be late, from before a lease: where leases are in use it is not
-    /// obeyed.
+    /// Campaigns without a pre-vote if the request is from the current leader in the current term and this
+    /// server may campaign. With lease reads, a request without a term is ignored, because it may predate the
+    /// current lease.
     pub(super) fn on_timeout_now(&mut self, from: &Peer, term: Option<Term>, reply: ReplyToken) {
         let of_this_term = term.map_or(!self.config.lease_reads, |term| term == self.hard_state.term);
         let of_the_leader = self.leader.as_ref().is_some_and(|leader| leader.id == from.id);

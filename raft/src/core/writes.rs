@@ -1,4 +1,4 @@
-//! What was asked of the disk and what is known to be durable; holds effects back until what they rest on is.
+//! Tracks in-flight storage writes, and holds effects back until the writes they depend on are durable.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -44,24 +44,23 @@ impl Writes {
         }
     }
 
-    /// The write being put together.
+    /// The write being assembled.
     pub(super) fn pending(&mut self) -> &mut Write {
         let id = self.next;
         self.pending.get_or_insert_with(|| Write { id, ..Write::default() })
     }
 
-    /// Says that the pending write changes term or vote.
+    /// Records that the pending write changes the term or vote.
     pub(super) const fn mark_hard_state(&mut self) {
         self.hard_state = self.next;
     }
 
-    /// Says that the pending write changes the log from `from` on: nothing there is durable any more,
-    /// whatever writes on their way say when they are done.
+    /// Records that the pending write changes the log at `from`. Entries from there on are no longer durable,
+    /// even when earlier writes complete.
     pub(super) fn mark_entries(&mut self, from: LogIndex) {
         self.entries = self.next;
         self.durable = self.durable.min(from.previous());
-        // Where these writes end never falls from one to the next, so the newest ones are all that can reach
-        // so far.
+        // `last` never decreases from one write to the next, so only the newest writes can reach `from`.
         for write in self.in_flight.iter_mut().rev().take_while(|write| write.last >= from) {
             write.last = from.previous();
         }
@@ -87,7 +86,7 @@ impl Writes {
         Some(write)
     }
 
-    /// Everything up to `through` is durable. Returns what waited for it, in order.
+    /// Marks writes up to `through` as durable. Returns the effects that waited for them, in order.
     pub(super) fn persisted(&mut self, through: WriteId) -> Vec<Effect> {
         while let Some(write) = self.in_flight.front()
             && write.id <= through
@@ -109,7 +108,7 @@ impl Writes {
         self.hard_state <= self.done
     }
 
-    /// When the oldest unfinished write was asked for.
+    /// When the oldest unfinished write was issued.
     pub(super) fn oldest(&self) -> Option<Time> {
         self.in_flight.front().map(|write| write.since)
     }
@@ -133,7 +132,7 @@ impl Writes {
         None
     }
 
-    /// Takes back everything that waits, in order.
+    /// Removes and returns all held effects, in order.
     pub(super) fn take_held(&mut self) -> Vec<Effect> {
         std::mem::take(&mut self.held).into_values().flatten().collect()
     }
