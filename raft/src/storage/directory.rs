@@ -1,8 +1,8 @@
-//! The directory of one server: who it belongs to, and that only one process uses it.
+//! A server's data directory: records which server owns it and locks out other processes.
 //!
 //! ```text
 //! data/             0700
-//!   identity        what this directory is, which server it belongs to
+//!   identity        format version and owning server
 //!   lock            locked as long as a process uses the directory
 //!   log/            the log (see `wal.rs`)
 //!   snapshots/      snapshots in hashicorp/raft's layout (see `snapshot_file.rs`)
@@ -20,20 +20,20 @@ use super::{FileLog, FileSnapshots, LogOptions, StorageError};
 
 const MAGIC: &str = "raft data directory";
 const FORMAT: u32 = 1;
-/// What a directory may hold and still count as empty: our own first files, and what mkfs makes.
+/// Names allowed in a directory that counts as empty: our own initial files, and `lost+found` from mkfs.
 const IGNORED: [&str; 3] = ["lock", "identity.tmp", "lost+found"];
 const IDENTITY_BYTES_MAX: u64 = 64 << 10;
 
-/// The content of the identity file, one JSON object. Unknown fields are a newer format's, which has a higher
-/// number.
+/// The identity file, a JSON object. Unknown fields can only come from a newer format, which has a higher
+/// `format` number.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Identity {
     magic: String,
     format: u32,
-    /// Which server, once [`DataDirectory::bind_id`] said so.
+    /// The owning server, set by [`DataDirectory::bind_id`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     server: Option<String>,
-    /// The log was made; from then on its absence is damage.
+    /// The log has been created, so a missing log means corruption.
     #[serde(default)]
     log: bool,
 }
@@ -50,17 +50,16 @@ pub struct DataDirectory {
 }
 
 impl DataDirectory {
-    /// Opens the directory, or makes it, readable for its owner only.
+    /// Opens the directory, creating it with owner-only permissions if needed.
     ///
     /// # Errors
-    /// [`StorageError::Locked`] when another process has it, [`StorageError::Foreign`] when it holds files
-    /// but no identity file of this program and version, [`StorageError::Io`] for anything the operating
-    /// system says.
+    /// [`StorageError::Locked`] if another process is using it, [`StorageError::Foreign`] if it contains
+    /// files but no identity file in a supported format, [`StorageError::Io`] for any I/O error.
     pub fn open(path: impl Into<PathBuf>) -> Result<Self, StorageError> {
         Self::open_on(StdFileSystem::shared(), path)
     }
 
-    /// The same on another file system.
+    /// Like [`DataDirectory::open`], on the given file system.
     ///
     /// # Errors
     /// As [`DataDirectory::open`].
@@ -87,13 +86,13 @@ impl DataDirectory {
             .map_err(|error| StorageError::io("lock", lock_path.display(), error))?
             .ok_or_else(|| StorageError::Locked { path: lock_path.display().to_string() })?
             .into();
-        // Read under the lock: the other process may just have made it.
+        // Read under the lock: another process may have just created the file.
         let identity = match read_identity(fs.as_ref(), &path.join("identity"))? {
             Some(identity) => identity,
             None => Identity { magic: MAGIC.to_owned(), format: FORMAT, server: None, log: false },
         };
         let mut directory = Self { fs, path, identity, lock };
-        // A process that was killed may have left names that only the cache knows.
+        // A killed process may have left unsynced directory entries.
         directory
             .fs
             .sync_dir(&directory.path)
@@ -106,7 +105,8 @@ impl DataDirectory {
         Ok(directory)
     }
 
-    /// The server that a directory belongs to, also while a process uses it. Nothing is made or locked.
+    /// Returns the server that owns a directory, even while the directory is in use. Creates and locks
+    /// nothing.
     ///
     /// # Errors
     /// As [`DataDirectory::open`], for an identity file that cannot be read.
@@ -115,7 +115,7 @@ impl DataDirectory {
         Ok(identity.and_then(|identity| identity.server).as_deref().map(ServerId::from))
     }
 
-    /// Where it is.
+    /// Returns the directory's path.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
@@ -125,13 +125,13 @@ impl DataDirectory {
         Arc::clone(&self.fs)
     }
 
-    /// The server that this directory belongs to, once [`DataDirectory::bind_id`] said so.
+    /// Returns the owning server, if [`DataDirectory::bind_id`] has set one.
     #[must_use]
     pub fn server_id(&self) -> Option<ServerId> {
         self.identity.server.as_deref().map(ServerId::from)
     }
 
-    /// Says which server this directory belongs to. The first call decides for good; later ones must agree.
+    /// Binds the directory to a server ID. The first call is permanent; later calls must pass the same ID.
     ///
     /// # Errors
     /// [`StorageError::Foreign`] when it belongs to another server; nothing was changed. [`StorageError::Io`]
@@ -150,10 +150,11 @@ impl DataDirectory {
         }
     }
 
-    /// The log, to be recovered before use. Made on first use; an error from then on when it is gone.
+    /// Opens the log, which must be recovered before use. The first call creates it; after that, a missing
+    /// log is an error.
     ///
     /// # Errors
-    /// What the disk says.
+    /// Any I/O error.
     pub fn log(&mut self, options: LogOptions) -> Result<FileLog, StorageError> {
         let path = self.path.join("log");
         let log = FileLog::new(Arc::clone(&self.fs), &path, options);
@@ -165,10 +166,10 @@ impl DataDirectory {
         Ok(log.existing(Arc::clone(&self.lock)))
     }
 
-    /// The snapshots; the `retain` newest are kept, at least two.
+    /// Opens the snapshot store, which keeps the `retain` newest snapshots, at least two.
     ///
     /// # Errors
-    /// What the disk says.
+    /// Any I/O error.
     pub fn snapshots(&self, retain: usize) -> Result<FileSnapshots, StorageError> {
         let path = self.path.join("snapshots");
         self.make_child(&path)?;
@@ -193,9 +194,9 @@ impl DataDirectory {
     }
 }
 
-/// Makes the names of a new directory and of its parents durable. Which of them are new is not known where a
-/// process was killed while it made them; one that may not be read was there before, and so was one of a file
-/// system that is never written to and knows no sync.
+/// Makes the entries of a new directory and its parents durable. All ancestors are synced, because a killed
+/// process may have created any of them. An ancestor that is unreadable, or on a read-only file system
+/// without sync support, must have existed before and is skipped.
 pub(super) fn sync_parents(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
     let was_there = |error: &io::Error| {
         matches!(
@@ -222,18 +223,18 @@ fn read_identity(fs: &dyn FileSystem, path: &Path) -> Result<Option<Identity>, S
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(failed(error)),
         Ok(length) if length > IDENTITY_BYTES_MAX => {
-            return Err(foreign(format!("an identity file of {length} bytes")));
+            return Err(foreign(format!("the identity file is too large ({length} bytes)")));
         }
         Ok(_) => {}
     }
     let bytes = read_file(fs, path).map_err(failed)?;
     let identity: Identity = serde_json::from_slice(&bytes)
-        .map_err(|error| foreign(format!("the identity file does not read well: {error}")))?;
+        .map_err(|error| foreign(format!("cannot parse the identity file: {error}")))?;
     if identity.magic != MAGIC {
-        return Err(foreign(format!("the identity file says {:?}", identity.magic)));
+        return Err(foreign(format!("the identity file has the wrong magic {:?}", identity.magic)));
     }
     if identity.format != FORMAT {
-        return Err(foreign(format!("format {}; this program knows format {FORMAT}", identity.format)));
+        return Err(foreign(format!("format {}; this program supports format {FORMAT}", identity.format)));
     }
     Ok(Some(identity))
 }

@@ -1,8 +1,8 @@
-//! The few file operations that the stores need, so that the same code runs on a real disk and on a simulated
-//! one.
+//! The file operations that the stores need, abstracted so that the same code runs on real and simulated
+//! disks.
 //!
-//! All calls block. Nothing is durable before it was synced: a file's bytes by [`File::sync_data`], the names
-//! in a directory (files and directories created, renamed, removed) by [`FileSystem::sync_dir`].
+//! All calls block. Nothing is durable until it is synced: file contents by [`File::sync_data`], directory
+//! entries (creations, renames, removals) by [`FileSystem::sync_dir`].
 
 use std::fmt;
 use std::fs;
@@ -10,118 +10,119 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::Path;
 use std::sync::Arc;
 
-/// A file system, or a model of one.
+/// A real or simulated file system.
 pub trait FileSystem: fmt::Debug + Send + Sync + 'static {
-    /// Makes a directory that only its owner may enter, with missing parents. It may exist already.
+    /// Creates a directory, and any missing parents, accessible only to the owner. It may already exist.
     ///
     /// # Errors
-    /// What the operating system says; nothing or only parents were made.
+    /// Any I/O error; some parents may have been created.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
 
-    /// Makes a directory that must not exist yet, in a directory that does.
+    /// Creates a new directory. The parent must exist.
     ///
     /// # Errors
-    /// `AlreadyExists`, and what the operating system says; nothing was made.
+    /// `AlreadyExists` or another I/O error; nothing was created.
     fn create_dir(&self, path: &Path) -> io::Result<()>;
 
-    /// The names in a directory, sorted. Names that are not UTF-8 are shown with replacement characters.
+    /// Lists the names in a directory, sorted. Invalid UTF-8 is converted to replacement characters.
     ///
     /// # Errors
-    /// What the operating system says.
+    /// Any I/O error.
     fn list(&self, path: &Path) -> io::Result<Vec<String>>;
 
-    /// Makes an empty file that only its owner may read, or empties the one that is there.
+    /// Creates an empty file readable only by the owner, or truncates an existing one.
     ///
     /// # Errors
-    /// What the operating system says.
+    /// Any I/O error.
     fn create(&self, path: &Path) -> io::Result<Box<dyn File>>;
 
-    /// Opens an existing file for writing; its content stays.
+    /// Opens an existing file for writing without truncating it.
     ///
     /// # Errors
-    /// `NotFound`, and what the operating system says.
+    /// `NotFound` or another I/O error.
     fn open(&self, path: &Path) -> io::Result<Box<dyn File>>;
 
     /// Opens an existing file for reading from its start. The reader keeps working when the file is removed
     /// meanwhile.
     ///
     /// # Errors
-    /// `NotFound`, and what the operating system says.
+    /// `NotFound` or another I/O error.
     fn reader(&self, path: &Path) -> io::Result<Box<dyn Read + Send>>;
 
     /// The length of a file in bytes.
     ///
     /// # Errors
-    /// `NotFound`, and what the operating system says.
+    /// `NotFound` or another I/O error.
     fn file_len(&self, path: &Path) -> io::Result<u64>;
 
-    /// Gives a file or directory another name in the same directory, replacing a file of that name.
+    /// Renames a file or directory within its directory, replacing any file with the new name.
     ///
     /// # Errors
-    /// What the operating system says; nothing was renamed.
+    /// Any I/O error; nothing was renamed.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
     /// Removes a file.
     ///
     /// # Errors
-    /// What the operating system says; nothing was removed.
+    /// Any I/O error; nothing was removed.
     fn remove_file(&self, path: &Path) -> io::Result<()>;
 
     /// Removes a directory and the files in it.
     ///
     /// # Errors
-    /// What the operating system says; some of the content may be gone.
+    /// Any I/O error; some of the contents may have been removed.
     fn remove_dir_all(&self, path: &Path) -> io::Result<()>;
 
-    /// Makes the names in a directory durable. The empty path is where relative paths start.
+    /// Makes a directory's entries durable. The empty path means the current directory.
     ///
     /// # Errors
-    /// What the operating system says; which names are durable is then unknown.
+    /// Any I/O error; it is then unknown which entries are durable.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
 
-    /// Runs work that saves time later, as filling a file with zeros before it is needed. Whoever asks does not
-    /// wait for it. By default it is dropped undone.
+    /// Runs optional work in the background, such as preallocating a file. The caller does not wait for it.
+    /// The default drops the work without running it.
+    #[doc(alias = "spawn_background")]
     fn run_beside(&self, work: Box<dyn FnOnce() + Send>) {
         drop(work);
     }
 
-    /// Takes the exclusive lock that this file stands for, making the file if needed. `None` when someone
-    /// else has it. The lock is released when the guard is dropped or the process ends.
+    /// Takes an exclusive lock on a file, creating it if needed. Returns `None` if the lock is already held.
+    /// The lock is released when the guard is dropped or the process exits.
     ///
     /// # Errors
-    /// What the operating system says.
+    /// Any I/O error.
     fn try_lock(&self, path: &Path) -> io::Result<Option<Box<dyn LockGuard>>>;
 }
 
 /// A file open for writing.
 pub trait File: Send {
-    /// Writes all bytes at this offset, which may lie at most at the end of the file.
+    /// Writes all bytes at `offset`, which must not be past the end of the file.
     ///
     /// # Errors
-    /// What the operating system says; a part may have been written.
+    /// Any I/O error; the data may have been partly written.
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
-    /// Cuts the file to this length.
+    /// Truncates the file to this length.
     ///
     /// # Errors
-    /// What the operating system says.
+    /// Any I/O error.
     fn set_len(&mut self, length: u64) -> io::Result<()>;
 
     /// Makes bytes and length durable (`fdatasync`).
     ///
     /// # Errors
-    /// What the operating system says. What is durable is then unknown, and a later success proves nothing
-    /// about earlier writes.
+    /// Any I/O error. The on-disk state is then unknown, and a later successful sync proves nothing about
+    /// earlier writes.
     fn sync_data(&mut self) -> io::Result<()>;
 }
 
 /// Holds a lock of [`FileSystem::try_lock`] until it is dropped.
 pub trait LockGuard: fmt::Debug + Send + Sync {}
 
-/// Reads a whole file. The memory taken is the file's length, not a length that its content claims.
+/// Reads a whole file. The allocation is sized by the file's length, never by a length stored in it.
 ///
 /// # Errors
-/// `NotFound`, and what the operating system says.
+/// `NotFound` or another I/O error.
 pub(super) fn read_file(fs: &dyn FileSystem, path: &Path) -> io::Result<Vec<u8>> {
     let length = usize::try_from(fs.file_len(path)?).map_err(io::Error::other)?;
     let mut bytes = Vec::with_capacity(length);
@@ -129,11 +130,10 @@ pub(super) fn read_file(fs: &dyn FileSystem, path: &Path) -> io::Result<Vec<u8>>
     Ok(bytes)
 }
 
-/// Replaces a file so that a crash leaves the old or the new content: writes beside it, syncs, renames, syncs
-/// the directory.
+/// Replaces a file atomically: writes a temporary file, syncs it, renames it and syncs the directory.
 ///
 /// # Errors
-/// What the operating system says; the old or the new content is there.
+/// Any I/O error; the file has either the old or the new content.
 pub(super) fn replace_file(fs: &dyn FileSystem, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let beside = path.with_extension("tmp");
     let mut file = fs.create(&beside)?;
@@ -147,12 +147,12 @@ pub(super) fn replace_file(fs: &dyn FileSystem, path: &Path, bytes: &[u8]) -> io
     }
 }
 
-/// The operating system's files.
+/// The operating system's file system.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StdFileSystem;
 
 impl StdFileSystem {
-    /// One for a store to hold.
+    /// Returns a shared handle to pass to a store.
     #[must_use]
     pub fn shared() -> Arc<dyn FileSystem> {
         Arc::new(Self)
@@ -233,7 +233,7 @@ impl FileSystem for StdFileSystem {
     }
 
     fn run_beside(&self, work: Box<dyn FnOnce() + Send>) {
-        // Without a thread it stays undone.
+        // The work is optional, so it is skipped if no thread can be spawned.
         let _ = std::thread::Builder::new().name("raft-disk-beside".to_owned()).spawn(work);
     }
 
@@ -249,7 +249,7 @@ impl FileSystem for StdFileSystem {
 
 struct StdFile {
     file: fs::File,
-    /// Where the cursor stands, so that appending needs no seek.
+    /// The cursor position, tracked so that appends need no seek.
     position: u64,
 }
 
@@ -276,7 +276,7 @@ impl File for StdFile {
 
 #[derive(Debug)]
 struct StdLock {
-    /// The lock belongs to the open file and goes with it.
+    /// Closing the file releases the lock.
     _file: fs::File,
 }
 

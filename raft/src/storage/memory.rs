@@ -1,4 +1,4 @@
-//! Stores that forget everything when the process ends: for tests, the simulator and servers without a disk.
+//! In-memory stores for tests, the simulator and diskless servers. All data is lost when the process exits.
 
 use std::io::{self, Read};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,7 +11,7 @@ use super::{LogStore, RETAINED_MIN, Recovered, SnapshotSink, SnapshotStore, Stor
 use crate::core::entries::Entries;
 use crate::core::{SnapshotMeta, Write};
 
-/// A log in memory. Clones share it, so a test can start a server again with what the last one left.
+/// An in-memory log. Clones share it, so a test can restart a server with its previous state.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryLog {
     shared: Arc<Mutex<Content>>,
@@ -30,13 +30,13 @@ impl MemoryLog {
         Self::default()
     }
 
-    /// A log of its own with the same content, for a test that goes back to it.
+    /// Returns an independent copy, so that a test can return to this state.
     #[must_use]
     pub fn copy(&self) -> Self {
         Self { shared: Arc::new(Mutex::new(self.content().clone())) }
     }
 
-    /// How many bytes its entries hold.
+    /// Returns the total size of the entries in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.content().entries.bytes(0..usize::MAX)
@@ -53,7 +53,7 @@ impl Content {
         usize::try_from(count).unwrap_or(usize::MAX)
     }
 
-    /// Carries out one write, or says why it does not fit.
+    /// Validates and applies one write.
     fn apply(&mut self, write: Write) -> Result<(), StorageError> {
         let shape =
             self.shape.clone().after(&write).map_err(|detail| misfit("the log in memory", &detail))?;
@@ -91,12 +91,12 @@ impl LogStore for MemoryLog {
     }
 }
 
-/// A write that does not fit the log: a defect of the caller, nothing was changed by that write.
+/// The error for an invalid write, which is a bug in the caller. That write changed nothing.
 pub(super) fn misfit(path: impl std::fmt::Display, detail: &str) -> StorageError {
     StorageError::io("append to", path, io::Error::new(io::ErrorKind::InvalidInput, detail))
 }
 
-/// What it stands for, its state, and as which one it was stored.
+/// Metadata, state, and insertion sequence number.
 type Stored = (SnapshotMeta, Bytes, u64);
 
 /// Snapshots in memory. Clones share them.
@@ -189,11 +189,11 @@ impl SnapshotSink for MemorySink {
         let Self { store, mut meta, state } = *self;
         meta.size = state.len() as u64;
         let mut list = store.list();
-        // Before those that are as new: the latest of them counts.
+        // Insert before snapshots at the same entry, so that the most recently stored one wins.
         let at = list.partition_point(|(other, ..)| other.last > meta.last);
         let before = list.iter().map(|(.., number)| *number).max().unwrap_or_default();
         list.insert(at, (meta.clone(), state.into(), before + 1));
-        // Neither the one that was just stored nor the one before it, as in files.
+        // Like `FileSnapshots`, always keep the two most recently stored snapshots.
         let mut place = 0;
         list.retain(|(.., number)| {
             place += 1;

@@ -1,8 +1,9 @@
-//! What survives a crash: term and vote, the log, snapshots.
+//! Durable storage for the term and vote, the log, and snapshots.
 //!
-//! Two traits, each with a file and a memory implementation. All calls block; the driver makes them from its
-//! disk thread. Files go through [`FileSystem`], so that the simulator runs the same code over disks that
-//! fail. [`DataDirectory`] is where a server begins: it guards a directory and gives the stores in it.
+//! [`LogStore`] and [`SnapshotStore`] each have a file and an in-memory implementation. All calls block; the
+//! driver makes them from its disk thread. File access goes through [`FileSystem`], so the simulator can run
+//! the same code on faulty disks. Start with [`DataDirectory`], which locks a directory and opens the stores
+//! in it.
 
 mod directory;
 mod fs;
@@ -25,67 +26,70 @@ pub use memory::{MemoryLog, MemorySnapshots};
 pub use snapshot_file::FileSnapshots;
 pub use wal::{FileLog, LogOptions};
 
-/// The log together with term and vote.
+/// Stores the Raft log, the current term and the vote.
 ///
-/// An error from [`LogStore::write`] poisons the store: nobody knows what is on the disk then, so nothing
-/// later may be acknowledged. The driver never calls it again, but for [`LogStore::may_try_again`].
+/// An error from [`LogStore::write`] poisons the store: the on-disk state is unknown, so no later write may
+/// be acknowledged. The driver does not write again unless [`LogStore::may_try_again`] returns true.
 pub trait LogStore: Send + 'static {
-    /// What is on disk. Called once, before any write.
+    /// Loads the persisted state. Called once, before any write.
     ///
     /// # Errors
-    /// A store that cannot be read or whose content cannot be trusted.
+    /// The store cannot be read, or its content cannot be trusted.
     fn recover(&mut self) -> Result<Recovered, StorageError>;
 
-    /// Carries out these writes in order and makes all of them durable before returning, with as few syncs as
-    /// possible. Within each write the fields apply in the order in which [`Write`] declares them.
+    /// Applies the writes in order and makes them all durable before returning, with as few syncs as
+    /// possible. The fields of each write apply in the order in which [`Write`] declares them.
     ///
     /// # Errors
-    /// Any failure; what is durable is then unknown until the next [`LogStore::recover`].
+    /// After any failure the on-disk state is unknown until the next [`LogStore::recover`].
     fn write(&mut self, writes: &[Write]) -> Result<(), StorageError>;
 
-    /// The same with writes that the store may keep. By default it gives them to [`LogStore::write`].
+    /// Like [`LogStore::write`], but takes ownership of the writes. The default calls [`LogStore::write`].
     ///
     /// # Errors
-    /// As there.
+    /// See [`LogStore::write`].
     fn take(&mut self, writes: Vec<Write>) -> Result<(), StorageError> {
         self.write(&writes)
     }
 
-    /// Whether a write never waits for anything, as in memory: the driver then calls [`LogStore::take`] where
-    /// it stands, and wakes no thread for it. A store that says so wrongly delays heartbeats. False by
-    /// default.
+    /// Returns whether writes never block, as in an in-memory store. If so, the driver calls
+    /// [`LogStore::take`] inline instead of on the disk thread. Returning true from a store that does block
+    /// delays heartbeats. False by default.
+    #[doc(alias = "non_blocking")]
     fn never_waits(&self) -> bool {
         false
     }
 
-    /// Whether the last call of [`LogStore::write`] failed because the disk is full, and left everything as
-    /// it was. The driver then tries the same writes again until there is room; meanwhile the server neither
-    /// leads nor acknowledges anything. False by default.
+    /// Returns whether the last [`LogStore::write`] failed because the disk is full and changed nothing. The
+    /// driver then retries the same writes until space is available; meanwhile the server neither leads nor
+    /// acknowledges anything. False by default.
+    #[doc(alias = "retryable")]
     fn may_try_again(&self) -> bool {
         false
     }
 }
 
-/// What a [`LogStore`] found.
+/// The state loaded by [`LogStore::recover`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
     /// Term and vote.
     pub hard_state: HardState,
     /// The entry before the first of `entries`: zero, or the last one compacted.
     pub base: EntryId,
-    /// The log, consecutive.
+    /// The log entries, with consecutive indexes.
     pub entries: Vec<Entry>,
-    /// The highest [`Write::commit`] since the log was last reset; a store that does not keep it says zero,
-    /// and the entries wait for a leader.
+    /// The highest [`Write::commit`] since the log was last reset. A store that does not persist it returns
+    /// zero; the entries are then applied only once a leader reports them committed.
     pub commit: LogIndex,
 }
 
 impl Recovered {
-    /// The newest snapshot that can be of this log's history. Newer ones go: each was stored and never taken,
-    /// because the term of whoever sent it was over, and entries of a newer one were acknowledged since.
+    /// Returns the newest snapshot that is consistent with this log, and removes newer ones. Those were
+    /// stored but never installed, because the sender's term had ended, and entries from a later term have
+    /// been acknowledged since.
     ///
     /// # Errors
-    /// The store cannot tell, or cannot remove one.
+    /// The store cannot list its snapshots or cannot remove one.
     pub fn newest_snapshot(
         &self,
         snapshots: &dyn SnapshotStore,
@@ -96,17 +100,17 @@ impl Recovered {
             if !self.refutes(meta.last) {
                 return Ok(Some(meta));
             }
-            tracing::warn!(last = %meta.last, "a snapshot came too late before the restart: it goes");
+            tracing::warn!(last = %meta.last, "removing a stale snapshot that conflicts with the log");
             if refused.replace(meta.last) == Some(meta.last) {
-                let text = io::Error::other("it is still there after it was removed");
+                let text = io::Error::other("it still exists after removal");
                 return Err(StorageError::io("remove", format_args!("the snapshot at {}", meta.last), text));
             }
             snapshots.remove(meta.last)?;
         }
     }
 
-    /// Whether an entry at or before a snapshot's last one is of a newer term. Terms never fall along a log,
-    /// and who took the snapshot would have dropped that entry.
+    /// Whether an entry at or before the snapshot's last index has a later term than the snapshot. Terms
+    /// never decrease along a log, and installing the snapshot would have dropped that entry.
     fn refutes(&self, snapshot: EntryId) -> bool {
         let at = snapshot.index.min(self.entries.last().map_or(self.base.index, |entry| entry.id.index));
         let term = match at.0.checked_sub(self.base.index.0) {
@@ -121,27 +125,27 @@ impl Recovered {
     }
 }
 
-/// Snapshots that a store keeps at least: while it is not decided whether one from outside becomes the state
-/// of the cluster, the one before it is what a restart needs.
+/// The minimum number of snapshots to retain. Until it is decided whether an external snapshot becomes the
+/// cluster's state, a restart needs the previous one.
 const RETAINED_MIN: usize = 2;
 
-/// Snapshots, newest first by (term, index).
+/// Stores snapshots, ordered newest first by (term, index).
 pub trait SnapshotStore: Send + Sync + 'static {
-    /// Starts a snapshot; it counts only once [`SnapshotSink::finish`] returned.
+    /// Starts writing a snapshot. It becomes visible only once [`SnapshotSink::finish`] has returned.
     ///
     /// # Errors
-    /// A full or broken disk.
+    /// The disk is full or failing.
     fn create(&self, meta: &SnapshotMeta) -> Result<Box<dyn SnapshotSink>, StorageError>;
 
-    /// Goes on with a snapshot that comes from elsewhere, of which an earlier attempt may have left a part.
-    /// Gives the sink, and how many bytes of the state it has already. Dropping the sink keeps what it has
-    /// for the next attempt, except after an error; the checksum, CRC-64 over the whole state, says which
-    /// state it is a part of. One at a time.
+    /// Starts or resumes receiving a snapshot. Returns the sink and the number of bytes already stored by an
+    /// earlier attempt. Dropping the sink keeps the partial data for the next attempt, except after an error.
+    /// `checksum`, the CRC-64 of the whole state, identifies the snapshot that the partial data belongs to.
+    /// Only one transfer can run at a time.
     ///
-    /// By default nothing is kept, and every attempt begins at zero.
+    /// By default no partial data is kept, and every attempt starts at offset zero.
     ///
     /// # Errors
-    /// A full or broken disk, or another one that is being written.
+    /// The disk is full or failing, or another snapshot is being received.
     fn resume(
         &self,
         meta: &SnapshotMeta,
@@ -151,33 +155,32 @@ pub trait SnapshotStore: Send + Sync + 'static {
         Ok((self.create(meta)?, 0))
     }
 
-    /// The CRC-64 (XZ) of the state of the newest snapshot at this entry. `None`, as by default, where the
-    /// store does not know it; a transfer that breaks then starts over.
+    /// Returns the CRC-64 (XZ) of the state of the newest snapshot at this entry. Returns `None`, the
+    /// default, if the store does not know it; an interrupted transfer then starts over.
     ///
     /// # Errors
-    /// A directory that cannot be read.
+    /// The directory cannot be read.
     fn checksum(&self, last: EntryId) -> Result<Option<u64>, StorageError> {
         let _ = last;
         Ok(None)
     }
 
-    /// The newest snapshot whose metadata reads well; `None` if there is none.
+    /// Returns the newest snapshot with readable metadata, if any.
     ///
     /// # Errors
-    /// A directory that cannot be read.
+    /// The directory cannot be read.
     fn latest(&self) -> Result<Option<SnapshotMeta>, StorageError>;
 
     /// Opens the state of the newest snapshot at this entry, after checking its checksum.
     ///
     /// # Errors
-    /// No such snapshot, or a checksum that does not fit.
+    /// The snapshot does not exist, or its checksum does not match.
     fn open(&self, last: EntryId) -> Result<(SnapshotMeta, Box<dyn io::Read + Send>), StorageError>;
 
-    /// Removes every snapshot at this entry; nothing if there is none. For one that was stored and then not
-    /// used.
+    /// Removes all snapshots at this entry, if any. Used for a snapshot that was stored but not installed.
     ///
     /// # Errors
-    /// A directory that cannot be changed.
+    /// The directory cannot be modified.
     fn remove(&self, last: EntryId) -> Result<(), StorageError>;
 
     /// Records that the state machine holds this snapshot or a later state. Does nothing by default.
@@ -209,53 +212,51 @@ pub trait SnapshotStore: Send + Sync + 'static {
 
 /// A snapshot being written. Dropping it without [`SnapshotSink::finish`] discards it.
 pub trait SnapshotSink: io::Write + Send {
-    /// Makes the snapshot durable and drops older ones beyond the number to keep.
+    /// Makes the snapshot durable and removes older ones beyond the retention count.
     ///
     /// # Errors
-    /// A full or broken disk; the snapshot then does not count.
+    /// The disk is full or failing; the snapshot is then discarded.
     fn finish(self: Box<Self>) -> Result<SnapshotMeta, StorageError>;
 }
 
-/// Why a store cannot be used.
+/// An error from a log or snapshot store.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StorageError {
-    /// The operating system refused. What reached the disk is unknown, so a log must not be written again
-    /// before it was recovered; of a snapshot nothing counts that was not finished. The error of an operation
-    /// says more of that operation.
+    /// An I/O error. The on-disk state is unknown, so a log must be recovered before it is written again; an
+    /// unfinished snapshot is ignored. Each operation documents its own guarantees.
     #[error("{action} {path}: {source}")]
     Io {
-        /// What was tried, as in "write".
+        /// The failed operation, such as "write".
         action: &'static str,
-        /// On what.
+        /// The file or directory.
         path: String,
-        /// What it said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// Bytes that were once durable are not what they were. Nothing was changed; restore the server from its
-    /// peers.
+    /// Data that was durable is corrupt. Nothing was changed; restore the server from its peers.
     #[error(
         "{path} is corrupt at byte {offset}: {detail}; the server must not vote with it: remove the data directory and join it again as a new server"
     )]
     Corrupt {
-        /// Which file.
+        /// The corrupt file.
         path: String,
-        /// Where.
+        /// The byte offset of the corruption.
         offset: u64,
-        /// What is wrong.
+        /// A description of the corruption.
         detail: String,
     },
-    /// The directory is not this program's, or a version that it does not know. Nothing was changed; a retry
-    /// fails again.
+    /// The directory belongs to another program or server, or has an unsupported format version. Nothing was
+    /// changed; a retry fails again.
     #[error("{path} is not a data directory of this program: {detail}")]
     Foreign {
-        /// Which file or directory.
+        /// The file or directory.
         path: String,
-        /// What was found.
+        /// A description of the mismatch.
         detail: String,
     },
-    /// Another process uses the directory, or another server of this one. Nothing was changed; a retry is
-    /// safe once that has stopped.
+    /// Another process, or another server in this process, is using the directory. Nothing was changed; a
+    /// retry is safe once it has stopped.
     #[error("{path} is in use by another process")]
     Locked {
         /// The lock file.
@@ -264,18 +265,18 @@ pub enum StorageError {
     /// No snapshot at this entry. Nothing was changed; a retry fails again.
     #[error("there is no snapshot at {last}")]
     NoSnapshot {
-        /// The entry asked for.
+        /// The requested entry.
         last: EntryId,
     },
 }
 
 impl StorageError {
-    /// Wraps an error of the operating system.
+    /// Wraps an I/O error.
     pub fn io(action: &'static str, path: impl fmt::Display, source: io::Error) -> Self {
         Self::Io { action, path: path.to_string(), source }
     }
 
-    /// Whether there is no room left, on the disk or for this user.
+    /// Returns whether the disk is full or the user's quota is exceeded.
     #[must_use]
     pub fn is_full(&self) -> bool {
         matches!(self, Self::Io { source, .. } if is_full(source))

@@ -1,14 +1,14 @@
-//! Which writes fit a log: the rules that every log store shares.
+//! Write validation shared by all log stores.
 
 use raft_types::{EntryId, LogIndex};
 
 use crate::core::{HardState, Write};
 
-/// Terms and indexes from here on are damage, as they are on the wire: no cluster gets there, and arithmetic
-/// on what is below cannot overflow.
+/// Terms and indexes at or above this are treated as corrupt, as on the wire. No cluster reaches it, and
+/// arithmetic on smaller values cannot overflow.
 pub(super) const NUMBER_LIMIT: u64 = 1 << 63;
 
-/// What a log store must remember of its log to judge the next write.
+/// The log state needed to validate the next write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Shape {
     pub(super) hard_state: HardState,
@@ -21,7 +21,7 @@ impl Shape {
     /// The shape after this write.
     ///
     /// # Errors
-    /// A sentence about what does not fit: a gap, or the removal of what was compacted.
+    /// Describes why the write is invalid: a lower term, a gap, or truncation of compacted entries.
     pub(super) fn after(mut self, write: &Write) -> Result<Self, String> {
         if let Some(hard_state) = &write.hard_state {
             if hard_state.term < self.hard_state.term {

@@ -1,18 +1,18 @@
-//! Snapshots in files, in the layout of hashicorp/raft, so that its tools and ours read each other's.
+//! File-based snapshots in hashicorp/raft's layout, so that each implementation can read the other's.
 //!
 //! ```text
 //! snapshots/
 //!   7-42-1795176681949/        <term>-<index>-<milliseconds since 1970>
-//!     meta.json                one line: what it stands for, size and checksum of the state
+//!     meta.json                one line: metadata, size and checksum of the state
 //!     state.bin                the state machine's bytes
 //!     applied                  empty; present if a state machine on disk holds this snapshot
 //!   8-50-1795176690000.tmp/    being written, or left behind by a crash and removed at the next start
-//!   8-50-....part.tmp/         a part of one that comes from elsewhere, see `incoming`
+//!   8-50-....part.tmp/         a partly received snapshot, see `incoming`
 //! ```
 //!
-//! Written in this order, so that a crash leaves a whole snapshot or none: meta.json without checksum,
-//! state.bin, sync, meta.json again, sync, sync of the names, rename, sync of `snapshots`, and only then the
-//! removal of old ones.
+//! The write order ensures that a crash leaves a complete snapshot or none: write meta.json without the
+//! checksum, write and sync state.bin, rewrite and sync meta.json, sync the directory, rename it, sync
+//! `snapshots`, and only then remove old snapshots.
 
 mod incoming;
 mod meta;
@@ -33,17 +33,17 @@ use super::{RETAINED_MIN, SnapshotSink, SnapshotStore, StorageError, is_full};
 use crate::core::SnapshotMeta;
 
 const BUFFER: usize = 256 << 10;
-/// What is synced at a time while a state is written. A commit that comes meanwhile waits for that much, and
-/// without these syncs for all of it: file systems write out what is new in other files too.
+/// Bytes of state written between syncs. A concurrent commit waits for at most this much data. Without these
+/// syncs it would wait for the whole state, because file systems also flush other files' dirty data.
 const PIECE: u64 = 1 << 20;
-/// A sync of so much takes about as long as a few commits.
+/// The default checkpoint interval. Syncing this much takes about as long as a few commits.
 const CHECKPOINT: u64 = 16 << 20;
-/// Made and removed at each start. Should a process be killed in between, it goes as what an interrupted
-/// write left.
+/// Created and removed at startup to check write access. If the process is killed in between, the next start
+/// removes it like any other `.tmp` directory.
 const PROBE: &str = "probe.tmp";
 /// The file behind [`SnapshotStore::mark_applied`].
 const APPLIED: &str = "applied";
-/// Far above what any cluster's configuration takes; a larger meta.json is not read.
+/// The size limit for meta.json, far above any real configuration.
 const META_BYTES_MAX: u64 = 16 << 20;
 
 /// Snapshots in a directory. Cheap to clone; clones share it.
@@ -52,19 +52,18 @@ pub struct FileSnapshots {
     fs: Arc<dyn FileSystem>,
     directory: PathBuf,
     retain: usize,
-    /// Directories whose state turned out damaged; they are passed over from then on.
+    /// Directories whose state was found to be corrupt. They are skipped from then on.
     damaged: Arc<Mutex<BTreeSet<String>>>,
-    /// Directories that were stored since the start and are still there, in that order.
+    /// Directories stored since startup that still exist, oldest first.
     order: Arc<Mutex<Vec<String>>>,
     milliseconds: fn() -> u64,
-    /// A snapshot from elsewhere is being written.
+    /// Set while a snapshot is being received.
     receiving: Arc<AtomicBool>,
     checkpoint: u64,
     _lock: Option<Arc<dyn LockGuard>>,
 }
 
-/// The wall clock, for the name of a snapshot's directory and nothing else: hashicorp/raft's layout has it
-/// there.
+/// The wall clock. Used only in snapshot directory names, as hashicorp/raft's layout requires.
 #[allow(clippy::disallowed_methods, reason = "only part of a name; no decision depends on it")]
 fn wall_clock() -> u64 {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
@@ -78,18 +77,20 @@ struct Stored {
 }
 
 impl FileSnapshots {
-    /// The snapshots in this directory, which is made if needed. The `retain` newest are kept, at least two.
-    /// What an interrupted write left is removed, but for the one part with which a transfer from elsewhere
-    /// can go on; and so would be what is being written by another server that uses the directory at the same
-    /// time: a [`DataDirectory`](super::DataDirectory) keeps such a one out.
+    /// Opens the snapshot store in a directory, creating it if needed. Keeps the `retain` newest snapshots,
+    /// at least two.
+    ///
+    /// Removes unfinished snapshots, except one partly received snapshot whose transfer can be resumed. This
+    /// would also remove a snapshot that another server is writing to the same directory; use a
+    /// [`DataDirectory`](super::DataDirectory) to prevent concurrent use.
     ///
     /// # Errors
-    /// What the operating system says.
+    /// Any I/O error.
     pub fn open(directory: impl Into<PathBuf>, retain: usize) -> Result<Self, StorageError> {
         Self::open_on(StdFileSystem::shared(), directory, retain)
     }
 
-    /// The same on another file system.
+    /// Like [`FileSnapshots::open`], on the given file system.
     ///
     /// # Errors
     /// As [`FileSnapshots::open`].
@@ -122,8 +123,8 @@ impl FileSnapshots {
                 .map_err(|error| StorageError::io("remove", path.display(), error))?;
         }
         store.sift_parts(&names)?;
-        // Whether snapshots can be written here shows now, and not when the log is full. A full disk may get
-        // room again.
+        // Detect an unwritable directory now, not when the log needs compacting. A full disk is tolerated
+        // because space may be freed.
         let probe = store.directory.join(PROBE);
         let probed = store.fs.create_dir(&probe).and_then(|()| store.fs.remove_dir_all(&probe));
         if let Err(error) = probed
@@ -131,22 +132,21 @@ impl FileSnapshots {
         {
             return Err(store.failed("write to", error));
         }
-        // A process that was killed may have left a name that only the cache knows; the log is compacted
-        // behind it.
+        // A killed process may have left a snapshot whose directory entry is unsynced, and the log will be
+        // compacted up to that snapshot.
         store.fs.sync_dir(&store.directory).map_err(|error| store.failed("sync", error))?;
         Ok(store)
     }
 
-    /// Takes the milliseconds in names from here instead of the wall clock, for tests that must repeat
-    /// exactly.
+    /// Replaces the wall clock used in snapshot names, for deterministic tests.
     #[must_use]
     pub fn with_clock(mut self, milliseconds_since_1970: fn() -> u64) -> Self {
         self.milliseconds = milliseconds_since_1970;
         self
     }
 
-    /// How many bytes of a snapshot that comes in a crash may take, so that they must come again. Default 16
-    /// MiB. Fewer cost more syncs.
+    /// Sets the checkpoint interval for incoming snapshots: the number of bytes that may have to be resent
+    /// after a crash. Default 16 MiB. A smaller value costs more syncs.
     #[must_use]
     pub fn with_checkpoint(mut self, bytes: u64) -> Self {
         self.checkpoint = bytes;
@@ -166,7 +166,7 @@ impl FileSnapshots {
         self.fs.list(&self.directory).map_err(|error| self.failed("list", error))
     }
 
-    /// All snapshots that read well, newest first: by term, then index, then name.
+    /// All readable snapshots, newest first: by term, then index, then name.
     fn stored(&self) -> Result<Vec<Stored>, StorageError> {
         let mut stored = Vec::new();
         for name in self.names()? {
@@ -175,7 +175,7 @@ impl FileSnapshots {
             }
             match self.read_meta(&name) {
                 Ok(meta) => stored.push(Stored { name, meta }),
-                Err(error) => tracing::warn!(snapshot = name, %error, "passed over an unreadable snapshot"),
+                Err(error) => tracing::warn!(snapshot = name, %error, "skipping an unreadable snapshot"),
             }
         }
         stored.sort_by(|a, b| (b.meta.meta.last, &b.name).cmp(&(a.meta.meta.last, &a.name)));
@@ -237,7 +237,7 @@ impl FileSnapshots {
         })
     }
 
-    /// Writes a snapshot into a directory that is there, behind what is there of its state.
+    /// Opens a sink in an existing directory, appending after the first `written` bytes of state.
     fn sink(
         &self,
         meta: &SnapshotMeta,
@@ -272,7 +272,8 @@ impl FileSnapshots {
     }
 
     fn take_away(&self, name: &str) -> io::Result<()> {
-        // Under another name first: a half removed directory is then no snapshot, and goes at the next start.
+        // Rename first, so that a partly removed directory is not taken for a snapshot and is cleaned up at
+        // the next start.
         let doomed = self.directory.join(format!("{name}.tmp"));
         self.fs.rename(&self.directory.join(name), &doomed)?;
         self.order().retain(|stored| stored != name);
@@ -284,9 +285,9 @@ impl FileSnapshots {
         self.order.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Removes what is beyond the number to keep, but neither what was just stored nor what was stored before
-    /// it: a server that leaves a restore behind takes a snapshot that is older than what it has, and stands
-    /// on it until it has taken the next. Failure costs space only.
+    /// Removes snapshots beyond the retention count, but never the two most recently stored. A server that
+    /// abandons a restore installs a snapshot older than its newest, and depends on it until the next one. A
+    /// failure only wastes disk space.
     fn reap(&self, just_stored: &str) -> Result<(), StorageError> {
         self.order().push(just_stored.to_owned());
         let needed: Vec<String> = self.order().iter().rev().take(2).cloned().collect();
@@ -347,8 +348,8 @@ impl SnapshotStore for FileSnapshots {
         Ok(self.stored()?.into_iter().next().map(|stored| stored.meta.meta))
     }
 
-    /// A snapshot whose checksum does not fit is passed over from then on, so [`SnapshotStore::latest`] names
-    /// the next older one.
+    /// A snapshot with a checksum mismatch is skipped from then on, so [`SnapshotStore::latest`] returns the
+    /// next older one.
     fn open(&self, last: EntryId) -> Result<(SnapshotMeta, Box<dyn Read + Send>), StorageError> {
         let found = self.stored()?.into_iter().find(|stored| stored.meta.meta.last == last);
         let Stored { name, meta } = found.ok_or(StorageError::NoSnapshot { last })?;
@@ -395,7 +396,8 @@ impl SnapshotStore for FileSnapshots {
             self.take_away(&stored.name)
                 .map_err(|error| StorageError::io("remove", path.display(), error))?;
         }
-        // Also where nothing is found: a write that failed may have removed it without making that durable.
+        // Sync even if nothing was found: an earlier failed write may have removed the snapshot without
+        // syncing.
         self.fs.sync_dir(&self.directory).map_err(|error| self.failed("sync", error))
     }
 }
@@ -410,17 +412,17 @@ struct FileSink {
     store: FileSnapshots,
     meta: SnapshotMeta,
     name: String,
-    /// The directory to discard, under the name that it has now; `None` once the snapshot counts.
+    /// The current path of the directory to discard on drop; `None` once the snapshot is finished.
     unfinished: Option<PathBuf>,
     meta_file: Box<dyn File>,
     state_file: Box<dyn File>,
     crc: Digest,
-    /// Bytes handed to the file.
+    /// Bytes written to the file.
     written: u64,
     /// How many of them are durable.
     synced: u64,
     buffer: Vec<u8>,
-    /// A write failed: the file may lack bytes in the middle, so it must never count.
+    /// A write failed. The file may have a gap, so the snapshot must never be finished.
     failed: bool,
 }
 
@@ -484,7 +486,7 @@ impl Write for FileSink {
         Ok(bytes.len())
     }
 
-    /// Hands everything to the file system; durable only after [`SnapshotSink::finish`].
+    /// Writes out buffered data. It is durable only after [`SnapshotSink::finish`].
     fn flush(&mut self) -> io::Result<()> {
         self.flush_buffer()
     }
@@ -497,9 +499,9 @@ impl SnapshotSink for FileSink {
             .try_finish(&unfinished)
             .map_err(|error| StorageError::io("write snapshot", unfinished.display(), error))?;
         self.unfinished = None;
-        // The new one is durable whatever becomes of the old ones.
+        // The new snapshot is durable even if removing old ones fails.
         if let Err(error) = self.store.reap(&self.name) {
-            tracing::warn!(%error, "could not look for old snapshots");
+            tracing::warn!(%error, "could not list old snapshots");
         }
         Ok(meta)
     }

@@ -1,4 +1,4 @@
-//! The log on disk: term, vote and entries in one append-only, segmented file.
+//! The write-ahead log: term, vote and entries in append-only segment files.
 //!
 //! ```text
 //! log/00000000000000000007.log   oldest segment still needed
@@ -6,16 +6,16 @@
 //! log/00000000000000000009.log   the last: frames are appended here
 //! ```
 //!
-//! A call of [`write`](LogStore::write) is one frame: one write and one `fdatasync`, however many entries,
-//! votes and truncations it holds. Removing entries appends a record that says so, and nothing is ever
-//! overwritten, so a crash leaves the log of before or of after the call. A call with more than 16 MiB is
-//! several frames, and a crash may leave the first of its writes. Each segment starts with the term, the vote
-//! and the bounds of the log at that moment; a segment whose entries are all compacted is deleted after the
-//! record that says so was synced. A segment gets its name only once its start is durable.
+//! Each call to [`write`](LogStore::write) produces one frame, with one write and one `fdatasync`, however
+//! many entries, votes and truncations it holds. Truncation appends a record and nothing is overwritten, so
+//! the call is atomic across a crash. A call with more than 16 MiB is split into several frames, and a crash
+//! may keep only a prefix of its writes. Each segment starts with the term, vote and log bounds at that
+//! moment, and is renamed into place only once those are durable. A fully compacted segment is deleted after
+//! the compaction record is synced.
 //!
-//! Where there are many writes, the next segment is made ready beside them with its full size (`wal/spare.rs`).
-//! Only the last segment can have zeros behind its frames: it is left once they are used up, or at once where
-//! it has none and the next one is ready.
+//! Under frequent writes the next segment is preallocated in the background (`wal/spare.rs`). Only the last
+//! segment can have zeros after its frames: the log rotates once the preallocated space is used up, or, if
+//! the segment was not preallocated, as soon as the next one is ready.
 //!
 //! Byte layouts: frames in `wal/frame.rs`, records in `wal/record.rs`.
 
@@ -41,16 +41,17 @@ use super::{LogStore, Recovered, StorageError, is_full};
 use crate::core::Write;
 use spare::{Progress, Spare};
 
-/// Tunables of a [`FileLog`].
+/// Options for a [`FileLog`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LogOptions {
-    /// A segment of this many bytes or more is closed and the next one started. Default 16 MiB. Smaller frees
-    /// disk space sooner after a compaction and costs two more syncs for each segment.
+    /// The size in bytes at which the log rotates to a new segment. Default 16 MiB. A smaller value frees
+    /// disk space sooner after compaction, but each segment costs two extra syncs.
     pub segment_bytes: u64,
-    /// After so many writes into a segment the next one is made ready with its full size, for the syncs of a
-    /// file that grows take longer. Default 64: what is written seldom takes no disk space ahead, and large
-    /// writes gain nothing. With `u32::MAX` none is.
+    /// The number of writes to a segment after which the next one is preallocated, because syncing a growing
+    /// file is slower. Default 64, so a mostly idle log reserves no disk space, and neither do large writes,
+    /// which would gain nothing. `u32::MAX` disables preallocation.
+    #[doc(alias = "preallocate")]
     pub spare_after_writes: u32,
 }
 
@@ -60,32 +61,32 @@ impl Default for LogOptions {
     }
 }
 
-/// The buffer for a batch is given back when a batch made it larger than this.
+/// The batch buffer is freed if it grows beyond this size.
 const BUFFER_KEPT: usize = 4 << 20;
-/// A frame that is larger takes no further write: a frame holds less than 4 GiB, and the writes of one call
-/// may be more.
+/// A frame above this size accepts no more writes. Frames are limited to 4 GiB, and one call may exceed that.
 const FRAME_BYTES: usize = 16 << 20;
 
-/// A log in files: one write and one `fdatasync` for each call of [`LogStore::write`], whatever it holds.
+/// A file-based write-ahead log, with one write and one `fdatasync` per call to [`LogStore::write`].
 ///
-/// The first error of a write or sync makes every later call fail without touching the disk; open the log
-/// again to find out what is there. Only a write for which the disk has no room is taken back, and may be
-/// tried again.
+/// After a write or sync error, every later call fails without touching the disk; reopen the log to recover
+/// its state. The exception is a write that fails because the disk is full: it is rolled back and may be
+/// retried.
+#[doc(alias = "wal")]
 pub struct FileLog {
-    /// Given up before the lock: it may still be written.
+    /// Declared first so that it is dropped before the lock: it may still be being written.
     spare: Option<Spare>,
     fs: Arc<dyn FileSystem>,
     directory: PathBuf,
     options: LogOptions,
-    /// A log without any segment is damage, not a new log.
+    /// Treat a log without segments as corrupt instead of new.
     must_exist: bool,
     /// Kept for as long as the log may be written.
     _lock: Option<Arc<dyn LockGuard>>,
     active: Option<Active>,
     poisoned: bool,
-    /// There was no room to seal the last write; the next one does it first.
+    /// The disk was too full to seal the last write; the next write seals it first.
     unsealed: bool,
-    /// Of the write under way; kept for its memory.
+    /// The segment list before the current write, for rollback. Kept to reuse its allocation.
     segments_before: Segments,
     buffer: Vec<u8>,
 }
@@ -101,7 +102,7 @@ impl fmt::Debug for FileLog {
     }
 }
 
-/// What is known once the log was read.
+/// The state of the log after recovery.
 struct Active {
     file: Box<dyn File>,
     path: PathBuf,
@@ -109,17 +110,17 @@ struct Active {
     offset: u64,
     /// All bytes before this offset are durable.
     synced: u64,
-    /// The file has its bytes up to here already: those behind `offset` are zeros.
+    /// The preallocated length of the file. Bytes between `offset` and here are zeros.
     filled: u64,
-    /// Calls that wrote into this segment.
+    /// The number of write calls to this segment.
     writes: u32,
-    /// The next segment may have its name already, so this one takes no frame any more.
+    /// The next segment may already be renamed into place, so this one accepts no more frames.
     closed: bool,
     shape: Shape,
     segments: Segments,
 }
 
-/// Which entries each segment holds, as far as it takes to know when it is no longer needed.
+/// Tracks the highest index in each segment, to decide when the segment can be deleted.
 #[derive(Clone, Debug, Default)]
 struct Segments {
     /// Oldest first: sequence, and an index at or above every live entry in it.
@@ -153,7 +154,7 @@ impl Segments {
         }
     }
 
-    /// The oldest segment that holds an entry behind `base`; the current one if none does.
+    /// The oldest segment with an entry after `base`, or the current one if there is none.
     fn first_needed(&self, base: EntryId) -> u64 {
         self.list
             .iter()
@@ -172,7 +173,7 @@ impl Segments {
 }
 
 impl FileLog {
-    /// A log in this directory, which exists. Nothing is read or written before [`LogStore::recover`].
+    /// Creates a log in an existing directory. No I/O happens before [`LogStore::recover`].
     #[must_use]
     pub fn new(fs: Arc<dyn FileSystem>, directory: impl Into<PathBuf>, options: LogOptions) -> Self {
         Self {
@@ -190,18 +191,18 @@ impl FileLog {
         }
     }
 
-    /// The same, for a log that is known to have been there: its absence is an error. The lock is held as
-    /// long as the log.
+    /// Marks the log as known to exist, so that a missing log is an error. Holds `lock` until the log is
+    /// dropped.
     pub(super) fn existing(mut self, lock: Arc<dyn LockGuard>) -> Self {
         self.must_exist = true;
         self._lock = Some(lock);
         self
     }
 
-    /// Makes the first segment unless there is one.
+    /// Creates the first segment if there is none.
     ///
     /// # Errors
-    /// What the disk says.
+    /// Any I/O error.
     pub(super) fn initialise(&self) -> Result<(), StorageError> {
         if recovery::sequences(self.fs.as_ref(), &self.directory)?.is_empty() {
             self.start_segment(1, &Shape::default(), 1, None)?;
@@ -213,8 +214,8 @@ impl FileLog {
         segment_path(&self.directory, sequence)
     }
 
-    /// Makes a segment durable under its name, in the spare file if there is one; gives the open file and
-    /// where its first frame ends.
+    /// Durably creates a segment, reusing the preallocated file if there is one. Returns the open file and
+    /// the end offset of its first frame.
     fn start_segment(
         &self,
         sequence: u64,
@@ -271,7 +272,7 @@ impl FileLog {
                 active.shape = shape;
                 std::mem::swap(&mut active.segments, &mut self.segments_before);
                 self.active = Some(active);
-                // Its room is what the next attempt needs.
+                // Free the preallocated space for the retry.
                 if let Some(spare) = self.spare.take() {
                     spare.remove(self.fs.as_ref(), &self.directory);
                 }
@@ -288,8 +289,8 @@ impl FileLog {
         Ok(())
     }
 
-    /// What was asked for is durable. Only the next write cannot stand behind half a mark or in half a
-    /// segment.
+    /// Seals a write that is already durable. A failure affects only the next write, which must not follow a
+    /// partial sync marker or go into a partly created segment.
     fn seal_for_next(&mut self, mut active: Active) {
         match self.seal(&mut active) {
             Ok(()) => self.prepare(&active),
@@ -301,7 +302,8 @@ impl FileLog {
         self.active = Some(active);
     }
 
-    /// Has the next segment made ready once it is worth it. Half of a filled segment is time enough for that.
+    /// Starts preallocating the next segment once writes are frequent enough. Starting halfway through a
+    /// preallocated segment leaves enough time.
     fn prepare(&mut self, active: &Active) {
         let many = active.writes >= self.options.spare_after_writes;
         if many && self.spare.is_none() && active.offset >= active.filled / 2 {
@@ -309,8 +311,8 @@ impl FileLog {
         }
     }
 
-    /// Sees to it that damage to what was synced is not taken for an interrupted write: a mark behind it says
-    /// that it was durable or, where no room is left in the segment, the next segment does.
+    /// Records that the last write is durable, so that recovery does not mistake corruption in it for a torn
+    /// write. Appends a sync marker or, if the segment is full, starts the next segment.
     fn seal(&mut self, active: &mut Active) -> Result<(), StorageError> {
         let spare = if active.offset >= active.filled { self.take_spare(active) } else { None };
         active.closed |= spare.is_some() || active.offset >= self.options.segment_bytes;
@@ -330,8 +332,8 @@ impl FileLog {
         Ok(())
     }
 
-    /// Notes behind the last frame that all before it is durable. Not synced itself: the next sync makes it
-    /// durable, and if there is none, the page cache keeps it unless power fails.
+    /// Appends a sync marker: an empty frame that records that all earlier frames are durable. The marker
+    /// becomes durable with the next sync; until then it survives in the page cache unless power fails.
     fn mark(&mut self, active: &mut Active) -> Result<(), StorageError> {
         self.buffer.clear();
         frame::begin(&mut self.buffer);
@@ -339,7 +341,7 @@ impl FileLog {
         active.append(&self.buffer)
     }
 
-    /// The spare file, once it is ready.
+    /// Takes the preallocated file if it is ready.
     fn take_spare(&mut self, active: &mut Active) -> Option<Box<dyn File>> {
         match self.spare.as_ref()?.progress() {
             Progress::Filling => None,
@@ -349,15 +351,15 @@ impl FileLog {
             }
             Progress::Failed => {
                 self.spare = None;
-                // Not again at each write.
+                // Back off instead of retrying on every write.
                 active.writes = 0;
                 None
             }
         }
     }
 
-    /// Puts the frames of these writes into the buffer. Gives the oldest segment that is still needed as the
-    /// records in them say; recovery goes by them, so more must not be deleted.
+    /// Encodes the writes into the buffer. Returns the oldest segment still needed according to their
+    /// records. Recovery relies on those records, so only older segments may be deleted.
     fn encode(&mut self, active: &mut Active, writes: &[Write]) -> Result<u64, StorageError> {
         let mut needed = 0;
         let buffer = &mut self.buffer;
@@ -381,8 +383,8 @@ impl FileLog {
 }
 
 impl Active {
-    /// Puts the records of one write into a frame. Gives the oldest segment that is needed after it, or zero
-    /// where it says nothing of that.
+    /// Encodes one write into a frame. Returns the oldest segment needed afterwards, or zero if the write
+    /// neither resets nor compacts the log.
     fn put(&mut self, buffer: &mut Vec<u8>, write: &Write) -> Result<u64, StorageError> {
         let mut needed = 0;
         self.shape = std::mem::take(&mut self.shape)
@@ -417,12 +419,13 @@ impl Active {
         Ok(needed)
     }
 
-    /// Writes behind everything else. An error for lack of room leaves nothing behind.
+    /// Appends to the segment. If the disk is full, the partial write is rolled back.
     fn append(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
         let failed = |error| StorageError::io("write", self.path.display(), error);
         if let Err(error) = self.file.write_at(self.offset, bytes) {
             if is_full(&error) {
-                // Durably: the segment may be closed without another sync, and must not get its zeros back.
+                // Sync the truncation: the segment may be closed without another sync, and its zeros must not
+                // reappear after a crash.
                 let cut = self.file.set_len(self.offset).and_then(|()| self.file.sync_data());
                 cut.map_err(|error| failed(io::Error::other(error)))?;
                 self.filled = 0;
@@ -433,7 +436,7 @@ impl Active {
         Ok(())
     }
 
-    /// Completes the frame that begins at `start` in what is written next.
+    /// Completes the frame at `start` in the buffer that is appended next.
     fn finish_frame(&self, buffer: &mut Vec<u8>, start: usize) -> Result<(), StorageError> {
         let offset = self.offset + start as u64;
         frame::finish(buffer, start, self.segments.current(), offset, self.synced)
@@ -445,7 +448,8 @@ fn segment_path(directory: &Path, sequence: u64) -> PathBuf {
     directory.join(format!("{sequence:020}.log"))
 }
 
-/// A segment that stays costs space only: it is older than the log's start, and the next recovery removes it.
+/// A failure only wastes disk space: the segment precedes the start of the log, and the next recovery removes
+/// it.
 fn remove_segment(fs: &dyn FileSystem, path: &Path) {
     if let Err(error) = fs.remove_file(path) {
         tracing::warn!(path = %path.display(), %error, "could not remove an old log segment");
@@ -457,7 +461,7 @@ impl LogStore for FileLog {
         self.spare = None;
         let recovery::Found { recovered, active, unmarked } = recovery::run(self)?;
         (self.poisoned, self.unsealed) = (false, false);
-        // Whatever the disk says, the log was read.
+        // Recovery has succeeded even if sealing fails.
         if unmarked {
             self.seal_for_next(active);
         } else {
@@ -469,14 +473,14 @@ impl LogStore for FileLog {
     fn write(&mut self, writes: &[Write]) -> Result<(), StorageError> {
         if self.poisoned {
             let error =
-                io::Error::other("an earlier write failed; what is durable is unknown until a restart");
+                io::Error::other("an earlier write failed; the on-disk state is unknown until a restart");
             return Err(StorageError::io("write", self.directory.display(), error));
         }
         if writes.iter().all(is_empty) {
             return Ok(());
         }
         let result = self.try_write(writes);
-        // What was taken back is still there.
+        // A write that was rolled back leaves `active` in place.
         self.poisoned |= self.active.is_none();
         result
     }

@@ -1,11 +1,11 @@
-//! A disk in memory that forgets what was not synced, for crash tests and the simulator.
+//! A simulated disk that loses unsynced data in a crash, for crash tests and the simulator.
 //!
 //! ```text
 //! write_at, set_len ──► content as read ──sync_data──► durable content ─┐
 //! create, rename, .. ─► names as read ────sync_dir───► durable names  ──┴─ crash ─► what a restart finds
 //! ```
 //!
-//! A crash keeps what is durable, plus what the caller chooses of the rest. There is no randomness here: all
+//! A crash keeps all durable data, plus the unsynced changes that the caller selects. Nothing is random: all
 //! choices are arguments.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,55 +17,53 @@ use crate::storage::{File, FileSystem, LockGuard};
 
 const SECTOR: u64 = 512;
 
-/// What stands behind the kept bytes in the sector that was being written at a crash, where no durable bytes
-/// stood before: those stay.
+/// The contents of the rest of a sector whose write was torn by a crash. Existing durable bytes are
+/// preserved.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Torn {
-    /// Nothing: the file ends there.
+    /// The file ends after the kept bytes.
     #[default]
     Cut,
     /// Zeros, as when the length reached the disk before the bytes.
     Zeros,
-    /// Other bytes than those written.
+    /// Bytes that differ from those written.
     Garbage,
 }
 
-/// What a crash keeps of the unsynced changes of one file.
+/// Selects which unsynced changes to a file survive a crash.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Kept {
-    /// How many units of the unsynced changes, in the order in which they were made. A written byte is one
-    /// unit, and so is a [`File::set_len`]. More than there are means all.
+    /// How many units of unsynced changes survive, in the order they were made. Each written byte is one
+    /// unit, as is each [`File::set_len`]. A value above the total keeps everything.
     pub units: u64,
-    /// What follows them.
+    /// The contents of the torn sector after the kept units.
     pub torn: Torn,
-    /// The first sector of what is kept did not reach the disk all the same: the later ones were written
-    /// first.
+    /// Loses the first sector of the kept data, as if later sectors had reached the disk first.
     pub hole: bool,
 }
 
 impl Kept {
     /// Everything reached the disk, synced or not.
     pub const ALL: Self = Self { units: u64::MAX, torn: Torn::Cut, hole: false };
-    /// Only what was synced.
+    /// Only synced data survives.
     pub const NOTHING: Self = Self { units: 0, torn: Torn::Cut, hole: false };
 }
 
-/// Decides what a crash keeps beyond what is durable.
+/// Decides which unsynced changes survive a crash.
 pub trait CrashChoice {
-    /// What of this file's unsynced changes, which count `units`.
+    /// Selects how much survives of this file's unsynced changes, which total `units`.
     fn file(&mut self, path: &Path, units: u64) -> Kept;
 
-    /// Whether this change of a name that was not synced is there after the crash. Asked in the order of the
-    /// changes.
+    /// Returns whether this unsynced directory entry change survives. Called in the order of the changes.
     fn name(&mut self, path: &Path) -> bool;
 }
 
-/// The same choice for every file and every name.
+/// Makes the same choice for every file and directory entry.
 #[derive(Clone, Copy, Debug)]
 pub struct Always {
-    /// For every file.
+    /// The choice for file contents.
     pub kept: Kept,
-    /// For every name.
+    /// Whether unsynced directory entry changes survive.
     pub names: bool,
 }
 
@@ -79,12 +77,12 @@ impl CrashChoice for Always {
     }
 }
 
-/// What a failing sync does to the bytes that it should have written.
+/// The effect of a failed sync on dirty pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LostPages {
-    /// They are still waiting; the next sync writes them.
+    /// The pages stay dirty, and the next sync writes them.
     Kept,
-    /// They read back as written, but no later sync writes them (Linux).
+    /// The pages stay readable, but no later sync writes them, as on Linux.
     Lost,
 }
 
@@ -122,18 +120,18 @@ impl Change {
     }
 }
 
-/// A change of a name: `path` becomes `node`, and `gone` is removed.
+/// A directory entry change: `path` becomes `node`, and `gone` is removed.
 #[derive(Clone, Debug)]
 struct NameChange {
     path: PathBuf,
     node: Option<Node>,
     gone: Option<PathBuf>,
-    /// How many there were before.
+    /// The sequence number of the change.
     order: u64,
 }
 
 impl NameChange {
-    /// Whether it is about what stood in a directory that was removed later: nothing is left of that.
+    /// Whether this change is inside a directory that `removal` later deleted, and so has no effect.
     fn is_void_after(&self, removal: &Self) -> bool {
         removal.node.is_none() && self.order < removal.order && self.path.starts_with(&removal.path)
     }
@@ -148,7 +146,7 @@ struct Disk {
     name_changes: u64,
     locks: BTreeSet<PathBuf>,
     next_inode: u64,
-    /// Raised by a crash: handles from before are dead.
+    /// Incremented by a crash, which invalidates older handles.
     generation: u64,
     operations: u64,
     operations_max: Option<u64>,
@@ -171,13 +169,13 @@ impl MemoryFileSystem {
         self.disk.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The machine loses power: what was not synced is gone unless the choice keeps it. Open files and locks
-    /// are dead. Faults and limits that were switched on are off.
+    /// Simulates a power failure: unsynced changes are lost unless `choice` keeps them. Invalidates open
+    /// files and locks, and clears injected faults and limits.
     pub fn crash(&self, choice: &mut dyn CrashChoice) {
         self.disk().crash(choice);
     }
 
-    /// Another disk with what is on this one now, as an image of it; handles and locks stay with this one.
+    /// Returns an independent copy of the disk, without its handles and locks.
     #[must_use]
     pub fn image(&self) -> Self {
         let mut copy = self.disk().clone();
@@ -185,18 +183,19 @@ impl MemoryFileSystem {
         Self { disk: Arc::new(Mutex::new(copy)) }
     }
 
-    /// Only the process dies: nothing is lost, open files and locks are dead. Switches go off as in a crash.
+    /// Simulates killing the process: no data is lost. Like a crash, it invalidates open files and locks, and
+    /// clears injected faults and limits.
     pub fn kill(&self) {
         self.disk().restart();
     }
 
-    /// How many changing operations were done (writes, syncs, creations, renames, removals).
+    /// Returns the number of mutating operations so far (writes, syncs, creations, renames, removals).
     #[must_use]
     pub fn operations(&self) -> u64 {
         self.disk().operations
     }
 
-    /// Lets this many more changing operations succeed; the ones after fail without effect. `None` lifts the
+    /// Lets this many more mutating operations succeed; later ones fail without effect. `None` lifts the
     /// limit.
     pub fn stop_after(&self, more: Option<u64>) {
         let mut disk = self.disk();
@@ -208,7 +207,8 @@ impl MemoryFileSystem {
         self.fail_syncs_after(0, count, pages);
     }
 
-    /// The same once `skip` more syncs have succeeded: a call to a store may sync several times.
+    /// Like [`Self::fail_syncs`], but lets `skip` syncs succeed first. One call to a store may sync several
+    /// times.
     pub fn fail_syncs_after(&self, skip: u64, count: u64, pages: LostPages) {
         let mut disk = self.disk();
         disk.syncs_to_pass = skip;
@@ -216,21 +216,22 @@ impl MemoryFileSystem {
         disk.lost_pages = Some(pages);
     }
 
-    /// The bytes in all files, also in those that were removed but would be there again after a crash.
+    /// Returns the total size of all files, including removed files that a crash would bring back.
     #[must_use]
     pub fn used(&self) -> u64 {
         self.disk().used()
     }
 
-    /// Limits the bytes in all files; a write beyond writes what fits and fails with `StorageFull`.
+    /// Limits the total size of all files. A write past the limit writes as much as fits and fails with
+    /// `StorageFull`.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.disk().capacity = bytes;
     }
 
-    /// Rots one byte of a file at rest: XORs it with `mask`, also on disk.
+    /// Simulates bit rot: XORs one byte of a file with `mask`, in both the cached and the durable copy.
     ///
     /// # Panics
-    /// No such file or byte: the test is wrong.
+    /// If the file or offset does not exist.
     pub fn flip(&self, path: &Path, offset: u64, mask: u8) {
         let mut disk = self.disk();
         let inode = disk.inode_at(path).expect("a file to flip a bit in");
@@ -241,7 +242,7 @@ impl MemoryFileSystem {
         }
     }
 
-    /// The content of a file as it reads now.
+    /// Returns the current contents of a file, including unsynced changes.
     ///
     /// # Errors
     /// No such file.
@@ -313,7 +314,7 @@ impl Inode {
         self.content.clone_from(&self.durable);
     }
 
-    /// What an interrupted write leaves from `from` on: old bytes where there were any, `new` of the rest.
+    /// Simulates a torn write from `from` on: keeps existing durable bytes and maps the others through `new`.
     fn spoil(&self, offset: u64, bytes: &mut [u8], from: usize, new: impl Fn(u8) -> u8) {
         for (at, byte) in bytes.iter_mut().enumerate().skip(from) {
             *byte = self.durable.get(offset as usize + at).copied().unwrap_or_else(|| new(*byte));
@@ -330,7 +331,7 @@ impl Disk {
         }
     }
 
-    /// Counts a changing operation, or refuses it.
+    /// Counts a mutating operation, or fails it if the limit is reached.
     fn operation(&mut self) -> io::Result<()> {
         if self.operations_max.is_some_and(|max| self.operations >= max) {
             return Err(stopped());
@@ -382,7 +383,7 @@ impl Disk {
         let inode = self.inodes.get_mut(&number).ok_or_else(stopped)?;
         let length = inode.content.len() as u64;
         if offset > length {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "a write behind the end of the file"));
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "write past the end of the file"));
         }
         let room = self.capacity.map_or(u64::MAX, |c| c.saturating_sub(used) + (length - offset));
         let fits = bytes.len().min(usize::try_from(room).unwrap_or(usize::MAX));
@@ -432,7 +433,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Gives back the files that no name leads to, now or after a crash.
+    /// Frees inodes that are unreachable both now and after a crash.
     fn free_unnamed(&mut self) {
         let pending = self.pending_names.iter().filter_map(|change| change.node);
         let nodes = self.names.values().chain(self.durable_names.values()).copied().chain(pending);
@@ -485,14 +486,14 @@ impl Disk {
     }
 }
 
-/// `/`, or where relative paths start: always there.
+/// `/` or the current directory, which always exist.
 fn is_root(path: &Path) -> bool {
     path.parent().is_none()
 }
 
 fn apply_name(names: &mut BTreeMap<PathBuf, Node>, change: &NameChange) {
     if let Some(gone) = &change.gone {
-        // What stands in a directory moves with it.
+        // A directory's contents move with it.
         let inside: Vec<PathBuf> =
             names.keys().filter(|path| path.starts_with(gone) && *path != gone).cloned().collect();
         for path in inside {
@@ -585,7 +586,7 @@ impl FileSystem for MemoryFileSystem {
         if from.parent() != to.parent() {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
-                "the model renames within one directory",
+                "cannot rename across simulated directories",
             ));
         }
         let node = disk.names.get(from).copied().ok_or_else(|| not_found(from))?;
@@ -607,7 +608,7 @@ impl FileSystem for MemoryFileSystem {
             return Err(not_found(path));
         }
         let inside: Vec<PathBuf> = disk.names.keys().filter(|p| p.starts_with(path)).cloned().collect();
-        // Children sort behind their parents, so the directory itself goes last.
+        // Children sort after their parents, so the directory itself is removed last.
         for path in inside.iter().rev() {
             disk.operation()?;
             disk.change_name(path, None, None);
@@ -619,7 +620,7 @@ impl FileSystem for MemoryFileSystem {
         self.disk().sync_dir(path)
     }
 
-    /// At once, so that a run is the same each time.
+    /// Runs the work inline, to stay deterministic.
     fn run_beside(&self, work: Box<dyn FnOnce() + Send>) {
         work();
     }

@@ -1,7 +1,7 @@
-//! Stores for tests: with faults, and one that keeps nothing; and [`MemoryFileSystem`], a disk that forgets
-//! at a crash what was not synced. Memory stores without faults are [`MemoryLog`](crate::storage::MemoryLog)
-//! and [`MemorySnapshots`](crate::storage::MemorySnapshots); a network with links that can be cut is
-//! `MemoryNetwork` in `transport`.
+//! Test utilities: stores with fault injection, a store that discards snapshots, and [`MemoryFileSystem`], a
+//! simulated disk that loses unsynced data in a crash. For in-memory stores without faults see
+//! [`MemoryLog`](crate::storage::MemoryLog) and [`MemorySnapshots`](crate::storage::MemorySnapshots). For
+//! network partitions see `MemoryNetwork` in `transport`.
 
 mod crash_disk;
 
@@ -15,12 +15,12 @@ use crate::storage::{LogStore, Recovered, SnapshotSink, SnapshotStore, StorageEr
 
 pub use crash_disk::{Always, CrashChoice, Kept, LostPages, MemoryFileSystem, Torn};
 
-/// What a store is asked for.
+/// A store operation that can be made to fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
     /// [`LogStore::recover`].
     Recover,
-    /// [`LogStore::write`]; nothing of the batch is carried out.
+    /// [`LogStore::write`]; no part of the batch is applied.
     Write,
     /// [`SnapshotStore::create`].
     CreateSnapshot,
@@ -32,7 +32,8 @@ pub enum Operation {
     ReadSnapshot,
 }
 
-/// The faults of a [`Faulty`] store, from outside of the server that uses it. Clones are the same.
+/// A handle for injecting faults into a [`Faulty`] store while a server uses it. Clones share their state.
+#[doc(alias = "fault injection")]
 #[derive(Clone, Debug, Default)]
 pub struct Faults(Arc<Mutex<Plan>>);
 
@@ -43,13 +44,13 @@ struct Plan {
 }
 
 impl Faults {
-    /// No faults.
+    /// Creates a handle with no faults scheduled.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The next operation of this kind fails, after `spared` that do not.
+    /// Makes one operation of this kind fail, after letting `spared` of them succeed.
     pub fn fail(&self, operation: Operation, spared: u64) {
         self.plan().next.push((operation, spared));
     }
@@ -60,7 +61,7 @@ impl Faults {
         self.plan().failed
     }
 
-    /// A store with these faults.
+    /// Wraps a store so that these faults apply to it.
     pub fn store<S>(&self, store: S) -> Faulty<S> {
         Faulty { store, faults: self.clone() }
     }
@@ -78,7 +79,7 @@ impl Faults {
         }
         plan.next.remove(at);
         plan.failed += 1;
-        Err(io::Error::other(format!("{operation:?} fails, as a test wants it")))
+        Err(io::Error::other(format!("injected fault in {operation:?}")))
     }
 
     fn check_stored(&self, operation: Operation) -> Result<(), StorageError> {
@@ -86,7 +87,7 @@ impl Faults {
     }
 }
 
-/// A store whose operations fail when a test wants it.
+/// A store wrapper that fails operations as scheduled through [`Faults`].
 #[derive(Clone, Debug)]
 pub struct Faulty<S> {
     store: S,
@@ -175,7 +176,7 @@ impl SnapshotSink for FaultySink {
     }
 }
 
-/// A snapshot store that keeps nothing: the log is then never shortened.
+/// A snapshot store that discards everything, so the log is never compacted.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DiscardSnapshots;
 
@@ -210,7 +211,7 @@ impl io::Write for DiscardSink {
 }
 
 impl SnapshotSink for DiscardSink {
-    /// Says that nothing was kept: whoever believed otherwise would shorten the log.
+    /// Always fails: on success the caller would compact the log.
     fn finish(self: Box<Self>) -> Result<SnapshotMeta, StorageError> {
         let source = io::Error::other("this store keeps no snapshots");
         Err(StorageError::io("keep", "a snapshot", source))

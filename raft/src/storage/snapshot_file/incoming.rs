@@ -1,5 +1,5 @@
-//! A snapshot that comes from elsewhere. What has come is kept where the transfer breaks, so that the next
-//! attempt goes on from there.
+//! Receives snapshots. Partial data is kept when a transfer is interrupted, so that the next attempt can
+//! resume.
 //!
 //! ```text
 //! 7-42-90210-995dc9bbdf1939fa.part.tmp/   <term>-<index>-<size>-<checksum>; at most one
@@ -7,10 +7,10 @@
 //!   held                                  one line: how many bytes of the state are durable, and their checksum
 //! ```
 //!
-//! The name is the identity: what has another one is a part of another state. `held` is replaced after the
-//! state was synced, so a crash leaves a true one or none; what stands behind those bytes is cut off. They
-//! are read once before the transfer goes on: if they are not what they were, all of them come again. The
-//! whole counts only if its checksum is the one announced.
+//! The directory name identifies the snapshot: partial data under another name belongs to a different state.
+//! `held` is replaced after the state is synced, so after a crash it is either accurate or absent; data
+//! beyond the recorded length is truncated. The kept bytes are verified before the transfer resumes, and on a
+//! mismatch it starts over. The complete snapshot is accepted only if it has the announced checksum.
 
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
@@ -27,14 +27,14 @@ use crate::storage::{SnapshotSink, StorageError};
 
 const SUFFIX: &str = ".part.tmp";
 const HELD: &str = "held";
-/// Two numbers take less.
+/// The size limit for the `held` file, which contains two numbers.
 const HELD_BYTES_MAX: u64 = 64;
 
 pub(super) fn is_part(name: &str) -> bool {
     name.ends_with(SUFFIX)
 }
 
-/// Up to where the snapshot goes of which this is a part.
+/// Parses the snapshot's last entry from the name of a partial snapshot.
 fn last_of(name: &str) -> Option<EntryId> {
     let mut numbers = name.split('-').map(str::parse);
     match (numbers.next(), numbers.next()) {
@@ -43,7 +43,7 @@ fn last_of(name: &str) -> Option<EntryId> {
     }
 }
 
-/// The one transfer that may be under way.
+/// A guard that allows only one transfer at a time.
 #[derive(Debug)]
 struct Turn(Arc<AtomicBool>);
 
@@ -60,7 +60,7 @@ impl Drop for Turn {
 }
 
 impl FileSnapshots {
-    /// Begins or goes on, and tells how many bytes are there.
+    /// Starts or resumes a transfer. Returns the sink and the number of bytes already stored.
     pub(super) fn receive(
         &self,
         meta: &SnapshotMeta,
@@ -93,7 +93,7 @@ impl FileSnapshots {
         Ok((IncomingSink { file: Some(file), path, checksum, durable: written, _turn: turn }, written))
     }
 
-    /// What is there of the state, if it is still what it was.
+    /// The length and checksum of the partial state, if it is intact.
     fn held(&self, part: &Path, size: u64) -> Option<(u64, Digest)> {
         let (bytes, expected) = self.read_held(part).filter(|(bytes, _)| *bytes <= size)?;
         let checked = || -> io::Result<Digest> {
@@ -114,12 +114,12 @@ impl FileSnapshots {
             if crc.sum64() == expected {
                 return Ok(crc);
             }
-            Err(io::Error::new(io::ErrorKind::InvalidData, "it is not what it was"))
+            Err(io::Error::new(io::ErrorKind::InvalidData, "checksum mismatch"))
         };
         match checked() {
             Ok(crc) => Some((bytes, crc)),
             Err(error) => {
-                tracing::warn!(path = %part.display(), %error, "a part of a snapshot is of no use");
+                tracing::warn!(path = %part.display(), %error, "discarding an unusable partial snapshot");
                 None
             }
         }
@@ -135,7 +135,7 @@ impl FileSnapshots {
         Some((bytes.parse().ok()?, u64::from_str_radix(crc, 16).ok()?))
     }
 
-    /// At the start: keeps the one part with which a transfer can go on.
+    /// Removes partial snapshots at startup, except a single one whose transfer can be resumed.
     pub(super) fn sift_parts(&self, names: &[String]) -> Result<(), StorageError> {
         let parts: Vec<&String> = names.iter().filter(|name| is_part(name)).collect();
         if parts.is_empty() {
@@ -153,7 +153,7 @@ impl FileSnapshots {
         Ok(())
     }
 
-    /// Removes the part of a snapshot that one at `newest` makes needless, unless more of it is coming in.
+    /// Removes partial snapshots superseded by the snapshot at `newest`, unless a transfer is in progress.
     pub(super) fn drop_older_part(&self, newest: EntryId) -> Result<(), StorageError> {
         let Some(_turn) = Turn::take(&self.receiving) else { return Ok(()) };
         let older = |name: &&String| is_part(name) && last_of(name).is_none_or(|last| last <= newest);
@@ -175,21 +175,21 @@ impl FileSnapshots {
     }
 }
 
-/// A snapshot coming in.
+/// The sink for a snapshot being received.
 pub(super) struct IncomingSink {
-    /// Until it is finished.
+    /// `None` once the snapshot is finished.
     file: Option<FileSink>,
     path: PathBuf,
     checksum: u64,
-    /// Bytes of the state that a crash leaves.
+    /// Bytes of state that would survive a crash.
     durable: u64,
     _turn: Turn,
 }
 
-/// Makes what has come durable, and says so.
+/// Syncs the received data and records its length and checksum in `held`.
 fn checkpoint(file: &mut FileSink, path: &Path, durable: &mut u64) -> io::Result<()> {
     file.flush_buffer()?;
-    // After a sync that failed nobody knows what a later one means.
+    // After a failed sync, a later successful one proves nothing.
     let failed = std::mem::replace(&mut file.failed, true);
     file.state_file.sync_data()?;
     let held = format!("{} {:016x}\n", file.written, file.crc.sum64());
@@ -225,8 +225,8 @@ impl SnapshotSink for IncomingSink {
         file.flush_buffer().map_err(failed)?;
         let found = file.crc.sum64();
         if found != self.checksum {
-            // Dropped, it is removed: the next attempt begins anew.
-            let detail = format!("what came has the checksum {found:016x} instead of {:016x}", self.checksum);
+            // Dropping `file` removes the data, so the next attempt starts over.
+            let detail = format!("received data has checksum {found:016x} instead of {:016x}", self.checksum);
             return Err(failed(io::Error::new(io::ErrorKind::InvalidData, detail)));
         }
         if self.durable > 0 {
@@ -246,7 +246,7 @@ impl Drop for IncomingSink {
         match checkpoint(&mut file, &self.path, &mut self.durable) {
             Ok(()) => file.unfinished = None,
             Err(error) => {
-                tracing::warn!(path = %self.path.display(), %error, "no part of a snapshot is kept");
+                tracing::warn!(path = %self.path.display(), %error, "failed to save a partial snapshot");
             }
         }
     }

@@ -11,11 +11,11 @@ use serde_json::{Map, Value};
 use super::super::shape::NUMBER_LIMIT;
 use crate::core::SnapshotMeta;
 
-/// What meta.json says.
+/// The contents of meta.json.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct StoredMeta {
     pub(super) meta: SnapshotMeta,
-    /// Of state.bin; `None` while it is being written.
+    /// The checksum of state.bin; `None` while it is being written.
     pub(super) crc: Option<u64>,
 }
 
@@ -39,10 +39,10 @@ struct WrittenMeta<'a> {
 #[serde(rename_all = "PascalCase")]
 struct WrittenConfiguration<'a> {
     servers: Vec<WrittenServer<'a>>,
-    /// Not known to hashicorp/raft; there only while joint.
+    /// An extension to hashicorp/raft, present only in a joint configuration.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     outgoing: Vec<WrittenServer<'a>>,
-    /// Not known to hashicorp/raft; there only after a forced recovery.
+    /// An extension to hashicorp/raft, present only after a forced recovery.
     #[serde(skip_serializing_if = "Option::is_none")]
     epoch: Option<u64>,
 }
@@ -54,7 +54,7 @@ struct WrittenServer<'a> {
     #[serde(rename = "ID")]
     id: &'a str,
     address: &'a str,
-    /// Not known to hashicorp/raft; there only if it is not the founder's.
+    /// An extension to hashicorp/raft, omitted for the bootstrap incarnation (zero).
     #[serde(skip_serializing_if = "Option::is_none")]
     incarnation: Option<u64>,
 }
@@ -63,9 +63,9 @@ fn unless_zero(number: u64) -> Option<u64> {
     (number != 0).then_some(number)
 }
 
-/// The addresses of the voters as a msgpack array of raw strings, which old readers want.
+/// The voters' addresses as a msgpack array of raw strings, which older readers require.
 fn peers(configuration: &Configuration) -> Vec<u8> {
-    // Lengths beyond the largest form cannot occur: a configuration of that size passes no message limit.
+    // Lengths cannot overflow `u32`: such a configuration would exceed every message size limit.
     let mut out = Vec::new();
     match u32::try_from(configuration.voters_count()).unwrap_or(u32::MAX) {
         0 => return vec![0xc0],
@@ -129,7 +129,7 @@ impl StoredMeta {
             size: meta.size,
             crc: crc.map(|crc| BASE64.encode(crc.to_be_bytes())),
         };
-        // These characters stand inside strings only, so replacing them everywhere is right.
+        // These characters occur only inside JSON strings, so a global replacement is safe.
         let text = serde_json::to_string(&written)?
             .replace('<', "\\u003c")
             .replace('>', "\\u003e")
@@ -139,13 +139,13 @@ impl StoredMeta {
         Ok((text + "\n").into_bytes())
     }
 
-    /// Reads it; keys in any case, unknown ones ignored.
+    /// Parses meta.json. Keys are case-insensitive, and unknown keys are ignored.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, String> {
         let value: Value = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
         let object = Object::of(&value, "the file")?;
         match object.number("Version")? {
             1 => {}
-            other => return Err(format!("version {other}; version 1 is known")),
+            other => return Err(format!("unsupported version {other}; expected 1")),
         }
         let configuration = Object::of(object.get("Configuration")?, "Configuration")?;
         let list = |list: &Value| -> Result<Vec<Server>, String> {
@@ -155,11 +155,11 @@ impl StoredMeta {
         let outgoing = configuration.get("Outgoing").map_or_else(|_| Ok(Vec::new()), list)?;
         let epoch = configuration.optional("Epoch")?;
         let crc = match object.get("CRC")? {
-            Value::Null => return Err("it was never completed".to_owned()),
+            Value::Null => return Err("the snapshot was never completed".to_owned()),
             Value::String(text) => BASE64.decode(text).map_err(|error| error.to_string())?,
             _ => return Err("CRC is not a string".to_owned()),
         };
-        let crc = <[u8; 8]>::try_from(crc).map_err(|_| "CRC has not 8 bytes")?;
+        let crc = <[u8; 8]>::try_from(crc).map_err(|_| "CRC is not 8 bytes long")?;
         Ok(Self {
             meta: SnapshotMeta {
                 last: EntryId {
@@ -181,7 +181,7 @@ fn server(value: &Value) -> Result<Server, String> {
         0 => Suffrage::Voter,
         // 2 is a staging server of old versions, which does not vote either.
         1 | 2 => Suffrage::Nonvoter,
-        other => return Err(format!("suffrage {other}")),
+        other => return Err(format!("unknown suffrage {other}")),
     };
     let incarnation = Incarnation(object.optional("Incarnation")?);
     Ok(Server {
@@ -192,7 +192,7 @@ fn server(value: &Value) -> Result<Server, String> {
     })
 }
 
-/// A JSON object whose keys are found in any case.
+/// A JSON object with case-insensitive key lookup.
 struct Object<'a>(&'a Map<String, Value>);
 
 impl<'a> Object<'a> {
@@ -211,7 +211,7 @@ impl<'a> Object<'a> {
         self.get(key)?.as_u64().ok_or_else(|| format!("{key} is not a number"))
     }
 
-    /// Zero where it is missing.
+    /// Reads a number that defaults to zero.
     fn optional(&self, key: &str) -> Result<u64, String> {
         if self.get(key).is_err() { Ok(0) } else { self.number(key) }
     }
@@ -222,7 +222,7 @@ impl<'a> Object<'a> {
         if number < NUMBER_LIMIT {
             Ok(number)
         } else {
-            Err(format!("{key} {number} is beyond any cluster's"))
+            Err(format!("{key} {number} is out of range"))
         }
     }
 

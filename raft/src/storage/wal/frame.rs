@@ -1,4 +1,4 @@
-//! Frames: how bytes stand in a segment so that damage is found and told apart from an interrupted write.
+//! The frame format, which detects corruption and distinguishes it from a torn write.
 //!
 //! ```text
 //! segment  │ preamble 16 │ frame (start of segment) │ frame │ frame │ ...
@@ -12,19 +12,21 @@
 //!           │       │of 8.. │         │frame    │         │        │        │            │
 //! ```
 //!
-//! All numbers are little-endian. A frame holds all records of one call of `write`, so a call is there as a
-//! whole or not at all; a large call is several frames, each with the whole of some writes. `synced` says:
-//! every byte of this file before that offset was durable when this frame was written. An invalid frame is an
-//! interrupted write, and may be cut off, only at the end of the last segment and only when no later frame
-//! says that it had been synced. After each sync an empty frame is appended, without a sync of its own, to
-//! say so; where a segment takes no more the next segment says it. Zeros behind the last frame of the last
-//! segment are room for the next ones; whatever else stands there is what an interrupted write left.
+//! All numbers are little-endian. A frame holds all records of one `write` call, which makes the call atomic.
+//! A large call is split into several frames, but never within a write.
+//!
+//! `synced` records that every byte of the file before that offset was durable when the frame was written. An
+//! invalid frame counts as a torn write, and may be truncated, only at the end of the last segment and only
+//! if no later frame records it as synced. After each sync an empty frame (the sync marker) is appended
+//! without a sync of its own; if the segment is full, the next segment serves as that proof. Zeros after the
+//! last frame of the last segment are preallocated space; any other bytes there are left over from a torn
+//! write.
 
 use super::super::StorageError;
 
-/// The first bytes of every segment.
+/// The length of the preamble that starts every segment.
 pub(super) const PREAMBLE_LEN: usize = 16;
-/// The bytes of a frame before its body.
+/// The length of a frame header.
 pub(super) const HEADER_LEN: usize = 40;
 const ALIGNMENT: usize = 8;
 const ZEROS: [u8; 4096] = [0; 4096];
@@ -58,29 +60,29 @@ pub(super) fn check_preamble(path: &str, bytes: &[u8]) -> Result<(), StorageErro
     let corrupt =
         |detail: &str| StorageError::Corrupt { path: path.to_owned(), offset: 0, detail: detail.to_owned() };
     if bytes.len() < PREAMBLE_LEN {
-        return Err(corrupt("the file is shorter than a segment's start"));
+        return Err(corrupt("the file is shorter than the segment preamble"));
     }
     if crc32fast::hash(&bytes[..12]) != u32_at(bytes, 12) || bytes[..8] != *SEGMENT_MAGIC {
-        return Err(corrupt("the first bytes are not a log segment's"));
+        return Err(corrupt("invalid log segment preamble"));
     }
     match u32_at(bytes, 8) {
         VERSION => Ok(()),
         other => Err(StorageError::Foreign {
             path: path.to_owned(),
-            detail: format!("log segment version {other}; this program knows version {VERSION}"),
+            detail: format!("log segment version {other}; this program supports version {VERSION}"),
         }),
     }
 }
 
-/// Starts a frame in `out`: room for the header, to be filled by [`finish`].
+/// Starts a frame in `out` by reserving its header, which [`finish`] fills in.
 pub(super) fn begin(out: &mut Vec<u8>) {
     out.resize(out.len() + HEADER_LEN, 0);
 }
 
-/// Completes the frame that starts at `start` in `out` and will stand at `offset` in its file.
+/// Completes the frame that starts at `start` in `out` and will be written at `offset` in its file.
 ///
 /// # Errors
-/// A body of 4 GiB or more.
+/// The body is 4 GiB or larger.
 pub(super) fn finish(
     out: &mut Vec<u8>,
     start: usize,
@@ -110,7 +112,7 @@ struct Header {
     body_crc: u32,
 }
 
-/// The header of the frame that would stand at `place` in its segment, if `bytes` begin with one.
+/// Parses the header at the start of `bytes`, if it is valid for offset `place` of this segment.
 fn header(bytes: &[u8], sequence: u64, place: u64) -> Option<Header> {
     let header = bytes.get(..HEADER_LEN)?;
     let valid = header[..4] == *FRAME_MAGIC
@@ -127,19 +129,19 @@ fn header(bytes: &[u8], sequence: u64, place: u64) -> Option<Header> {
 /// A valid frame.
 pub(super) struct Frame {
     pub(super) synced: u64,
-    /// Where the body stands from the start of the frame.
+    /// The range of the body, relative to the start of the frame.
     pub(super) body: std::ops::Range<usize>,
-    /// How long it is, with its padding.
+    /// The total length, including padding.
     pub(super) length: usize,
 }
 
-/// How long the frame at the beginning of `bytes` says that it is; no more than a header where there is none.
+/// The declared length of the frame at the start of `bytes`, or the header length if the header is invalid.
 pub(super) fn length(bytes: &[u8], sequence: u64, place: u64) -> usize {
     HEADER_LEN + header(bytes, sequence, place).map_or(0, |header| header.length.next_multiple_of(ALIGNMENT))
 }
 
-/// The frame at the beginning of `bytes`, which stand at `place` in their segment, or what is wrong there.
-/// Lengths are compared with the bytes that are there before use.
+/// Validates the frame at the start of `bytes`, which is at offset `place` of its segment. Lengths are
+/// bounds-checked before use.
 pub(super) fn read(bytes: &[u8], sequence: u64, place: u64) -> Result<Frame, &'static str> {
     let Some(header) = header(bytes, sequence, place) else { return Err("no valid frame header") };
     let length = HEADER_LEN + header.length.next_multiple_of(ALIGNMENT);
@@ -148,19 +150,18 @@ pub(super) fn read(bytes: &[u8], sequence: u64, place: u64) -> Result<Frame, &'s
     }
     let body = HEADER_LEN..HEADER_LEN + header.length;
     if crc32fast::hash(&bytes[body.clone()]) != header.body_crc {
-        return Err("the checksum does not fit the frame");
+        return Err("frame checksum mismatch");
     }
     if bytes[body.end..length].iter().any(|byte| *byte != 0) {
-        return Err("the frame's padding is not empty");
+        return Err("the frame's padding is not zero");
     }
     Ok(Frame { synced: header.synced, body, length })
 }
 
-/// Whether some frame behind the invalid one at the beginning of `bytes`, which are the rest of the segment
-/// from `place` on, says that it had been durable.
+/// Whether a later frame records that the invalid frame at `place` was durable. `bytes` is the rest of the
+/// segment from `place` on.
 pub(super) fn was_synced(bytes: &[u8], sequence: u64, place: u64) -> bool {
-    // A readable header tells how far the damaged frame reaches; what stands in its body is a client's, not
-    // ours.
+    // If the header is valid, skip the body: it is client data and could imitate a frame.
     let next = header(bytes, sequence, place)
         .map_or(ALIGNMENT, |header| HEADER_LEN + header.length.next_multiple_of(ALIGNMENT));
     (next..bytes.len()).step_by(ALIGNMENT).any(|at| {
@@ -168,7 +169,7 @@ pub(super) fn was_synced(bytes: &[u8], sequence: u64, place: u64) -> bool {
     })
 }
 
-/// Whether nothing was written here: room that was made ready.
+/// Whether the bytes are all zeros, as in unused preallocated space.
 pub(super) fn is_blank(bytes: &[u8]) -> bool {
     bytes.chunks(ZEROS.len()).all(|part| *part == ZEROS[..part.len()])
 }

@@ -1,4 +1,4 @@
-//! Records: what stands in the body of a frame, one behind the other.
+//! Encoding of the records that make up the body of a frame.
 //!
 //! ```text
 //! hard state     │01│term u64│flags u8│length u32│id ..│incarnation u64│  flags: 1 a vote (length, id), 2 an incarnation
@@ -9,12 +9,10 @@
 //! commit         │06│index u64│
 //! entry          │10│term u64│index u64│data u32│extensions u32│data ..│extensions ..│          10 command, 11 no-op,
 //! configuration  │13│ .. as an entry .. │(count u32│ (suffrage u8│id u32│id ..│address u32│address ..)*)×2   12 barrier
+//! members        │14│ .. as a configuration, with incarnation u64 after each address and epoch u64 at the end
 //! ```
 //!
-//! members        │14│ .. as a configuration, behind each address the incarnation u64, at the end the epoch
-//! u64
-//!
-//! Members are written as a configuration where all incarnations and the epoch are zero. Numbers are
+//! The shorter configuration record is used if all incarnations and the epoch are zero. Numbers are
 //! little-endian; suffrage is 0 for a voter and 1 for a non-voter.
 
 use std::ops::Range;
@@ -38,7 +36,7 @@ const MEMBERS: u8 = 0x14;
 const VOTED: u8 = 1;
 const INCARNATION: u8 = 2;
 
-/// One change of the log, as read.
+/// A decoded change to the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Record {
     HardState(HardState),
@@ -50,7 +48,7 @@ pub(super) enum Record {
     Entry(Entry),
 }
 
-/// How the log stood when a segment was started; its first frame says so.
+/// The state of the log when a segment was started, stored in its first frame.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Start {
     pub(super) base: EntryId,
@@ -110,7 +108,7 @@ pub(super) fn put_start(out: &mut Vec<u8>, start: Start) {
     out.extend_from_slice(&start.first_segment.to_le_bytes());
 }
 
-/// Nothing where nothing is committed.
+/// Writes nothing if the commit index is zero.
 pub(super) fn put_commit(out: &mut Vec<u8>, index: LogIndex) {
     if index > LogIndex::ZERO {
         out.push(COMMIT);
@@ -154,14 +152,14 @@ pub(super) fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
     }
 }
 
-/// Whether the shorter form would lose something.
+/// Whether the configuration has an epoch or incarnations, which the shorter record cannot hold.
 fn has_identities(configuration: &Configuration) -> bool {
     let mut members = configuration.servers().iter().chain(configuration.outgoing());
     configuration.epoch() != 0 || members.any(|server| !server.incarnation.is_founder())
 }
 
-/// Reads the records in one frame's body. Payloads are copies: whoever keeps a part of one must not keep what
-/// was read with it.
+/// Reads the records in one frame's body. Payloads are copied, so that retaining one does not pin the whole
+/// read buffer.
 pub(super) struct Reader<'a> {
     frame: &'a [u8],
     rest: Range<usize>,
@@ -177,10 +175,10 @@ impl<'a> Reader<'a> {
         self.rest.start
     }
 
-    /// The next record; `None` behind the last.
+    /// Returns the next record, or `None` after the last.
     ///
     /// # Errors
-    /// Bytes that are no record.
+    /// The bytes are not a valid record.
     pub(super) fn next(&mut self) -> Result<Option<Record>, &'static str> {
         if self.rest.is_empty() {
             return Ok(None);
@@ -190,7 +188,7 @@ impl<'a> Reader<'a> {
                 let term = Term(self.u64()?);
                 let flags = self.u8()?;
                 if flags & !(VOTED | INCARNATION) != 0 {
-                    return Err("a hard state with an unknown flag");
+                    return Err("unknown flag in a hard state record");
                 }
                 let voted_for = if flags & VOTED == 0 { None } else { Some(self.text()?.into()) };
                 let incarnation = if flags & INCARNATION == 0 { 0 } else { self.u64()? };
@@ -212,7 +210,7 @@ impl<'a> Reader<'a> {
 
     fn entry(&mut self, tag: u8) -> Result<Entry, &'static str> {
         if !(COMMAND..=MEMBERS).contains(&tag) {
-            return Err("a record of an unknown kind");
+            return Err("unknown record type");
         }
         let id = self.id()?;
         let data = self.u32()?;
@@ -236,13 +234,13 @@ impl<'a> Reader<'a> {
 
     fn servers(&mut self, long: bool) -> Result<Vec<Server>, &'static str> {
         let count = self.u32()?;
-        // No capacity from the count: it is only believed as far as servers follow.
+        // The count is untrusted, so do not allocate from it.
         let mut servers = Vec::new();
         for _ in 0..count {
             let suffrage = match self.u8()? {
                 0 => Suffrage::Voter,
                 1 => Suffrage::Nonvoter,
-                _ => return Err("a server with an unknown suffrage"),
+                _ => return Err("unknown server suffrage"),
             };
             let (id, address) = (self.text()?.into(), self.text()?.into());
             let incarnation = Incarnation(if long { self.u64()? } else { 0 });
@@ -291,7 +289,7 @@ impl<'a> Reader<'a> {
     fn text(&mut self) -> Result<&'a str, &'static str> {
         let length = self.u32()?;
         let range = self.take(length as usize)?;
-        std::str::from_utf8(&self.frame[range]).map_err(|_| "a name that is not UTF-8")
+        std::str::from_utf8(&self.frame[range]).map_err(|_| "a server ID or address is not valid UTF-8")
     }
 }
 

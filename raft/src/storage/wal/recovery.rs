@@ -1,5 +1,4 @@
-//! Reading the log back: every frame is checked, the end of an interrupted write is cut off, damage is
-//! reported.
+//! Log recovery: verifies every frame, truncates a torn write at the end, and reports corruption.
 
 use std::io;
 use std::ops::Range;
@@ -20,7 +19,7 @@ use crate::core::{Entry, HardState};
 const BYTES_FOR_THREADS: u64 = 32 << 20;
 const THREADS_MAX: usize = 4;
 
-/// The sequences of the segments in a directory, ascending.
+/// The sequence numbers of the segments in a directory, ascending.
 pub(super) fn sequences(fs: &dyn FileSystem, directory: &Path) -> Result<Vec<u64>, StorageError> {
     let names = fs.list(directory).map_err(|error| StorageError::io("list", directory.display(), error))?;
     let mut sequences = Vec::new();
@@ -28,7 +27,7 @@ pub(super) fn sequences(fs: &dyn FileSystem, directory: &Path) -> Result<Vec<u64
         if let Some(digits) = name.strip_suffix(".log") {
             let sequence = digits.parse().map_err(|_| StorageError::Foreign {
                 path: directory.join(&name).display().to_string(),
-                detail: "the name is not a log segment's".to_owned(),
+                detail: "invalid log segment file name".to_owned(),
             })?;
             sequences.push(sequence);
         }
@@ -37,15 +36,15 @@ pub(super) fn sequences(fs: &dyn FileSystem, directory: &Path) -> Result<Vec<u64
     Ok(sequences)
 }
 
-/// A log that was read.
+/// The result of recovery.
 pub(super) struct Found {
     pub(super) recovered: Recovered,
     pub(super) active: Active,
-    /// Nothing says yet that the last frame is durable, which it is.
+    /// The last frame is durable but has no sync marker yet.
     pub(super) unmarked: bool,
 }
 
-/// Reads everything first; only when all of it makes sense is anything on disk changed.
+/// Reads and validates the whole log before changing anything on disk.
 pub(super) fn run(log: &FileLog) -> Result<Found, StorageError> {
     let fs = log.fs.as_ref();
     let mut found = sequences(fs, &log.directory)?;
@@ -54,14 +53,14 @@ pub(super) fn run(log: &FileLog) -> Result<Found, StorageError> {
             return Err(StorageError::Corrupt {
                 path: log.directory.display().to_string(),
                 offset: 0,
-                detail: "the log was there and is gone".to_owned(),
+                detail: "all log segments are missing".to_owned(),
             });
         }
         log.initialise()?;
         found.push(1);
     }
-    // Deletions may have reached the disk in any order: what stands before a gap is a leftover, unless it is
-    // missed below.
+    // Deletions may reach the disk in any order, so segments before a gap are leftovers. `check` fails below
+    // if one of them was still needed.
     let run_start = (1..found.len()).rev().find(|at| found[at - 1] + 1 != found[*at]).unwrap_or(0);
     let (leftovers, needed) = found.split_at(run_start);
 
@@ -112,19 +111,19 @@ pub(super) fn run(log: &FileLog) -> Result<Found, StorageError> {
     Ok(Found { recovered, active, unmarked })
 }
 
-/// Cuts an interrupted write off and makes the rest durable: it may be in the page cache only. After a failed
-/// sync a page may even count as clean without being on disk, so what no mark proves to be durable is written
-/// once more. Gives how far the file reaches, with the room for what is written next.
+/// Truncates a torn write and syncs the rest, which may only be in the page cache. After a failed sync a page
+/// can be marked clean without being on disk, so all data not covered by a sync marker is rewritten. Returns
+/// the file and its preallocated length, or zero if no preallocated space is kept.
 fn secure_tail(log: &FileLog, tail: &Tail) -> Result<(Box<dyn super::File>, u64), StorageError> {
     let length = tail.bytes.len() as u64;
-    // A segment is closed at the size that is asked for now, and may have no room left then.
+    // A segment is closed at the currently configured size, and must have no trailing zeros by then.
     let keep = tail.blank && length <= log.options.segment_bytes;
     let secure = || -> io::Result<Box<dyn super::File>> {
         let mut file = log.fs.open(&tail.path)?;
         if !tail.blank {
             tracing::warn!(
                 path = %tail.path.display(), offset = tail.end, bytes = length - tail.end,
-                "cut an interrupted write off the log"
+                "truncating an interrupted write at the end of the log"
             );
         }
         if !keep && tail.end < length {
@@ -132,7 +131,7 @@ fn secure_tail(log: &FileLog, tail: &Tail) -> Result<(Box<dyn super::File>, u64)
         }
         file.write_at(tail.proven, &tail.bytes[tail.unproven()])?;
         file.sync_data()?;
-        // A process that was killed may have left a name that only the cache knows.
+        // A killed process may have left an unsynced directory entry.
         log.fs.sync_dir(&log.directory)?;
         Ok(file)
     };
@@ -140,7 +139,7 @@ fn secure_tail(log: &FileLog, tail: &Tail) -> Result<(Box<dyn super::File>, u64)
     Ok((file, if keep { length } else { 0 }))
 }
 
-/// Segments that never got their name.
+/// Removes temporary segment files that were never renamed into place.
 fn remove_unfinished(fs: &dyn FileSystem, directory: &Path) -> Result<(), StorageError> {
     let names = fs.list(directory).map_err(|error| StorageError::io("list", directory.display(), error))?;
     for name in names.iter().filter(|name| name.ends_with(".tmp")) {
@@ -149,17 +148,17 @@ fn remove_unfinished(fs: &dyn FileSystem, directory: &Path) -> Result<(), Storag
     Ok(())
 }
 
-/// The last segment, read.
+/// The contents of the last segment.
 struct Tail {
     path: PathBuf,
     bytes: Vec<u8>,
     /// Where the valid frames end.
     end: u64,
-    /// What follows is room for more, or nothing.
+    /// Only preallocated zeros, if anything, follow `end`.
     blank: bool,
     /// Where the last frame that holds records ends.
     data_end: u64,
-    /// All bytes before this are durable, as a frame says.
+    /// A frame records that all bytes before this offset are durable.
     proven: u64,
 }
 
@@ -170,7 +169,7 @@ impl Tail {
     }
 }
 
-/// The log as the records so far make it.
+/// The log state built from the records replayed so far.
 #[derive(Default)]
 struct Replay {
     hard_state: HardState,
@@ -215,7 +214,7 @@ impl Replay {
                     if holds_records {
                         data_end = segment.place();
                     }
-                    // A segment's start was durable before the segment got its name.
+                    // The first frame was durable before the segment was renamed into place.
                     proven = proven.max(if first { segment.place() } else { synced.min(at) });
                 }
                 Err(_) if !first && frame::is_blank(segment.rest()) => break,
@@ -239,7 +238,7 @@ impl Replay {
         })
     }
 
-    /// Carries out records of a segment, the first of it or later ones.
+    /// Replays a batch of records, which may or may not be the first of its segment.
     fn take_in(&mut self, sequence: u64, path: &Path, records: Records) -> Result<(), StorageError> {
         let mut records = records.into_iter();
         if self.segments.list.back().is_none_or(|(current, _)| *current != sequence) {
@@ -253,13 +252,13 @@ impl Replay {
         Ok(())
     }
 
-    /// A segment says how the log stood when it was started, which must be how its predecessors left it.
+    /// Checks that the segment's start record matches the state left by the previous segments.
     fn start(&mut self, records: &mut impl Iterator<Item = (u64, Record)>) -> Result<(), StorageError> {
         let (Some((at, Record::Start(start))), Some((_, Record::HardState(hard_state)))) =
             (records.next(), records.next())
         else {
             let at = frame::PREAMBLE_LEN as u64;
-            return Err(self.corrupt(at, "the segment does not begin with how the log stood"));
+            return Err(self.corrupt(at, "the segment's start record or hard state is missing"));
         };
         check_numbers(&[start.base.term.0, start.base.index.0, start.last.0, hard_state.term.0])
             .map_err(|detail| self.corrupt(at, detail))?;
@@ -267,7 +266,7 @@ impl Replay {
             (self.base, self.start, self.hard_state) = (start.base, start.last, hard_state);
         } else if (self.base, self.last(), &self.hard_state) != (start.base, start.last, &hard_state) {
             let detail = format!(
-                "the segment before ends at index {} in term {}, this one starts at index {} in term {}",
+                "the previous segment ends at index {} in term {}, this one starts at index {} in term {}",
                 self.last(),
                 self.hard_state.term,
                 start.last,
@@ -278,12 +277,12 @@ impl Replay {
         self.need_from(start.first_segment).map_err(|detail| self.corrupt(at, detail))
     }
 
-    /// Segments before this one are no longer needed. The one that says so always is.
+    /// Records that segments before `first_segment` are no longer needed. The current segment always is.
     fn need_from(&mut self, first_segment: u64) -> Result<(), String> {
         let current = self.segments.current();
         if first_segment > current {
             return Err(format!(
-                "segment {current} says that only segments from {first_segment} on are needed"
+                "segment {current} names the later segment {first_segment} as the oldest one needed"
             ));
         }
         self.first_segment = self.first_segment.max(first_segment);
@@ -342,12 +341,12 @@ impl Replay {
                 check_numbers(&[index.0])?;
                 self.commit = self.commit.max(index);
             }
-            Record::Start(_) => return Err("a segment's start in the middle of a segment".to_owned()),
+            Record::Start(_) => return Err("start record in the middle of a segment".to_owned()),
         }
         Ok(())
     }
 
-    /// Whether everything that is needed was there.
+    /// Checks that no needed segment or entry is missing, and returns the recovered log.
     fn check(&mut self, directory: &Path, first_read: u64) -> Result<Recovered, StorageError> {
         self.path = directory.display().to_string();
         if self.first_segment < first_read {
@@ -371,7 +370,7 @@ impl Replay {
 /// Refuses terms and indexes that no cluster reaches.
 fn check_numbers(numbers: &[u64]) -> Result<(), String> {
     match numbers.iter().find(|number| **number >= NUMBER_LIMIT) {
-        Some(number) => Err(format!("{number} is beyond what any cluster reaches")),
+        Some(number) => Err(format!("term or index {number} is out of range")),
         None => Ok(()),
     }
 }

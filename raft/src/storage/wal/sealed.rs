@@ -1,5 +1,5 @@
-//! Segments that are followed by another: each was durable to its last byte. Large logs are read ahead by
-//! several threads, because most of the time goes into touching new memory.
+//! Reads sealed segments: all but the last, each fully durable. Large logs are read ahead on several threads,
+//! because most of the time goes into touching newly allocated memory.
 
 use std::path::PathBuf;
 use std::sync::mpsc;
@@ -9,15 +9,15 @@ use super::super::StorageError;
 use super::super::fs::FileSystem;
 use super::segment::{Records, Segment};
 
-/// Records are handed over as soon as there are so many.
+/// The number of records at which a batch is delivered.
 const PART: usize = 1024;
-/// Parts that a thread may be ahead.
+/// The number of batches that a thread may read ahead.
 const AHEAD: usize = 8;
 
-/// Takes the records of one segment.
+/// A callback that receives records of one segment.
 type Take<'a> = dyn FnMut(&(u64, PathBuf), Records) -> Result<(), StorageError> + 'a;
 
-/// Gives the records of these segments to `take`, with the sequence and in order.
+/// Passes the records of these segments to `take` in order, with each segment's sequence number.
 pub(super) fn read(
     fs: &dyn FileSystem,
     segments: &[(u64, PathBuf)],
@@ -34,7 +34,7 @@ pub(super) fn read(
             let (ready, parts) = mpsc::sync_channel::<Result<Option<Records>, StorageError>>(AHEAD);
             scope.spawn(move || {
                 for segment in segments.iter().skip(first).step_by(threads) {
-                    // After an error nobody listens any more.
+                    // The receiver is dropped after an error.
                     let mut hand_over = |records| {
                         let _ = ready.send(Ok(Some(records)));
                         Ok(())
@@ -48,7 +48,7 @@ pub(super) fn read(
         let parts: Vec<_> = (0..threads).map(begin).collect();
         for (number, segment) in segments.iter().enumerate() {
             let parts = &parts[number % threads];
-            while let Some(records) = parts.recv().expect("a thread says how each segment ends")? {
+            while let Some(records) = parts.recv().expect("the reader ends every segment")? {
                 take(segment, records)?;
             }
         }

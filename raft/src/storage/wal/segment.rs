@@ -1,5 +1,5 @@
-//! A segment as it is read: in pieces that stay in the processor's cache, so that an entry is fetched from
-//! memory once, however often it is looked at.
+//! Reads a segment in chunks that fit the CPU cache, so that each entry is fetched from main memory only
+//! once.
 
 use std::io::{self, Read};
 use std::path::Path;
@@ -9,13 +9,13 @@ use super::super::fs::FileSystem;
 use super::frame::{self, Frame};
 use super::record::{Reader, Record};
 
-/// So much is read at a time, or one frame that is larger.
+/// The read size, unless a single frame is larger.
 const PIECE: usize = 256 << 10;
 
-/// Records, each with its place in the segment.
+/// Records with their offsets in the segment.
 pub(super) type Records = Vec<(u64, Record)>;
 
-/// An open segment, read up to some frame.
+/// A cursor over the frames of a segment.
 pub(super) struct Segment<'a> {
     path: &'a Path,
     sequence: u64,
@@ -23,14 +23,14 @@ pub(super) struct Segment<'a> {
     /// The length of the file.
     length: u64,
     bytes: Vec<u8>,
-    /// Where `bytes` begins in the file.
+    /// The file offset of `bytes`.
     start: u64,
-    /// How many of `bytes` were passed.
+    /// How many of `bytes` have been consumed.
     passed: usize,
 }
 
 impl<'a> Segment<'a> {
-    /// Stands before the first frame, which is there.
+    /// Opens a segment and positions the cursor at its first frame, which must exist.
     pub(super) fn open(fs: &dyn FileSystem, path: &'a Path, sequence: u64) -> Result<Self, StorageError> {
         let open = || -> io::Result<_> { Ok((fs.file_len(path)?, fs.reader(path)?)) };
         let (length, reader) = open().map_err(|error| StorageError::io("read", path.display(), error))?;
@@ -44,7 +44,7 @@ impl<'a> Segment<'a> {
         Ok(segment)
     }
 
-    /// Where what comes next stands in the file.
+    /// The file offset of the cursor.
     pub(super) const fn place(&self) -> u64 {
         self.start + self.passed as u64
     }
@@ -53,12 +53,12 @@ impl<'a> Segment<'a> {
         self.place() >= self.length
     }
 
-    /// What comes next, as far as it was read.
+    /// The buffered bytes after the cursor.
     pub(super) fn rest(&self) -> &[u8] {
         &self.bytes[self.passed..]
     }
 
-    /// Reads until so many bytes come next, or all that there are.
+    /// Buffers at least `count` bytes after the cursor, or up to the end of the file.
     fn hold(&mut self, count: usize) -> Result<(), StorageError> {
         let held = self.rest().len();
         let left = self.length.saturating_sub(self.place() + held as u64);
@@ -85,12 +85,12 @@ impl<'a> Segment<'a> {
         Ok(())
     }
 
-    /// All that is held.
+    /// Returns the buffer.
     pub(super) fn into_bytes(self) -> Vec<u8> {
         self.bytes
     }
 
-    /// The frame that comes next, or what is wrong there. It is not passed.
+    /// Parses the next frame without consuming it. The inner error describes an invalid frame.
     pub(super) fn frame(&mut self) -> Result<Result<Frame, &'static str>, StorageError> {
         let place = self.place();
         self.hold(frame::HEADER_LEN)?;
@@ -102,7 +102,7 @@ impl<'a> Segment<'a> {
         self.passed += count;
     }
 
-    /// Adds the records of the frame that comes next, and passes it.
+    /// Appends the next frame's records to `records` and consumes the frame.
     pub(super) fn take(&mut self, frame: Frame, records: &mut Records) -> Result<(), StorageError> {
         let place = self.place();
         let mut reader = Reader::new(self.rest(), frame.body);

@@ -1,8 +1,7 @@
-//! The next segment, made ready beside the writes: a file that has its size before it is needed, with zeros in
-//! it.
+//! Preallocates the next segment in the background by filling a file with zeros.
 //!
-//! A write into such a file changes nothing but bytes. A file that grows costs the file system a note in its
-//! journal at each sync, and the sync waits for that too.
+//! A write to a preallocated file changes no metadata. Growing a file costs a file system journal entry on
+//! each sync, and the sync has to wait for it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -12,17 +11,17 @@ use std::sync::mpsc::{self, Receiver, TryRecvError};
 
 use super::super::fs::{File, FileSystem};
 
-/// So much is written and synced at a time, for the syncs of the log wait behind it.
+/// Bytes written per sync. Kept small because the log's own syncs queue behind it.
 const PIECE: usize = 1 << 20;
 
-/// A file that is being filled, or was.
+/// A preallocated segment file, finished or in progress.
 pub(super) struct Spare {
-    /// Gives the file once; closed without one where that failed.
+    /// Delivers the finished file. Closed without one if preallocation failed.
     filled: Receiver<Box<dyn File>>,
     unwanted: Arc<AtomicBool>,
 }
 
-/// What has become of a [`Spare`].
+/// The state of a [`Spare`].
 pub(super) enum Progress {
     Filling,
     Ready(Box<dyn File>),
@@ -30,7 +29,7 @@ pub(super) enum Progress {
 }
 
 impl Spare {
-    /// Where it stands until it is a segment. Recovery removes what has this ending.
+    /// The file's path until it becomes a segment. Recovery removes all `.tmp` files.
     pub(super) fn path(directory: &Path) -> PathBuf {
         directory.join("next.tmp")
     }
@@ -44,8 +43,8 @@ impl Spare {
             move || match fill(fs.as_ref(), &path, bytes, &unwanted) {
                 Ok(file) => drop(ready.send(file)),
                 Err(error) => {
-                    tracing::debug!(path = %path.display(), %error, "no log segment was made ready");
-                    // It may have taken the last room.
+                    tracing::debug!(path = %path.display(), %error, "failed to preallocate a log segment");
+                    // The partial file may have used up the free disk space.
                     let _ = fs.remove_file(&path);
                 }
             }
@@ -62,7 +61,7 @@ impl Spare {
         }
     }
 
-    /// Gives its room back to the disk, which has it once the removal is durable.
+    /// Deletes the file. Its space is freed once the removal is durable.
     pub(super) fn remove(self, fs: &dyn FileSystem, directory: &Path) {
         drop(self);
         let _ = fs.remove_file(&Self::path(directory)).and_then(|()| fs.sync_dir(directory));
@@ -70,7 +69,7 @@ impl Spare {
 }
 
 impl Drop for Spare {
-    /// Nobody writes into the directory of a log that is closed.
+    /// Waits for the background work, so that nothing writes to the directory of a closed log.
     fn drop(&mut self) {
         self.unwanted.store(true, Ordering::Relaxed);
         while self.filled.recv().is_ok() {}
