@@ -1,7 +1,7 @@
-//! What the messages on the wire mean to the core, and how the core's messages are said on the wire.
+//! Conversion between wire messages and the core's messages.
 //!
-//! Everything that a sender may get wrong is refused here, before the core sees it: unknown versions, entries
-//! that do not follow one another, numbers that no cluster reaches, names that are no text.
+//! Invalid input is rejected here, before it reaches the core: unknown versions, non-consecutive entries,
+//! out-of-range numbers and names that are not valid text.
 
 use std::str;
 
@@ -20,38 +20,40 @@ use super::wire::{
 };
 use crate::core::{Entry, EntryKind, Features, Peer, Regard, Request, Response, SnapshotMeta};
 
-/// What hashicorp/raft answers to a version that it does not speak.
+/// hashicorp/raft's error text for an unsupported protocol version.
 const UNSUPPORTED_PROTOCOL: &str = "operation not supported with current protocol version";
-/// What a hashicorp/raft server without pre-vote answers to a pre-vote. It counts as consent, as in Go.
+/// The error text from a hashicorp/raft server without pre-vote support. It counts as a granted pre-vote, as
+/// in Go.
 const NO_PRE_VOTE: &[u8] = b"unexpected command";
-/// What a server answers to one of another cluster, followed by the id of its own.
+/// The error text for a sender from another cluster, followed by this server's cluster ID. Peers, including
+/// older releases, match on it, so it must not change.
 const OTHER_CLUSTER: &str = "this server belongs to another cluster: ";
-/// Terms and indexes from here on are refused. No cluster gets there by elections and writes, a forged number
-/// does, and one step below the end of the range there would be no next term.
+/// Terms and indexes at or above this are rejected. Only a forged number can reach it, and a term at the end
+/// of the range would have no successor.
 const NUMBER_LIMIT: u64 = 1 << 63;
 
-/// Why a message that was read is not acted upon. The sender gets it as the error text of the answer.
+/// Why a decoded message is rejected. For a request, the sender receives this as the response's error text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum InvalidMessage {
     #[error("{UNSUPPORTED_PROTOCOL}")]
     Protocol,
     #[error("unsupported snapshot version {0}")]
     SnapshotVersion(i64),
-    #[error("the sender gives neither an id nor an address")]
+    #[error("the request has neither a sender id nor an address")]
     NoSender,
     #[error("{what} is not UTF-8 text of at most {NAME_BYTES_MAX} bytes")]
     Name { what: &'static str },
-    #[error("{what} holds control characters")]
+    #[error("{what} contains control characters")]
     ControlCharacters { what: &'static str },
-    #[error("{what} {value} is beyond what any cluster reaches")]
+    #[error("{what} {value} is out of range")]
     Number { what: &'static str, value: u64 },
-    #[error("byte {offset} of a snapshot of {size} bytes is wanted")]
+    #[error("cannot resume at byte {offset} of a snapshot of {size} bytes")]
     Offset { offset: u64, size: u64 },
-    #[error("a snapshot cannot have {0} bytes")]
+    #[error("invalid snapshot size {0}")]
     Size(i64),
     #[error("log entry type {kind} at index {index} is not supported")]
     EntryType { kind: u8, index: u64 },
-    #[error("entry {found} stands where entry {expected} belongs")]
+    #[error("expected entry {expected}, found entry {found}")]
     Gap { expected: u64, found: u64 },
     #[error("entry {index} of term {term} cannot follow term {after} in a request of term {limit}")]
     EntryTerm { index: u64, term: u64, after: u64, limit: u64 },
@@ -61,22 +63,22 @@ pub(crate) enum InvalidMessage {
     Suffrage(i64),
     #[error("this is server {here}, not {asked}")]
     NotHere { asked: String, here: String },
-    #[error("the sender says that it is {claimed} and has proven to be {proven}")]
+    #[error("the sender claims to be {claimed} but is authenticated as {proven}")]
     NotProven { claimed: ServerId, proven: String },
-    #[error("the answer comes from {found}, not from {asked}")]
+    #[error("the response comes from {found}, not from {asked}")]
     WrongServer { asked: String, found: String },
     #[error("{0}")]
     PeerError(String),
-    #[error("the answer is empty")]
+    #[error("the response is empty")]
     NoAnswer,
 }
 
-/// The text that tells a server of another cluster of which one this server is.
+/// The error text that reports this server's cluster ID to a server from another cluster.
 pub(crate) fn other_cluster(own: Option<ClusterId>) -> String {
     format!("{OTHER_CLUSTER}{}", own.unwrap_or(ClusterId(0)))
 }
 
-/// Why a request failed that was answered in this way.
+/// Converts a rejected response to a [`SendError`].
 pub(crate) fn failure(error: &InvalidMessage) -> SendError {
     match error {
         InvalidMessage::PeerError(text) if text.starts_with(OTHER_CLUSTER) => {
@@ -86,15 +88,15 @@ pub(crate) fn failure(error: &InvalidMessage) -> SendError {
     }
 }
 
-/// Bytes as a name: text of a sane length.
+/// Validates a name: UTF-8 of bounded length.
 fn name<'a>(bytes: &'a [u8], what: &'static str) -> Result<&'a str, InvalidMessage> {
     let text = str::from_utf8(bytes).map_err(|_| InvalidMessage::Name { what })?;
     if text.len() > NAME_BYTES_MAX { Err(InvalidMessage::Name { what }) } else { Ok(text) }
 }
 
-/// A sender's name. It is stored and logged, so it must be one that [`Configuration::validate`] lets in.
-/// Names in entries are not held to that: they are members already, and an entry that is refused stops
-/// replication for good.
+/// Validates a sender's name. It is stored and logged, so it must satisfy [`Configuration::validate`]. Names
+/// in entries are exempt: those servers are already members, and rejecting an entry would stop replication
+/// permanently.
 fn plain_name<'a>(bytes: &'a [u8], what: &'static str) -> Result<&'a str, InvalidMessage> {
     let text = name(bytes, what)?;
     if is_plain_name(text) { Ok(text) } else { Err(InvalidMessage::ControlCharacters { what }) }
@@ -112,7 +114,7 @@ fn entry_id(term: u64, index: u64) -> Result<EntryId, InvalidMessage> {
     Ok(EntryId::new(number(term, "term")?, number(index, "index")?))
 }
 
-/// Who this server says it is.
+/// This server's identity, as sent in message headers.
 #[derive(Clone, Debug)]
 pub(crate) struct Local {
     header: Header,
@@ -132,7 +134,7 @@ impl Local {
         Self { header, address }
     }
 
-    /// Lets a request pass unless it is for another server, whose address this one has now.
+    /// Rejects a request intended for another server, whose address this server has taken over.
     pub(crate) fn check_target(&self, asked: Asked) -> Result<Asked, InvalidMessage> {
         match (&asked.to, &self.header.id) {
             (Some(to), Some(here)) if to != here => {
@@ -142,7 +144,7 @@ impl Local {
         }
     }
 
-    /// The same who says whom it means and what it takes that one for.
+    /// A copy whose header also names the intended receiver and its expected identity.
     fn meaning(&self, to: &ServerId, regard: Regard) -> Self {
         let to = Some(Bytes::copy_from_slice(to.as_str().as_bytes()));
         let Regard { incarnation: Incarnation(incarnation), held: LogIndex(held), epoch } = regard;
@@ -150,7 +152,7 @@ impl Local {
         Self { header, address: self.address.clone() }
     }
 
-    /// Appends the frame of a request to a certain server.
+    /// Encodes a request addressed to a specific server.
     pub(crate) fn encode_request_to(
         &self,
         to: &ServerId,
@@ -162,8 +164,8 @@ impl Local {
         self.meaning(to, regard).encode_request(request, format, out);
     }
 
-    /// Appends the head of a snapshot for a certain server, which with a checksum first says from which byte
-    /// on it wants the state.
+    /// Encodes an InstallSnapshot request, without its state, for a specific server. With a checksum, the
+    /// receiver first replies with the offset to resume from.
     pub(crate) fn encode_snapshot_to(
         &self,
         to: &ServerId,
@@ -249,7 +251,7 @@ impl Local {
                 kind: entry_type(&entry.kind),
                 data: (!data.is_empty()).then_some(data),
                 extensions: (!entry.extensions.is_empty()).then_some(&*entry.extensions),
-                // Only Go's metrics look at it, and they take Go's zero time for "unknown".
+                // Only Go's metrics read this, and they treat the zero time as "unknown".
                 appended_at: Timestamp::default(),
             };
             view.put(out, format);
@@ -278,7 +280,7 @@ impl Local {
         }
     }
 
-    /// The frame of a response. Like Go, answers to snapshots and TimeoutNow carry an empty header.
+    /// Builds the frame for a response. As in Go, InstallSnapshot and TimeoutNow responses omit the sender.
     pub(crate) fn response(&self, response: &Response) -> ResponseFrame {
         let incarnation = response.incarnation().unwrap_or_default().0;
         let header = || Header { incarnation, ..self.header.clone() };
@@ -289,7 +291,7 @@ impl Local {
                     term: term.0,
                     last_log: last_log.0,
                     success,
-                    // A refusal comes with a hint where to try next, so there is nothing to wait for.
+                    // A rejection includes a hint at the next index to try, so no backoff is needed.
                     no_retry_backoff: !success,
                     features: features.0,
                 })
@@ -324,14 +326,14 @@ impl Local {
     }
 }
 
-/// Says from which byte on the state of a snapshot is wanted.
+/// Builds the interim response that asks for a snapshot's state from `offset` on.
 pub(crate) fn wanted_from(offset: u64) -> ResponseFrame {
     let response = InstallSnapshotResponse { offset: Some(offset), ..InstallSnapshotResponse::default() };
     ResponseFrame::ok(ResponseBody::InstallSnapshot(response))
 }
 
-/// From which byte on the receiver of a snapshot of `size` bytes wants the state; `None` if this is an
-/// answer.
+/// Returns the offset that the receiver of a snapshot of `size` bytes asks for, or `None` if this is the
+/// final response.
 pub(crate) fn read_wanted_from(frame: &ResponseFrame, size: u64) -> Result<Option<u64>, InvalidMessage> {
     match &frame.body {
         Some(ResponseBody::InstallSnapshot(InstallSnapshotResponse { offset: Some(offset), .. }))
@@ -413,14 +415,14 @@ fn decode_voters(bytes: Bytes, limits: &Limits) -> Result<Configuration, Invalid
 pub(crate) struct Asked {
     pub(crate) from: Peer,
     pub(crate) request: Request,
-    /// The id of the server that is meant; Go servers do not say.
+    /// The ID of the intended receiver. Go servers do not send it.
     pub(crate) to: Option<Bytes>,
-    /// What that server is taken for.
+    /// The receiver's expected identity.
     pub(crate) regard: Option<Regard>,
 }
 
 impl Asked {
-    /// Lets a request pass unless its sender has proven to be somebody else.
+    /// Rejects a request whose sender is authenticated as a different server.
     pub(crate) fn check_sender(self, proven: Option<&[ServerId]>) -> Result<Self, InvalidMessage> {
         match proven {
             Some(ids) if !ids.contains(&self.from.id) => {
@@ -431,13 +433,13 @@ impl Asked {
     }
 }
 
-/// Who somebody has proven to be, for people.
+/// Formats authenticated server IDs for an error message.
 pub(super) fn listed(ids: &[ServerId]) -> String {
     let ids: Vec<&str> = ids.iter().map(ServerId::as_str).collect();
     if ids.is_empty() { "no server".to_owned() } else { printable(ids.join(", ").as_bytes()) }
 }
 
-/// What a request means.
+/// Validates a request frame and converts it for the core.
 ///
 /// The sender's id is the header's, or its address if that is empty (protocol version 2). Its address is the
 /// header's, or the older field beside it.
@@ -494,8 +496,8 @@ pub(crate) fn read_request(frame: RequestFrame, limits: &Limits) -> Result<Asked
     Ok(Asked { from, request, to, regard })
 }
 
-/// hashicorp/raft's own rule. Such a request is answered whatever its version, and carries no commit index. A
-/// request about an empty log with nothing committed looks the same and means no more.
+/// hashicorp/raft's test for a heartbeat. A heartbeat is answered whatever its protocol version, and carries
+/// no commit index. An append for an empty log with nothing committed looks the same and is equivalent.
 fn is_heartbeat(request: &AppendEntriesRequest) -> bool {
     let leader_given = match &request.header.addr {
         Some(address) if !address.is_empty() => true,
@@ -551,16 +553,17 @@ fn append(request: AppendEntriesRequest, limits: &Limits) -> Result<Request, Inv
 
 fn entry(id: EntryId, log: Log, limits: &Limits) -> Result<Entry, InvalidMessage> {
     let data = log.data.unwrap_or_default();
-    // Cut out of what arrived with it, of which nothing may stay for as long as a state machine keeps a part
-    // of this entry.
+    // Copy the payload, so that a state machine that retains part of this entry does not pin the whole
+    // receive buffer.
     let own = |payload: &Bytes| Bytes::copy_from_slice(payload);
     let (kind, data) = match log.kind {
         0 => (EntryKind::Command, own(&data)),
-        // A no-op or barrier of Go has no data; if one had, nobody would look at it.
+        // Go's no-op and barrier entries have no data, and any data would be ignored.
         1 => (EntryKind::Noop, Bytes::new()),
         4 => (EntryKind::Barrier, Bytes::new()),
         5 => (EntryKind::Configuration(decode_configuration(data, limits)?), Bytes::new()),
-        // 2 and 3 are changes of members from before protocol version 2; the rest is unknown to Go too.
+        // Types 2 and 3 are membership changes from before protocol version 2. Go does not know the others
+        // either.
         kind => return Err(InvalidMessage::EntryType { kind, index: id.index.0 }),
     };
     Ok(Entry { id, kind, data, extensions: log.extensions.as_ref().map(own).unwrap_or_default() })
@@ -582,17 +585,17 @@ fn install_snapshot(request: InstallSnapshotRequest, limits: &Limits) -> Result<
     Ok(Request::InstallSnapshot { term: term(request.term)?, meta })
 }
 
-/// Foreign bytes as one line of text for people.
+/// Converts untrusted bytes to one printable line of bounded length.
 fn printable(bytes: &[u8]) -> String {
     let shown = &bytes[..bytes.len().min(NAME_BYTES_MAX)];
     let plain = |c: char| if c.is_control() { ' ' } else { c };
     String::from_utf8_lossy(shown).chars().map(plain).collect()
 }
 
-/// What an answer means to the one who asked `asked` for `request`.
+/// Validates a response from the server `asked` and converts it for the core.
 ///
-/// An answer that names another server proves that the address leads to the wrong process: it counts for
-/// nothing. Go servers leave the name out of some answers.
+/// A response that names another server is rejected, because the address leads to the wrong process. Go
+/// servers omit their ID from some responses.
 pub(crate) fn read_response(
     frame: ResponseFrame,
     asked: &ServerId,
@@ -628,7 +631,7 @@ pub(crate) fn read_response(
             let incarnation = Incarnation(body.header.incarnation);
             (body.header, Response::PreVote { term: term(body.term)?, granted: body.granted, incarnation })
         }
-        // The only message with an offset comes before the answer.
+        // An offset is valid only in the interim response, never in the final one.
         ResponseBody::InstallSnapshot(InstallSnapshotResponse { offset: Some(_), .. }) => {
             return Err(InvalidMessage::NoAnswer);
         }
@@ -653,8 +656,8 @@ pub(crate) fn read_response(
     }
 }
 
-/// A request as this library would send it, if this is what it means to the core; `None` where it is refused.
-/// For the fuzz targets: told a second time it must be the same.
+/// Converts a request for the core and encodes it again; `None` if it is rejected. The fuzz targets check
+/// that a second round trip gives the same result.
 pub fn retell_request(frame: RequestFrame, limits: &Limits) -> Option<Bytes> {
     let Asked { from, request, to, regard } = read_request(frame, limits).ok()?;
     let (local, mut out) = (Local::new(&from), BytesMut::new());
@@ -668,8 +671,8 @@ pub fn retell_request(frame: RequestFrame, limits: &Limits) -> Option<Bytes> {
     Some(out.freeze())
 }
 
-/// The same for the answer of the server `from`, to a pre-vote or to anything else. `size` is that of the
-/// snapshot which may be on its way.
+/// Like [`retell_request`], for a response from the server `from`. `pre_vote` is set if it answers a
+/// pre-vote, and `size` is the size of any snapshot being sent.
 pub fn retell_response(
     frame: ResponseFrame,
     from: &ServerId,

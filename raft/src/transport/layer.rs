@@ -1,7 +1,7 @@
-//! Where connections come from: who listens, who dials, and what is wrapped around the bytes.
+//! Stream layers, which accept, dial and optionally wrap connections.
 //!
-//! [`super::TcpTransport`] speaks the protocol over whatever a [`StreamLayer`] gives it. Here: the trait,
-//! plain TCP, and who says at which address a server is dialled. TLS is in `tls`.
+//! [`super::TcpTransport`] runs the protocol over any [`StreamLayer`]. This module has the trait, the plain
+//! TCP layer and address resolution. TLS is in `tls`.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -25,8 +25,8 @@ use crate::core::Peer;
 pub(super) type ReadSide = Box<dyn AsyncRead + Send + Sync + Unpin>;
 pub(super) type WriteSide = Box<dyn AsyncWrite + Send + Sync + Unpin>;
 
-/// Two-way bytes between two servers, of any kind. The boxes are opened once for each read or write of up to
-/// hundreds of KiB.
+/// A type-erased bidirectional byte stream between two servers. It costs one dynamic dispatch per read or
+/// write of up to hundreds of KiB.
 pub struct ByteStream {
     read: ReadSide,
     write: WriteSide,
@@ -34,28 +34,29 @@ pub struct ByteStream {
 }
 
 impl ByteStream {
-    /// Bytes of any kind. What is written must leave at a flush.
+    /// Wraps a stream. Flushing the stream must send all written data.
     pub fn new(stream: impl AsyncRead + AsyncWrite + Send + Sync + 'static) -> Self {
         let (read, write) = tokio::io::split(stream);
         Self { read: Box::new(read), write: Box::new(write), proven: None }
     }
 
-    /// The other side has proven to be the server of each of these ids: requests in any other name are
-    /// refused. Without this call they are taken in every name. A layer over one that makes it has to make it
-    /// again.
+    /// Sets the server IDs that the peer is authenticated as. Requests from any other ID are rejected;
+    /// without this call all IDs are accepted. A layer that wraps such a stream must set the IDs again.
+    #[doc(alias = "authenticated")]
     #[must_use]
     pub fn with_proven_ids(mut self, ids: Vec<ServerId>) -> Self {
         self.proven = Some(ids);
         self
     }
 
-    /// What the other side has proven to be; `None` where the layer does not know.
+    /// Returns the server IDs that the peer is authenticated as, or `None` if the layer does not know.
+    #[doc(alias = "authenticated")]
     #[must_use]
     pub fn proven_ids(&self) -> Option<&[ServerId]> {
         self.proven.as_deref()
     }
 
-    /// Waits for the first byte, which is read again afterwards.
+    /// Returns the first byte without consuming it.
     #[cfg(feature = "tls")]
     pub(super) async fn peek(&mut self) -> io::Result<u8> {
         let first = self.read.read_u8().await?;
@@ -71,7 +72,7 @@ impl ByteStream {
 
 impl From<TcpStream> for ByteStream {
     fn from(stream: TcpStream) -> Self {
-        // Its own halves need no lock between them.
+        // Unlike `tokio::io::split`, the owned halves need no lock.
         let (read, write) = stream.into_split();
         Self { read: Box::new(read), write: Box::new(write), proven: None }
     }
@@ -107,19 +108,18 @@ impl fmt::Debug for ByteStream {
     }
 }
 
-/// A connection on its way to being usable: what is left to do until bytes of Raft may flow, such as a
-/// handshake.
+/// A future that completes connection setup, such as a handshake, and yields the stream.
 ///
-/// It is polled in a task of its own, under a limit in time. Dropped before it is done, it must close the
-/// connection.
+/// It is polled in its own task, with a timeout. Dropping it before completion must close the connection.
+#[doc(alias = "handshake")]
 pub type Opening = Pin<Box<dyn Future<Output = io::Result<ByteStream>> + Send>>;
 
-/// A connection that somebody else has dialled.
+/// An inbound connection.
 pub struct Accepted {
-    /// Who, for the log.
+    /// The remote address, for logging.
     pub from: SocketAddr,
-    /// What is left to do. Whatever waits for the other side belongs in here: it has `TcpOptions::io_timeout`
-    /// and holds up nobody else.
+    /// The remaining setup. Any waiting for the peer belongs here, where it is limited by
+    /// `TcpOptions::io_timeout` and delays no other connection.
     pub opening: Opening,
 }
 
@@ -129,29 +129,29 @@ impl fmt::Debug for Accepted {
     }
 }
 
-/// Who listens and who dials: hashicorp/raft's `StreamLayer`. Give it to `TcpTransport::over`; the default is
-/// [`TcpLayer`].
+/// Accepts and dials connections, like hashicorp/raft's `StreamLayer`. Pass it to `TcpTransport::over`; the
+/// default is [`TcpLayer`].
 ///
-/// The transport bounds what a layer does: a connection that is opening counts among
-/// `TcpOptions::connections_max` and gives way to newer ones at the limit; dialling has
-/// `TcpOptions::connect_timeout`, what follows an accepted connection `TcpOptions::io_timeout`. A layer need
-/// not keep time. It must not panic or block: it runs on the transport's tasks.
+/// The transport enforces the limits, so a layer needs no timeouts of its own. A connection in setup counts
+/// towards `TcpOptions::connections_max` and is evicted for a newer one at the limit. Dialling is limited by
+/// `TcpOptions::connect_timeout`, and the setup of an accepted connection by `TcpOptions::io_timeout`. A
+/// layer runs on the transport's tasks and must not block or panic.
 pub trait StreamLayer: Send + Sync + 'static {
-    /// The address that it listens at. Others are told this one unless `TcpOptions::advertise` says
-    /// otherwise.
+    /// Returns the listen address. It is advertised to peers unless `TcpOptions::advertise` is set.
     fn bound_address(&self) -> SocketAddr;
 
-    /// The next connection. Not called by two tasks at a time. Must be cancel safe: dropped before it is
-    /// done, it has taken no connection. Once closed it may fail or never be done.
+    /// Accepts the next connection. Never called concurrently. Must be cancel safe: dropping the future must
+    /// not lose a connection. After `close` it may fail or never complete.
     ///
     /// # Errors
-    /// Nothing could be accepted now. It is called again after a pause.
+    /// Accepting failed. The transport retries after a short delay.
     fn accept(&self) -> Pin<Box<dyn Future<Output = io::Result<Accepted>> + Send + '_>>;
 
-    /// Dials a server at the given address, handshake included. The id is for layers that check who answers.
+    /// Dials a server at the given address, including any handshake. The ID lets a layer verify the peer's
+    /// identity.
     fn dial(&self, to: &Peer) -> Opening;
 
-    /// Stops listening at once. Connections that exist go on.
+    /// Stops listening immediately. Existing connections stay open.
     fn close(&self);
 }
 
@@ -170,7 +170,7 @@ pub struct TcpLayer {
 }
 
 impl TcpLayer {
-    /// Takes a port; 0 for a free one. Must be called inside a tokio runtime. Cancel safe.
+    /// Binds a listener; port 0 picks a free port. Must be called inside a tokio runtime. Cancel safe.
     ///
     /// # Errors
     /// The address cannot be bound.
@@ -185,7 +185,7 @@ impl TcpLayer {
     }
 }
 
-/// Small messages must not wait for the answer to the one before.
+/// Disables Nagle's algorithm, so that small messages are not delayed.
 fn at_once(stream: TcpStream) -> io::Result<ByteStream> {
     stream.set_nodelay(true)?;
     Ok(stream.into())
@@ -217,14 +217,14 @@ impl StreamLayer for TcpLayer {
     }
 }
 
-/// Says where servers are: hashicorp/raft's `ServerAddressProvider`, for clusters in which servers change
-/// addresses and keep their ids. Give it to `TcpTransport::with_address_provider`. Any function of this form
-/// is one.
+/// Resolves server IDs to addresses, like hashicorp/raft's `ServerAddressProvider`, for clusters whose
+/// servers change address but keep their ID. Pass it to `TcpTransport::with_address_provider`. Implemented
+/// for closures.
 pub trait ServerAddressProvider: Send + Sync + 'static {
-    /// Where to dial this server; `None`: at the address in the configuration.
+    /// Returns the address to dial, or `None` to use the one in the Raft configuration.
     ///
-    /// Asked before each attempt to dial, and only then: a connection is kept until it breaks or its peer
-    /// does not answer. Must not block or panic: it is called on the transport's tasks.
+    /// Called only before each dial: a connection is kept until it fails or times out. Runs on the
+    /// transport's tasks and must not block or panic.
     fn address(&self, id: &ServerId) -> Option<ServerAddress>;
 }
 
@@ -237,7 +237,7 @@ where
     }
 }
 
-/// How to get to other servers.
+/// Dials peers.
 #[derive(Clone)]
 pub(super) struct Reach {
     pub(super) layer: Arc<dyn StreamLayer>,
@@ -245,7 +245,7 @@ pub(super) struct Reach {
 }
 
 impl Reach {
-    /// Dials a peer, where the provider says that it is or else at its address in the configuration.
+    /// Dials a peer at the provider's address, falling back to the one in the Raft configuration.
     pub(super) async fn connect(&self, to: &Peer, limit: Duration) -> Result<ByteStream, SendError> {
         let elsewhere = self.provider.as_ref().and_then(|provider| provider.address(&to.id));
         let address = elsewhere.unwrap_or_else(|| to.address.clone());

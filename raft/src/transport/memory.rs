@@ -1,4 +1,4 @@
-//! Servers of one process, with links that a test can cut.
+//! An in-process transport for tests, with network partitions, latency and message loss.
 #![allow(clippy::disallowed_methods, reason = "delivers answers from tasks of its own")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,11 +18,11 @@ use tokio::time::Instant;
 use super::{Answer, Inbox, Incoming, Responder, SendError, SnapshotState, Transport};
 use crate::core::{Peer, Regard, Request, Response, Sequence};
 
-/// How long an answer may take.
+/// The response timeout.
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
 const CHUNK: usize = 64 << 10;
 
-/// A network in memory. Cloning gives another handle on the same one.
+/// An in-memory network. Clones are handles to the same network.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryNetwork {
     state: Arc<Mutex<State>>,
@@ -35,17 +35,17 @@ struct State {
     weather: Option<Weather>,
 }
 
-/// What happens to messages, decided by a seed.
+/// Seeded fault injection: latency and message loss.
 #[derive(Debug)]
 struct Weather {
     random: Xoshiro256PlusPlus,
     milliseconds: RangeInclusive<u64>,
     loss_permille: u32,
-    /// When the last append request between two servers arrives: the next one comes after it.
+    /// The arrival time of the last append request on each link, used to keep appends in order.
     appends: BTreeMap<(ServerAddress, ServerAddress), Instant>,
 }
 
-/// One request's way there and its answer's way back.
+/// The injected faults for one request and its response.
 #[derive(Clone, Copy, Debug)]
 struct Trip {
     arrives: Instant,
@@ -55,26 +55,29 @@ struct Trip {
 }
 
 impl MemoryNetwork {
-    /// A network without servers.
+    /// Creates an empty network.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The transport of a server at this address.
+    /// Creates the transport for a server at this address.
     pub fn transport(&self, address: impl Into<ServerAddress>) -> MemoryTransport {
         let end = End { network: self.clone(), address: address.into(), line: Mutex::default() };
         MemoryTransport { end: Arc::new(end) }
     }
 
-    /// From now on every message takes a random time within these bounds, in milliseconds, and so many in a
-    /// thousand are lost; a lost request or answer fails when nobody waits for it any more, after two
-    /// seconds. The seed decides all of it, so a run on a paused clock and one thread repeats itself.
+    /// Enables fault injection: random latency and message loss.
+    ///
+    /// Each message is delayed by a random time within `milliseconds`, and `loss_permille` in a thousand are
+    /// lost. A lost request or response fails after a timeout of two seconds. All randomness derives from
+    /// `seed`, so a single-threaded run with a paused clock is deterministic.
     ///
     /// # Panics
     /// If the range is empty.
+    #[doc(alias("fault injection", "inject_faults", "latency"))]
     pub fn weather(&self, seed: u64, milliseconds: RangeInclusive<u64>, loss_permille: u32) {
-        assert!(!milliseconds.is_empty(), "a message takes some time");
+        assert!(!milliseconds.is_empty(), "the latency range must not be empty");
         let random = Xoshiro256PlusPlus::seed_from_u64(seed);
         self.lock().weather = Some(Weather { random, milliseconds, loss_permille, appends: BTreeMap::new() });
     }
@@ -84,7 +87,7 @@ impl MemoryNetwork {
         self.lock().cut.insert((from.into(), to.into()));
     }
 
-    /// Cuts a server off from all others, both ways.
+    /// Partitions a server from all others, in both directions.
     pub fn isolate(&self, address: impl Into<ServerAddress>) {
         let address = address.into();
         let mut state = self.lock();
@@ -95,7 +98,7 @@ impl MemoryNetwork {
         }
     }
 
-    /// Mends every link.
+    /// Restores all links.
     pub fn heal(&self) {
         self.lock().cut.clear();
     }
@@ -109,7 +112,7 @@ impl MemoryNetwork {
         inbox.try_send(incoming).map_err(|_| SendError::QueueFull { to: to.id.clone() })
     }
 
-    /// How a message fares; `None` where there is no weather and it arrives at once.
+    /// Draws the faults for a message. `None` if fault injection is off and delivery is immediate.
     fn trip(&self, from: &ServerAddress, to: &ServerAddress, is_append: bool) -> Option<Trip> {
         let mut state = self.lock();
         let Weather { random, milliseconds, loss_permille, appends } = state.weather.as_mut()?;
@@ -121,7 +124,7 @@ impl MemoryNetwork {
         let (there, back) = (takes(random), takes(random));
         let mut arrives = Instant::now() + there;
         if is_append {
-            // Appends keep their order. The runtime's timers do not tell moments within a millisecond apart.
+            // Keep appends in order. The runtime's timers have a resolution of one millisecond.
             let last = appends.entry((from.clone(), to.clone())).or_insert(arrives);
             arrives = arrives.max(*last + Duration::from_millis(1));
             *last = arrives;
@@ -167,14 +170,14 @@ struct End {
     line: Mutex<Line>,
 }
 
-/// Requests that wait for their answer.
+/// Requests awaiting a response.
 #[derive(Debug, Default)]
 struct Line {
     local: Option<(Peer, Inbox)>,
     next: u64,
-    /// By number, so the first one has waited longest.
+    /// Ordered by number, so the first is the oldest.
     open: BTreeMap<u64, Open>,
-    /// A task gives up those that nobody answers.
+    /// Whether a task is running that times out unanswered requests.
     watched: bool,
 }
 
@@ -190,7 +193,7 @@ impl End {
         self.line.lock().expect("nothing panics while it holds the lock")
     }
 
-    /// Puts something into the own inbox, from a task of its own where that is full.
+    /// Delivers an event to this server's inbox, from a separate task if the inbox is full.
     fn bring(inbox: Inbox, incoming: Incoming) {
         if let Err(mpsc::error::TrySendError::Full(incoming)) = inbox.try_send(incoming) {
             // Without a runtime the server is gone too.
@@ -200,7 +203,7 @@ impl End {
         }
     }
 
-    /// Ends a request, unless it has ended.
+    /// Completes a request unless it is already complete.
     fn settle(&self, number: u64, result: Result<Response, SendError>) {
         let (Open { to, sequence, .. }, inbox) = {
             let mut line = self.line();
@@ -213,7 +216,7 @@ impl End {
         Self::bring(inbox, outcome(to.id, sequence, result));
     }
 
-    /// Ends requests without an answer until there are none.
+    /// Times out unanswered requests until none are pending.
     async fn watch(self: Arc<Self>) {
         loop {
             let first = {
@@ -251,7 +254,7 @@ impl MemoryTransport {
             });
             return;
         }
-        // Without weather a message is there before this returns.
+        // Without fault injection, the message is delivered before this returns.
         let (number, me, unwatched) = {
             let mut line = self.end.line();
             let Some((me, _)) = line.local.clone() else { return };
@@ -266,7 +269,7 @@ impl MemoryTransport {
         let end = Arc::clone(&self.end);
         let responder = Responder::calling(move |answer| end.settle(number, meaning(answer)));
         let inbox = network.lock().inbox(address, to);
-        // The reason comes first: a responder that is dropped gives another one.
+        // Report the error first: dropping the responder would report a different one.
         match inbox {
             Ok(inbox) => {
                 let sent = inbox.try_send(incoming(me, responder));
@@ -282,7 +285,7 @@ impl MemoryTransport {
     }
 }
 
-/// Through the weather, there and back.
+/// Delivers a request and its response with the injected faults.
 async fn travel(
     network: &MemoryNetwork,
     from: &ServerAddress,
@@ -361,8 +364,8 @@ impl Transport for MemoryTransport {
         let Request::InstallSnapshot { meta, .. } = &request else { return };
         let meta = meta.clone();
         let (chunks, receiver) = mpsc::channel(4);
-        // Reading a chunk from where this transport is used takes no time worth a thread, which a paused
-        // clock would not wait for.
+        // Read inline: in tests a chunk is quick to read, and a paused clock would not wait for a separate
+        // thread.
         tokio::spawn(async move {
             let mut chunk = vec![0; CHUNK];
             loop {

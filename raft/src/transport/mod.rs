@@ -1,7 +1,7 @@
-//! How requests reach other servers and answers come back.
+//! Transports that carry Raft requests and responses between servers.
 //!
-//! The driver hands a request to [`Transport::send`] and hears of its fate through an [`Inbox`]; requests of
-//! others come through the same inbox, each with a [`Responder`].
+//! The driver passes a request to [`Transport::send`] and receives the outcome through an [`Inbox`]. Requests
+//! from peers arrive through the same inbox, each with a [`Responder`].
 
 mod convert;
 mod layer;
@@ -25,29 +25,30 @@ pub use layer::{Accepted, ByteStream, Opening, ServerAddressProvider, StreamLaye
 pub use memory::{MemoryNetwork, MemoryTransport};
 pub use tcp::{TcpOptions, TcpTransport};
 
-/// Carries requests. Sending never blocks: what cannot be queued fails through the inbox like any other
-/// request.
+/// Carries Raft RPCs. Sending never blocks: a request that cannot be queued is reported as failed through the
+/// inbox.
 ///
-/// Heartbeats, votes and TimeoutNow must not wait behind entries or snapshots, or a busy leader would pass
-/// for a dead one.
+/// Heartbeats, votes and TimeoutNow must not queue behind entries or snapshots, or a busy leader would appear
+/// to have failed.
 pub trait Transport: Send + Sync + 'static {
     /// Starts listening and dialling; everything that arrives goes to `inbox` until [`Transport::shutdown`].
     fn start(&self, local: Peer, inbox: Inbox);
 
-    /// The address under which the others reach this server.
+    /// Returns the address that this server advertises to its peers.
     fn local_address(&self) -> ServerAddress;
 
     /// Sends a request. Exactly one [`Incoming::Response`] or [`Incoming::SendFailed`] follows within the
-    /// transport's time limit. Append requests to one peer arrive in the order in which they were sent or not
-    /// at all.
+    /// transport's timeout. Append requests to one peer may be lost, but are never reordered.
     ///
-    /// `regard` goes with it. A process that has another id than `to` must not take the request.
+    /// `regard`, the expected identity of the peer, is sent with the request. A server whose ID differs from
+    /// `to` must reject the request.
     fn send(&self, to: &Peer, sequence: Sequence, request: Request, regard: Regard);
 
-    /// Sends a snapshot and its state, of `meta.size` bytes. Answered like [`Transport::send`].
+    /// Sends a snapshot with its `meta.size` bytes of state. The outcome is reported as for
+    /// [`Transport::send`].
     ///
-    /// With a checksum the receiver is one that says from which byte on it wants the state, and only that is
-    /// sent. A transport that cannot ask sends all of it.
+    /// A `checksum` means that the receiver supports resuming: it requests an offset, and only the state from
+    /// that offset on is sent. A transport that cannot resume sends the whole state.
     fn send_snapshot(
         &self,
         to: &Peer,
@@ -58,81 +59,85 @@ pub trait Transport: Send + Sync + 'static {
         checksum: Option<u64>,
     );
 
-    /// Forgets connections to servers that are no longer members.
+    /// Drops connections to servers that are no longer members.
     fn retain(&self, members: &[ServerId]);
 
     /// Closes everything. Requests in flight fail; the inbox is dropped.
     fn shutdown(&self);
 }
 
-/// A snapshot's state on its way, read from blocking code.
+/// A blocking reader for the state of an outgoing snapshot.
 pub type SnapshotState = Box<dyn io::Read + Send>;
 
-/// Where a transport puts what arrives. Bounded: a full inbox makes the transport stop reading.
+/// The bounded channel to which a transport delivers events. While it is full, the transport stops reading.
 pub type Inbox = mpsc::Sender<Incoming>;
 
-/// What arrives.
+/// An event delivered by a transport.
 #[derive(Debug)]
 pub enum Incoming {
-    /// A request of another server.
+    /// A request from a peer.
     Request {
-        /// Who, as the header says.
+        /// The sender, according to the request header.
         from: Peer,
-        /// What.
+        /// The request.
         request: Request,
-        /// What the sender takes this server for; `None` from a server of another kind.
+        /// The identity that the sender expects this server to have; `None` from other implementations, such
+        /// as hashicorp/raft.
         regard: Option<Regard>,
-        /// Where the answer goes.
+        /// Sends the response.
         responder: Responder,
     },
-    /// A request of another server to install a snapshot, with the state still to be read.
+    /// A peer's request to install a snapshot. The state has not been read yet.
     Snapshot {
-        /// Who, as the header says.
+        /// The sender, according to the request header.
         from: Peer,
         /// The leader's request; always [`Request::InstallSnapshot`].
         request: Request,
-        /// What the sender takes this server for; `None` from a server of another kind.
+        /// The identity that the sender expects this server to have; `None` from other implementations, such
+        /// as hashicorp/raft.
         regard: Option<Regard>,
-        /// What the snapshot stands for.
+        /// The snapshot's metadata.
         meta: SnapshotMeta,
-        /// The chunks of the state, `meta.size` bytes in all but for what is held already; an error or an
-        /// early end means that the stream broke.
+        /// The state in chunks: `meta.size` bytes, less any already stored. An error or an early end means
+        /// that the stream was interrupted.
         state: mpsc::Receiver<io::Result<bytes::Bytes>>,
-        /// Where the sender waits to hear from which byte on it is wanted.
+        /// Present if the sender is waiting for the offset to resume from.
         wanted: Option<Wanted>,
-        /// Where the answer goes. Dropping it before the state was read makes the transport drain or close.
+        /// Sends the response. If it is dropped before the state is read, the transport drains or closes the
+        /// connection.
         responder: Responder,
     },
-    /// An answer.
+    /// A response from a peer.
     Response {
-        /// Who was asked.
+        /// The peer that the request was sent to.
         from: ServerId,
-        /// The number of the request.
+        /// The request's sequence number.
         sequence: Sequence,
-        /// The answer.
+        /// The response.
         response: Response,
     },
-    /// A request got no answer.
+    /// A request failed without a response.
     SendFailed {
-        /// Who was asked.
+        /// The peer that the request was sent to.
         to: ServerId,
-        /// The number of the request.
+        /// The request's sequence number.
         sequence: Sequence,
-        /// Why, for the log.
+        /// The cause, for logging.
         reason: SendError,
     },
 }
 
-/// Where a receiver says from which byte on it wants the state of a snapshot.
+/// Lets the receiver of a snapshot choose the offset at which the transfer resumes.
+#[doc(alias = "resume offset")]
 #[derive(Debug)]
 pub struct Wanted {
     /// The CRC-64 of the whole state.
     pub checksum: u64,
-    /// Where to say it. Dropped without a word, nothing is sent, and only the answer counts.
+    /// Receives the offset. If it is dropped instead, no state is sent and only the response follows.
     pub from: oneshot::Sender<u64>,
 }
 
-/// Takes the answer to one incoming request. Dropped without an answer, the connection is closed.
+/// Sends the response to one incoming request. Dropping it without responding closes the connection.
 pub struct Responder(Reply);
 
 enum Reply {
@@ -141,10 +146,10 @@ enum Reply {
     Call(Call),
 }
 
-/// Takes an answer, or `None` where there is none.
+/// A callback that receives the response, or `None` if there is none.
 type Taker = Box<dyn FnOnce(Option<Answer>) + Send + Sync>;
 
-/// Calls it exactly once.
+/// Calls the callback exactly once.
 struct Call(Option<Taker>);
 
 impl Call {
@@ -161,30 +166,30 @@ impl Drop for Call {
     }
 }
 
-/// A response, or the cluster of the receiver where it does not listen to the sender, who is of another one.
+/// A response, or the receiver's cluster ID if it rejects the sender as a member of a different cluster.
 pub type Answer = Result<Response, Option<ClusterId>>;
 
 impl Responder {
-    /// A responder and what it answers to.
+    /// Creates a responder and the receiver for its response.
     #[must_use]
     pub fn new() -> (Self, oneshot::Receiver<Response>) {
         let (sender, receiver) = oneshot::channel();
         (Self(Reply::Response(sender)), receiver)
     }
 
-    /// The same for a transport that can tell the sender why it is not listened to.
+    /// Like [`Responder::new`], for a transport that can report a cluster ID mismatch to the sender.
     #[must_use]
     pub fn with_refusals() -> (Self, oneshot::Receiver<Answer>) {
         let (sender, receiver) = oneshot::channel();
         (Self(Reply::Any(sender)), receiver)
     }
 
-    /// Calls `take` with the answer as soon as there is one; with `None` when this is dropped without.
+    /// Calls `take` with the response, or with `None` if the responder is dropped without one.
     fn calling(take: impl FnOnce(Option<Answer>) + Send + Sync + 'static) -> Self {
         Self(Reply::Call(Call(Some(Box::new(take)))))
     }
 
-    /// Answers. If the asker is gone, so is the answer.
+    /// Sends the response. It is discarded if the requester is gone.
     pub fn respond(self, response: Response) {
         match self.0 {
             Reply::Response(sender) => drop(sender.send(response)),
@@ -193,7 +198,8 @@ impl Responder {
         }
     }
 
-    /// Says that the receiver belongs to another cluster than the sender: this one.
+    /// Rejects the request because the sender is in a different cluster. `cluster` is this server's cluster
+    /// ID.
     pub fn refuse(self, cluster: Option<ClusterId>) {
         match self.0 {
             Reply::Response(_) => {}
@@ -209,37 +215,37 @@ impl fmt::Debug for Responder {
     }
 }
 
-/// Why a request got no answer. It may have been carried out, except where a variant says otherwise.
+/// Why a request got no response. The peer may have executed it, unless the variant says otherwise.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SendError {
-    /// No connection. The request was not carried out.
+    /// Connecting failed. The request was not executed.
     #[error("cannot reach {}: {source}", address.as_str().escape_debug())]
     Unreachable {
-        /// Where.
+        /// The address that was dialled.
         address: ServerAddress,
-        /// What the operating system said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// Too many requests wait for this peer. The request was not carried out.
-    #[error("too many requests wait for {}", to.as_str().escape_debug())]
+    /// The send queue for this peer is full. The request was not executed.
+    #[error("too many requests queued for {}", to.as_str().escape_debug())]
     QueueFull {
-        /// Who.
+        /// The peer.
         to: ServerId,
     },
-    /// No answer in time.
-    #[error("no answer in time")]
+    /// The request timed out.
+    #[error("timed out waiting for a response")]
     TimedOut,
-    /// The connection broke.
-    #[error("the connection broke: {0}")]
+    /// The connection was lost.
+    #[error("connection lost: {0}")]
     Broken(io::Error),
-    /// The peer belongs to another cluster, and does not listen. The request was not carried out.
+    /// The peer belongs to another cluster and rejected the request. The request was not executed.
     #[error("{}", convert::other_cluster(*cluster))]
     OtherCluster {
-        /// Which one.
+        /// The peer's cluster ID.
         cluster: Option<ClusterId>,
     },
-    /// The peer answered with an error text or with bytes that make no sense.
-    #[error("the peer answered: {0}")]
+    /// The peer returned an error or an invalid response.
+    #[error("error from peer: {0}")]
     Refused(String),
 }

@@ -1,4 +1,5 @@
-//! TLS below the protocol, with rustls: a [`StreamLayer`] over another one.
+//! TLS and mutual TLS (mTLS) for the Raft transport, as a rustls-based [`StreamLayer`] that wraps another
+//! layer.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -13,12 +14,12 @@
 //! # }
 //! ```
 //!
-//! With mutual TLS whoever holds a server's certificate of the authority may speak as any server, as with
-//! hashicorp/raft. Where each certificate carries the id of its server, [`TlsLayer::with_server_ids`] holds
-//! everybody to it. Without that the authority must be one that signs for this cluster's servers and no
-//! others, unless a fixed name ([`TlsLayer::with_name`]) tells them apart.
+//! With mutual TLS, any holder of a server certificate from the CA can act as any server, as with
+//! hashicorp/raft. If each certificate contains its server's ID, [`TlsLayer::with_server_ids`] enforces that
+//! identity. Otherwise the CA must sign certificates only for this cluster's servers, unless a fixed name
+//! ([`TlsLayer::with_name`]) distinguishes them.
 //!
-//! Connections end without a closing message. Nothing is lost by that: every message says where it ends.
+//! Connections close without a TLS `close_notify`. This is safe because every message is self-delimiting.
 
 mod revocable;
 
@@ -54,7 +55,7 @@ use crate::core::Peer;
 pub use revocable::{Revocable, Revocation};
 pub use tokio_rustls::rustls;
 
-/// Returns the cryptography that this crate uses: the provider that the program has
+/// Returns the crypto provider that this crate uses: the one the program has
 /// [installed](CryptoProvider::install_default), or else ring.
 #[must_use]
 #[allow(deprecated, reason = "ring has no post-quantum key exchange; docs/decisions.md says why it stays")]
@@ -63,18 +64,18 @@ pub fn crypto_provider() -> Arc<CryptoProvider> {
     installed.unwrap_or_else(|| Arc::new(rustls::crypto::ring::default_provider()))
 }
 
-/// The largest PEM file that is read, in bytes; a chain of certificates has some thousands.
+/// The size limit for PEM files in bytes. A certificate chain takes a few thousand.
 const PEM_BYTES_MAX: u64 = 1 << 20;
-/// After a failed handshake so many bytes of the other side are read away, in so much time: closed with bytes
-/// unread, the connection would be reset, and the other side would not see why.
+/// Byte and time limits for draining a connection after a failed handshake. Closing it with unread data would
+/// reset it, and the peer would miss the TLS alert.
 const LINGER_BYTES: u64 = 64 << 10;
 const LINGER: Duration = Duration::from_secs(1);
-/// How a URI in a certificate begins that names a server; its id follows.
+/// The prefix of a URI SAN that contains a server ID.
 const ID_SCHEME: &str = "raft:";
-/// The first byte of whoever begins TLS. No request of Raft begins with it.
+/// The first byte of a TLS handshake. No Raft request starts with it.
 const HANDSHAKE: u8 = 0x16;
 
-/// What is in force for the next connection.
+/// Returns the TLS configuration for the next connection.
 type Current = dyn Fn() -> MutualTls + Send + Sync;
 type Revoke = dyn Fn(Vec<CertificateDer<'static>>) -> Revocation + Send + Sync;
 type NameOf = dyn Fn(&Peer) -> io::Result<ServerName<'static>> + Send + Sync;
@@ -95,14 +96,14 @@ impl Names {
     }
 }
 
-/// TLS over another layer, mostly over `TcpLayer`.
+/// TLS over another layer, usually `TcpLayer`.
 ///
-/// Who is dialled must show a certificate that the client's configuration accepts and that carries the right
-/// name: by default the host in the address that is dialled, an IP address or a DNS name. Whether those who
-/// dial must show one too is up to the server's configuration; with [`MutualTls`] they must.
+/// A dialled peer must present a certificate that the client configuration accepts and that is valid for the
+/// expected name: by default the host of the dialled address, an IP address or DNS name. The server
+/// configuration decides whether client certificates are required; [`MutualTls`] requires them.
 ///
-/// The transport limits the time of a handshake: `TcpOptions::connect_timeout` for those it dials,
-/// `TcpOptions::io_timeout` for those it accepts.
+/// The handshake timeout is `TcpOptions::connect_timeout` for outbound connections and
+/// `TcpOptions::io_timeout` for inbound ones.
 #[derive(Clone)]
 pub struct TlsLayer {
     inner: Arc<dyn StreamLayer>,
@@ -111,12 +112,12 @@ pub struct TlsLayer {
     names: Names,
     /// Whether certificates must carry the ids of their servers.
     ids: bool,
-    /// Whether connections without TLS are as good.
+    /// Whether plaintext connections are also allowed.
     or_plain: bool,
 }
 
 impl TlsLayer {
-    /// TLS over `inner`, with any configurations of rustls.
+    /// Wraps `inner` in TLS, using the given rustls configurations.
     pub fn new(inner: impl StreamLayer, server: Arc<ServerConfig>, client: Arc<ClientConfig>) -> Self {
         let both = MutualTls { server, client };
         Self {
@@ -129,8 +130,9 @@ impl TlsLayer {
         }
     }
 
-    /// Asks `current` for the configurations at each connection, so that certificates can be renewed while the
-    /// server runs. It must not block or panic.
+    /// Calls `current` for the configuration of each new connection, so that certificates can be rotated
+    /// without a restart. It must not block or panic.
+    #[doc(alias("reload", "rotate"))]
     #[must_use]
     pub fn renewed_by(mut self, current: impl Fn() -> MutualTls + Send + Sync + 'static) -> Self {
         self.current = Arc::new(current);
@@ -154,37 +156,40 @@ impl TlsLayer {
         ByteStream::new(Revocable::new(stream, revocation))
     }
 
-    /// For the time in which a cluster changes over to TLS, and only then: connections without TLS are accepted
-    /// too, and a server with which there is no TLS is dialled without. Nobody is kept out by that.
+    /// Allows plaintext as well as TLS. Use only while migrating a cluster to TLS.
+    ///
+    /// Plaintext connections are accepted, and dialling falls back to plaintext if TLS fails, so peers are
+    /// not authenticated.
+    #[doc(alias("tls_optional", "allow_plaintext"))]
     #[must_use]
     pub const fn or_plain(mut self) -> Self {
         self.or_plain = true;
         self
     }
 
-    /// Every server's certificate must carry the server's id, as a DNS name or as the URI `raft:ID`. Who is
-    /// dialled must be the server that is meant, and who dials here may speak in the name of its own id only:
-    /// anything else is refused before it has an effect.
+    /// Requires each certificate to contain its server's ID, as a DNS name or as the URI `raft:ID`. A dialled
+    /// peer must be the intended server, and an inbound peer may send requests only under its own ID.
+    /// Anything else is rejected before it has any effect.
     ///
-    /// This comes on top of the name that is asked for otherwise. Where servers change their addresses, that
-    /// should be a name that does not depend on them: [`TlsLayer::with_name`], [`TlsLayer::with_names`]. A
-    /// name that all certificates share counts as an id too, so no server may have it as its id.
+    /// This check is in addition to server name verification. If servers change addresses, verify a name that
+    /// does not depend on the address: see [`TlsLayer::with_name`] and [`TlsLayer::with_names`]. A name
+    /// shared by all certificates also counts as an ID, so no server may use it as its ID.
     #[must_use]
     pub fn with_server_ids(mut self) -> Self {
         self.ids = true;
         self
     }
 
-    /// Every server's certificate must carry this name, whatever its address. Also one that is shown by who
-    /// dials here, so that other certificates of the same authority are of no use.
+    /// Requires every server's certificate to be valid for this name, whatever its address. Client
+    /// certificates are checked too, so other certificates from the same CA are rejected.
     #[must_use]
     pub fn with_name(mut self, name: ServerName<'static>) -> Self {
         self.names = Names::Fixed(name);
         self
     }
 
-    /// The name depends on the server, for example on its id. An error fails the attempt to dial. It must not
-    /// block or panic.
+    /// Derives the expected name from the peer, for example from its ID. An error fails the dial. The
+    /// function must not block or panic.
     #[must_use]
     pub fn with_names(
         mut self,
@@ -194,7 +199,7 @@ impl TlsLayer {
         self
     }
 
-    /// The server's side of a handshake.
+    /// Performs the server side of the handshake.
     async fn open(self, below: Opening) -> io::Result<ByteStream> {
         let mut plain = below.await?;
         if self.or_plain {
@@ -221,7 +226,7 @@ impl TlsLayer {
         Ok(self.established(stream.into()).with_proven_ids(proven))
     }
 
-    /// The dialling side of one.
+    /// Dials a peer and performs the client side of the handshake.
     async fn connect(&self, to: &Peer) -> io::Result<ByteStream> {
         let name = self.names.of(to)?;
         let plain = self.inner.dial(to).await?;
@@ -257,7 +262,7 @@ impl StreamLayer for TlsLayer {
         Box::pin(async move {
             match layer.connect(&to).await {
                 Err(error) if layer.or_plain => {
-                    tracing::warn!(to = %to.id, %error, "goes on without TLS");
+                    tracing::warn!(to = %to.id, %error, "TLS connection failed; falling back to plaintext");
                     layer.inner.dial(&to).await
                 }
                 connected => connected,
@@ -276,22 +281,22 @@ fn dialled_host(peer: &Peer) -> io::Result<ServerName<'static>> {
     let host = address.rsplit_once(':').map_or(address, |(host, _port)| host);
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     ServerName::try_from(host.to_owned()).map_err(|_| {
-        let text = format!("{host:?} is no name that a certificate can carry");
+        let text = format!("{host:?} is not a valid TLS server name");
         io::Error::new(io::ErrorKind::InvalidInput, text)
     })
 }
 
-/// Lets the other side read why there is no connection.
+/// Drains the connection so that the peer can read the TLS alert.
 async fn linger(mut plain: ByteStream) {
     let reading = async {
         plain.shutdown().await?;
         tokio::io::copy(&mut (&mut plain).take(LINGER_BYTES), &mut tokio::io::sink()).await
     };
-    // What it sends does not matter, nor whether it stays.
+    // Best effort: the data, errors and a timeout are all ignored.
     let _ = timeout(LINGER, reading).await;
 }
 
-/// What went wrong, with what is mostly behind it.
+/// Wraps a handshake error, adding a hint at the likely cause.
 fn no_handshake(error: &io::Error) -> io::Error {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     let hint = match (inner, error.kind()) {
@@ -304,42 +309,42 @@ fn no_handshake(error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("no TLS connection: {error}{hint}"))
 }
 
-/// Whether the certificate that somebody showed carries the name that it must.
+/// Verifies that the peer's certificate is valid for `name`.
 fn check_name(shown: Option<&[CertificateDer<'_>]>, name: &ServerName<'_>) -> io::Result<()> {
-    // Whether there must be one is the configuration's to say, and it was asked.
+    // The rustls configuration has already decided whether a certificate is required.
     let Some(certificate) = shown.and_then(<[_]>::first) else { return Ok(()) };
     let checked =
         ParsedCertificate::try_from(certificate).and_then(|parsed| verify_server_name(&parsed, name));
     checked.map_err(|error| {
-        let text = format!("no TLS connection: the certificate is not one of a server: {error}");
+        let text = format!("no TLS connection: the certificate lacks the required server name: {error}");
         io::Error::new(io::ErrorKind::InvalidData, text)
     })
 }
 
-/// The servers to which the certificate belongs that somebody showed, the first of these: see
-/// [`TlsLayer::with_server_ids`]. Compared as they stand, so that a wildcard is nobody's id.
+/// Returns the server IDs in the first (leaf) certificate of a peer's chain; see
+/// [`TlsLayer::with_server_ids`]. Names are taken literally, so wildcards are not expanded.
 ///
 /// # Errors
-/// The certificate cannot be read.
+/// The certificate cannot be parsed.
 pub fn server_ids(shown: Option<&[CertificateDer<'_>]>) -> io::Result<Vec<ServerId>> {
     let Some(certificate) = shown.and_then(<[_]>::first) else { return Ok(Vec::new()) };
     let parsed = webpki::EndEntityCert::try_from(certificate)
-        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, format!("a bad certificate: {error}")))?;
+        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, format!("bad certificate: {error}")))?;
     let uris = parsed.valid_uri_names().filter_map(|uri| uri.strip_prefix(ID_SCHEME));
     Ok(parsed.valid_dns_names().chain(uris).map(ServerId::from).collect())
 }
 
-/// Whether the server that answered is the one that is meant.
+/// Verifies that the dialled peer is the intended server.
 fn check_id(proven: &[ServerId], meant: &ServerId) -> io::Result<()> {
     if proven.contains(meant) {
         return Ok(());
     }
     let text =
-        format!("no TLS connection: {meant} is meant, and the certificate is one of {}", listed(proven));
+        format!("no TLS connection: expected {meant}, but the certificate is for {}", listed(proven));
     Err(io::Error::new(io::ErrorKind::InvalidData, text))
 }
 
-/// Refuses those whose certificate is for TLS clients only: the authority may sign for others than servers.
+/// Rejects client-only certificates, because the CA may also sign certificates for API clients.
 #[derive(Debug)]
 struct ServersOnly {
     any: Arc<dyn ClientCertVerifier>,
@@ -388,23 +393,24 @@ impl ClientCertVerifier for ServersOnly {
     }
 }
 
-/// Configurations for servers that show each other their certificates: TLS 1.3, the [`crypto_provider`], no
-/// resumption of earlier sessions, so that every connection is checked in full.
+/// Server and client configurations for mutual TLS between servers. Uses TLS 1.3 and the [`crypto_provider`],
+/// and disables session resumption so that every connection is fully verified.
 ///
-/// One certificate serves for both directions. If it limits its use, both must be among it: as a TLS server
-/// and as a TLS client. Whoever dials with one that is for clients only is refused. Lists of revoked
-/// certificates need a configuration of your own: see [`TlsLayer::new`].
+/// One certificate is used in both directions. If it has an extended key usage, that must include both server
+/// and client authentication; client-only certificates are rejected. Certificate revocation lists need a
+/// custom configuration: see [`TlsLayer::new`].
+#[doc(alias = "mtls")]
 #[derive(Clone, Debug)]
 pub struct MutualTls {
-    /// For those who dial here. Refuses whoever shows no server's certificate of the authority.
+    /// The configuration for inbound connections. Requires a server certificate signed by the CA.
     pub server: Arc<ServerConfig>,
-    /// For those who are dialled from here.
+    /// The configuration for outbound connections.
     pub client: Arc<ClientConfig>,
 }
 
 impl MutualTls {
-    /// From a certificate with what is between it and the authority (the server's own first), its key, and
-    /// the authorities whose certificates are accepted.
+    /// Builds the configurations from a certificate chain (leaf first, then intermediates), its private key
+    /// and the trusted CAs.
     ///
     /// # Errors
     /// [`TlsError::Unusable`], [`TlsError::Authorities`].
@@ -434,8 +440,8 @@ impl MutualTls {
         Ok(Self { server: Arc::new(server), client: Arc::new(client) })
     }
 
-    /// From PEM files of up to 1 MiB, the parts as for [`MutualTls::new`]. Reads them now and never again; for
-    /// certificates that are renewed while the server runs see [`TlsLayer::renewed_by`].
+    /// Like [`MutualTls::new`], from PEM files of up to 1 MiB. The files are read once; to rotate
+    /// certificates without a restart, see [`TlsLayer::renewed_by`].
     ///
     /// # Errors
     /// See [`TlsError`]. Nothing was changed.
@@ -449,7 +455,7 @@ impl MutualTls {
     }
 }
 
-/// The private key in a PEM file of up to 1 MiB.
+/// Reads the private key from a PEM file of up to 1 MiB.
 ///
 /// # Errors
 /// [`TlsError::Unreadable`], [`TlsError::NoKey`], [`TlsError::EncryptedKey`], [`TlsError::UnsupportedKey`].
@@ -468,10 +474,11 @@ pub fn read_key(path: impl AsRef<Path>) -> Result<PrivateKeyDer<'static>, TlsErr
     }
 }
 
-/// Those whose certificates are accepted, from a PEM file of up to 1 MiB.
+/// Reads trusted CA certificates from a PEM file of up to 1 MiB.
 ///
 /// # Errors
 /// As [`read_certificates`]; [`TlsError::Unusable`].
+#[doc(alias("read_ca_certificates", "ca"))]
 pub fn read_authorities(path: impl AsRef<Path>) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     for authority in read_certificates(path)? {
@@ -493,7 +500,7 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', "").into_bytes())
 }
 
-/// The certificates in a PEM file of up to 1 MiB, at least one.
+/// Reads the certificates from a PEM file of up to 1 MiB. There must be at least one.
 ///
 /// # Errors
 /// [`TlsError::Unreadable`], [`TlsError::NoCertificate`].
@@ -505,32 +512,32 @@ pub fn read_certificates(path: impl AsRef<Path>) -> Result<Vec<CertificateDer<'s
     if found.is_empty() { Err(none(rustls::pki_types::pem::Error::NoItemsFound)) } else { Ok(found) }
 }
 
-/// Why certificates and keys cannot be used. Nothing was started; whoever made the files should act.
+/// An error loading certificates or keys. Nothing was started; the files need to be fixed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TlsError {
-    /// A file cannot be read, or is larger than any real one.
+    /// A file cannot be read or exceeds 1 MiB.
     #[error("cannot read {}: {cause}", path.display())]
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// Why. Part of the text, so not a source that would repeat it.
+        /// The cause. It is part of the message, so it is not also returned as the error's source.
         cause: io::Error,
     },
-    /// A file holds no certificate, or a broken one.
+    /// A file contains no valid certificate.
     #[error("no certificate in {}: {cause}", path.display())]
     NoCertificate {
         /// The file.
         path: PathBuf,
-        /// Why. Part of the text, as above.
+        /// The cause, included in the message.
         cause: rustls::pki_types::pem::Error,
     },
-    /// A file holds no private key, or a broken one.
+    /// A file contains no valid private key.
     #[error("no private key in {}: {cause}", path.display())]
     NoKey {
         /// The file.
         path: PathBuf,
-        /// Why. Part of the text, as above.
+        /// The cause, included in the message.
         cause: rustls::pki_types::pem::Error,
     },
     /// The private key is protected by a passphrase.
@@ -548,11 +555,12 @@ pub enum TlsError {
         /// The file.
         path: PathBuf,
     },
-    /// Certificate and key do not belong together, or are of a kind that is not supported.
+    /// The certificate and key do not match, or are of an unsupported type.
     #[error("certificate or key cannot be used: {0}")]
     Unusable(#[from] rustls::Error),
-    /// No authority, so that nobody could be accepted.
-    #[error("the authorities cannot be used: {0}")]
+    /// There is no CA certificate, so no peer could be verified.
+    #[doc(alias = "ca")]
+    #[error("the CA certificates cannot be used: {0}")]
     Authorities(#[from] VerifierBuilderError),
 }
 

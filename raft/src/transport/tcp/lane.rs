@@ -1,7 +1,7 @@
-//! Sends the requests of one kind to one peer, over one connection at a time, and matches the answers.
+//! A lane sends one class of requests to one peer, over one connection at a time, and matches the responses.
 //!
-//! Invariant: every job that entered the queue ends in exactly one report. It is in `jobs`, in `waiting`, or
-//! in `flow.sent` until that report is in the inbox, wherever the task is interrupted.
+//! Invariant: every queued job produces exactly one report. Until that report is in the inbox, the job is in
+//! `jobs`, `waiting` or `flow.sent`, wherever the task is cancelled.
 
 use std::collections::VecDeque;
 use std::io;
@@ -23,19 +23,19 @@ use crate::core::{Peer, Regard, Request, Sequence};
 use crate::transport::layer::{ByteStream, ReadSide, WriteSide};
 use crate::transport::{Incoming, SendError};
 
-/// Requests are written together up to about this many bytes.
+/// Requests are batched up to about this many bytes per write.
 const WRITE_BYTES: usize = 256 << 10;
-/// A write buffer that grew beyond this for one large request is given back.
+/// A write buffer that grew beyond this for one large request is freed.
 const BUFFER_KEPT: usize = 1 << 20;
-/// Longest pause between two attempts to dial.
+/// The maximum backoff between dial attempts.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// Where a peer is.
+/// The address to dial for a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Target {
     pub(super) address: ServerAddress,
-    /// Counts the times that a heartbeat or vote got no answer. Entries then change connections too: the old
-    /// one may be waiting out a long retransmission timeout after the network has healed.
+    /// The number of heartbeat or vote timeouts. Each one also reconnects the entries lane, whose connection
+    /// may be stuck in a long retransmission timeout after the network has healed.
     pub(super) resets: u64,
 }
 
@@ -47,32 +47,32 @@ pub(super) struct Job {
     pub(super) regard: Regard,
 }
 
-/// What goes over a connection.
+/// The class of requests that a lane carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LaneKind {
-    /// Append requests, and reads of the read index: they wait for others too.
+    /// Append and ReadIndex requests, whose responses can both be slow.
     Entries,
     /// Everything that must not wait behind them.
     Control,
 }
 
-/// A request whose answer is due.
+/// An in-flight request.
 #[derive(Clone, Copy, Debug)]
 struct Sent {
     sequence: Sequence,
     call: Call,
     pre_vote: Option<Term>,
-    /// How much was written along with it, and so may have to arrive before it is answered.
+    /// The bytes written in its batch, which may have to arrive before the peer responds.
     bytes: usize,
 }
 
-/// The requests on their way, oldest first.
+/// The in-flight requests, oldest first.
 #[derive(Debug)]
 struct Flow {
     sent: Mutex<VecDeque<Sent>>,
-    /// Tells the reading side that an answer is due.
+    /// Notifies the reader that a response is expected.
     more: Notify,
-    /// How many more may be sent before the next answer.
+    /// The remaining capacity of the pipeline.
     room: Semaphore,
 }
 
@@ -86,7 +86,7 @@ impl Flow {
         self.sent().front().copied()
     }
 
-    /// The oldest was reported.
+    /// Removes the oldest request once it has been reported.
     fn settle(&self) {
         self.sent().pop_front();
         self.room.add_permits(1);
@@ -98,13 +98,13 @@ impl Flow {
 enum End {
     /// The peer closed it, or it broke.
     Broken(io::Error),
-    /// No answer in time.
+    /// A write or response timed out.
     TimedOut,
-    /// The answer makes no sense.
+    /// The response is invalid.
     Refused(String),
-    /// The peer is elsewhere now, or its other connection hangs.
+    /// The peer's address changed, or the control connection timed out.
     Moved,
-    /// Nothing to send for long.
+    /// The idle timeout expired.
     Idle,
     /// The owner of the queue is gone.
     Dropped,
@@ -117,8 +117,8 @@ impl End {
             Self::Broken(error) => SendError::Broken(io::Error::new(error.kind(), error.to_string())),
             Self::TimedOut => SendError::TimedOut,
             Self::Refused(text) => SendError::Refused(text.clone()),
-            Self::Moved => broken("the connection was changed for a new one"),
-            Self::Idle | Self::Dropped => broken("the connection was closed here"),
+            Self::Moved => broken("replaced by a new connection"),
+            Self::Idle | Self::Dropped => broken("closed by this server"),
         }
     }
 }
@@ -201,8 +201,8 @@ impl Lane {
         }
     }
 
-    /// Uses one connection to its end. Tells whether the peer answered at least once. One that was of no use,
-    /// `again`, is not worth another warning.
+    /// Uses one connection until it closes. Returns whether the peer responded at least once. With `again`
+    /// (the previous attempt failed), a connection that got no response is logged at debug level only.
     async fn converse(&mut self, stream: ByteStream, again: bool) -> bool {
         let (read, write) = stream.into_split();
         let Self { context, peer, moves, jobs, waiting, flow, kind, .. } = self;
@@ -251,8 +251,8 @@ impl Lane {
         }
     }
 
-    /// Everything that waits fails with the attempt to dial, so that nothing old is sent when the peer is
-    /// back.
+    /// Fails all queued requests after a failed dial, so that stale requests are not sent when the peer
+    /// returns.
     async fn fail_unreachable(&mut self, address: &ServerAddress, error: &SendError) {
         let (address, kind, text) = match error {
             SendError::Unreachable { address, source } => (address, source.kind(), source.to_string()),
@@ -271,8 +271,8 @@ impl Lane {
     }
 }
 
-/// How long to wait before dialling, after so many failures in a row; after the first there is no wait.
-/// Short: a peer that is back must be heard soon.
+/// The backoff before dialling after this many consecutive failures; the first retry is immediate. Kept short
+/// so that a recovered peer is reached quickly.
 fn pause(failures: u32) -> Duration {
     (Duration::from_millis(5) * 2_u32.pow(failures.min(10))).min(PAUSE_MAX)
 }
@@ -293,7 +293,7 @@ async fn write_requests(
                 None => return End::Dropped,
             }
         }
-        // Wait for room for the first, take as many more as there is room for.
+        // Wait for pipeline capacity for the first request, then batch as many more as fit.
         let Ok(room) = flow.room.acquire().await else { return End::Dropped };
         room.forget();
         loop {
@@ -380,7 +380,7 @@ impl Answers<'_> {
                 tracing::debug!(peer = ?self.peer.as_str(), %error, "the peer refused a request");
             }
             if wrong {
-                // The end of the connection fails this request along with the others.
+                // Closing the connection fails this request along with the others.
                 return End::Refused(meaning.map_or_else(|error| error.to_string(), |_| String::new()));
             }
             let (from, sequence) = (self.peer.clone(), oldest.sequence);
@@ -395,7 +395,8 @@ impl Answers<'_> {
         }
     }
 
-    /// Waits while no answer is due, so that a peer's end is noticed at once and not by the next request.
+    /// Watches the connection while no response is expected, so that a disconnect is detected before the next
+    /// request.
     async fn watch(&mut self, from: &mut ReadSide, frames: &mut FrameBuffer) -> Option<End> {
         let idle = self.context.options.idle_timeout;
         tokio::select! {
@@ -403,7 +404,7 @@ impl Answers<'_> {
             read = timeout(idle, from.read_buf(frames.space())) => match read {
                 Ok(Ok(0)) => Some(End::Broken(io::ErrorKind::UnexpectedEof.into())),
                 Ok(Ok(_)) if self.flow.oldest().is_none() => {
-                    Some(End::Refused("bytes that nobody asked for".to_owned()))
+                    Some(End::Refused("unexpected data with no request in flight".to_owned()))
                 }
                 Ok(Ok(_)) => None,
                 Ok(Err(error)) => Some(End::Broken(error)),

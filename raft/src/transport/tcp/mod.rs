@@ -1,11 +1,11 @@
 //! The hashicorp/raft protocol over TCP, or over another layer of byte streams.
 //!
-//! Each peer is dialled over up to three connections: one for entries, pipelined; one for heartbeats, votes
-//! and TimeoutNow, which so never wait behind entries; one for each snapshot. Answers carry no number; they
-//! come in the order of the requests, and that is how they are matched.
+//! Each peer gets up to three connections: a pipelined one for entries; one for heartbeats, votes and
+//! TimeoutNow, so that they never queue behind entries; and one per snapshot. Responses carry no sequence
+//! number and are matched to requests by order.
 //!
-//! Here: options, the public handle and what all tasks share. `lane` sends, `snapshot` sends snapshots,
-//! `server` listens.
+//! This module has the options, the public handle and the state shared by all tasks. `lane` sends requests,
+//! `snapshot` sends snapshots, and `server` handles inbound connections.
 
 #![allow(clippy::disallowed_methods, reason = "this is a driver: it reads the clock to bound waits")]
 
@@ -38,48 +38,46 @@ use super::wire::{Call, FrameBuffer, Limits, ResponseFrame, TimeFormat, WireErro
 use super::{Inbox, Incoming, SendError, SnapshotState, Transport};
 use crate::core::{Peer, Regard, Request, Sequence};
 
-/// Tunables of a [`TcpTransport`]. The defaults suit a local network and Go peers. A number below its least
-/// value counts as that, and [`Duration::MAX`] means without a limit.
+/// Options for a [`TcpTransport`]. The defaults suit a local network and Go peers. A value below its minimum
+/// is raised to the minimum, and [`Duration::MAX`] disables a timeout.
 #[derive(Clone, Debug)]
 pub struct TcpOptions {
-    /// The address under which the others reach this server; it must be the one in the configuration, for Go
-    /// peers compare addresses. Default: the address that was bound.
+    /// The address advertised to peers. It must match the Raft configuration, because Go peers compare
+    /// addresses. Default: the bound address.
     pub advertise: Option<ServerAddress>,
-    /// Limit on dialling, a handshake such as that of TLS included. Default 1 s, the time after which the
-    /// system itself tries again; a shorter limit finds a healed network sooner.
+    /// Timeout for dialling, including any TLS handshake. Default 1 s, which is when the operating system
+    /// would retransmit; a shorter timeout reconnects sooner after a partition heals.
     pub connect_timeout: Duration,
-    /// Limit on the answer to a heartbeat, vote or TimeoutNow, after which the connections to the peer are
-    /// made anew. Default 2 s. Higher delays the recovery after a network fault; lower breaks connections to
-    /// peers with slow disks.
+    /// Timeout for the response to a heartbeat, vote or TimeoutNow, after which the connections to the peer
+    /// are reopened. Default 2 s. A higher value delays recovery from a network fault; a lower one drops
+    /// connections to peers with slow disks.
     pub control_timeout: Duration,
-    /// Limit on the answer to an append request, counted from the answer before. Default 10 s; above the time
-    /// of a slow disk write.
+    /// Timeout for the response to an append request, measured from the previous response. Default 10 s. Keep
+    /// it above the duration of a slow disk write.
     pub append_timeout: Duration,
-    /// Limit on anything that should flow: a message that has begun, a write. Grows with its size by
-    /// `rate_min`. Also the limit on the handshake of an accepted connection, and then on its first request.
-    /// Default 10 s.
+    /// Timeout for a write, or for reading the rest of a message, extended by its size divided by `rate_min`.
+    /// Also the timeout for an inbound connection's handshake, and then for its first request. Default 10 s.
     pub io_timeout: Duration,
-    /// Bytes a second below which a transfer counts as stalled. Default 64 KiB; at least 1. The state of a
-    /// snapshot that arrives has `io_timeout` for each 64 KiB instead.
+    /// The throughput in bytes per second below which a transfer counts as stalled. Default 64 KiB; at least
+    /// 1. An incoming snapshot instead gets `io_timeout` for each 64 KiB.
     pub rate_min: u64,
-    /// Limit on the answer to a snapshot once it is sent. Grows by a second for each MiB. Default 10 s.
+    /// Timeout for the response once a snapshot is sent, extended by one second per MiB. Default 10 s.
     pub snapshot_timeout: Duration,
-    /// Connections without traffic are closed after this. Default 10 min. Go peers keep connections in a
-    /// pool, and each one closed costs them a failed call.
+    /// Idle connections are closed after this time. Default 10 min. Go peers pool connections, and each
+    /// closed one costs them a failed RPC.
     pub idle_timeout: Duration,
-    /// Connections accepted at the same time. Default 1,024. At the limit a connection that has not sent a
-    /// request yet gives way to a new one.
+    /// The maximum number of inbound connections. Default 1,024. At the limit, a connection that has not yet
+    /// sent a request is evicted for the new one.
     pub connections_max: usize,
-    /// Requests of each kind that may wait for one peer. Default 256; at least 1. Beyond it they fail as
-    /// `QueueFull`.
+    /// The capacity of each of a peer's send queues (entries and control). Default 256; at least 1. Further
+    /// requests fail with `QueueFull`.
     pub queue_max: usize,
-    /// Requests on their way to one peer on one connection, and requests of one connection that may wait for
-    /// their answer here. Default 64; at least 1.
+    /// The maximum number of in-flight requests per connection, outbound or inbound. Default 64; at least 1.
     pub pipeline_max: usize,
-    /// Bounds on incoming messages.
+    /// Size limits for incoming messages.
     pub limits: Limits,
-    /// How times in entries are written. Must be what the Go peers of the cluster use. Default legacy, as
-    /// theirs.
+    /// The encoding of timestamps in entries. Must match the cluster's Go peers. The default is the legacy
+    /// format, as in Go.
     pub time_format: TimeFormat,
 }
 
@@ -104,34 +102,34 @@ impl Default for TcpOptions {
 }
 
 impl TcpOptions {
-    /// `base`, and what `bytes` take at the lowest acceptable rate.
+    /// `base` plus the time to transfer `bytes` at `rate_min`.
     fn allowance(&self, base: Duration, bytes: usize) -> Duration {
         let takes = Duration::from_millis((bytes as u64).saturating_mul(1000) / self.rate_min.max(1));
         base.saturating_add(takes)
     }
 
-    /// Places in a queue of this length: at least one, and no more than a queue can have.
+    /// Clamps a queue length to the range that tokio supports.
     fn places(length: usize) -> usize {
         length.clamp(1, Semaphore::MAX_PERMITS)
     }
 }
 
-/// The moment when a limit is over.
+/// The deadline for a timeout that starts now.
 fn deadline(limit: Duration) -> Instant {
     Instant::now() + limit.min(FAR)
 }
 
-/// Bounds on answers, which carry little but an error text.
+/// Size limits for responses, which carry little more than an error text.
 const ANSWER_LIMITS: Limits = Limits { frame_bytes_max: 1 << 20, items_max: 0 };
-/// Longer limits are none: no clock gets there.
+/// The cap on timeouts: effectively forever, without overflowing the clock.
 const FAR: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
-/// Pieces in which snapshots go through memory.
+/// The chunk size for streaming snapshots.
 const CHUNK: usize = 64 << 10;
 /// Chunks that may wait between disk and socket.
 const CHUNKS_WAITING: usize = 4;
 
-/// Carries requests over TCP, or over another [`StreamLayer`] such as TLS. Listens from the moment it is
-/// bound; connections are served once it is started.
+/// A transport over TCP or another [`StreamLayer`], such as TLS. It listens as soon as it is bound, and
+/// serves connections once it is started.
 #[derive(Debug)]
 pub struct TcpTransport {
     options: TcpOptions,
@@ -147,12 +145,12 @@ pub struct TcpTransport {
 #[derive(Debug)]
 struct State {
     started: bool,
-    /// From the start to the shutdown.
+    /// Set between start and shutdown.
     context: Option<Arc<Context>>,
     peers: BTreeMap<ServerId, Links>,
 }
 
-/// What all tasks share.
+/// State shared by all tasks.
 #[derive(Debug)]
 struct Context {
     options: TcpOptions,
@@ -165,8 +163,8 @@ struct Context {
 }
 
 impl Context {
-    /// Puts something into the inbox and waits for room, but not beyond a shutdown. False if it did not get
-    /// there. Cancel safe: dropped before it is done, it has put nothing.
+    /// Delivers an event to the inbox, waiting for capacity until shutdown. Returns false if it was not
+    /// delivered. Cancel safe: if dropped before completion, nothing is delivered.
     async fn put(&self, incoming: Incoming) -> bool {
         match self.inbox.try_send(incoming) {
             Ok(()) => true,
@@ -179,13 +177,13 @@ impl Context {
     }
 }
 
-/// The ways to one peer.
+/// The send queues and connection state for one peer.
 #[derive(Debug)]
 struct Links {
     target: Arc<watch::Sender<Target>>,
     entries: mpsc::Sender<Job>,
     control: mpsc::Sender<Job>,
-    /// Taken while a snapshot is on its way.
+    /// Held during a snapshot transfer.
     snapshot: Arc<Semaphore>,
     stop: CancellationToken,
 }
@@ -218,26 +216,26 @@ impl Links {
 }
 
 impl TcpTransport {
-    /// Takes a port, for plain TCP. Must be called inside a tokio runtime, on which everything will run.
+    /// Binds a plain TCP transport. Must be called inside a tokio runtime, which will run all its tasks.
     /// Cancel safe.
     ///
     /// # Errors
-    /// The address cannot be bound; or it is a wildcard and `options.advertise` does not say what the others
-    /// should dial.
+    /// The address cannot be bound, or it is a wildcard and `options.advertise` is not set.
     pub async fn bind(address: impl ToSocketAddrs, options: TcpOptions) -> io::Result<Self> {
         Self::over(TcpLayer::bind(address).await?, options)
     }
 
-    /// Uses connections of another kind. Must be called inside a tokio runtime, on which everything will run.
+    /// Creates a transport over a custom stream layer. Must be called inside a tokio runtime, which will run
+    /// all its tasks.
     ///
     /// # Errors
-    /// The layer listens at a wildcard and `options.advertise` does not say what the others should dial.
+    /// The layer listens on a wildcard address and `options.advertise` is not set.
     pub fn over(layer: impl StreamLayer, options: TcpOptions) -> io::Result<Self> {
         let bound = layer.bound_address();
         let address = match &options.advertise {
             Some(address) => address.clone(),
             None if bound.ip().is_unspecified() => {
-                let hint = format!("{bound} is no address to dial: set an address to advertise");
+                let hint = format!("{bound} is a wildcard address: set an address to advertise");
                 return Err(io::Error::new(io::ErrorKind::InvalidInput, hint));
             }
             None => ServerAddress::from(bound.to_string()),
@@ -254,34 +252,34 @@ impl TcpTransport {
         })
     }
 
-    /// Asks `provider` where a server is before dialling it. Without one, or where it does not know, that is
-    /// the address in the configuration. The address that this server tells of itself stays as it is.
+    /// Resolves each server's address through `provider` before dialling, falling back to the address in the
+    /// Raft configuration. Does not affect this server's advertised address.
     #[must_use]
     pub fn with_address_provider(mut self, provider: impl ServerAddressProvider) -> Self {
         self.reach.provider = Some(Arc::new(provider));
         self
     }
 
-    /// The address that was bound; tells the port when 0 was asked for.
+    /// Returns the bound address, with the actual port if port 0 was requested.
     #[must_use]
     pub const fn bound_address(&self) -> SocketAddr {
         self.bound
     }
 
-    /// Waits, after [`Transport::shutdown`], until every task has ended. The port is free at once. Cancel
-    /// safe.
+    /// Waits for all tasks to exit after [`Transport::shutdown`], which itself releases the port immediately.
+    /// Cancel safe.
     pub async fn stopped(&self) {
         self.tasks.wait().await;
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // Nothing that holds the lock panics; if it did, the map would still be whole.
+        // No code panics while holding the lock, and the map would stay consistent if it did.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Reports a request that was never sent. Waits in a task of its own when the inbox is full: there are never
-/// more of these than requests that the core has open.
+/// Reports a request that was never sent. If the inbox is full, spawns a task to wait; such tasks are bounded
+/// by the core's outstanding requests.
 fn fail(context: &Arc<Context>, to: ServerId, sequence: Sequence, reason: SendError) {
     let failed = Incoming::SendFailed { to, sequence, reason };
     if let Err(mpsc::error::TrySendError::Full(failed)) = context.inbox.try_send(failed) {
@@ -320,7 +318,8 @@ impl Transport for TcpTransport {
         let links = state.peers.entry(to.id.clone()).or_insert_with(|| Links::start(&context, to));
         links.aim_at(&to.address);
         let lane = match request {
-            // Its answer waits for a quorum, so it must be in nobody's way; who asks has no entries to send.
+            // A ReadIndex response waits for a quorum, so it must not block the control lane. Its sender is a
+            // follower and has no entries to send.
             Request::Append { .. } | Request::ReadIndex => &links.entries,
             _ => &links.control,
         };
@@ -386,7 +385,7 @@ impl Drop for TcpTransport {
     }
 }
 
-/// Why no answer came out of a connection.
+/// An error reading a response.
 #[derive(Debug, thiserror::Error)]
 enum AnswerError {
     #[error(transparent)]
@@ -404,7 +403,7 @@ impl From<AnswerError> for SendError {
     }
 }
 
-/// Reads the next answer. Cancel safe: what was read stays in the buffer.
+/// Reads the next response. Cancel safe: partial data stays in the buffer.
 async fn next_answer(
     from: &mut (impl AsyncRead + Unpin),
     frames: &mut FrameBuffer,
@@ -420,7 +419,7 @@ async fn next_answer(
     }
 }
 
-/// Writes all of it and lets it go: a layer may hold back what was written until it is told to.
+/// Writes all bytes and flushes, because a layer may buffer writes.
 async fn write_out(to: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
     to.write_all(bytes).await?;
     to.flush().await

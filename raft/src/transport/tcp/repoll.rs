@@ -1,14 +1,14 @@
-//! For a task whose parts wake each other, as the reading and the writing side of a connection do.
+//! Avoids rescheduling a task whose parts wake each other, such as the read and write halves of a connection.
 //!
-//! tokio takes a task that is woken while it runs for one that yields, and wakes another thread to take it
-//! over. That costs more than all else that is done for a small message.
+//! tokio treats a task that is woken while running as having yielded, and wakes another thread to steal it.
+//! That costs more than all other processing of a small message.
 
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 
-/// Polls in a row, after which other tasks get their turn.
+/// The maximum number of consecutive polls before yielding to other tasks.
 const POLLS_MAX: usize = 3;
 
 /// Runs a future, and polls it again at once when it was woken while it ran.

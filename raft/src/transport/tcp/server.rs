@@ -1,9 +1,8 @@
-//! Listens, and serves each connection with one task.
+//! Accepts inbound connections and serves each with one task.
 //!
-//! Of a connection several requests may wait for their answers at the same time, so that a follower can write
-//! them to disk together; answers leave in the order of the requests. Nobody can hold much memory here:
-//! messages, waiting requests, connections and large messages under way are limited, and what stalls is
-//! closed.
+//! A connection may have several requests in flight, so that a follower can write them to disk in one batch.
+//! Responses are sent in request order. Memory use is bounded: message size, pending requests, connections
+//! and concurrent large messages are all limited, and stalled connections are closed.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -27,20 +26,20 @@ use crate::core::{Peer, Regard, Request, SnapshotMeta};
 use crate::transport::layer::{Accepted, ByteStream, Opening, ReadSide, WriteSide};
 use crate::transport::{Answer, Incoming, Responder, Wanted};
 
-/// Answers are written together up to about this many bytes.
+/// Responses are batched up to about this many bytes per write.
 const WRITE_BYTES: usize = 64 << 10;
-/// What is left of an unwanted snapshot is read away up to this size, beyond it the connection is closed. Not
-/// where a server of another kind sends it: hashicorp/raft reads the answer only once it has written
+/// The rest of a rejected snapshot is drained up to this size; beyond it the connection is closed. The limit
+/// does not apply to other implementations, because hashicorp/raft reads the response only after writing
 /// everything.
 const DRAIN_MAX: u64 = 16 << 20;
-/// Bytes a second that a sender reads of its own disk at least.
+/// The assumed minimum disk read rate of a sender, in bytes per second.
 const SKIP_RATE: u64 = 16 << 20;
-/// A message that has more than this of its bytes here counts as large while the rest arrives.
+/// An incomplete message counts as large once more than this many bytes are buffered.
 const LARGE: usize = 256 << 10;
-/// So many large messages may arrive at the same time, so that many connections together cannot take much
-/// memory either. A server has one leader, and that sends one message after the other.
+/// The number of large messages that may be received concurrently, which bounds memory across connections. A
+/// server has one leader, which sends one message at a time.
 const LARGE_AT_ONCE: usize = 4;
-/// Pause after a failure to accept, mostly for want of file descriptors.
+/// The delay after a failed accept, which usually means that file descriptors ran out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Accepts connections until the shutdown.
@@ -78,12 +77,13 @@ struct Connections {
 #[derive(Debug, Default)]
 struct Open {
     next: u64,
-    /// In the order in which they came.
+    /// In order of arrival.
     places: BTreeMap<u64, (CancellationToken, Arc<AtomicBool>)>,
 }
 
 impl Connections {
-    /// Makes room for one more, if need be in the place of the oldest that never sent a request.
+    /// Admits a connection. At the limit, evicts the oldest one that never sent a request, or returns `None`
+    /// if there is none.
     fn admit(self: &Arc<Self>, context: &Context) -> Option<Place> {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         if open.places.len() >= context.options.connections_max {
@@ -101,7 +101,7 @@ impl Connections {
     }
 }
 
-/// A connection's entry among [`Connections`], removed with it.
+/// A connection's slot in [`Connections`], released on drop.
 #[derive(Debug)]
 struct Place {
     connections: Arc<Connections>,
@@ -125,22 +125,22 @@ enum Closing {
     Wire(#[from] WireError),
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("no connection came about: {0}")]
+    #[error("connection setup failed: {0}")]
     Opening(io::Error),
-    #[error("{0} took too long")]
+    #[error("timed out waiting for {0}")]
     Slow(&'static str),
     #[error("the request was dropped")]
     NoAnswer,
 }
 
-/// A request's answer, in the order of the requests.
+/// A pending response, queued in request order.
 #[derive(Debug)]
 enum Pending {
-    /// The core answers. The permit bounds the bytes of requests that wait.
+    /// The core will respond. The permit bounds the total size of pending requests.
     Answer(oneshot::Receiver<Answer>, Option<OwnedSemaphorePermit>),
-    /// The request makes no sense; this says why.
+    /// The request is invalid, for this reason.
     Refused(String),
-    /// The rest of a snapshot is wanted, from this byte on.
+    /// Asks the sender to resume a snapshot at this offset.
     WantedFrom(u64),
 }
 
@@ -152,7 +152,7 @@ struct Connection {
 }
 
 impl Connection {
-    /// Opens the connection, in a limited time, and serves it to its end.
+    /// Completes connection setup with a timeout, then serves the connection until it closes.
     async fn run(self, opening: Opening) {
         let limit = self.context.options.io_timeout;
         let opened = tokio::select! {
@@ -165,9 +165,9 @@ impl Connection {
             Err(_) => Some(Closing::Slow("the handshake")),
         };
         match closing {
-            // Who only looks whether somebody listens is no news.
+            // A port probe, such as a TCP health check, is not worth a warning.
             Some(Closing::Opening(error)) if is_gone(&error) => {
-                tracing::debug!(from = %self.from, %error, "the connection broke at once");
+                tracing::debug!(from = %self.from, %error, "the peer disconnected during connection setup");
             }
             Some(error @ (Closing::Wire(_) | Closing::Slow(_) | Closing::Opening(_))) => {
                 tracing::warn!(from = %self.from, %error, "closing a connection");
@@ -190,13 +190,13 @@ impl Connection {
             () = self.place.stop.cancelled() => None,
             end = &mut writing => end.err(),
             end = &mut reading => match end {
-                // The other side sends nothing more and may still wait for answers.
+                // The peer has finished sending but may still be waiting for responses.
                 Ok(()) => {
                     let limit = self.context.options.io_timeout;
                     tokio::select! {
                         () = self.place.stop.cancelled() => None,
                         end = timeout(limit, &mut writing) => {
-                            end.unwrap_or(Err(Closing::Slow("the answer"))).err()
+                            end.unwrap_or(Err(Closing::Slow("pending responses"))).err()
                         }
                     }
                 }
@@ -206,7 +206,7 @@ impl Connection {
     }
 }
 
-/// Whether this is how a connection ends when the other side simply goes away.
+/// Whether the error is an ordinary disconnect by the peer.
 fn is_gone(error: &io::Error) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, NotConnected, UnexpectedEof};
     matches!(error.kind(), BrokenPipe | ConnectionAborted | ConnectionReset | NotConnected | UnexpectedEof)
@@ -217,20 +217,20 @@ struct Requests<'a> {
     connection: &'a Connection,
     context: &'a Context,
     read: ReadSide,
-    /// In whose names the other side may speak, if the layer knows.
+    /// The server IDs that the peer is authenticated as, if the layer knows them.
     proven: Option<Vec<ServerId>>,
-    /// A refusal was logged: who is refused may ask many times a second.
+    /// A rejection was already logged as a warning. A rejected peer may retry many times per second.
     refused: bool,
     frames: FrameBuffer,
     pending: mpsc::Sender<Pending>,
-    /// Bytes of requests that may wait for their answer: one message of the largest size.
+    /// Bounds the total size of pending requests to that of one maximum-size message.
     room: Arc<Semaphore>,
     room_max: usize,
-    /// When the first wait for the rest of the message that is arriving began.
+    /// When the wait for the rest of the current message began.
     since: Option<Instant>,
     /// Held while a large message arrives.
     large: Option<SemaphorePermit<'a>>,
-    /// Bytes of a snapshot that its sender does not send.
+    /// Bytes that the sender skips when resuming a snapshot.
     skipped: u64,
 }
 
@@ -309,11 +309,11 @@ impl<'a> Requests<'a> {
         }
     }
 
-    /// Hands a request on. False if the connection cannot be used any further.
+    /// Validates and dispatches a request. Returns false if the connection is no longer usable.
     async fn handle(&mut self, frame: RequestFrame, size: usize) -> Result<bool, Closing> {
         let (body, checksum) = match &frame {
             RequestFrame::InstallSnapshot(request) => match request.checksum {
-                // Its sender waits to hear what is wanted.
+                // The sender waits for the resume offset before sending any state.
                 Some(checksum) => (0, Some(checksum)),
                 None => (u64::try_from(request.size).unwrap_or(0), None),
             },
@@ -356,7 +356,7 @@ impl<'a> Requests<'a> {
         self.deliver(Incoming::Request { from, request, regard, responder }).await
     }
 
-    /// Puts an answer in line.
+    /// Queues a pending response.
     async fn expect(&self, pending: Pending) -> Result<(), Closing> {
         self.pending.send(pending).await.map_err(|_| Closing::NoAnswer)
     }
@@ -365,8 +365,8 @@ impl<'a> Requests<'a> {
         if self.context.put(incoming).await { Ok(true) } else { Err(Closing::NoAnswer) }
     }
 
-    /// Hands a snapshot on while it arrives. The stream never loses its place: the whole state is read, or
-    /// the connection ends.
+    /// Streams a snapshot to the inbox as it arrives. Either the whole state is read or the connection is
+    /// closed, so framing is never lost.
     async fn snapshot(
         &mut self,
         from: Peer,
@@ -390,13 +390,13 @@ impl<'a> Requests<'a> {
                     left -= self.skipped;
                     self.expect(Pending::WantedFrom(offset)).await?;
                 }
-                // Nothing is wanted of it, so nothing comes.
+                // No offset was requested, so no state follows.
                 Err(_) => left = 0,
             }
         }
         let mut usable = true;
         while left > 0 {
-            // Whoever stops listening early gets the rest read away.
+            // If the receiver stops reading early, drain the rest.
             if chunks.is_closed() {
                 usable = self.drain(left, drain_max).await?;
                 break;
@@ -407,7 +407,7 @@ impl<'a> Requests<'a> {
                     let _ = chunks.send(Ok(chunk)).await;
                 }
                 Err(error) => {
-                    let text = io::Error::new(error.kind(), format!("{left} bytes short: {error}"));
+                    let text = io::Error::new(error.kind(), format!("{left} bytes missing: {error}"));
                     let _ = chunks.send(Err(text)).await;
                     return Err(error.into());
                 }
@@ -418,8 +418,7 @@ impl<'a> Requests<'a> {
         Ok(usable)
     }
 
-    /// The next bytes of a snapshot: a full chunk, or all that is left, or what was read along with the
-    /// request.
+    /// Reads the next snapshot chunk: a full one, the remainder, or the bytes buffered with the request.
     async fn chunk(&mut self, left: u64) -> io::Result<Bytes> {
         let wanted = left.min(CHUNK as u64) as usize;
         if !self.frames.is_empty() {
@@ -436,14 +435,14 @@ impl<'a> Requests<'a> {
             }
             Ok(())
         };
-        // A chunk at a time in a limited time: a byte now and then is not enough. Before the first one the
-        // sender reads away what was not wanted.
+        // The timeout covers a whole chunk, so trickling bytes cannot keep the connection open. The first
+        // chunk gets extra time for the sender to skip to the resume offset.
         let skipping = Duration::from_secs(std::mem::take(&mut self.skipped) / SKIP_RATE);
         timeout(self.context.options.io_timeout.saturating_add(skipping), filling).await??;
         Ok(chunk.freeze())
     }
 
-    /// Reads away what nobody wants. False if that is more than `most`.
+    /// Discards `left` bytes. Returns false without reading if that is more than `most`.
     async fn drain(&mut self, mut left: u64, most: u64) -> Result<bool, Closing> {
         if left > most {
             return Ok(false);
@@ -455,7 +454,7 @@ impl<'a> Requests<'a> {
     }
 }
 
-/// Writes answers in the order of the requests until there are no more.
+/// Writes responses in request order until the channel closes.
 async fn write_answers(
     context: &Context,
     mut write: WriteSide,
@@ -472,7 +471,7 @@ async fn write_answers(
             },
         };
         wait(context, pending).await?.encode(&mut out);
-        // Whatever is answered already goes out with it.
+        // Batch any further responses that are ready.
         let mut dropped = None;
         while out.len() < WRITE_BYTES
             && let Ok(pending) = answers.try_recv()
@@ -491,7 +490,7 @@ async fn write_answers(
         }
         timeout(context.options.io_timeout, write_out(&mut write, &out))
             .await
-            .map_err(|_| Closing::Slow("reading answers"))??;
+            .map_err(|_| Closing::Slow("the peer to read responses"))??;
         out.clear();
         if let Some(closing) = dropped {
             return Err(closing);
@@ -517,7 +516,7 @@ async fn wait(context: &Context, pending: Pending) -> Result<ResponseFrame, Clos
     }
 }
 
-/// The answer if it is there; otherwise the pending request again.
+/// Returns the response if it is ready, or else gives `pending` back.
 fn ready(context: &Context, pending: Pending) -> Result<Result<ResponseFrame, Closing>, Pending> {
     match pending {
         Pending::Answer(mut answer, permit) => match answer.try_recv() {

@@ -16,18 +16,18 @@ use crate::core::{Peer, Regard, Request, Response, Sequence};
 use crate::transport::layer::WriteSide;
 use crate::transport::{Incoming, SendError, SnapshotState};
 
-/// Bytes of state for which a second is added to the time for the answer: the peer may load it before it
-/// answers.
+/// The response timeout grows by one second per this many bytes, because the peer may restore the snapshot
+/// before it responds.
 const INSTALL_RATE: u64 = 1 << 20;
 
-/// A snapshot on its way.
+/// An outgoing snapshot transfer.
 pub(super) struct Sending {
     pub(super) to: Peer,
     pub(super) sequence: Sequence,
     pub(super) request: Request,
     pub(super) regard: Regard,
     pub(super) state: SnapshotState,
-    /// Given where the peer says from which byte on it wants the state.
+    /// Set if the peer supports resuming from an offset.
     pub(super) checksum: Option<u64>,
     pub(super) stop: CancellationToken,
     /// One snapshot at a time for each peer.
@@ -60,7 +60,7 @@ async fn send(
     (state, checksum): (SnapshotState, Option<u64>),
 ) -> Result<Response, SendError> {
     let Request::InstallSnapshot { term, meta } = request else {
-        let text = "only snapshots have a state to send";
+        let text = "send_snapshot requires an InstallSnapshot request";
         return Err(SendError::Broken(io::Error::new(io::ErrorKind::InvalidInput, text)));
     };
     let options = &context.options;
@@ -75,20 +75,20 @@ async fn send(
     let mut offset = 0;
     if checksum.is_some() {
         write_one(&mut write, &head.split().freeze(), options).await.map_err(SendError::Broken)?;
-        // The peer may read all that it holds before it says so.
+        // The peer may verify all its partial data before it sends the offset.
         let said = timeout(limit, next_answer(&mut read, &mut frames, Call::InstallSnapshot)).await;
         let said = said.map_err(|_| SendError::TimedOut)??;
         let Some(wanted) = convert::read_wanted_from(&said, meta.size).map_err(refused)? else {
             return convert::read_response(said, &to.id, None).map_err(refused);
         };
-        tracing::debug!(follower = %to.id, last = %meta.last, offset = wanted, "the rest of a snapshot");
+        tracing::debug!(follower = %to.id, last = %meta.last, offset = wanted, "sending snapshot data");
         offset = wanted;
     }
     let chunks = read_chunks(context, state, offset, meta.size);
     let writing = write_all(&mut write, head.freeze(), chunks, options);
     let reading = next_answer(&mut read, &mut frames, Call::InstallSnapshot);
     tokio::pin!(reading);
-    // A peer that has no use for the snapshot says so before it has all of it.
+    // A peer that rejects the snapshot responds before it has received all of it.
     let answer = tokio::select! {
         biased;
         answer = &mut reading => answer,
@@ -100,7 +100,7 @@ async fn send(
     convert::read_response(answer?, &to.id, None).map_err(refused)
 }
 
-/// Reads the state from a byte on, in a thread that may block, a few chunks ahead of the connection.
+/// Reads the state from `offset` on a blocking thread, a few chunks ahead of the connection.
 fn read_chunks(
     context: &Context,
     mut state: SnapshotState,
@@ -128,8 +128,8 @@ fn read_chunks(
     chunks
 }
 
-/// Reads away what the peer holds. It was read a moment ago, to compare its checksum, so it takes little
-/// time.
+/// Skips the bytes that the peer already has. This is fast because they were just read to verify the
+/// checksum.
 fn skip(state: &mut SnapshotState, bytes: u64) -> io::Result<()> {
     let skipped = io::copy(&mut state.take(bytes), &mut io::sink())?;
     if skipped == bytes { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }

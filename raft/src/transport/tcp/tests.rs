@@ -11,7 +11,7 @@ use super::*;
 use crate::core::{Entry, EntryKind, Features, Regard, Response, SnapshotMeta};
 use crate::transport::{Responder, Wanted, convert};
 
-/// Nothing here takes this long; a test that waits for it fails.
+/// The test timeout, which no passing test reaches.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 struct Node {
@@ -21,7 +21,7 @@ struct Node {
     next: u64,
 }
 
-/// An incarnation of its own, so that it is seen to travel.
+/// A distinct incarnation, to check that it is transmitted.
 const LIFE: Incarnation = Incarnation(0xfeed_0000_0000_0007);
 
 impl Node {
@@ -100,7 +100,7 @@ async fn pair() -> (Node, Node) {
     (Node::start("a", TcpOptions::default()).await, Node::start("b", TcpOptions::default()).await)
 }
 
-/// Quick limits, for tests that want them to strike.
+/// Short timeouts, for tests that expect them to fire.
 fn hasty() -> TcpOptions {
     TcpOptions {
         io_timeout: Duration::from_millis(200),
@@ -154,7 +154,7 @@ async fn dial(node: &Node) -> TcpStream {
 /// Reads to the end of the connection and returns what came.
 async fn until_closed(mut stream: TcpStream) -> Vec<u8> {
     let mut got = Vec::new();
-    // A connection closed with unread bytes ends in a reset, which is as good an end.
+    // Closing with unread data causes a reset, which also counts as closed.
     let _ = timeout(PATIENCE, stream.read_to_end(&mut got)).await.expect("the connection is closed");
     got
 }
@@ -204,7 +204,7 @@ async fn every_kind_of_request_is_carried_and_answered() {
     }
 }
 
-/// What a caller writes who wants no limits, and queues of no length.
+/// Unlimited timeouts, with zero-length or unlimited queues.
 #[tokio::test]
 async fn limits_that_are_none_and_queues_without_places_carry_everything() {
     for queue in [0, usize::MAX] {
@@ -515,13 +515,13 @@ async fn of_a_snapshot_with_a_checksum_that_is_not_wanted_nothing_is_sent() {
     drop((wanted, chunks));
     assert_eq!(a.response().await, (sequence, response));
     still_serves(&mut b).await;
-    // And where nobody says anything, as while another snapshot comes in, the sender hears of it.
+    // If the receiver sends no offset, as while another snapshot is arriving, the sender is notified.
     let sequence = a.offer_snapshot(&b.peer, 10, state(10), Some(7));
     drop(b.offered().await);
     assert_eq!(a.failure().await.0, sequence);
 }
 
-/// Answers with one frame whatever comes, and gives what came up to the end.
+/// Responds to anything with one frame, and returns all bytes received.
 async fn odd_receiver(listener: TcpListener, answer: ResponseFrame) -> Vec<u8> {
     let (mut stream, _) = listener.accept().await.expect("dialled");
     let mut out = BytesMut::new();
@@ -544,7 +544,7 @@ async fn a_receiver_that_wants_bytes_beyond_the_end_gets_none() {
     head_of(came).expect("the head alone");
 }
 
-/// As hashicorp/raft sends it: the head, without any addition about checksums, and the whole state behind it.
+/// As hashicorp/raft sends it: the request without a checksum, followed by the whole state.
 #[tokio::test]
 async fn a_snapshot_without_a_checksum_is_one_stream() {
     let mut a = Node::start("a", TcpOptions::default()).await;
@@ -646,7 +646,7 @@ async fn clients_that_stall_are_closed() {
     }
     let end = timeout(PATIENCE, chunks.recv()).await.expect("in time");
     assert!(matches!(end, Some(Err(_))), "{end:?}");
-    // A byte now and then does not keep a connection alive either.
+    // Trickling bytes does not keep a connection alive either.
     let mut drip = dial(&b).await;
     drip.write_all(b"\x00\x81\xa2ID\xdb\x00\x10\x00\x00").await.expect("sent");
     let dripping = async {
@@ -663,7 +663,7 @@ async fn large_requests_pass_after_others_never_finished_theirs() {
     let mut a = Node::start("a", TcpOptions::default()).await;
     // The large one has this long to arrive, and is sent once.
     let mut b = Node::start("b", TcpOptions { io_timeout: Duration::from_secs(2), ..hasty() }).await;
-    // More than may be under way at once; each has 1 MiB of 32 MiB here, and then stalls.
+    // More large messages than are allowed at once; each sends 1 MiB of 32 MiB and then stalls.
     let head = b"\x00\x81\xa2ID\xdb\x02\x00\x00\x00";
     let mut stalled = tokio::task::JoinSet::new();
     for _ in 0..8 {

@@ -1,4 +1,4 @@
-//! Whole messages, and where they end.
+//! Request and response frames, and splitting a byte stream into them.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -10,8 +10,7 @@ use super::{
     put_bytes, put_flag, put_number, put_signed, read_record,
 };
 
-/// A request. The bytes of a snapshot's state that follow [`RequestFrame::InstallSnapshot`] are no part of
-/// it.
+/// A request. Does not include the snapshot state that follows a [`RequestFrame::InstallSnapshot`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RequestFrame {
     AppendEntries(AppendEntriesRequest),
@@ -102,7 +101,7 @@ impl RequestFrame {
         }
     }
 
-    /// Who sends, and whom it means.
+    /// The request's header.
     pub(crate) const fn header(&self) -> &super::Header {
         match self {
             Self::AppendEntries(request) => &request.header,
@@ -117,7 +116,7 @@ impl RequestFrame {
     /// Reads one request with its type byte. Payloads are slices of `bytes`.
     ///
     /// # Errors
-    /// Everything that is not exactly one request within the limits.
+    /// The bytes are not exactly one request within the limits.
     pub fn decode(bytes: &Bytes, limits: &Limits) -> Result<Self, WireError> {
         let Some(&first) = bytes.first() else { return Err(MsgpackError::Truncated { at: 0 }.into()) };
         let call = Call::from_byte(first)?;
@@ -250,7 +249,7 @@ impl ResponseFrame {
     /// Reads one response to a request of this call.
     ///
     /// # Errors
-    /// Everything that is not exactly one response.
+    /// The bytes are not exactly one response.
     pub fn decode(call: Call, bytes: Bytes, limits: &Limits) -> Result<Self, WireError> {
         let mut from = Reader::new(bytes);
         let error = from.raw()?.unwrap_or_default();
@@ -274,21 +273,21 @@ fn nothing_left(from: &Reader) -> Result<(), WireError> {
     }
 }
 
-/// Bytes as they arrive, from which whole messages are taken.
+/// A receive buffer that yields complete messages.
 ///
-/// It grows with what has arrived, never with what a message announces. Messages are slices of its memory,
-/// and of new memory only when little is left: what is to be kept for long is copied out of them.
+/// It grows with the data received, never with a declared length. Messages are slices of its memory, and a
+/// new allocation is made only when little space is left, so copy out any data that is kept for long.
 #[derive(Debug)]
 pub struct FrameBuffer {
     bytes: BytesMut,
-    /// The message at the start of `bytes`, as far as it was looked at.
+    /// The scan state of the message at the start of `bytes`.
     scanner: Option<Scanner>,
     limits: Limits,
-    /// How much to make room for next time; doubles up to [`GROW_MAX`], so idle connections stay small.
+    /// The size of the next reservation. It doubles up to [`GROW_MAX`], so idle connections stay small.
     grow: usize,
 }
 
-/// Less room than this is not worth a read.
+/// The minimum free space for a read.
 const SPACE_MIN: usize = 2 << 10;
 /// The first byte of a TLS alert.
 const TLS_ALERT: u8 = 0x15;
@@ -302,7 +301,7 @@ impl FrameBuffer {
         Self { bytes: BytesMut::new(), scanner: None, limits, grow: GROW_MIN }
     }
 
-    /// Where to append what arrives: at least 2 KiB of room.
+    /// Returns the buffer to append received bytes to, with at least 2 KiB of spare capacity.
     pub fn space(&mut self) -> &mut BytesMut {
         if self.bytes.capacity() - self.bytes.len() < SPACE_MIN {
             self.bytes.reserve(self.grow);
@@ -311,13 +310,13 @@ impl FrameBuffer {
         &mut self.bytes
     }
 
-    /// How many bytes wait here.
+    /// Returns the number of buffered bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Whether nothing waits here: the sender is between two messages.
+    /// Returns whether the buffer is empty, which means that the sender is between messages.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
@@ -332,7 +331,7 @@ impl FrameBuffer {
     /// Takes a request if all of it is there.
     ///
     /// # Errors
-    /// What can be no request, as soon as that shows. The buffer is of no use afterwards.
+    /// The bytes are not a valid request; reported as early as possible. The buffer is then unusable.
     pub fn take_request(&mut self) -> Result<Option<RequestFrame>, WireError> {
         if self.scanner.is_none() {
             let Some(&first) = self.bytes.first() else { return Ok(None) };
@@ -345,17 +344,17 @@ impl FrameBuffer {
     /// Takes a response to a request of this call if all of it is there.
     ///
     /// # Errors
-    /// What can be no response, as soon as that shows. The buffer is of no use afterwards.
+    /// The bytes are not a valid response; reported as early as possible. The buffer is then unusable.
     pub fn take_response(&mut self, call: Call) -> Result<Option<ResponseFrame>, WireError> {
         let Some(frame) = self.take(0, 2)? else { return Ok(None) };
-        // No response begins so, and what does not fit in it would not say what is wrong.
+        // No valid response starts with this byte, and a generic decoding error would hide the cause.
         if frame.first() == Some(&TLS_ALERT) {
             return Err(WireError::TlsAlert);
         }
         ResponseFrame::decode(call, frame, &self.limits).map(Some)
     }
 
-    /// Takes up to `limit` of the bytes that wait here, whatever they are.
+    /// Takes up to `limit` raw bytes from the buffer.
     pub fn take_bytes(&mut self, limit: usize) -> Bytes {
         let count = self.bytes.len().min(limit);
         self.bytes.split_to(count).freeze()

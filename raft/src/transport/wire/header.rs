@@ -1,22 +1,22 @@
-//! What stands in every message: who sends it, and our additions about whom it is for.
+//! The header of every message: the sender, plus extensions that identify the intended receiver.
 
 use bytes::{Bytes, BytesMut};
 
 use super::msgpack::{MsgpackError, Reader, put_raw, put_raw_or_nil, put_signed};
 use super::{put_bytes, put_number};
 
-/// Who sends, in every message; and our additions, which are left out when zero or absent, and which Go
-/// servers neither send nor look at.
+/// The header of every message. Fields other than the version, ID and address are extensions: they are
+/// omitted when zero or absent, and Go servers neither send nor read them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Header {
     pub protocol_version: i64,
     pub id: Option<Bytes>,
     pub addr: Option<Bytes>,
-    /// In requests, the id of the server that is meant. Every request of ours has it.
+    /// In requests, the ID of the intended receiver. This crate always sets it.
     pub to: Option<Bytes>,
-    /// In requests the incarnation that is meant, in answers the one that answers.
+    /// In requests, the receiver's expected incarnation; in responses, the responder's own.
     pub incarnation: u64,
-    /// In requests, the last entry that the one that is meant is known to hold.
+    /// In requests, the last log index that the receiver is known to have.
     pub held: u64,
     /// In requests, the epoch of the sender's cluster.
     pub epoch: u64,
@@ -53,7 +53,7 @@ impl Header {
         u8::from(self.to.is_some()) + numbers.map(|number| u8::from(number != 0)).iter().sum::<u8>()
     }
 
-    /// Writes our additions, behind the keys of the protocol.
+    /// Writes the extension fields, after the standard ones.
     pub(super) fn put_own(&self, out: &mut BytesMut) {
         let numbers: [(&[u8], u64); 3] =
             [(b"Epoch", self.epoch), (b"Held", self.held), (b"Incarnation", self.incarnation)];

@@ -1,4 +1,4 @@
-//! Configurations and peer lists, as they stand in entries and in requests to install a snapshot.
+//! Configurations and peer lists, as encoded in log entries and InstallSnapshot requests.
 
 use bytes::{Bytes, BytesMut};
 
@@ -12,7 +12,7 @@ pub struct Server {
     pub suffrage: i64,
     pub id: Bytes,
     pub address: Bytes,
-    /// Which life of its data is meant: our addition, left out when zero.
+    /// The incarnation of the server's data. An extension, omitted when zero.
     pub incarnation: u64,
 }
 
@@ -35,11 +35,10 @@ impl Record for Server {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Configuration {
     pub servers: Option<Vec<Server>>,
-    /// The members that are being left while several change at once: our addition, left out otherwise. A Go
-    /// server would not see it, so such a configuration is only made where every member has shown that it
-    /// knows of it.
+    /// The outgoing members of a joint configuration. An extension, omitted otherwise. A Go server would
+    /// ignore it, so joint configurations are used only if every member has advertised support.
     pub outgoing: Option<Vec<Server>>,
-    /// The epoch after a forced recovery: our addition, left out when zero.
+    /// The epoch after a forced recovery. An extension, omitted when zero.
     pub epoch: u64,
 }
 
@@ -58,7 +57,7 @@ impl Record for Configuration {
 }
 
 impl Configuration {
-    /// The bytes that hashicorp/raft writes.
+    /// Encodes the configuration exactly as hashicorp/raft does.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
@@ -73,10 +72,10 @@ impl Configuration {
         out.freeze()
     }
 
-    /// Reads a configuration. Bytes behind it are left alone, as Go does.
+    /// Decodes a configuration. Trailing bytes are ignored, as in Go.
     ///
     /// # Errors
-    /// Whatever is no configuration, or has more servers than the limit.
+    /// The bytes are not a valid configuration, or the number of servers exceeds the limit.
     pub fn decode(bytes: Bytes, limits: &Limits) -> Result<Self, MsgpackError> {
         Ok(read_record(&mut Reader::new(bytes), limits)?.unwrap_or_default())
     }
@@ -122,7 +121,7 @@ pub fn encode_peers(peers: Option<&[Bytes]>) -> Bytes {
 /// Reads what [`encode_peers`] writes.
 ///
 /// # Errors
-/// Whatever is no list of addresses, or longer than the limit.
+/// The bytes are not a list of addresses, or its length exceeds the limit.
 pub fn decode_peers(bytes: Bytes, limits: &Limits) -> Result<Option<Vec<Bytes>>, MsgpackError> {
     let mut from = Reader::new(bytes);
     let Some(announced) = from.array()? else { return Ok(None) };

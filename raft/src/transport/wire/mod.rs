@@ -1,9 +1,9 @@
 //! The messages of the hashicorp/raft protocol, byte for byte.
 //!
 //! A request is a type byte and a msgpack struct; a response is a string (the error text, usually empty) and
-//! a struct. Nothing carries a length, so [`FrameBuffer`] finds where a message ends while it arrives. The
-//! structs keep what the wire can tell apart (nil and empty bytes, zone of a time), so a message of a Go
-//! server encodes to the bytes it came from. What the messages *mean* is in the `convert` module.
+//! a struct. There is no length prefix, so [`FrameBuffer`] scans for the end of a message as it arrives. The
+//! structs preserve every distinction on the wire (nil or empty bytes, time zones), so a message from a Go
+//! server re-encodes to the same bytes. The `convert` module validates and interprets the messages.
 //!
 //! Fields have the names and the order of the Go structs. Keys are written in byte order, as go-msgpack
 //! writes them.
@@ -30,7 +30,7 @@ pub use read_index::{ReadIndexRequest, ReadIndexResponse};
 /// The protocol version that this crate speaks.
 pub const PROTOCOL_VERSION: i64 = 3;
 
-/// Bounds on what is read. They hold before anything is allocated.
+/// Size limits for decoding, enforced before any allocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Bytes in one message. Default 64 MiB: hashicorp/raft sends up to 64 entries in one.
@@ -55,33 +55,33 @@ pub enum TimeFormat {
     Timestamp,
 }
 
-/// Why bytes are no message. The connection cannot be used any further.
+/// An error decoding a message. The connection is no longer usable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WireError {
-    /// The first byte is no request type.
+    /// The first byte is not a known request type.
     #[error("unknown request type {byte}{hint}")]
     UnknownType {
         /// The byte.
         byte: u8,
-        /// What the sender may be speaking instead, as the end of a sentence.
+        /// A message suffix that names the protocol the sender may be using instead.
         hint: &'static str,
     },
-    /// A response is a TLS alert: who is asked takes no plain requests.
+    /// The response is a TLS alert: the peer does not accept plaintext.
     #[error("a TLS alert: its port takes only TLS")]
     TlsAlert,
     /// The struct cannot be read.
     #[error(transparent)]
     Malformed(#[from] MsgpackError),
-    /// Bytes that belong to nothing follow the message.
-    #[error("{count} bytes follow the message")]
+    /// Unexpected bytes follow the message.
+    #[error("{count} trailing bytes after the message")]
     TrailingBytes {
-        /// How many.
+        /// The number of trailing bytes.
         count: usize,
     },
 }
 
-/// The five calls of the protocol, and one of our own.
+/// The five RPCs of the protocol, and one extension.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call {
     AppendEntries,
@@ -89,12 +89,12 @@ pub enum Call {
     InstallSnapshot,
     TimeoutNow,
     RequestPreVote,
-    /// Our addition. Only for servers that have shown that they know it.
+    /// An extension, sent only to servers that have advertised support.
     ReadIndex,
 }
 
 impl Call {
-    /// The call that a request's first byte names.
+    /// Returns the RPC identified by a request's first byte.
     ///
     /// # Errors
     /// [`WireError::UnknownType`], with a hint when the byte starts an HTTP request or a TLS handshake.
@@ -119,7 +119,7 @@ impl Call {
             Self::InstallSnapshot => 2,
             Self::TimeoutNow => 3,
             Self::RequestPreVote => 4,
-            // Far from what hashicorp/raft may come to use, and no beginning of HTTP or TLS.
+            // Well above any type that hashicorp/raft is likely to add, and not a first byte of HTTP or TLS.
             Self::ReadIndex => 128,
         }
     }
@@ -130,12 +130,12 @@ trait Record: Default {
     /// The fields in order of declaration; the wire may send a struct as a list in this order.
     const FIELDS: &[&[u8]];
 
-    /// Reads one field. False, and nothing read, if there is none of this name.
+    /// Reads one field. Returns false, without reading, if the name is unknown.
     fn read_field(&mut self, name: &[u8], from: &mut Reader, limits: &Limits) -> Result<bool, MsgpackError>;
 }
 
-/// Reads a struct; `None` if it is nil. Unknown fields are skipped, missing ones keep their zero value, of
-/// repeated ones the last counts.
+/// Reads a struct, or `None` for nil. Unknown fields are skipped, missing ones keep their zero value, and for
+/// repeated ones the last wins.
 fn read_record<T: Record>(from: &mut Reader, limits: &Limits) -> Result<Option<T>, MsgpackError> {
     let mut record = T::default();
     match from.shape("a struct")? {
@@ -344,7 +344,7 @@ impl LogView<'_> {
     }
 }
 
-/// Entries to append after the one named; or, with next to nothing in it, a heartbeat.
+/// Entries to append after `prev_log_entry`, or a heartbeat if the log fields are all empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AppendEntriesRequest {
     pub header: Header,
@@ -354,14 +354,14 @@ pub struct AppendEntriesRequest {
     pub prev_log_term: u64,
     pub entries: Option<Vec<Log>>,
     pub leader_commit_index: u64,
-    /// What the leader can do beyond the protocol: our addition to heartbeats, left out when zero. Go servers
-    /// neither send it nor look at it.
+    /// The leader's feature flags. An extension to heartbeats, omitted when zero. Go servers neither send nor
+    /// read it.
     pub features: u64,
 }
 
 impl AppendEntriesRequest {
-    /// Writes everything up to the head of the list of entries, with the type byte. So many entries must
-    /// follow, then [`AppendEntriesRequest::put_tail`]. `entries` of the struct itself is not looked at.
+    /// Writes the type byte and all fields up to the header of the entry list. The caller must then write
+    /// that many entries and call [`AppendEntriesRequest::put_tail`]. `self.entries` is ignored.
     pub(crate) fn put_head(&self, out: &mut BytesMut, entries: Option<usize>) {
         out.put_u8(Call::AppendEntries.byte());
         put_map(out, 9 + self.header.own_keys() + u8::from(self.features != 0));
@@ -477,7 +477,7 @@ impl Record for RequestPreVoteRequest {
 
 /// Announces a snapshot, whose `size` bytes of state follow the message unframed.
 ///
-/// With a checksum they do not follow at once: the receiver first says from which byte on it wants them.
+/// If a checksum is set, the sender first waits for the receiver to reply with the offset to resume from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct InstallSnapshotRequest {
     pub header: Header,
@@ -490,7 +490,7 @@ pub struct InstallSnapshotRequest {
     pub configuration: Option<Bytes>,
     pub configuration_index: u64,
     pub size: i64,
-    /// The CRC-64 of the state: our addition, only for servers that have shown that they know it.
+    /// The CRC-64 of the state. An extension, sent only to servers that have advertised support.
     pub checksum: Option<u64>,
 }
 
@@ -528,11 +528,11 @@ impl Record for InstallSnapshotRequest {
     }
 }
 
-/// Asks to campaign at once.
+/// Tells a server to start an election immediately, for a leadership transfer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TimeoutNowRequest {
     pub header: Header,
-    /// The leader's term: our addition to the protocol. Go servers neither send it nor look at it.
+    /// The leader's term. An extension that Go servers neither send nor read.
     pub term: Option<u64>,
 }
 
@@ -556,8 +556,7 @@ pub struct AppendEntriesResponse {
     pub last_log: u64,
     pub success: bool,
     pub no_retry_backoff: bool,
-    /// What the server can do beyond the protocol: our addition, left out when zero. Go servers neither send
-    /// it nor look at it.
+    /// The server's feature flags. An extension, omitted when zero. Go servers neither send nor read it.
     pub features: u64,
 }
 
@@ -628,8 +627,8 @@ pub struct InstallSnapshotResponse {
     pub header: Header,
     pub term: u64,
     pub success: bool,
-    /// From which byte on the state is wanted: our addition. Not the answer yet, which follows once the rest
-    /// has come. Only to requests with a checksum.
+    /// The offset to resume from. An extension, sent only for requests with a checksum. It marks an interim
+    /// response; the final one follows once the remaining state has arrived.
     pub offset: Option<u64>,
 }
 

@@ -1,58 +1,58 @@
-//! The part of msgpack that hashicorp/raft speaks: an exact writer, a tolerant reader, and a scanner that
-//! finds where a value ends while its bytes still arrive.
+//! The subset of msgpack that hashicorp/raft uses: an exact writer, a tolerant reader, and an incremental
+//! scanner that finds the end of a value.
 //!
-//! The writer produces the bytes that go-msgpack produces with its default handle ("old" msgpack: raw strings
-//! only). The reader takes what go-msgpack takes. Neither allocates by announced lengths: the scanner skips
-//! over payloads before they are there, and the reader cuts payloads out of the frame without copying.
+//! The writer produces the same bytes as go-msgpack with its default handle ("old" msgpack: raw strings
+//! only). The reader accepts what go-msgpack accepts. Nothing is allocated from declared lengths: the scanner
+//! skips payloads before they arrive, and the reader slices them from the frame without copying.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 /// How deep values may nest; go-msgpack has the same limit.
 pub(crate) const DEPTH_MAX: usize = 1024;
 
-/// Why bytes are no valid value.
+/// A msgpack decoding error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum MsgpackError {
     /// The bytes end before the value does.
-    #[error("the value is cut off at byte {at}")]
+    #[error("the value is truncated at byte {at}")]
     Truncated {
-        /// Where.
+        /// The byte offset.
         at: usize,
     },
     /// A value of another type was expected.
     #[error("expected {expected} at byte {at}, found marker {marker:#04x}")]
     Unexpected {
-        /// What was expected.
+        /// The expected type.
         expected: &'static str,
         /// The first byte of the value.
         marker: u8,
-        /// Where.
+        /// The byte offset.
         at: usize,
     },
     /// A number does not fit its field.
     #[error("the number at byte {at} does not fit {expected}")]
     OutOfRange {
-        /// What it should fit.
+        /// The field's type.
         expected: &'static str,
-        /// Where.
+        /// The byte offset.
         at: usize,
     },
     /// Values nest too deep.
     #[error("values nest deeper than 1024 levels")]
     TooDeep,
-    /// A value says that it is larger than the limit.
+    /// A value's declared size exceeds the limit.
     #[error("the value announces {announced} bytes or more, the limit is {limit}")]
     TooLarge {
-        /// What it would need at least.
+        /// A lower bound on the declared size.
         announced: u64,
         /// The limit.
         limit: usize,
     },
-    /// A list says that it has more items than the limit.
+    /// A list's declared length exceeds the limit.
     #[error("the list announces {announced} items, the limit is {limit}")]
     TooMany {
-        /// How many it announces.
+        /// The declared length.
         announced: u32,
         /// The limit.
         limit: usize,
@@ -130,7 +130,7 @@ pub(crate) fn put_signed(out: &mut BytesMut, value: i64) {
     }
 }
 
-/// Writes a truth value.
+/// Writes a boolean.
 pub(crate) fn put_bool(out: &mut BytesMut, value: bool) {
     out.put_u8(if value { 0xc3 } else { 0xc2 });
 }
@@ -208,13 +208,13 @@ fn head(bytes: &[u8], at: usize) -> Result<Option<(usize, Head)>, MsgpackError> 
     })
 }
 
-/// Finds the end of a run of values in a growing buffer. It remembers where it was, so every byte is looked
-/// at once, and it refuses what announces more than the limit before a byte of it has arrived.
+/// Finds the end of a sequence of values in a growing buffer. It keeps its position, so each byte is examined
+/// once, and it rejects a declared size above the limit before the data arrives.
 #[derive(Clone, Debug)]
 pub(crate) struct Scanner {
     /// Values still to come at each open level. Holds at most [`DEPTH_MAX`] + 1 levels.
     open: Vec<u64>,
-    /// How far the scan got. May lie beyond the bytes that are there: the payload between is skipped unseen.
+    /// The scan position. It may be past the end of the buffer, because payloads are skipped unread.
     at: usize,
 }
 
@@ -224,8 +224,8 @@ impl Scanner {
         Self { open: vec![values], at: from }
     }
 
-    /// Goes on with what has arrived; `bytes` starts where it did in earlier calls. Returns the position
-    /// behind the last value once it is known and there.
+    /// Continues the scan; `bytes` must start at the same position as in earlier calls. Returns the position
+    /// after the last value once all values have arrived.
     pub(crate) fn scan(&mut self, bytes: &[u8], limit: usize) -> Result<Option<usize>, MsgpackError> {
         loop {
             while self.open.last() == Some(&0) {
@@ -262,18 +262,18 @@ impl Scanner {
     }
 }
 
-/// What a struct is sent as.
+/// The encoding of a struct.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Shape {
-    /// Nothing: every field has its zero value.
+    /// Nil: every field has its zero value.
     Nil,
-    /// So many pairs of key and value.
+    /// This many key-value pairs.
     Map(u32),
-    /// So many values in order of declaration.
+    /// This many values, in declaration order.
     Array(u32),
 }
 
-/// Reads values one after the other from bytes that are all there. Payloads are slices of the input.
+/// Reads values from a complete buffer. Payloads are slices of the input.
 #[derive(Clone, Debug)]
 pub(crate) struct Reader {
     bytes: Bytes,
@@ -317,7 +317,7 @@ impl Reader {
         Ok(nil)
     }
 
-    /// The big-endian number of `width` bytes behind the marker; steps over both.
+    /// Consumes the marker and the big-endian number of `width` bytes after it.
     fn number(&mut self, width: usize) -> Result<u64, MsgpackError> {
         let from = self.at + 1;
         let field = self.bytes.get(from..from + width).ok_or(MsgpackError::Truncated { at: self.at })?;
@@ -377,7 +377,7 @@ impl Reader {
         })
     }
 
-    /// A truth value; nil and 0 are false, 1 is true.
+    /// A boolean; nil and 0 are false, 1 is true.
     pub(crate) fn bool(&mut self) -> Result<bool, MsgpackError> {
         let value = match self.peek()? {
             0xc0 | 0xc2 | 0x00 => false,
@@ -388,7 +388,7 @@ impl Reader {
         Ok(value)
     }
 
-    /// Where the payload of the string or binary that is next starts and ends; steps over it.
+    /// Consumes the next string or binary and returns the range of its payload.
     fn payload(&mut self, expected: &'static str) -> Result<std::ops::Range<usize>, MsgpackError> {
         let marker = self.peek()?;
         if !matches!(marker, 0xa0..=0xbf | 0xc4..=0xc6 | 0xd9..=0xdb) {
@@ -404,12 +404,12 @@ impl Reader {
         Ok(start..end)
     }
 
-    /// Where in the input the key of a map that is next stands.
+    /// Consumes the next map key and returns its range in the input.
     pub(crate) fn key(&mut self) -> Result<std::ops::Range<usize>, MsgpackError> {
         self.payload("a key")
     }
 
-    /// Bytes in any form that Go takes: string, binary, list of small numbers, or nil.
+    /// Bytes in any form that Go accepts: string, binary, list of small numbers, or nil.
     pub(crate) fn raw(&mut self) -> Result<Option<Bytes>, MsgpackError> {
         match self.peek()? {
             0xc0 => {
@@ -431,7 +431,7 @@ impl Reader {
         }
     }
 
-    /// How many items the list that is next has; `None` for nil.
+    /// Reads the length of the next list; `None` for nil.
     pub(crate) fn array(&mut self) -> Result<Option<u32>, MsgpackError> {
         if matches!(self.peek()?, 0x80..=0x8f | 0xde | 0xdf) {
             return Err(self.unexpected("a list"));
@@ -442,7 +442,7 @@ impl Reader {
         }
     }
 
-    /// What the struct that is next is sent as; steps over its head.
+    /// Consumes the header of the next struct and returns its encoding.
     pub(crate) fn shape(&mut self, expected: &'static str) -> Result<Shape, MsgpackError> {
         let marker = self.peek()?;
         let small = u32::from(marker & 0x0f);
@@ -482,7 +482,7 @@ impl Reader {
         let (size, what) = head(&self.bytes[self.at..], self.at)?.ok_or(truncated)?;
         let start = self.at + size;
         let Head::Payload(length) = what else { return Err(self.unexpected("a time")) };
-        // The type stands right before the payload.
+        // The extension type directly precedes the payload.
         if self.bytes[start - 1] != 0xff {
             return Err(self.unexpected("a time"));
         }

@@ -1,7 +1,8 @@
-//! The call that hashicorp/raft does not have: asking the leader at which index a read is linearizable.
+//! The ReadIndex RPC, an extension to hashicorp/raft: asks the leader for the index at which a read is
+//! linearizable.
 //!
-//! It is sent only to a leader whose heartbeats say that it knows it, so that no other implementation ever
-//! sees its type byte.
+//! It is sent only to a leader whose heartbeats advertise support, so other implementations never see its
+//! type byte.
 
 use bytes::{BufMut, BytesMut};
 
@@ -33,7 +34,7 @@ impl Record for ReadIndexRequest {
     }
 }
 
-/// Answers a [`ReadIndexRequest`]. `index` counts only with `success`.
+/// The response to a [`ReadIndexRequest`]. `index` is valid only if `success` is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReadIndexResponse {
     pub header: Header,
