@@ -7,9 +7,9 @@ use live_tests::{Agent, Cluster, wait};
 use tempfile::TempDir;
 
 use super::browser::Browser;
-use super::{keep_picture, wait_for_text};
+use super::{keep_picture, press, press_and_confirm, wait_for_text};
 
-const WELL: &str = "All is well";
+const WELL: &str = "Healthy";
 
 fn open(agent: &Agent) -> Browser {
     let mut browser = Browser::start();
@@ -48,16 +48,6 @@ fn intercept(browser: &mut Browser, part: &str, response: &str) {
     ));
 }
 
-fn press(browser: &mut Browser, label: &str) {
-    wait(label, || {
-        let pressed = browser.run(&format!(
-            "[...document.querySelectorAll('button:enabled')].filter((button) => button.innerText === '{label}')
-                .slice(0, 1).map((button) => button.click()).length"
-        ));
-        if pressed == 1 { Ok(()) } else { Err("no such button".to_owned()) }
-    });
-}
-
 #[test]
 #[ignore = "needs Chromium"]
 fn outages_are_headlined_and_old_data_is_marked_stale() {
@@ -69,7 +59,7 @@ fn outages_are_headlined_and_old_data_is_marked_stale() {
     cluster.agents[2].kill();
     wait_for_headline(&mut browser, "No leader");
     assert_stale(&mut browser);
-    keep_picture(&mut browser, "no-leader.png");
+    keep_picture(&mut browser, "no-leader");
 
     cluster.restart(1);
     cluster.restart(2);
@@ -88,13 +78,13 @@ fn outages_are_headlined_and_old_data_is_marked_stale() {
 
 #[test]
 #[ignore = "needs Chromium"]
-fn all_is_well_needs_a_current_healthy_state_without_notes() {
+fn the_healthy_banner_needs_a_current_healthy_state_without_notes() {
     let cluster = Cluster::start(1);
     let mut browser = open(&cluster.agents[0]);
     wait_for_headline(&mut browser, WELL);
     for (change, headline) in [
-        ("Healthy: false", "The cluster is not healthy"),
-        ("Notes: [{Code: 'nospace', Text: 'an alarm'}]", "One note needs attention"),
+        ("Healthy: false", "Unhealthy"),
+        ("Notes: [{Code: 'nospace', Text: 'an alarm'}]", "Needs attention"),
         ("Notes: [{Code: 'out-of-space', Text: 'n1 is full'}]", "Out of disk space"),
     ] {
         let response = format!("Response.json({{...await (await real()).json(), {change}}})");
@@ -145,7 +135,7 @@ fn maintenance_is_shown_as_scheduled_until_it_starts() {
     let started = cluster.agents[0].ask("PUT", "/v1/operator/autopilot/maintenance?server=n3", b"");
     assert_eq!(started.map(|response| response.status), Ok(200));
     wait_for_text(&mut browser, &["In maintenance by"]);
-    keep_picture(&mut browser, "maintenance.png");
+    keep_picture(&mut browser, "maintenance");
 }
 
 #[test]
@@ -154,7 +144,6 @@ fn a_failed_action_is_reported_as_not_done_only_if_that_is_known() {
     let cluster = Cluster::start(1);
     let mut browser = open(&cluster.agents[0]);
     wait_for_headline(&mut browser, WELL);
-    browser.run("document.getElementById('hand').open = true");
     for (response, expected) in [
         (
             "new Response('lost', {status: 500, headers: {'X-Autopilot-Outcome': 'unknown'}})",
@@ -166,19 +155,9 @@ fn a_failed_action_is_reported_as_not_done_only_if_that_is_known() {
         ("new Response('gateway timeout', {status: 504})", "Outcome unknown"),
     ] {
         intercept(&mut browser, "autopilot/cordon", response);
-        press(&mut browser, "Cordon");
+        press_and_confirm(&mut browser, "Cordon");
         wait_for_text(&mut browser, &[expected]);
     }
-
-    // Under a sub-path, requests stay below it.
-    browser.run("history.replaceState(null, '', '/prefix/ui/')");
-    intercept(
-        &mut browser,
-        "autopilot/cordon",
-        "new Response(new URL(url, location).pathname, {status: 404})",
-    );
-    press(&mut browser, "Cordon");
-    wait_for_text(&mut browser, &["Not done: /prefix/v1/operator/autopilot/cordon"]);
 }
 
 fn enter_token(browser: &mut Browser, token: &str) {
@@ -209,17 +188,16 @@ fn a_token_is_requested_when_it_is_missing_insufficient_or_revoked() {
 
     let mut browser = open(&cluster.agents[0]);
     wait_for_headline(&mut browser, "A token is required");
-    keep_picture(&mut browser, "token.png");
+    keep_picture(&mut browser, "token");
     enter_token(&mut browser, "not a token…");
     wait_for_headline(&mut browser, "The token was rejected");
     enter_token(&mut browser, &viewer);
     wait_for_headline(&mut browser, WELL);
 
-    browser.run("document.getElementById('hand').open = true");
-    press(&mut browser, "Cordon");
+    press_and_confirm(&mut browser, "Cordon");
     wait_for_text(&mut browser, &["Not done: Permission denied"]);
     enter_token(&mut browser, &ops);
-    press(&mut browser, "Cordon");
+    press_and_confirm(&mut browser, "Cordon");
     wait_for_text(&mut browser, &["Cordoned by"]);
 
     std::fs::write(&config, format!("{servers_entry}\n{viewer_entry}")).expect("written");

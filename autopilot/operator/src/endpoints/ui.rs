@@ -1,4 +1,4 @@
-//! `/ui/`: the web UI, three files embedded in the binary. It uses the public API.
+//! `/ui/`: the web UI, static files embedded in the binary. It uses the public API.
 
 use std::sync::Arc;
 
@@ -14,13 +14,25 @@ use crate::http::{ApiError, Call, Reply};
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
      base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
+const SCRIPTS: [(&str, &str); 7] = [
+    ("/ui/actions.js", include_str!("../ui/actions.js")),
+    ("/ui/api.js", include_str!("../ui/api.js")),
+    ("/ui/format.js", include_str!("../ui/format.js")),
+    ("/ui/page.js", include_str!("../ui/page.js")),
+    ("/ui/plots.js", include_str!("../ui/plots.js")),
+    ("/ui/servers.js", include_str!("../ui/servers.js")),
+    ("/ui/status.js", include_str!("../ui/status.js")),
+];
+
 /// Returns the routes of the web UI, below `/ui/`.
 pub fn web_ui() -> Router {
-    Router::new()
+    let page = Router::new()
         .route("/ui", get(async || Redirect::permanent("ui/")))
         .route("/ui/", file("text/html; charset=utf-8", include_str!("../ui/index.html")))
-        .route("/ui/page.css", file("text/css; charset=utf-8", include_str!("../ui/page.css")))
-        .route("/ui/page.js", file("text/javascript; charset=utf-8", include_str!("../ui/page.js")))
+        .route("/ui/page.css", file("text/css; charset=utf-8", include_str!("../ui/page.css")));
+    SCRIPTS
+        .into_iter()
+        .fold(page, |router, (path, text)| router.route(path, file("text/javascript; charset=utf-8", text)))
 }
 
 fn file(content_type: &'static str, text: &'static str) -> MethodRouter {

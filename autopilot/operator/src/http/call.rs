@@ -217,11 +217,17 @@ fn refuse_foreign_pages(method: &Method, headers: &HeaderMap) -> Result<(), ApiE
         return Ok(());
     };
     let origin = origin.to_str().unwrap_or("null");
-    let page = origin.split_once("://").map(|(_, host)| host);
-    if page.is_some_and(is_own_name) && page == text(header::HOST) {
+    let (scheme, host) = origin.split_once("://").unwrap_or_default();
+    // A reverse proxy may rewrite `Host`. Another origin cannot set this header, because no preflight is approved.
+    let same_origin = headers.contains_key("x-requested-with");
+    let problem = if !same_origin && Some(host) != text(header::HOST) {
+        "is not served by this server"
+    } else if is_own_name(host) || (same_origin && scheme == "https") {
         return Ok(());
-    }
-    Err(ApiError::Forbidden(format!("Permission denied: the page {origin} is not from this server")))
+    } else {
+        "may only read; open it with HTTPS, an IP address or localhost"
+    };
+    Err(ApiError::Forbidden(format!("Permission denied: the page {origin} {problem}")))
 }
 
 /// Returns whether only this server's pages can use this host name. Any other name is open to DNS rebinding by its
@@ -288,5 +294,14 @@ mod tests {
         // DNS rebinding.
         let rebound = at("evil.example:8500", "PUT", "http://evil.example:8500");
         assert!(matches!(read(rebound, 0).await, Err(ApiError::Forbidden(_))));
+
+        for (origin, allowed) in
+            [("https://ops.example", true), ("http://10.0.0.9:8080", true), ("http://ops.example", false)]
+        {
+            let mut proxied = of("PUT", origin);
+            proxied.headers_mut().insert("x-requested-with", "autopilot".parse().expect("valid"));
+            assert_eq!(read(proxied, 0).await.is_ok(), allowed, "{origin}");
+            assert!(read(of("PUT", origin), 0).await.is_err(), "{origin}");
+        }
     }
 }

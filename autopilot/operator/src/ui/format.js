@@ -1,0 +1,51 @@
+// Builds elements and formats values. Text from a server is always set as text, never as markup.
+
+export const HOUR_MS = 3600 * 1000;
+
+export const by = (id) => document.getElementById(id);
+
+export function make(tag, properties, ...inside) {
+  const element = document.createElement(tag);
+  Object.assign(element, properties);
+  element.append(...inside.filter((part) => part));
+  return element;
+}
+
+/// Leaves unchanged text alone, so that a selection survives and screen readers do not repeat it.
+export function setText(element, text) {
+  if (element.textContent !== text) element.textContent = text;
+}
+
+const UNITS_MS = { h: HOUR_MS, m: 60000, s: 1000, ms: 1 };
+
+/// Parses a Go duration such as "3m12.5s".
+export const milliseconds = (duration) =>
+  [...duration.matchAll(/([\d.]+)([a-zµ]+)/g)].reduce((sum, [, count, unit]) => sum + count * (UNITS_MS[unit] ?? 0), 0);
+
+/// Formats milliseconds as "12s", "3m" or "1h 59m".
+export function roughly(ms) {
+  const seconds = Math.round(ms / 1000), minutes = Math.round(seconds / 60);
+  if (seconds < 60) return `${seconds}s`;
+  if (minutes < 60) return `${minutes}m`;
+  return `${Math.floor(minutes / 60)}h${minutes % 60 ? ` ${minutes % 60}m` : ""}`;
+}
+
+/// Starts a stopwatch. It reads both clocks: the monotonic one may stop during suspend, and the wall clock may be set back.
+export function stopwatch() {
+  const [wall, monotonic] = [Date.now(), performance.now()];
+  return () => Math.max(Date.now() - wall, performance.now() - monotonic);
+}
+
+export const nameOf = (server) => server.Name || server.ID;
+
+export const sentence = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+
+/// Describes an operator override, as in "Cordoned by alice: new kernel".
+export const attributed = (what, order) => `${what} by ${order.By}${order.Why ? `: ${order.Why}` : ""}`;
+
+export function maintenance(order) {
+  const [start, end] = [milliseconds(order.StartsIn), milliseconds(order.Left)];
+  return start > 0
+    ? `${attributed("Maintenance scheduled", order)} (starts in ${roughly(start)}, lasts ${roughly(end - start)})`
+    : `${attributed("In maintenance", order)} (${roughly(end)} left)`;
+}

@@ -1,0 +1,80 @@
+// The banner's verdict on a current state, the cluster's notes and the progress of an upgrade.
+
+import { attributed, by, maintenance, make, milliseconds, nameOf, roughly, sentence } from "./format.js";
+import { isVoter } from "./servers.js";
+
+export const NO_LEADER = {
+  text: "No leader: quorum may be lost",
+  detail: "Writes fail. Unless an election succeeds within seconds, quorum is lost or this server is partitioned from the others.",
+};
+
+const SEVERITIES = {
+  informational: ["warning", "Non-voter unhealthy"],
+  degraded: ["warning", "Degraded"],
+  "quorum-at-risk": ["bad", "Quorum at risk"],
+};
+
+const UPGRADE_PHASES = {
+  "await-new-voters": "waiting for new servers",
+  promoting: "promoting new servers",
+  demoting: "demoting old servers",
+  "leader-transfer": "transferring leadership",
+  "await-new-servers": "waiting for more new servers",
+  "await-server-removal": "waiting for the old servers to leave",
+  halted: "halted, because the canary failed",
+};
+
+const list = new Intl.ListFormat("en");
+
+/// Says "n1 and n2 are down", or nothing for no servers.
+function describe(servers, condition) {
+  const names = servers.map(nameOf).sort();
+  return names.length ? [`${list.format(names)} ${names.length === 1 ? "is" : "are"} ${condition}`] : [];
+}
+
+/// Returns `{ level, text }` for the banner.
+export function verdict(state) {
+  const notes = state.Notes ?? [];
+  const tolerance = `failure tolerance is ${state.FailureTolerance}`;
+  if (notes.some((note) => note.Code === "out-of-space")) return { level: "bad", text: "Out of disk space: the cluster refuses writes" };
+  if (!state.Leader) return { level: "bad", ...NO_LEADER };
+  if (!state.Healthy || state.Severity !== "healthy") {
+    const [level, title] = SEVERITIES[state.Severity] ?? ["bad", "Unhealthy"];
+    const unhealthy = Object.values(state.Servers).filter((server) => !server.Healthy);
+    const condition = (server) => {
+      if (["failed", "left"].includes(server.NodeStatus)) return "down";
+      return server.JoiningFor && !isVoter(server) ? "joining" : "unhealthy";
+    };
+    const affected = ["down", "unhealthy", "joining"].flatMap((word) => describe(unhealthy.filter((server) => condition(server) === word), word));
+    return { level, text: `${title}: ${[...affected, tolerance].join(", ")}` };
+  }
+  // Engines choose their own alarm codes, so no note can be assumed harmless.
+  if (notes.length > 0) return { level: "warning", text: `Needs attention: ${notes.length} ${notes.length === 1 ? "warning" : "warnings"}, ${tolerance}` };
+  return { level: "good", text: `Healthy: ${tolerance}` };
+}
+
+export function showSummary(state, orders, named) {
+  by("details").textContent = `Leader ${named(state.Leader) || "none"} · ${state.Voters.length} ${state.Voters.length === 1 ? "voter" : "voters"}`
+    + ` · quorum ${state.Quorum} · updated ${new Date().toLocaleTimeString()}`;
+  const notes = [
+    ...(state.Notes ?? []).map((note) => sentence(named(note.Text))),
+    ...(orders.Paused ? [`${attributed("Autopilot is paused", orders.Paused)} (${roughly(milliseconds(orders.Paused.Left))} left)`] : []),
+    ...orders.Maintenance.filter((order) => !order.Server).map((order) => `Whole cluster: ${maintenance(order)}`),
+  ];
+  by("notes").replaceChildren(...notes.map((note) => make("li", {}, note)));
+}
+
+export function showUpgrade(upgrade, named) {
+  by("upgrade").hidden = !upgrade || ["idle", "disabled"].includes(upgrade.Status);
+  if (by("upgrade").hidden) return;
+  const count = (...keys) => keys.flatMap((key) => upgrade[key] ?? []).length;
+  const bar = (what, done, others) => make("label", {}, `${done} of ${done + others} ${what} on ${upgrade.TargetVersion}`,
+    make("progress", { value: done, max: done + others }));
+  by("upgrade").replaceChildren(
+    make("h2", {}, `Upgrade to ${upgrade.TargetVersion}: ${UPGRADE_PHASES[upgrade.Status] ?? upgrade.Status}`),
+    make("div", { className: "fields" },
+      bar("voters", count("TargetVersionVoters"), count("OtherVersionVoters")),
+      bar("servers", count("TargetVersionVoters", "TargetVersionNonVoters", "TargetVersionReadReplicas"),
+        count("OtherVersionVoters", "OtherVersionNonVoters", "OtherVersionReadReplicas"))),
+    upgrade.Needs ? make("p", {}, `Next: ${named(upgrade.Needs)}`) : "");
+}

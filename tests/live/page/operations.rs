@@ -1,0 +1,109 @@
+//! The web UI during a failure and an upgrade, and behind a reverse proxy.
+
+use std::process::{Child, Command, Stdio};
+
+use live_tests::agent::free_port;
+use live_tests::http::get;
+use live_tests::{Cluster, wait};
+
+use super::browser::Browser;
+use super::{keep_picture, press_and_confirm, wait_for_text};
+
+fn open(url: &str) -> Browser {
+    let mut browser = Browser::start();
+    browser.resize(1280, 900);
+    browser.visit(url);
+    browser
+}
+
+fn configure(cluster: &Cluster, settings: &str) {
+    let response = cluster.agents[0].ask("PUT", "/v1/operator/autopilot/configuration", settings.as_bytes());
+    assert_eq!(response.map(|response| response.status), Ok(200));
+}
+
+#[test]
+#[ignore = "needs Chromium"]
+fn a_failed_server_is_named_in_the_banner_and_stays_visible_after_its_removal() {
+    let mut cluster = Cluster::start(3);
+    let (leader, failed) = (cluster.leader(), cluster.follower());
+    let name = cluster.agents[failed].name.clone();
+    let mut browser = open(&cluster.agents[leader].url("/ui/"));
+    wait_for_text(&mut browser, &["Healthy: failure tolerance is 1"]);
+
+    cluster.agents[failed].kill();
+    wait_for_text(&mut browser, &[&format!("Quorum at risk: {name} is down, failure tolerance is 0")]);
+    assert_eq!(browser.run("document.getElementById('banner').className"), "bad");
+    assert_eq!(browser.run("document.querySelector('figcaption strong').innerText"), "0", "the plot agrees");
+    keep_picture(&mut browser, "degraded");
+
+    cluster.add("n4", &[]);
+    wait_for_text(&mut browser, &["Recently removed", "Healthy: failure tolerance is 1"]);
+    assert_eq!(browser.run("document.querySelector('#removed h4').innerText"), name);
+    keep_picture(&mut browser, "replaced");
+}
+
+#[test]
+#[ignore = "needs Chromium"]
+fn standbys_and_the_progress_of_an_upgrade_are_shown() {
+    let flags = |number: usize, build: &str| {
+        let zone = ["eu-a", "eu-b", "eu-c"][(number - 1) % 3];
+        ["--zone", zone, "--meta", &format!("build={build}")].map(str::to_owned).to_vec()
+    };
+    let mut cluster = Cluster::start_placed(3, |number, agent| agent.flags = flags(number, "1.0.0"));
+    configure(
+        &cluster,
+        r#"{"RedundancyZoneTag": "zone", "UpgradeVersionTag": "build", "ServerStabilizationTime": "2s"}"#,
+    );
+    for number in 4..=6 {
+        cluster.add_placed(&format!("n{number}"), &[], |agent| agent.flags = flags(number, "1.0.0"));
+    }
+    let mut browser = open(&cluster.agents[0].url("/ui/"));
+    wait_for_text(&mut browser, &["Healthy: ", "Standby for n1", "Standby for n2", "Standby for n3"]);
+    keep_picture(&mut browser, "healthy");
+    assert_eq!(browser.run("document.getElementById('upgrade').hidden"), true);
+
+    cluster.add_placed("n7", &[], |agent| agent.flags = flags(7, "1.1.0"));
+    wait_for_text(
+        &mut browser,
+        &["Healthy: ", "Upgrade to 1.1.0: ", "0 of 3 voters on 1.1.0", "1 of 7 servers on 1.1.0"],
+    );
+    keep_picture(&mut browser, "upgrading");
+}
+
+struct Nginx(Child);
+
+impl Drop for Nginx {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+#[test]
+#[ignore = "needs Chromium and nginx"]
+fn the_page_and_its_actions_work_behind_nginx_under_a_sub_path() {
+    let cluster = Cluster::start(3);
+    let (port, upstream, folder) = (free_port(), &cluster.agents[0].http, cluster.folder());
+    // By default nginx replaces the Host header with the upstream's address.
+    let config = format!(
+        "daemon off; master_process off; pid nginx.pid; events {{}}
+        http {{
+            access_log off;
+            client_body_temp_path body; proxy_temp_path proxy; fastcgi_temp_path fastcgi; uwsgi_temp_path uwsgi; scgi_temp_path scgi;
+            server {{ listen 127.0.0.1:{port}; location /raft/ {{ proxy_pass http://{upstream}/; }} }}
+        }}"
+    );
+    std::fs::write(folder.join("nginx.conf"), config).expect("written");
+    let mut nginx = Command::new("nginx");
+    nginx.args(["-e", "stderr", "-c", "nginx.conf", "-p"]).arg(folder).stdin(Stdio::null());
+    let _nginx = Nginx(nginx.spawn().expect("nginx is missing; install Debian's package"));
+    let url = format!("http://127.0.0.1:{port}/raft/ui");
+    wait("nginx", || get(&url)?.ok());
+
+    let mut browser = open(&url);
+    wait_for_text(&mut browser, &["Healthy: "]);
+    press_and_confirm(&mut browser, "Drain");
+    wait_for_text(&mut browser, &["Drained n1.", "Drained by "]);
+    let orders = get(&cluster.agents[1].url("/v1/operator/autopilot/orders")).expect("a response").json();
+    assert_eq!(orders["Drained"][0]["Server"], "n1");
+}
