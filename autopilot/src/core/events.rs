@@ -48,7 +48,8 @@ fn refusals(inputs: &Inputs, plan: &Plan, memory: &mut Memory, events: &mut Vec<
     for decision in plan.decisions.iter().filter(|decision| decision.verdict == Verdict::Refused) {
         let (server, action) = (decision.server.clone(), decision.action);
         refused.push(Refusal { server, action, code: decision.reason.code().to_owned() });
-        let reported = refused.last().is_some_and(|refusal| inputs.memory.refused.binary_search(refusal).is_ok());
+        let reported =
+            refused.last().is_some_and(|refusal| inputs.memory.refused.binary_search(refusal).is_ok());
         if !reported {
             let (server, reason) = (decision.server.clone(), decision.reason.clone());
             events.push(News { what: EventKind::Refused, server, reason });

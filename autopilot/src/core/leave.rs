@@ -40,7 +40,8 @@ pub fn leave(inputs: &Inputs, state: &State, server: &ServerId) -> Leave {
     let others = || state.servers.values().filter(|other| other.id != *server);
     let fit = |other: &&ServerState| may_vote(inputs, other) && safety.replacement(other).is_ok();
     let standby = others().filter(fit).min_by(|a, b| server_order(a, b));
-    let replace = standby.map(|standby| Leave::Replace { id: standby.id.clone(), address: standby.address.clone() });
+    let replace =
+        standby.map(|standby| Leave::Replace { id: standby.id.clone(), address: standby.address.clone() });
     let Err(reason) = safety.parting(leaver) else {
         let staying = state.voters.len().saturating_sub(1);
         let missed = leaver.is_healthy_voter() && (staying < 3 || staying.is_multiple_of(2));

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use raft_types::{LogIndex, ServerId, Term, Time};
 
-use super::stop_holds::Holds;
 use super::inputs::{CoolDown, Inputs, KnownServers, Mode};
 use super::probe::Probe;
+use super::stop_holds::Holds;
 use super::{evacuate, progress, returning};
 use crate::model::{
     Capabilities, ClusterError, ClusterView, Config, Hand, HealthReason, KnownServer, Memory, NodeStatus,

@@ -99,7 +99,12 @@ struct Sources<'a> {
 }
 
 /// Updates one member's state and history.
-fn evaluate_member(member: &Server, sources: &mut Sources<'_>, server: &mut ServerState, seen: &mut ServerMemory) {
+fn evaluate_member(
+    member: &Server,
+    sources: &mut Sources<'_>,
+    server: &mut ServerState,
+    seen: &mut ServerMemory,
+) {
     let id = &member.id;
     let (known, measured) = (sources.known.find(id), sources.measured.find(id));
     let before = sources.before.find(id);

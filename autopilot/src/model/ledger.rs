@@ -58,9 +58,7 @@ pub enum LedgerError {
         current: Term,
     },
     /// The ledger's configuration is newer than the current one, so it belongs to a different history.
-    #[error(
-        "the ledger is for configuration index {made}, which is ahead of the current index {current}"
-    )]
+    #[error("the ledger is for configuration index {made}, which is ahead of the current index {current}")]
     Ahead {
         /// The log index of the ledger's configuration.
         made: LogIndex,

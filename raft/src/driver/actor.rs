@@ -17,6 +17,7 @@ use super::apply::{Apply, ReentryGuard, Work};
 use super::batches::Backlog;
 use super::disk::Disk;
 use super::executor::Jobs;
+use super::foreign_peers::ForeignPeers;
 use super::log_age::LogAge;
 use super::metrics::{Leadership, LeadershipSource, metrics_of};
 use super::observe::observers::{Observation, Observers};
@@ -29,7 +30,6 @@ use super::requests::pending::Pending;
 use super::requests::waiters::{Client, Waiter};
 use super::restores::Storing;
 use super::snapshots::{Arriving, SnapshotDuty};
-use super::foreign_peers::ForeignPeers;
 use super::{Lease, LeaseRead};
 use crate::config::{Config, ReloadableConfig};
 use crate::core::{

@@ -235,7 +235,8 @@ impl ApplyWorker {
             saturation.busy();
             self.jobs.pause(Operation::Apply).await;
             let within = self.within;
-            let done = catch_panic("run", "the state machine", || within.run(|| self.perform(work))).flatten();
+            let done =
+                catch_panic("run", "the state machine", || within.run(|| self.perform(work))).flatten();
             self.jobs.pause(Operation::Applied).await;
             let failed = done.is_err();
             if failed {

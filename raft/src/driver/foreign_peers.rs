@@ -127,7 +127,8 @@ impl Actor {
     /// Continues the changes whose probes timed out.
     pub(super) fn expire_probes(&mut self) {
         let now = self.now();
-        while let Some((sequence, _)) = self.foreign_peers.probes.iter().find(|(_, probe)| probe.until <= now) {
+        while let Some((sequence, _)) = self.foreign_peers.probes.iter().find(|(_, probe)| probe.until <= now)
+        {
             let sequence = *sequence;
             if let Some(probe) = self.foreign_peers.probes.remove(&sequence) {
                 self.probe_next(probe);

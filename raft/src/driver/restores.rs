@@ -88,7 +88,8 @@ impl Raft {
         if meta.last.index > INDEX_MAX {
             return Err(RestoreError::Invalid);
         }
-        let outside = |reply| Command::Restore(Box::new(ExternalSnapshot { meta, state: Box::new(state), reply }));
+        let outside =
+            |reply| Command::Restore(Box::new(ExternalSnapshot { meta, state: Box::new(state), reply }));
         match self.ask(outside).await {
             Ok(done) => done,
             Err(gone) => Err(gone.either(RestoreError::Stopped, RestoreError::OutcomeUnknown)),

@@ -339,8 +339,7 @@ fn check_id(proven: &[ServerId], meant: &ServerId) -> io::Result<()> {
     if proven.contains(meant) {
         return Ok(());
     }
-    let text =
-        format!("no TLS connection: expected {meant}, but the certificate is for {}", listed(proven));
+    let text = format!("no TLS connection: expected {meant}, but the certificate is for {}", listed(proven));
     Err(io::Error::new(io::ErrorKind::InvalidData, text))
 }
 

@@ -111,7 +111,7 @@ async fn hand_over(guard: &DiskGuard, short: &BTreeMap<ServerId, String>) {
         match guard.raft.transfer_leadership(Some(heir.clone())).await {
             Ok(()) => tracing::info!(%heir, "transferred leadership to a server with enough disk space"),
             Err(error) => {
-                tracing::warn!(%heir, %error, "cannot transfer leadership to a server with enough disk space")
+                tracing::warn!(%heir, %error, "cannot transfer leadership to a server with enough disk space");
             }
         }
     }

@@ -69,7 +69,7 @@ impl Watch {
         match &shrunk {
             Some(shrunk) if numbers != self.told => tracing::warn!("{}", shrunk.text),
             None if self.told.is_some() => {
-                tracing::info!("the cluster is back to its previous number of voters")
+                tracing::info!("the cluster is back to its previous number of voters");
             }
             _ => {}
         }

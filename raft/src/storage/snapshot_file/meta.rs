@@ -219,11 +219,7 @@ impl<'a> Object<'a> {
     /// A term or an index.
     fn position(&self, key: &str) -> Result<u64, String> {
         let number = self.number(key)?;
-        if number < NUMBER_LIMIT {
-            Ok(number)
-        } else {
-            Err(format!("{key} {number} is out of range"))
-        }
+        if number < NUMBER_LIMIT { Ok(number) } else { Err(format!("{key} {number} is out of range")) }
     }
 
     fn text(&self, key: &str) -> Result<&'a str, String> {
