@@ -32,12 +32,9 @@ fn said(explanation: &Explanation, topic: Topic) -> Vec<(&'static str, &str)> {
 fn a_server_in_probation_is_told_when_it_may_vote() {
     let situation = Situation::plain("n1").nonvoter("n2").healthy_for("n2", Duration::from_secs(4));
     let explanation = explained(&situation, "n2");
-    assert_eq!(said(&explanation, Topic::Health), [("healthy", "It is healthy, and has been for 4.0s.")]);
-    assert_eq!(
-        said(&explanation, Topic::Vote),
-        [("probation", "It does not vote: probation, 6.0s left of 10.0s; in 6.0s at the earliest.")]
-    );
-    assert_eq!(said(&explanation, Topic::Removal), [("not-dead", "It stays: it is not dead.")]);
+    assert_eq!(said(&explanation, Topic::Health), [("healthy", "Healthy for 4.0s.")]);
+    assert_eq!(said(&explanation, Topic::Vote), [("probation", "Non-voter: probation, 6.0s left of 10.0s.")]);
+    assert_eq!(said(&explanation, Topic::Removal), [("not-dead", "No removal planned.")]);
     let vote = explanation.facts.iter().find(|fact| fact.topic == Topic::Vote).unwrap();
     assert_eq!(vote.earliest, Some(situation.inputs.now + Duration::from_secs(6)));
 }
@@ -49,15 +46,16 @@ fn a_dead_server_is_told_every_broken_rule_and_why_it_stays() {
     let explanation = explained(&situation, "n3");
     let health = said(&explanation, Topic::Health);
     assert_eq!(health.iter().map(|(code, _)| *code).collect::<Vec<_>>(), ["not-alive", "last-contact"]);
+    assert_eq!(health[0].1, "Failed: no response for 60.0s.");
     assert_eq!(
         said(&explanation, Topic::Removal),
-        [("min-quorum", "It is not removed: would leave 2 voters, min_quorum is 3.")]
+        [("min-quorum", "Not removed: would leave 2 voters, min_quorum is 3.")]
     );
     let text = explanation.to_string();
     assert!(text.contains("[min-quorum]") && text.contains("limit 200ms"), "{text}");
     let round = situation.round(&StablePromoter);
     assert_eq!(explain(&round.state, &round.plan, &id("n9")), None);
-    assert_eq!(said(&explained(&situation, "n1"), Topic::Vote), [("is-leader", "It leads, and votes.")]);
+    assert_eq!(said(&explained(&situation, "n1"), Topic::Vote), [("is-leader", "Leader and voter.")]);
 }
 
 #[test]

@@ -11,13 +11,16 @@ fn reasons() -> String {
     format!("| code | meaning |\n|---|---|\n{}", rows.collect::<String>())
 }
 
-/// What the tunables do that matter most. The others are in groups.
+/// Descriptions of the top-level settings. The others are in groups.
 const FIRST: [(&str, &str); 5] = [
     ("cleanup_dead_servers", "whether dead servers are removed without a request"),
-    ("last_contact_threshold", "a server that the leader has not heard from for longer is unhealthy"),
-    ("max_trailing_logs", "a server that is more entries behind the leader is unhealthy"),
-    ("min_quorum", "no step leaves fewer voters; with 0, removals keep the largest number that was stable"),
-    ("server_stabilization_time", "a server is healthy for so long before it gets a vote"),
+    ("last_contact_threshold", "a server without leader contact for longer than this is unhealthy"),
+    ("max_trailing_logs", "a server that trails the leader by more entries than this is unhealthy"),
+    (
+        "min_quorum",
+        "no step leaves fewer voters, except `leave`; with 0, automatic removals keep the largest stable number",
+    ),
+    ("server_stabilization_time", "how long a server must be healthy before it is promoted"),
 ];
 
 fn first() -> String {

@@ -41,7 +41,7 @@ fn dead_server_removal_says_what_went_and_what_stayed() {
 #[test]
 fn plan_and_apply_shows_tolerance_and_refuses_a_stale_plan() {
     let printed = run("plan_and_apply");
-    assert!(printed.contains("It is to be removed, but not yet"), "{printed}");
+    assert!(printed.contains("Removal pending"), "{printed}");
     assert!(printed.contains("1. remove failed voter n3, now"), "{printed}");
     assert!(printed.contains("may fail: 0 before, 0 during, 0 after"), "{printed}");
     assert!(printed.contains("performed 1 of 1 steps"), "{printed}");
@@ -62,13 +62,13 @@ fn drain_says_when_a_server_may_be_stopped_and_who_did_what() {
     assert!(printed.contains("voters: [n1, n2, n4]"), "{printed}");
     assert!(printed.contains("safe now: true, then 1 may fail"), "{printed}");
     assert!(printed.contains("n3: draining by alice: drained by alice (replace a disk)"), "{printed}");
-    assert!(printed.contains("n4: swapped by autopilot: it takes the place of server n3"), "{printed}");
+    assert!(printed.contains("n4: swapped by autopilot: takes over from n3"), "{printed}");
 }
 
 #[test]
 fn ledger_shows_that_probation_survives_an_election() {
     let printed = run("ledger");
-    assert!(printed.contains("with a ledger: n2 is held up by: waiting for the next round"), "{printed}");
+    assert!(printed.contains("with a ledger: n2 is held up by: waiting for the next"), "{printed}");
     assert!(printed.contains("without a ledger: n2 is held up by: probation"), "{printed}");
 }
 
@@ -77,7 +77,7 @@ fn replace_takes_one_step_or_two_and_keeps_the_size() {
     let printed = run("replace");
     assert!(printed.contains("alone: remove n3: refused (floor:"), "{printed}");
     let (one, two) = printed.split_once("One by one.").expect("both");
-    assert!(one.contains("1. replace failed voter n3 with server n4, now"), "{printed}");
+    assert!(one.contains("1. replace failed voter n3 with standby n4, now"), "{printed}");
     assert!(two.contains("1. promote server n4") && two.contains("2. remove failed voter n3"), "{printed}");
 }
 

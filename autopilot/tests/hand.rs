@@ -151,7 +151,7 @@ fn no_more_steps_are_taken_than_the_rate_allows() {
     let full = with(vec![ago(50), ago(10)]);
     assert_eq!(step(&full), None);
     let waits = decision(&run(&full), "n2", Action::Promote).reason;
-    assert_eq!(waits.to_string(), "2 steps were taken within 60.0s, the next may follow in 10.0s");
+    assert_eq!(waits.to_string(), "rate limit of 2 changes per 60.0s reached, next change in 10.0s");
     assert_eq!(run(&full).next_wake, Some(full.inputs.now + Duration::from_secs(10)));
 }
 
@@ -232,7 +232,7 @@ fn no_step_counts_on_a_server_that_was_told_that_it_may_stop() {
     assert_eq!(round.plan.step, None, "n1 alone would be no quorum of both");
     let waits = decision(&round, "n2", Action::Promote);
     assert_eq!((waits.verdict, waits.reason.code()), (Verdict::Deferred, "leaving"));
-    assert_eq!(waits.reason.to_string(), "it was told that it may stop, 30.0s left");
+    assert_eq!(waits.reason.to_string(), "approved to stop, 30.0s left");
     assert_eq!(round.next_wake, Some(joined.inputs.now + Duration::from_secs(30)));
     assert_eq!(round.state.optimistic_failure_tolerance, 0, "it does not stand by");
     let led = leaving(Situation::new("n1").voter("n2").voter("n3").voter("n4").drained("n1"), "n2");
@@ -478,7 +478,7 @@ async fn servers_removed_as_dead_are_told_too_also_by_the_next_leader() {
     let told = application.events();
     let taken = told.iter().rfind(|event| event.what == EventKind::LedgerTaken).expect("it was taken over");
     assert_eq!((taken.reason.code(), taken.term), ("ledger-taken", Term(2)));
-    assert!(taken.reason.to_string().starts_with("an earlier leader left its history"), "{}", taken.reason);
+    assert!(taken.reason.to_string().starts_with("restored a previous leader's"), "{}", taken.reason);
     next.stop().await;
 }
 

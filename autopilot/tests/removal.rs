@@ -93,10 +93,7 @@ fn a_cluster_is_not_shrunk_step_by_step_below_the_size_that_was_stable() {
     }
     let stays = decision(&run(&situation), "n5", Action::Remove);
     assert_eq!((stays.verdict, stays.reason.code()), (Verdict::Refused, "floor"));
-    assert_eq!(
-        stays.reason.to_string(),
-        "would leave 4 voters where 5 were stable; it goes once another votes in its place"
-    );
+    assert_eq!(stays.reason.to_string(), "would leave 4 voters instead of 5, waiting for a replacement");
     // Under the plain rules both go.
     let mut plain = five().config(|config| *config = Config::reference());
     for dead in ["n5", "n4"] {
@@ -259,7 +256,7 @@ fn entries_that_arrive_are_progress_and_a_proven_server_is_an_ordinary_one() {
     let told = autopilot::explain(&round.state, &round.plan, &id("n4")).unwrap();
     let joining = told.facts.iter().find(|fact| fact.reason.code() == "joining").unwrap();
     assert_eq!(joining.topic, autopilot::Topic::Health);
-    assert!(joining.text.starts_with("It is joining: it has never been healthy yet"), "{}", joining.text);
+    assert!(joining.text.starts_with("Joining: still catching up"), "{}", joining.text);
     assert_eq!(go_on(&mut situation, Duration::from_secs(40), &StablePromoter).len(), 1);
 }
 
@@ -295,11 +292,8 @@ fn a_dead_voter_is_replaced_in_one_step_where_the_engine_can() {
         class: Some(DeadClass::FailedVoter),
     };
     assert_eq!(planned.step, expected);
-    assert_eq!(planned.step.to_string(), "replace failed voter n5 with server n6");
-    assert_eq!(
-        planned.reason.to_string(),
-        "it takes the place of server n5: the application reports it as failed"
-    );
+    assert_eq!(planned.step.to_string(), "replace failed voter n5 with standby n6");
+    assert_eq!(planned.reason.to_string(), "takes over from n5 (reported as failed)");
     let blocked = round.state.servers[&id("n6")].blocked_by.clone().unwrap();
     assert_eq!(blocked.code(), "next-round");
     let after = planned.step.apply(&situation.inputs.view.configuration).unwrap();
@@ -307,7 +301,7 @@ fn a_dead_voter_is_replaced_in_one_step_where_the_engine_can() {
     assert!(after.server(&id("n5")).is_none());
     // Told in the timeline of a server.
     let explained = autopilot::explain(&round.state, &round.plan, &id("n6")).unwrap();
-    assert!(explained.to_string().contains("Giving it the vote of another server is the next step"));
+    assert!(explained.to_string().contains("Next step: replace failed voter n5 with standby n6."));
 }
 
 #[test]
@@ -542,7 +536,7 @@ fn a_voter_that_is_back_votes_at_once_where_more_may_fail_then() {
     assert_eq!(run(&situation).state.failure_tolerance, 1);
     come_back(&mut situation, "n5");
     let promoted = decision(&run(&situation), "n5", Action::Promote);
-    let why = "it is back after it was removed for its silence; 2 may fail with its vote, 1 without";
+    let why = "rejoined after automatic removal, and its vote raises failure tolerance from 1 to 2";
     assert_eq!((promoted.verdict, promoted.reason.to_string().as_str()), (Verdict::Chosen, why));
     let newcomer = situation.clone().with(|inputs| inputs.memory.tombstones.clear());
     assert_eq!(step(&newcomer), None, "a server that was never here has to show that it stays");

@@ -54,8 +54,8 @@ fn exhausted_limits_delay_no_step_of_a_replacement() {
     let broken = exhausted().failed("n3").nonvoter("n4");
     assert_eq!(step(&broken, &Replacing), "promote server n4 at n4.test:8300");
     let atomic = broken.with(|inputs| inputs.capabilities.atomic = true);
-    assert_eq!(step(&atomic, &Replacing), "give the vote of server n3 to server n4");
-    assert_eq!(step(&atomic, &StablePromoter), "replace failed voter n3 with server n4");
+    assert_eq!(step(&atomic, &Replacing), "replace voter n3 with standby n4");
+    assert_eq!(step(&atomic, &StablePromoter), "replace failed voter n3 with standby n4");
     let replaced = exhausted().failed("n3").voter("n4");
     assert_eq!(step(&replaced, &Replacing), "demote server n3");
     assert_eq!(step(&replaced, &StablePromoter), "remove failed voter n3");
@@ -124,6 +124,6 @@ fn a_leader_that_most_followers_cannot_reach_transfers_leadership() {
     assert_eq!(step(&reached(1, 1), &StablePromoter), "");
     let deaf = reached(2, 0).status("n2", NodeStatus::Failed).status("n3", NodeStatus::Failed);
     assert_eq!(deaf.state(&StablePromoter).servers[&"n1".into()].health.reasons[0].code(), "unreachable");
-    assert_eq!(step(&deaf.cordoned("n2"), &StablePromoter), "hand leadership to server n3");
+    assert_eq!(step(&deaf.cordoned("n2"), &StablePromoter), "transfer leadership to server n3");
     assert_eq!(step(&reached(1, 0).failed("n3"), &StablePromoter), "", "n2 alone would be no quorum");
 }

@@ -1,35 +1,43 @@
-//! Why a server is as it is, in sentences that a person understands.
+//! Human-readable explanations of a server's health, role and pending changes.
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use raft_types::{ServerId, Time};
 use serde::{Deserialize, Serialize};
 
 use crate::model::duration_text::short;
-use crate::model::{Action, Decision, Plan, Reason, ServerState, State, Verdict};
+use crate::model::{
+    Action, Decision, HealthReason, NodeStatus, Plan, Reason, ServerState, State, Step, Verdict,
+};
 
-/// Everything that is to be said about one server.
+/// The server detail in which a promoter explains why a server is a non-voter.
+const NO_VOTE: &str = "no-vote";
+/// The server detail in which a promoter names a server's zone.
+const ZONE: &str = "zone";
+
+/// The explanation of one server's status.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Explanation {
-    /// Who it is about.
+    /// The server's id.
     pub server: ServerId,
-    /// Its name for people; may be empty.
+    /// Its display name; may be empty.
     pub name: Arc<str>,
-    /// Its health first, then its vote, then whether it stays, then what else was considered.
+    /// The facts in this order: health, role, removal, other changes that were considered.
     pub facts: Vec<Fact>,
 }
 
 /// One sentence with the reason behind it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fact {
-    /// What it is about.
+    /// The topic.
     pub topic: Topic,
     /// The reason, with its code and numbers.
     pub reason: Reason,
     /// The sentence.
     pub text: String,
-    /// When this may change by the mere passing of time; `None` when that cannot be told.
+    /// The earliest time at which this changes by itself; `None` if unknown.
     pub earliest: Option<Time>,
 }
 
@@ -68,7 +76,7 @@ impl fmt::Display for Explanation {
     }
 }
 
-/// Explains a member by the state and the plan of one round; `None` for a server that is no member.
+/// Explains a server from the state and plan of one round. Returns `None` if it is not a member.
 #[must_use]
 pub fn explain(state: &State, plan: &Plan, server: &ServerId) -> Option<Explanation> {
     let server = state.server(server)?;
@@ -77,7 +85,7 @@ pub fn explain(state: &State, plan: &Plan, server: &ServerId) -> Option<Explanat
     facts.push(vote(state, server));
     let about = || plan.decisions.iter().filter(|decision| decision.server == server.id);
     facts.push(removal(plan, about().find(|decision| decision.action == Action::Remove)));
-    facts.extend(about().filter_map(|decision| considered(plan, decision)));
+    facts.extend(about().filter_map(|decision| considered(state, plan, decision)));
     Some(Explanation { server: server.id.clone(), name: server.name.clone(), facts })
 }
 
@@ -85,33 +93,51 @@ fn health(state: &State, server: &ServerState) -> Vec<Fact> {
     let since = short(state.at.since(server.health.stable_since));
     let fact = |reason: Reason, text| Fact { topic: Topic::Health, reason, text, earliest: None };
     if server.health.healthy {
-        return vec![fact(Reason::Healthy, format!("It is healthy, and has been for {since}."))];
+        return vec![fact(Reason::Healthy, format!("Healthy for {since}."))];
     }
     let reasons = server.health.reasons.iter();
     reasons
         .map(|reason| {
-            let text = format!("It is unhealthy, for {since} now: {reason}.");
+            let text = match (reason, silence(server)) {
+                (HealthReason::NotAlive { status: NodeStatus::Failed }, Some(silence)) => {
+                    format!("Failed: no response for {}.", short(silence))
+                }
+                (HealthReason::NotAlive { .. }, _) if !server.known => {
+                    format!("Unhealthy for {since}: {}.", Reason::Stale)
+                }
+                _ => format!("Unhealthy for {since}: {reason}."),
+            };
             fact(Reason::Health(reason.clone()), text)
         })
         .collect()
 }
 
-/// One that is still catching up is not ill, whatever its health says.
+/// Returns the time since the leader's last contact with the server, if it exceeds the threshold.
+fn silence(server: &ServerState) -> Option<Duration> {
+    server.health.reasons.iter().find_map(|reason| match reason {
+        HealthReason::LastContact { last_contact, .. } => Some(*last_contact),
+        _ => None,
+    })
+}
+
+/// Explains that a new server is unhealthy only because it is still catching up.
 fn joining(state: &State, server: &ServerState) -> Option<Fact> {
     let left = server.joining_for(state.at)?;
     let reason = Reason::Joining { left };
-    let text = format!("It is joining: {reason}.");
+    let text = format!("Joining: {reason}.");
     Some(Fact { topic: Topic::Health, reason, text, earliest: server.joining_until })
 }
 
 fn vote(state: &State, server: &ServerState) -> Fact {
     let fact = |reason, text, earliest| Fact { topic: Topic::Vote, reason, text, earliest };
     match &server.blocked_by {
-        None if server.is_leader() => fact(Reason::IsLeader, String::from("It leads, and votes."), None),
-        None => fact(Reason::AlreadyVoter, String::from("It votes."), None),
+        None if server.is_leader() => fact(Reason::IsLeader, String::from("Leader and voter."), None),
+        None => fact(Reason::AlreadyVoter, String::from("Voter."), None),
         Some(blocked) => {
-            let when = when(blocked.earliest, state.at);
-            let text = format!("It does not vote: {blocked}{when}.");
+            let text = match (&blocked.reason, server.details.get(NO_VOTE)) {
+                (Reason::NotWanted { .. } | Reason::NeverVotes { .. }, Some(why)) => sentence(why),
+                (reason, _) => format!("Non-voter: {reason}{}.", when(reason, blocked.earliest, state.at)),
+            };
             fact(blocked.reason.clone(), text, blocked.earliest)
         }
     }
@@ -120,42 +146,67 @@ fn vote(state: &State, server: &ServerState) -> Fact {
 fn removal(plan: &Plan, decision: Option<&Decision>) -> Fact {
     let fact = |reason, text, earliest| Fact { topic: Topic::Removal, reason, text, earliest };
     let Some(decision) = decision else {
-        return fact(Reason::NotDead, String::from("It stays: it is not dead."), None);
+        return fact(Reason::NotDead, String::from("No removal planned."), None);
     };
     let reason = decision.reason.clone();
     let earliest = earliest(plan, &reason);
     let text = match decision.verdict {
-        Verdict::Chosen => format!("It is being removed: {reason}."),
-        Verdict::Deferred => {
-            format!("It is to be removed, but not yet: {reason}{}.", when(earliest, plan.at))
-        }
-        Verdict::Refused => format!("It is not removed: {reason}."),
+        Verdict::Chosen => format!("Being removed: {reason}."),
+        Verdict::Deferred => format!("Removal pending: {reason}."),
+        Verdict::Refused => format!("Not removed: {reason}."),
     };
     fact(reason, text, earliest)
 }
 
-/// A demotion or a transfer that somebody wanted. Promotions are told with the vote.
-fn considered(plan: &Plan, decision: &Decision) -> Option<Fact> {
+/// Explains a proposed demotion, swap or leadership transfer. [`vote`] covers promotions.
+fn considered(state: &State, plan: &Plan, decision: &Decision) -> Option<Fact> {
     let (topic, what) = match decision.action {
-        Action::Demote => (Topic::Vote, "Taking its vote"),
-        Action::Swap => (Topic::Vote, "Giving it the vote of another server"),
-        Action::Transfer => (Topic::Leadership, "Handing leadership to it"),
+        Action::Demote => (Topic::Vote, "Demotion"),
+        Action::Swap => (Topic::Vote, "Promotion"),
+        Action::Transfer => (Topic::Leadership, "Leadership transfer to this server"),
         Action::Promote | Action::Remove => return None,
     };
     let reason = decision.reason.clone();
     let earliest = earliest(plan, &reason);
-    let text = match decision.verdict {
-        Verdict::Chosen => format!("{what} is the next step: {reason}."),
-        Verdict::Deferred => format!("{what} has to wait: {reason}{}.", when(earliest, plan.at)),
-        Verdict::Refused => format!("{what} is refused: {reason}."),
-    };
+    let swap = replacement(state, plan, decision);
+    let text = swap.unwrap_or_else(|| match decision.verdict {
+        Verdict::Chosen => format!("{what} is next: {reason}."),
+        Verdict::Deferred => format!("{what} pending: {reason}."),
+        Verdict::Refused => format!("{what} refused: {reason}."),
+    });
     Some(Fact { topic, reason, text, earliest })
+}
+
+/// Describes the plan's step if it is a swap that carries out this decision.
+fn replacement(state: &State, plan: &Plan, decision: &Decision) -> Option<String> {
+    let Step::Swap { id, out, .. } = &plan.step.as_ref()?.step else { return None };
+    if ![(Action::Swap, id), (Action::Demote, out)].contains(&(decision.action, &decision.server)) {
+        return None;
+    }
+    let old = state.server(out)?;
+    let condition = match old.node_status {
+        _ if old.health.healthy => "drained",
+        _ if !old.known => "stale",
+        NodeStatus::Failed => "failed",
+        _ => "unhealthy",
+    };
+    let zone = state.server(id)?.details.get(ZONE).map(|zone| format!(" (zone {zone})")).unwrap_or_default();
+    Some(format!("Next step: replace {condition} voter {out} with standby {id}{zone}."))
+}
+
+/// Capitalizes a phrase and adds a full stop.
+fn sentence(phrase: &str) -> String {
+    let mut chars = phrase.chars();
+    let first = chars.next().into_iter().flat_map(char::to_uppercase);
+    first.chain(chars).chain(['.']).collect()
 }
 
 fn earliest(plan: &Plan, reason: &Reason) -> Option<Time> {
     reason.left().map(|left| plan.at + left)
 }
 
-fn when(earliest: Option<Time>, now: Time) -> String {
-    earliest.map_or_else(String::new, |at| format!("; in {} at the earliest", short(at.since(now))))
+/// Formats the earliest time of a promotion, unless the reason already states it.
+fn when(reason: &Reason, earliest: Option<Time>, now: Time) -> String {
+    let wait = earliest.map(|at| at.since(now)).filter(|wait| Some(*wait) != reason.left());
+    wait.map_or_else(String::new, |wait| format!("; promotion in {} at the earliest", short(wait)))
 }

@@ -1,4 +1,4 @@
-//! What a round decided.
+//! Plans, steps and decisions: the result of a reconciliation round.
 
 use std::fmt;
 
@@ -10,18 +10,18 @@ use serde::{Deserialize, Serialize};
 
 use super::Reason;
 
-/// What should happen next: at most one step, and a decision about everything that was considered.
+/// The result of a round: at most one step, and a decision for every change that was considered.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
     /// When it was made.
     pub at: Time,
     /// The Raft term it is valid in.
     pub term: Term,
-    /// The stamp of the configuration it was decided on; the step is refused on any other.
+    /// The log index of the configuration it is based on; the step is refused on any other.
     pub configuration_index: LogIndex,
     /// The step, if one is due and safe.
     pub step: Option<PlannedStep>,
-    /// What was considered, in the order of the rules.
+    /// The changes that were considered, in rule order.
     pub decisions: Vec<Decision>,
 }
 
@@ -34,46 +34,45 @@ pub struct PlannedStep {
     pub reason: Reason,
 }
 
-/// One change: of one server, or of two at once where the engine can.
+/// A membership change or a leadership transfer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(tag = "action", rename_all = "kebab-case")]
-#[allow(missing_docs, reason = "the names of the other fields say all")]
+#[allow(missing_docs, reason = "the remaining fields are self-explanatory")]
 pub enum Step {
-    /// Give a member its vote.
+    /// Promote a non-voter.
     Promote {
         id: ServerId,
-        /// Where it is, as the configuration has it.
+        /// Its address in the Raft configuration.
         address: ServerAddress,
     },
-    /// Take a member's vote.
+    /// Demote a voter.
     Demote { id: ServerId },
-    /// Take a dead member out.
+    /// Remove a dead server.
     Remove {
         id: ServerId,
-        /// What kind of dead.
+        /// Whether it is stale or failed, and whether it votes.
         class: DeadClass,
     },
-    /// Give one member's vote to another, in one step.
+    /// Replace a voter with a non-voter in one atomic change.
     Swap {
-        /// Who gets it.
+        /// The server to promote.
         id: ServerId,
-        /// Where that one is, as the configuration has it.
+        /// Its address in the Raft configuration.
         address: ServerAddress,
-        /// Who loses it.
+        /// The voter to replace.
         out: ServerId,
-        /// What kind of dead that one is, and then it is taken out; otherwise it stays as a member without a
-        /// vote.
+        /// Set if `out` is dead and is removed. With `None` it is demoted to a non-voter.
         class: Option<DeadClass>,
     },
-    /// Hand leadership over.
+    /// Transfer leadership.
     Transfer {
-        /// To whom.
+        /// The new leader.
         id: ServerId,
     },
 }
 
 impl Step {
-    /// The server that it is about; the one that gets the vote if two are.
+    /// The affected server; for a swap, the one that is promoted.
     #[must_use]
     pub const fn id(&self) -> &ServerId {
         match self {
@@ -85,7 +84,8 @@ impl Step {
         }
     }
 
-    /// Who loses a vote or the membership by it.
+    /// The server that the step demotes or removes.
+    #[doc(alias = "demoted", alias = "removed")]
     #[must_use]
     pub const fn loser(&self) -> Option<&ServerId> {
         match self {
@@ -95,7 +95,7 @@ impl Step {
         }
     }
 
-    /// The changes of members that it makes, all at once; none when leadership moves.
+    /// The membership changes that the step makes atomically; none for a leadership transfer.
     #[must_use]
     pub fn changes(&self) -> Vec<ConfigurationChange> {
         let promote = |id: &ServerId, address: &ServerAddress| ConfigurationChange::AddVoter {
@@ -115,7 +115,7 @@ impl Step {
         }
     }
 
-    /// The configuration after it, when it is done; the same one when leadership moves.
+    /// The configuration after the step has completed; unchanged for a leadership transfer.
     ///
     /// # Errors
     /// When the changes do not fit the configuration.
@@ -144,12 +144,12 @@ impl fmt::Display for Step {
             Self::Demote { id } => write!(f, "demote server {id}"),
             Self::Remove { id, class } => write!(f, "remove {class} {id}"),
             Self::Swap { id, out, class: None, .. } => {
-                write!(f, "give the vote of server {out} to server {id}")
+                write!(f, "replace voter {out} with standby {id}")
             }
             Self::Swap { id, out, class: Some(class), .. } => {
-                write!(f, "replace {class} {out} with server {id}")
+                write!(f, "replace {class} {out} with standby {id}")
             }
-            Self::Transfer { id } => write!(f, "hand leadership to server {id}"),
+            Self::Transfer { id } => write!(f, "transfer leadership to server {id}"),
         }
     }
 }
@@ -158,15 +158,15 @@ impl fmt::Display for Step {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Action {
-    /// Give a vote.
+    /// Promote a non-voter.
     Promote,
-    /// Take a vote.
+    /// Demote a voter.
     Demote,
-    /// Take out of the configuration.
+    /// Remove a server from the configuration.
     Remove,
-    /// Give one member's vote to another.
+    /// Replace a voter with a non-voter.
     Swap,
-    /// Hand leadership over.
+    /// Transfer leadership.
     Transfer,
 }
 
@@ -182,18 +182,18 @@ impl fmt::Display for Action {
     }
 }
 
-/// What kind of dead a member is, in the order in which they are removed: those without a vote first, because
-/// removing them cannot touch a quorum, and of those the ones that nobody misses first.
+/// The class of a dead server, in removal order: non-voters first, because their removal cannot affect quorum,
+/// and stale servers before failed ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DeadClass {
-    /// Unknown to the application, without a vote.
+    /// A non-voter that the application does not know.
     StaleNonvoter,
-    /// Down or gone, without a vote.
+    /// A non-voter that failed or left.
     FailedNonvoter,
-    /// Unknown to the application, with a vote.
+    /// A voter that the application does not know.
     StaleVoter,
-    /// Down or gone, with a vote.
+    /// A voter that failed or left.
     FailedVoter,
 }
 
@@ -215,7 +215,7 @@ impl DeadClass {
         matches!(self, Self::StaleVoter | Self::FailedVoter)
     }
 
-    /// Whether the application knows such a server, and therefore must be told of its removal.
+    /// Whether the application knows such a server, and therefore must be notified of its removal.
     #[must_use]
     pub const fn is_failed(self) -> bool {
         matches!(self, Self::FailedNonvoter | Self::FailedVoter)
@@ -233,14 +233,14 @@ impl fmt::Display for DeadClass {
     }
 }
 
-/// What was decided about one step that somebody wanted or that a rule considered.
+/// The decision about one step that the promoter, an operator or a rule proposed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Decision {
-    /// Who it is about. A promoter may name servers that do not exist.
+    /// The affected server. A promoter may name servers that do not exist.
     pub server: ServerId,
-    /// What was considered.
+    /// The proposed action.
     pub action: Action,
-    /// What came of it.
+    /// The outcome.
     pub verdict: Verdict,
     /// Why.
     pub reason: Reason,
@@ -260,15 +260,15 @@ impl fmt::Display for Decision {
     }
 }
 
-/// What came of a considered step.
+/// The outcome of a proposed step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Verdict {
     /// It is the step of this plan.
     Chosen,
-    /// Nothing speaks against it, but not now.
+    /// It is allowed, but has to wait.
     Deferred,
-    /// It would be wrong as things stand.
+    /// It is not allowed in the current state.
     Refused,
 }
 

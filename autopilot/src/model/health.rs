@@ -1,4 +1,4 @@
-//! Whether a server is healthy, since when, and why not.
+//! Server health, failed health checks and cluster severity.
 
 use std::fmt;
 use std::time::Duration;
@@ -8,16 +8,16 @@ use serde::{Deserialize, Serialize};
 
 use super::{NodeStatus, duration_text};
 
-/// The verdict about one server.
+/// The health of one server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServerHealth {
-    /// Whether every health rule holds, which is the same as `reasons` being empty.
+    /// Whether all health checks pass, which is the same as `reasons` being empty.
     pub healthy: bool,
     /// When `healthy` last changed, in either direction, or when this autopilot first saw the server.
     pub stable_since: Time,
-    /// Which rules do not hold, in a fixed order.
+    /// The failed checks, in a fixed order.
     pub reasons: Vec<HealthReason>,
-    /// Which rules this measurement broke that do not count yet: too few of the last ones did.
+    /// Checks that the latest sample failed, but too few recent samples to make the server unhealthy.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub doubts: Vec<HealthReason>,
 }
@@ -30,62 +30,62 @@ impl ServerHealth {
     }
 }
 
-/// A health rule that does not hold, with the numbers that decided it.
+/// A failed health check, with the measured value and the limit.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(tag = "code", rename_all = "kebab-case", rename_all_fields = "snake_case")]
 #[non_exhaustive]
 pub enum HealthReason {
-    /// Without a leader's log to compare with, nobody can be called healthy.
+    /// There is no leader's log to compare with, so no server counts as healthy.
     NoLeader,
     /// The application does not report the server as alive.
     NotAlive {
-        /// What it reports instead.
+        /// The reported status.
         status: NodeStatus,
     },
-    /// Nothing was measured for too many rounds, or ever.
+    /// The server has no statistics, or none from the last three rounds.
     NoStats {
         /// How old the last measurement is; `None` when there never was one.
         #[serde(with = "duration_text::optional", default)]
         age: Option<Duration>,
-        /// How old it may be.
+        /// The maximum age.
         #[serde(with = "duration_text")]
         limit: Duration,
     },
-    /// The leader has never heard from the server.
+    /// The leader has never had contact with the server.
     NoContact,
-    /// The leader has not heard from the server for too long.
+    /// The leader has had no contact with the server for `last_contact_threshold`.
     LastContact {
-        /// How long.
+        /// The time since the last contact.
         #[serde(with = "duration_text")]
         last_contact: Duration,
-        /// How long it may be.
+        /// The threshold.
         #[serde(with = "duration_text")]
         limit: Duration,
     },
-    /// The last entry of its log is from another term than the leader's last entry.
+    /// The server's last log term differs from the leader's.
     LastTerm {
-        /// The server's.
+        /// The server's last log term.
         term: Term,
-        /// The leader's.
+        /// The leader's last log term.
         leader: Term,
     },
-    /// Its log is too far behind the leader's.
+    /// The server's log is more than `max_trailing_logs` entries behind the leader's.
     TrailingLogs {
         /// By how many entries.
         behind: u64,
         /// How many are allowed.
         limit: u64,
     },
-    /// This measurement breaks no rule, but too many of those before it did.
+    /// The latest health check passed, but `health.bad_samples` of the last `health.samples` failed.
     RecentMisses {
-        /// How many broke a rule.
+        /// The number of failed samples.
         bad: u32,
-        /// Of how many.
+        /// The number of samples considered.
         of: u32,
-        /// With so many it counts as unhealthy.
+        /// The number of failed samples that makes a server unhealthy.
         limit: u32,
     },
-    /// It is behind the leader's log and has persisted nothing for too long, as with a hung disk.
+    /// The server is behind and has persisted nothing for the stall timeout, as with a hung disk.
     Stalled {
         /// How many entries it has yet to persist.
         behind: u64,
@@ -96,7 +96,7 @@ pub enum HealthReason {
         #[serde(with = "duration_text")]
         limit: Duration,
     },
-    /// It is the leader, and most followers cannot connect to it.
+    /// The server is the leader, and most followers cannot connect to it.
     Unreachable {
         /// How many followers failed to connect.
         failed: usize,
@@ -116,51 +116,52 @@ impl fmt::Display for HealthReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoLeader => f.write_str("no leader is known"),
-            Self::NotAlive { status } => write!(f, "the application reports it as {status}"),
-            Self::NoStats { age: None, .. } => f.write_str("nothing was ever measured"),
+            Self::NotAlive { status: NodeStatus::Unknown } => f.write_str("liveness unknown"),
+            Self::NotAlive { status: NodeStatus::Left } => f.write_str("reported as having left"),
+            Self::NotAlive { status } => write!(f, "reported as {status}"),
+            Self::NoStats { age: None, .. } => f.write_str("no statistics received yet"),
             Self::NoStats { age: Some(age), limit } => {
                 let (age, limit) = (duration_text::short(*age), duration_text::short(*limit));
-                write!(f, "last measured {age} ago, limit {limit}")
+                write!(f, "statistics are {age} old, limit {limit}")
             }
-            Self::NoContact => f.write_str("the leader never heard from it"),
+            Self::NoContact => f.write_str("no contact with the leader yet"),
             Self::LastContact { last_contact, limit } => {
                 let (last, limit) = (duration_text::short(*last_contact), duration_text::short(*limit));
                 write!(f, "last contact {last} ago, limit {limit}")
             }
             Self::LastTerm { term, leader } => {
-                write!(f, "its log ends in term {term}, the leader's in term {leader}")
+                write!(f, "last log term is {term}, the leader's is {leader}")
             }
             Self::TrailingLogs { behind, limit } => write!(f, "trailing {behind} entries, limit {limit}"),
             Self::RecentMisses { bad, of, limit } => {
-                write!(f, "{bad} of the last {of} measurements were bad, fewer than {limit} may be")
+                write!(f, "{bad} of the last {of} health checks failed, threshold {limit}")
             }
             Self::Stalled { behind, stalled_for, limit } => {
                 let (stalled, limit) = (duration_text::short(*stalled_for), duration_text::short(*limit));
-                write!(f, "stalled: {behind} behind and nothing written to disk for {stalled}, limit {limit}")
+                write!(f, "stalled, {behind} behind and nothing written to disk for {stalled}, limit {limit}")
             }
             Self::Unreachable { failed, of } => write!(f, "{failed} of {of} followers cannot connect to it"),
         }
     }
 }
 
-/// How bad it is for the cluster as a whole, from best to worst.
+/// The overall health of the cluster, from best to worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Severity {
     /// Every member is healthy.
     Healthy,
-    /// Only members without a vote are unhealthy.
+    /// Only non-voters are unhealthy.
     Informational,
     /// A voter is unhealthy, and the cluster survives one more failure.
     Degraded,
-    /// A voter is unhealthy and the next failure of a voter stops the cluster, or it has stopped, or nothing
-    /// is known.
+    /// A voter is unhealthy and failure tolerance is 0, or quorum is lost, or the state is unknown.
     #[default]
     QuorumAtRisk,
 }
 
 impl Severity {
-    /// The word in texts and on the wire.
+    /// The name used in text output and JSON.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {

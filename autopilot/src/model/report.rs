@@ -1,4 +1,4 @@
-//! What happened: answers to requests, and the events of a timeline.
+//! Results of requests, and events.
 
 use std::fmt;
 
@@ -7,36 +7,36 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 
 use super::{Actor, DeadClass, Reason, Step};
 
-/// What a removal of dead servers did.
+/// The result of a dead server cleanup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PruneReport {
-    /// Who was removed, in order.
+    /// The removed servers, in order.
     pub removed: Vec<RemovedServer>,
-    /// Which dead or doubtful members stay, and why.
+    /// The servers that are dead or of unknown status and were kept, with the reasons.
     pub kept: Vec<KeptServer>,
 }
 
 /// A dead server that was removed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemovedServer {
-    /// Who.
+    /// The server's id.
     pub id: ServerId,
-    /// What kind of dead it was.
+    /// Whether it was stale or failed, and whether it voted.
     pub class: DeadClass,
-    /// Where the configuration without it stands in the log.
+    /// The log index of the configuration that removed it.
     pub index: LogIndex,
 }
 
 /// A dead server that was not removed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeptServer {
-    /// Who.
+    /// The server's id.
     pub id: ServerId,
-    /// Why not.
+    /// Why it was kept.
     pub reason: Reason,
 }
 
-/// What came of performing a proposal.
+/// The result of applying a proposal.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApplyReport {
     /// The steps that were performed, in order.
@@ -50,62 +50,62 @@ pub struct ApplyReport {
 /// One step that was performed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppliedStep {
-    /// What was done.
+    /// The step.
     pub step: Step,
-    /// Where the resulting configuration stands in the log; `None` when leadership moved.
+    /// The log index of the resulting configuration; `None` for a leadership transfer.
     pub index: Option<LogIndex>,
 }
 
-/// What adding a server did.
+/// The result of adding a server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "outcome", rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum AddServerOutcome {
     /// It was a member at this address already.
     Unchanged,
-    /// It is a new member without a vote.
+    /// It was added as a non-voter.
     Added {
-        /// Where the configuration with it stands in the log.
+        /// The log index of the configuration that added it.
         index: LogIndex,
         /// Members that had the same address under another id and were removed for it.
         removed: Vec<ServerId>,
     },
-    /// It was a member elsewhere; its address was changed and its suffrage was kept.
+    /// It was a member at another address; its address was changed and its suffrage was kept.
     AddressChanged {
-        /// Where the configuration with the new address stands in the log.
+        /// The log index of the configuration with the new address.
         index: LogIndex,
         /// Members that had the same address under another id and were removed for it.
         removed: Vec<ServerId>,
     },
 }
 
-/// Something that happened, for a timeline. Those that [`Event::is_change`] calls changes make up the audit.
+/// An entry of the event log. The events for which [`Event::is_change`] is true form the audit log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(missing_docs, reason = "the names of the other fields say all")]
+#[allow(missing_docs, reason = "the remaining fields are self-explanatory")]
 pub struct Event {
     /// Its number in this run, from 1, without gaps.
     pub sequence: u64,
     pub at: Time,
     pub term: Term,
-    /// Who did it, or noticed it.
+    /// The actor that caused or observed it.
     pub actor: Actor,
     pub what: EventKind,
-    /// About whom; the leader where it is about the whole cluster.
+    /// The affected server; the leader for a cluster-wide event.
     pub server: ServerId,
     pub reason: Reason,
-    /// The configuration that it was decided on, if it was a change of members or of leadership.
+    /// The index of the configuration that a membership change or leadership transfer was based on.
     #[serde(default)]
     pub decided_on: Option<LogIndex>,
-    /// Where the resulting configuration stands in the log, if there is one.
+    /// The log index of the resulting configuration, if there is one.
     pub index: Option<LogIndex>,
-    /// The hash of what it was decided on, if a round decided it: it finds the record among
+    /// The hash of the round's inputs, if a round decided it. It identifies the record in
     /// `Autopilot::records`.
     #[serde(default)]
     pub inputs: Option<InputsHash>,
 }
 
 impl Event {
-    /// Whether something was changed, tried, or ordered, and not only noticed.
+    /// Whether the event is a change, an attempted change or an operator override, not just an observation.
     #[must_use]
     pub const fn is_change(&self) -> bool {
         !matches!(
@@ -115,8 +115,7 @@ impl Event {
     }
 }
 
-/// A hash of everything that a round looked at: the same inputs, the same hash. It tells records apart and is
-/// not made against forgery.
+/// A deterministic hash of a round's inputs. It identifies records and is not cryptographic.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct InputsHash(pub u64);
 
@@ -145,54 +144,54 @@ impl<'de> Deserialize<'de> for InputsHash {
     }
 }
 
-/// What kind of event.
+/// The kind of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum EventKind {
     /// A server became a member, or its address changed.
     Added,
-    /// A server got its vote.
+    /// A non-voter was promoted.
     Promoted,
-    /// A server lost its vote.
+    /// A voter was demoted.
     Demoted,
     /// A server was removed.
     Removed,
-    /// Leadership was handed over.
+    /// Leadership was transferred.
     Transferred,
-    /// A step was refused; said once, and again when the reason changes.
+    /// A step was refused; reported once, and again when the reason changes.
     Refused,
-    /// A step was tried and failed; it may have happened nonetheless when the reason says so.
+    /// A step failed. If the reason says that the outcome is unknown, it may still have taken effect.
     Failed,
-    /// A server got the vote of another.
+    /// A non-voter replaced a voter.
     Swapped,
-    /// A server was ordered to get neither vote nor leadership.
+    /// A server was cordoned: it is not promoted or made leader.
     Cordoned,
-    /// That order was lifted.
+    /// A cordon was lifted.
     Uncordoned,
-    /// A server was ordered to give its vote and leadership away.
+    /// A drain started: the server gives up its vote and leadership.
     Draining,
-    /// A drained server has neither any more.
+    /// A drain completed.
     DrainDone,
-    /// That order was lifted.
+    /// A drain was lifted.
     Undrained,
     /// Autopilot was paused.
     Paused,
-    /// It goes on, because somebody said so or the time has run out.
+    /// Autopilot resumed, on request or because the pause expired.
     Resumed,
     /// A maintenance window was set.
     Scheduled,
-    /// A maintenance window was taken back.
+    /// A maintenance window was cancelled.
     Unscheduled,
-    /// A server was told that it may stop.
+    /// A server was approved to stop.
     Released,
-    /// A server that had been removed was let in again.
+    /// A removed server was allowed to rejoin.
     Readmitted,
-    /// Nothing is taken away for a moment, because what the leader sees cannot be trusted.
+    /// Removals and demotions were suspended, because the leader's observations are unreliable.
     Suspended,
-    /// The history of an earlier leader was taken over.
+    /// A previous leader's health history was restored.
     LedgerTaken,
-    /// The history of an earlier leader was refused.
+    /// A previous leader's health history was discarded.
     LedgerRefused,
     /// A server became healthy.
     BecameHealthy,

@@ -1,4 +1,4 @@
-//! How many failure domains may be lost.
+//! Failure tolerance in terms of failure domains.
 
 use std::collections::BTreeMap;
 
@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 /// How many whole failure domains, such as zones or racks, may be lost at once.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DomainTolerance {
-    /// How many may be lost before the cluster stops, if the worst ones are.
+    /// How many domains can fail without loss of quorum, in the worst case.
     pub worst: usize,
-    /// How many if those are lost that matter least. A voter in no domain counts as one of its own in both.
+    /// The same in the best case. In both, a voter without a domain counts as its own domain.
     pub best: usize,
     /// The domains with voters or members, by name.
     pub domains: BTreeMap<String, DomainState>,
@@ -22,8 +22,8 @@ pub struct DomainState {
     pub voters: usize,
     /// How many of those are healthy.
     pub healthy_voters: usize,
-    /// How many of its servers stand by: healthy, without a vote, and may have one.
+    /// How many of its servers are standbys: healthy non-voters that are eligible to vote.
     pub standbys: usize,
-    /// Whether the cluster goes on without this domain alone.
+    /// Whether the cluster keeps quorum if only this domain fails.
     pub expendable: bool,
 }

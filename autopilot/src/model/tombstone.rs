@@ -1,16 +1,16 @@
-//! What is remembered about a server that was removed.
+//! Records of removed servers.
 
 use raft_types::{LogIndex, ServerId, Term, Time};
 use serde::{Deserialize, Serialize};
 
 use super::{Actor, NodeStatus, Reason};
 
-/// That a server was removed, so that it can be told and does not come back by accident.
+/// The record of a removal, kept so that the server can be notified and does not rejoin by accident.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[allow(missing_docs, reason = "the names of the other fields say all")]
+#[allow(missing_docs, reason = "the remaining fields are self-explanatory")]
 pub struct Tombstone {
     pub id: ServerId,
-    /// In which of its lives, if the application counts them.
+    /// Its incarnation at the time, if the application tracks incarnations.
     #[serde(default)]
     pub incarnation: Option<u64>,
     /// Who removed it.
@@ -18,13 +18,14 @@ pub struct Tombstone {
     pub why: Reason,
     pub at: Time,
     pub term: Term,
-    /// Where the configuration without it stands in the log.
+    /// The log index of the configuration that removed it.
     #[serde(default)]
     pub index: Option<LogIndex>,
 }
 
 impl Tombstone {
-    /// Whether autopilot removed it for its silence. Neither the server nor a person had asked for that.
+    /// Whether autopilot removed the server as unresponsive, not at its own or an operator's request.
+    #[doc(alias = "unresponsive")]
     #[must_use]
     pub fn is_for_silence(&self) -> bool {
         let silent = match &self.why {
@@ -35,8 +36,9 @@ impl Tombstone {
         silent && self.by == Actor::AUTOPILOT
     }
 
-    /// Whether a server with this id that comes by itself is the one that was removed, and not a later life
-    /// of it. One whose life cannot be told is taken for the one that was removed.
+    /// Whether the tombstone applies to a server that rejoins with this incarnation. It does unless the
+    /// incarnation is known to be newer than the removed one.
+    #[doc(alias = "applies")]
     #[must_use]
     pub fn holds(&self, incarnation: Option<u64>) -> bool {
         match (self.incarnation, incarnation) {

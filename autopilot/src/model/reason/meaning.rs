@@ -1,9 +1,9 @@
-//! The name and the meaning of each reason: the one list from which the codes and the documentation are made.
+//! The code and meaning of each reason. The table in the manual is generated from this list.
 
 use super::{HealthReason, Reason};
 
-/// Makes, of one list, the table of codes and meanings and the function that finds a value's row in it. The
-/// function is a match over all variants: one without a row does not compile.
+/// Generates the table of codes and meanings, and the function that returns a value's row. The function is an
+/// exhaustive match, so a variant without a row does not compile.
 macro_rules! meanings {
     ($name:ident { $($variant:pat => $code:literal, $meaning:literal;)* } $($inner:pat => $row:expr)?) => {
         impl $name {
@@ -23,91 +23,91 @@ macro_rules! meanings {
 type Row = (&'static str, &'static str);
 
 meanings! { Reason {
-    Self::Policy { .. } => "policy", "the promoter wants it; its own words follow";
-    Self::Stale => "stale", "the server is in the configuration and unknown to the application";
-    Self::Failed { .. } => "failed", "the application knows the server and reports it as down or gone";
-    Self::Requested => "requested", "a person or the application asked for it";
-    Self::Healthy => "healthy", "every health rule holds";
-    Self::Probation { .. } => "probation", "healthy, but not for `server_stabilization_time` without a break yet";
-    Self::Grace { .. } => "grace", "dead, but not for `server_stabilization_time` yet, and nobody asked for its removal";
-    Self::NextRound => "next-round", "nothing speaks against it; members are changed in a later round";
-    Self::OneStepAtATime { .. } => "one-step-at-a-time", "another step comes first";
-    Self::CoolDown { .. } => "cool-down", "the same step failed a moment ago and is not repeated at once";
-    Self::NotWanted { .. } => "not-wanted", "the promoter did not ask for it";
-    Self::NeverVotes { .. } => "never-votes", "the promoter says that this server must never vote";
-    Self::KeptByPolicy { .. } => "kept-by-policy", "the promoter wants the dead server to stay";
-    Self::PromoterFault { .. } => "promoter-fault", "the promoter panicked, did not answer or asked for nonsense; that part of its answer is ignored";
-    Self::NotLeader => "not-leader", "this server does not lead, or not in the term in which autopilot was started";
-    Self::LeaderNotMember { .. } => "leader-not-member", "the leader is no member of the configuration, as one that is taking itself out, so nothing is removed";
-    Self::LeaderNotReady => "leader-not-ready", "the leader has not committed an entry of its own term yet";
-    Self::ChangeInProgress { .. } => "change-in-progress", "an earlier change of members is not committed yet";
-    Self::ReconciliationDisabled => "reconciliation-disabled", "changes by autopilot are switched off";
-    Self::CleanupDisabled => "cleanup-disabled", "`cleanup_dead_servers` is off";
-    Self::NoConfig => "no-config", "the application gave no configuration, so nothing is changed";
-    Self::Unsupported { .. } => "unsupported", "the engine cannot do this";
-    Self::IsLeader => "is-leader", "it is the leader, which autopilot never demotes or removes";
-    Self::IsStaging => "is-staging", "the engine is catching it up on its own";
-    Self::NotVoter => "not-voter", "it does not vote, so it can neither lead nor lose its vote";
-    Self::AlreadyVoter => "already-voter", "it votes already";
-    Self::NoQuorum { .. } => "no-quorum", "fewer voters are healthy than make a quorum, so nothing can be committed; where a vote is taken away, those in doubt and those told that they may stop do not count";
-    Self::QuorumAfter { .. } => "quorum-after", "fewer healthy voters than make a quorum would be left; where a vote is taken away, those in doubt and those told that they may stop do not count";
-    Self::MinQuorum { .. } => "min-quorum", "fewer voters than `min_quorum` would be left";
-    Self::ApplicationKnowsNobody => "application-knows-nobody", "the application reports no servers at all, so nothing is removed";
-    Self::ApplicationMissesLeader { .. } => "application-misses-leader", "the application does not know the leader, so nothing is removed";
-    Self::ApplicationError { .. } => "application-error", "the application did not say which servers it knows, so nothing is removed";
-    Self::StatusUnknown => "status-unknown", "the application cannot tell whether the server is alive; only the dead are removed";
-    Self::StillAnswers { .. } => "still-answers", "the server answers the leader, so it stays, whatever the application or a newcomer at its address says";
-    Self::Overtaken { .. } => "overtaken", "the cluster is not any more what the step was proposed for";
-    Self::Outdated { .. } => "outdated", "what the step rests on was seen longer than an update interval ago, since the engine, the application or the promoter took their time";
-    Self::NotDead => "not-dead", "the application does not report the server as down or gone, so it stays";
-    Self::EngineRefused { .. } => "engine-refused", "the engine did not make the change";
-    Self::Cordoned { .. } => "cordoned", "somebody ordered that the server gets neither a vote nor leadership";
-    Self::Drained { .. } => "drained", "somebody ordered that the server gives its vote and leadership away";
-    Self::Maintenance { .. } => "maintenance", "somebody works on the server or the cluster in a maintenance window, so it is left alone";
-    Self::Paused { .. } => "paused", "somebody paused autopilot; it goes on by itself";
-    Self::Leaving { .. } => "leaving", "it was told a moment ago that it may stop, so it gets neither a vote nor leadership";
-    Self::RateLimit { .. } => "rate-limit", "`changes.max` steps were taken within `changes.window`";
-    Self::RemovalBudget { .. } => "removal-budget", "`removal.budget` servers were removed, or lost their vote for being unhealthy, within `removal.window`, for whatever cause";
-    Self::RemovalCoolDown { .. } => "removal-cool-down", "a voter was removed, or lost its vote for being unhealthy, less than `removal.cool_down` ago";
-    Self::Floor { .. } => "floor", "fewer voters would be left than the largest number that was seen stable; it goes once another server votes in its place";
-    Self::NotReplaced { .. } => "not-replaced", "`removal.only_when_replaced` is on and nobody votes in its place yet";
-    Self::Replaces { .. } => "replaces", "it takes the vote of another server, in one step";
-    Self::Returned { .. } => "returned", "it is back after autopilot removed it for its silence, and gets its vote without a probation, since more servers may fail then";
-    Self::Suspended { .. } => "suspended", "the leader was paused, its clock jumped, or it was cut off from most servers a moment ago, so nothing is taken away";
-    Self::Joining { .. } => "joining", "it has never been healthy yet and makes progress, so it is not removed";
-    Self::NotCorroborated { .. } => "not-corroborated", "fewer than `health.witnesses` other servers call it dead, or more of them hear from it";
-    Self::Flapping { .. } => "flapping", "it turned unhealthy `health.flap_limit` times lately, the older ones counting less";
-    Self::LedgerTaken { .. } => "ledger-taken", "an earlier leader left its health history, and this one goes on from there";
-    Self::LedgerRefused { .. } => "ledger-refused", "the health history of an earlier leader is foreign, corrupt or too old, so this one starts without it";
-    Self::OrdersUnread { .. } => "orders-unread", "the application did not yet say what an earlier leader left, and an order in it may forbid the step, so nothing is changed";
-    Self::NoSuccessor => "no-successor", "no other voter is fit to lead, so leadership stays";
-    Self::TooManyLeaving { .. } => "too-many-leaving", "so many servers were told a moment ago that they may stop that no more can be remembered";
-    Self::NoState => "no-state", "nothing is known about the cluster now";
-    Self::NotMember => "not-member", "it is no member, so nothing depends on it";
-    Self::Draining => "draining", "it still votes or leads; its vote and leadership are being given away";
-    Self::DrainDone => "drain-done", "a drained server has neither vote nor leadership any more and may be stopped";
+    Self::Policy { .. } => "policy", "the promoter proposed the change; the text is the promoter's own reason";
+    Self::Stale => "stale", "the server is in the Raft configuration but unknown to the application";
+    Self::Failed { .. } => "failed", "the application reports the server as failed or left";
+    Self::Requested => "requested", "an operator or the application requested the change";
+    Self::Healthy => "healthy", "all health checks pass";
+    Self::Probation { .. } => "probation", "the server is healthy, but has not yet been continuously healthy for `server_stabilization_time`";
+    Self::Grace { .. } => "grace", "the server has been dead for less than `server_stabilization_time`, and its removal was not requested";
+    Self::NextRound => "next-round", "the change is allowed and waits for a later reconciliation round";
+    Self::OneStepAtATime { .. } => "one-step-at-a-time", "another change comes first; autopilot makes one at a time";
+    Self::CoolDown { .. } => "cool-down", "the same step failed recently and is retried after a delay";
+    Self::NotWanted { .. } => "not-wanted", "the promoter did not select the server as a voter";
+    Self::NeverVotes { .. } => "never-votes", "the promoter never allows the server to vote, as with a read replica";
+    Self::KeptByPolicy { .. } => "kept-by-policy", "the promoter vetoed the removal of the dead server";
+    Self::PromoterFault { .. } => "promoter-fault", "the promoter panicked, timed out or proposed an invalid change; that part of its result is ignored";
+    Self::NotLeader => "not-leader", "this server is not the leader, or not in the term in which autopilot was started";
+    Self::LeaderNotMember { .. } => "leader-not-member", "the leader is not in the Raft configuration, as while it removes itself, so no server is removed";
+    Self::LeaderNotReady => "leader-not-ready", "the leader has not committed an entry in its own term yet";
+    Self::ChangeInProgress { .. } => "change-in-progress", "an earlier membership change is not committed yet";
+    Self::ReconciliationDisabled => "reconciliation-disabled", "reconciliation is disabled, so autopilot makes no changes";
+    Self::CleanupDisabled => "cleanup-disabled", "`cleanup_dead_servers` is disabled";
+    Self::NoConfig => "no-config", "the application provided no autopilot configuration, so autopilot makes no changes";
+    Self::Unsupported { .. } => "unsupported", "the Raft engine does not support the operation";
+    Self::IsLeader => "is-leader", "the server is the leader, which autopilot never demotes or removes";
+    Self::IsStaging => "is-staging", "the server is staging: the Raft engine catches it up and promotes it";
+    Self::NotVoter => "not-voter", "the server is a non-voter, so it cannot lead or be demoted";
+    Self::AlreadyVoter => "already-voter", "the server is already a voter";
+    Self::NoQuorum { .. } => "no-quorum", "the healthy voters are not a quorum, so nothing can be committed; for a demotion or removal, voters that are suspect or approved to stop do not count";
+    Self::QuorumAfter { .. } => "quorum-after", "the healthy voters would not be a quorum after the change; for a demotion or removal, voters that are suspect or approved to stop do not count";
+    Self::MinQuorum { .. } => "min-quorum", "the change would leave fewer voters than `min_quorum`";
+    Self::ApplicationKnowsNobody => "application-knows-nobody", "the application reports no servers, so its list is not trusted and no server is removed";
+    Self::ApplicationMissesLeader { .. } => "application-misses-leader", "the application does not know the leader, so its list is not trusted and no server is removed";
+    Self::ApplicationError { .. } => "application-error", "the application failed to list its known servers, so no server is removed";
+    Self::StatusUnknown => "status-unknown", "the application cannot tell whether the server is alive; only dead servers are removed";
+    Self::StillAnswers { .. } => "still-answers", "the server still responds to the leader, so it is kept even if it is reported dead or a new server claims its address";
+    Self::Overtaken { .. } => "overtaken", "the cluster changed after the step was planned";
+    Self::Outdated { .. } => "outdated", "the state behind the step is older than one update interval, because the engine, the application or the promoter was slow";
+    Self::NotDead => "not-dead", "the application does not report the server as failed or left, so it is not removed";
+    Self::EngineRefused { .. } => "engine-refused", "the Raft engine returned an error for the change";
+    Self::Cordoned { .. } => "cordoned", "an operator cordoned the server, so it is not promoted or made leader";
+    Self::Drained { .. } => "drained", "an operator drained the server, so it gives up its vote and leadership";
+    Self::Maintenance { .. } => "maintenance", "the server or the cluster is in a maintenance window, so autopilot leaves it unchanged";
+    Self::Paused { .. } => "paused", "an operator paused autopilot; it resumes when the pause expires";
+    Self::Leaving { .. } => "leaving", "the server was recently approved to stop, so it is not promoted or made leader";
+    Self::RateLimit { .. } => "rate-limit", "autopilot already made `changes.max` changes within `changes.window`";
+    Self::RemovalBudget { .. } => "removal-budget", "`removal.budget` servers were already removed (for any reason) or demoted as unhealthy within `removal.window`";
+    Self::RemovalCoolDown { .. } => "removal-cool-down", "a voter was removed, or demoted as unhealthy, less than `removal.cool_down` ago";
+    Self::Floor { .. } => "floor", "the removal would leave fewer voters than the largest stable number seen; it proceeds once a replacement is promoted";
+    Self::NotReplaced { .. } => "not-replaced", "`removal.only_when_replaced` is enabled and no replacement has been promoted yet";
+    Self::Replaces { .. } => "replaces", "the server replaces a dead, unhealthy or drained voter in one atomic change";
+    Self::Returned { .. } => "returned", "the server rejoined after autopilot removed it as unresponsive, and skips probation because its vote raises failure tolerance";
+    Self::Suspended { .. } => "suspended", "removals and demotions are suspended because the leader recently froze, saw its clock jump or lost contact with most servers";
+    Self::Joining { .. } => "joining", "the server has never been healthy but is catching up, so it is not removed";
+    Self::NotCorroborated { .. } => "not-corroborated", "fewer than `health.witnesses` other servers report the server dead, or at least as many report it alive";
+    Self::Flapping { .. } => "flapping", "the server became unhealthy `health.flap_limit` times recently; older failures count less";
+    Self::LedgerTaken { .. } => "ledger-taken", "the leader restored the health history of a previous leader";
+    Self::LedgerRefused { .. } => "ledger-refused", "the leader discarded a previous leader's health history as foreign, corrupt or too old";
+    Self::OrdersUnread { .. } => "orders-unread", "the ledger is not loaded yet and may hold an operator override that forbids the step, so autopilot makes no changes";
+    Self::NoSuccessor => "no-successor", "no other voter is eligible to lead, so leadership is not transferred";
+    Self::TooManyLeaving { .. } => "too-many-leaving", "the limit on servers that are approved to stop at the same time is reached";
+    Self::NoState => "no-state", "no cluster state is available";
+    Self::NotMember => "not-member", "the server is not a cluster member, so the cluster does not depend on it";
+    Self::Draining => "draining", "the drain is in progress: the server is still a voter or the leader";
+    Self::DrainDone => "drain-done", "the drain is complete: the server is a non-voter and can be stopped";
     Self::Unproven { .. } => "unproven", "a server on which the result depends did not persist the entry of a write probe";
     Self::SlowDisk { .. } => "slow-disk", "after the stop, every commit would wait for a server that takes more than 1 s to persist an entry";
     Self::StopHold { .. } => "stop-hold", "another voter was approved to stop and has not restarted yet";
     Self::Alarm { .. } => "alarm", "the engine reports that the cluster cannot take writes, or a joint configuration is unfinished";
-    Self::LeaderUnhealthy { .. } => "leader-unhealthy", "leadership moves because the leader is `stalled` or `unreachable`";
+    Self::LeaderUnhealthy { .. } => "leader-unhealthy", "leadership is transferred because the leader is `stalled` or `unreachable`";
 } Self::Health(reason) => reason.row() }
 
 meanings! { HealthReason {
-    Self::NoLeader => "no-leader", "there is no leader's log to compare with, so nobody is called healthy";
+    Self::NoLeader => "no-leader", "there is no leader's log to compare with, so no server counts as healthy";
     Self::NotAlive { .. } => "not-alive", "the application does not report the server as alive";
-    Self::NoStats { .. } => "no-stats", "nothing was measured for three rounds, or ever";
-    Self::NoContact => "no-contact", "the leader has never heard from the server";
-    Self::LastContact { .. } => "last-contact", "the leader has not heard from the server for `last_contact_threshold`";
-    Self::LastTerm { .. } => "last-term", "the last entry of its log is from another term than the leader's last entry";
-    Self::TrailingLogs { .. } => "trailing-logs", "its log is more than `max_trailing_logs` entries behind the leader's";
-    Self::RecentMisses { .. } => "recent-misses", "this measurement is good, but `health.bad_samples` of the last `health.samples` were not";
-    Self::Stalled { .. } => "stalled", "it is behind and has persisted nothing for the stall timeout, as with a hung disk";
-    Self::Unreachable { .. } => "unreachable", "it is the leader, and most followers cannot connect to it";
+    Self::NoStats { .. } => "no-stats", "the server has no statistics, or none from the last three rounds";
+    Self::NoContact => "no-contact", "the leader has never had contact with the server";
+    Self::LastContact { .. } => "last-contact", "the leader has had no contact with the server for `last_contact_threshold`";
+    Self::LastTerm { .. } => "last-term", "the server's last log term differs from the leader's";
+    Self::TrailingLogs { .. } => "trailing-logs", "the server's log is more than `max_trailing_logs` entries behind the leader's";
+    Self::RecentMisses { .. } => "recent-misses", "the latest health check passed, but `health.bad_samples` of the last `health.samples` failed";
+    Self::Stalled { .. } => "stalled", "the server is behind and has persisted nothing for the stall timeout, as with a hung disk";
+    Self::Unreachable { .. } => "unreachable", "the server is the leader, and most followers cannot connect to it";
 } }
 
 impl Reason {
-    /// Every code with its meaning, as a sentence without a full stop; the codes of health last. Stable:
+    /// Every code with its meaning, as a sentence without a full stop; health codes come last. Stable:
     /// codes are added, never renamed.
     pub const MEANINGS: &[(&str, &str)] = &Self::rows();
 
@@ -120,7 +120,7 @@ impl Reason {
         self.row().0
     }
 
-    /// What a code means.
+    /// A description of the code.
     #[must_use]
     pub const fn meaning(&self) -> &'static str {
         self.row().1

@@ -1,5 +1,4 @@
-//! Why something was done, or was not, or not yet: a stable code, the numbers, and a sentence made in one
-//! place.
+//! The reasons for autopilot's decisions. Each has a stable code, structured fields and a text.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,165 +12,165 @@ mod sentence;
 
 use super::{Actor, HealthReason, NodeStatus, NodeType, duration_text};
 
-/// Why a step was chosen, put off or refused.
+/// Why a step was chosen, deferred or refused.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(tag = "code", rename_all = "kebab-case", rename_all_fields = "snake_case")]
 #[non_exhaustive]
-#[allow(missing_docs, reason = "the names of the other fields say all")]
+#[allow(missing_docs, reason = "the remaining fields are self-explanatory")]
 pub enum Reason {
-    /// The promoter wants it.
+    /// The promoter proposed the change; the text is the promoter's own reason.
     Policy { promoter: Arc<str>, text: String },
-    /// The server is in the configuration and unknown to the application.
+    /// The server is in the Raft configuration but unknown to the application.
     Stale,
-    /// The application knows the server and reports it as down or gone.
+    /// The application reports the server as failed or left.
     Failed { status: NodeStatus },
-    /// A person or the application asked for it.
+    /// An operator or the application requested the change.
     Requested,
-    /// Every health rule holds.
+    /// All health checks pass.
     Healthy,
-    /// Healthy, but not for long enough.
+    /// The server is healthy, but has not yet been continuously healthy for `server_stabilization_time`.
     Probation {
         #[serde(with = "duration_text")]
         left: Duration,
-        /// How long it must be healthy without a break.
+        /// How long it must be continuously healthy.
         #[serde(with = "duration_text")]
         required: Duration,
     },
-    /// Dead, but not for long enough to be removed without being asked.
+    /// The server has been dead for less than `server_stabilization_time`, and its removal was not requested.
     Grace {
         #[serde(with = "duration_text")]
         left: Duration,
-        /// How long it must be dead without a break.
+        /// How long it must be continuously dead.
         #[serde(with = "duration_text")]
         required: Duration,
     },
-    /// Nothing speaks against it; members are changed in a later round.
+    /// The change is allowed and waits for a later reconciliation round.
     NextRound,
-    /// Another step comes first; members are changed one at a time.
+    /// Another change comes first; autopilot makes one at a time.
     OneStepAtATime {
-        /// The server whose turn it is.
+        /// The server that is changed first.
         first: ServerId,
     },
-    /// The same step failed a moment ago and is not repeated at once.
+    /// The same step failed recently and is retried after a delay.
     CoolDown {
         #[serde(with = "duration_text")]
         left: Duration,
         error: String,
     },
-    /// The promoter did not ask for it.
+    /// The promoter did not select the server as a voter.
     NotWanted { promoter: Arc<str> },
-    /// The promoter says that this server must never vote.
+    /// The promoter never allows the server to vote, as with a read replica.
     NeverVotes {
         promoter: Arc<str>,
-        /// What it takes the server for.
+        /// The node type that the promoter assigned.
         node_type: NodeType,
     },
-    /// The promoter wants the dead server to stay.
+    /// The promoter vetoed the removal of the dead server.
     KeptByPolicy { promoter: Arc<str>, text: String },
-    /// The promoter asked for something that makes no sense, panicked, or did not answer in time; this part
-    /// of its answer is ignored.
+    /// The promoter panicked, timed out or proposed an invalid change; that part of its result is ignored.
     PromoterFault {
         promoter: Arc<str>,
-        /// What is wrong with the answer.
+        /// A description of the error.
         fault: String,
     },
-    /// This server does not lead, or not in the term in which autopilot was started.
+    /// This server is not the leader, or not in the term in which autopilot was started.
     NotLeader,
-    /// The leader is no member of the configuration, as one that is taking itself out.
+    /// The leader is not in the Raft configuration, as while it removes itself, so no server is removed.
     LeaderNotMember { leader: ServerId },
-    /// The leader has not committed an entry of its own term yet.
+    /// The leader has not committed an entry in its own term yet.
     LeaderNotReady,
-    /// An earlier change of members is not committed yet.
+    /// An earlier membership change is not committed yet.
     ChangeInProgress {
-        /// Where it stands in the log.
+        /// The log index of that change.
         index: LogIndex,
     },
-    /// Changes by autopilot are switched off.
+    /// Reconciliation is disabled, so autopilot makes no changes.
     ReconciliationDisabled,
-    /// `cleanup_dead_servers` is off.
+    /// `cleanup_dead_servers` is disabled.
     CleanupDisabled,
-    /// The application gave no configuration.
+    /// The application provided no autopilot configuration, so autopilot makes no changes.
     NoConfig,
-    /// The engine cannot do this.
+    /// The Raft engine does not support the operation.
     Unsupported { what: String },
-    /// It is the leader, which autopilot never demotes or removes.
+    /// The server is the leader, which autopilot never demotes or removes.
     IsLeader,
-    /// It is being caught up by the engine on its own.
+    /// The server is staging: the Raft engine catches it up and promotes it.
     IsStaging,
-    /// It does not vote, so it cannot lead.
+    /// The server is a non-voter, so it cannot lead or be demoted.
     NotVoter,
-    /// It votes already.
+    /// The server is already a voter.
     AlreadyVoter,
-    /// Fewer voters are healthy than make a quorum.
+    /// The healthy voters are not a quorum, so nothing can be committed; for a demotion or removal, voters that
+    /// are suspect or approved to stop do not count.
     NoQuorum { healthy: usize, quorum: usize },
-    /// Fewer healthy voters than make a quorum would be left.
+    /// The healthy voters would not be a quorum after the change; for a demotion or removal, voters that are
+    /// suspect or approved to stop do not count.
     QuorumAfter {
         /// How many healthy voters would be left.
         healthy: usize,
         quorum: usize,
     },
-    /// Fewer voters than `min_quorum` would be left.
+    /// The change would leave fewer voters than `min_quorum`.
     MinQuorum {
         /// How many voters would be left.
         voters: usize,
         min_quorum: usize,
     },
-    /// The application reports no servers at all, which says more about the application than about the
-    /// servers.
+    /// The application reports no servers, so its list is not trusted and no server is removed.
     ApplicationKnowsNobody,
-    /// The application does not know the leader, so what it does not know means nothing.
+    /// The application does not know the leader, so its list is not trusted and no server is removed.
     ApplicationMissesLeader { leader: ServerId },
-    /// The application did not say which servers it knows.
+    /// The application failed to list its known servers, so no server is removed.
     ApplicationError { error: String },
     /// The application cannot tell whether the server is alive; only dead servers are removed.
     StatusUnknown,
-    /// The application takes the server for dead, or a newcomer claims its address, and it still answers the
-    /// leader.
+    /// The server still responds to the leader, so it is kept even if it is reported dead or a new server
+    /// claims its address.
     StillAnswers {
-        /// How long ago it did.
+        /// The time since its last response.
         #[serde(with = "duration_text")]
         last_contact: Duration,
     },
-    /// The cluster is not any more what the step was proposed for.
+    /// The cluster changed after the step was planned.
     Overtaken {
-        /// Where the configuration stands now.
+        /// The log index of the current configuration.
         index: LogIndex,
     },
-    /// What the step rests on was seen too long ago: the engine, the application or the promoter took their
-    /// time.
+    /// The state behind the step is older than one update interval, because the engine, the application or the
+    /// promoter was slow.
     Outdated {
         #[serde(with = "duration_text")]
         age: Duration,
     },
-    /// The application reports the server as alive, so there is nothing to remove.
+    /// The application does not report the server as failed or left, so it is not removed.
     NotDead,
-    /// The engine did not make the change.
+    /// The Raft engine returned an error for the change.
     EngineRefused { error: String },
-    /// Somebody ordered that the server gets neither a vote nor leadership.
+    /// An operator cordoned the server, so it is not promoted or made leader.
     Cordoned { by: Actor, why: String },
-    /// Somebody ordered that the server gives its vote and leadership away.
+    /// An operator drained the server, so it gives up its vote and leadership.
     Drained { by: Actor, why: String },
-    /// Somebody works on the server, or on the cluster.
+    /// The server or the cluster is in a maintenance window, so autopilot leaves it unchanged.
     Maintenance {
         by: Actor,
         why: String,
         #[serde(with = "duration_text")]
         left: Duration,
     },
-    /// Somebody paused autopilot.
+    /// An operator paused autopilot; it resumes when the pause expires.
     Paused {
         by: Actor,
         why: String,
         #[serde(with = "duration_text")]
         left: Duration,
     },
-    /// It was told a moment ago that it may stop, so it gets neither a vote nor leadership.
+    /// The server was recently approved to stop, so it is not promoted or made leader.
     Leaving {
-        /// How much longer it counts as gone.
+        /// How much longer it counts as stopped.
         #[serde(with = "duration_text")]
         left: Duration,
     },
-    /// So many steps were taken within a short time that the next has to wait.
+    /// Autopilot already made `changes.max` changes within `changes.window`.
     RateLimit {
         #[serde(with = "duration_text")]
         left: Duration,
@@ -179,8 +178,8 @@ pub enum Reason {
         #[serde(with = "duration_text")]
         window: Duration,
     },
-    /// So many servers were removed, or lost their vote for being unhealthy, within a short time that the
-    /// next has to wait.
+    /// `removal.budget` servers were already removed (for any reason) or demoted as unhealthy within
+    /// `removal.window`.
     RemovalBudget {
         #[serde(with = "duration_text")]
         left: Duration,
@@ -188,90 +187,94 @@ pub enum Reason {
         #[serde(with = "duration_text")]
         window: Duration,
     },
-    /// A voter was removed, or lost its vote for being unhealthy, a moment ago.
+    /// A voter was removed, or demoted as unhealthy, less than `removal.cool_down` ago.
     RemovalCoolDown {
         #[serde(with = "duration_text")]
         left: Duration,
-        /// How long the next has to wait.
+        /// The length of the cool-down.
         #[serde(with = "duration_text")]
         required: Duration,
     },
-    /// Fewer voters would be left than the largest number that was seen stable.
+    /// The removal would leave fewer voters than the largest stable number seen; it proceeds once a replacement
+    /// is promoted.
     Floor {
         /// How many voters would be left.
         voters: usize,
-        /// The largest number that was seen stable.
+        /// The largest stable number of voters seen.
         size: usize,
     },
-    /// Dead voters go only when replaced, and nobody votes in its place yet.
+    /// `removal.only_when_replaced` is enabled and no replacement has been promoted yet.
     NotReplaced {
         /// How many voters would be left.
         voters: usize,
-        /// How many there were when all were stable.
+        /// The number of voters when all were last stable.
         size: usize,
     },
-    /// It takes the vote of a server that is dead, unfit or being drained.
+    /// The server replaces a dead, unhealthy or drained voter in one atomic change.
     Replaces {
-        /// Whose vote it takes.
+        /// The voter that is replaced.
         server: ServerId,
-        /// Why that one loses it, as a sentence.
+        /// Why that voter is replaced.
         why: String,
     },
-    /// It is back after autopilot removed it for its silence, and its vote lets more servers fail.
+    /// The server rejoined after autopilot removed it as unresponsive, and skips probation because its vote
+    /// raises failure tolerance.
     Returned {
-        /// How many may fail without its vote.
+        /// The failure tolerance without its vote.
         before: usize,
-        /// How many may fail once it votes, with all who are back like it.
+        /// The failure tolerance once it and all other rejoined servers vote.
         after: usize,
     },
-    /// What the leader sees cannot be trusted with taking anything away for a moment.
+    /// Removals and demotions are suspended because the leader recently froze, saw its clock jump or lost
+    /// contact with most servers.
     Suspended {
         cause: SuspensionCause,
         #[serde(with = "duration_text")]
         left: Duration,
     },
-    /// It is joining and makes progress.
+    /// The server has never been healthy but is catching up, so it is not removed.
     Joining {
         #[serde(with = "duration_text")]
         left: Duration,
     },
-    /// Too few other servers call it dead.
+    /// Fewer than `health.witnesses` other servers report the server dead, or at least as many report it alive.
     NotCorroborated {
-        /// How many call it dead.
+        /// How many servers report it dead.
         dead: usize,
-        /// How many hear from it.
+        /// How many servers report it alive.
         alive: usize,
-        /// How many must call it dead.
+        /// How many must report it dead.
         required: usize,
     },
-    /// It turned unhealthy too often lately.
+    /// The server became unhealthy `health.flap_limit` times recently; older failures count less.
     Flapping {
         #[serde(with = "duration_text")]
         left: Duration,
-        /// How often, decayed, in thousandths.
+        /// The decayed failure count, in thousandths.
         count: u32,
     },
-    /// An earlier leader left its history, and it fits.
+    /// The leader restored the health history of a previous leader.
     LedgerTaken {
-        /// How old it is at most.
+        /// The maximum age of the history.
         #[serde(with = "duration_text")]
         age: Duration,
     },
-    /// The history of an earlier leader cannot be used.
+    /// The leader discarded a previous leader's health history as foreign, corrupt or too old.
     LedgerRefused { error: String },
-    /// What an earlier leader left is not read yet, and an order in it may forbid the step.
+    /// The ledger is not loaded yet and may hold an operator override that forbids the step, so autopilot makes
+    /// no changes.
     OrdersUnread { error: String },
-    /// No other voter is fit to lead.
+    /// No other voter is eligible to lead, so leadership is not transferred.
     NoSuccessor,
-    /// So many servers were told that they may stop that no more can be remembered.
+    /// The limit on servers that are approved to stop at the same time is reached.
     TooManyLeaving { leaving: usize },
-    /// Nothing is known about the cluster now.
+    /// No cluster state is available.
     NoState,
-    /// It is no member.
+    /// The server is not a cluster member, so the cluster does not depend on it.
     NotMember,
-    /// It still votes and is being drained.
+    /// The drain is in progress: the server is still a voter or the leader.
     Draining,
-    /// It has neither vote nor leadership any more and may be stopped.
+    /// The drain is complete: the server is a non-voter and can be stopped.
     DrainDone,
     /// The result depends on these servers, and they did not persist the entry of a write probe.
     Unproven { servers: Vec<ServerId> },
@@ -290,15 +293,15 @@ pub enum Reason {
     },
     /// The cluster cannot take writes; `alarm` is the code of the [`Finding`](crate::Finding).
     Alarm { alarm: String, text: String },
-    /// The leader's disk has stalled, or its followers cannot connect to it.
+    /// Leadership is transferred because the leader is `stalled` or `unreachable`.
     LeaderUnhealthy { leader: ServerId, why: String },
-    /// A rule of health does not hold.
+    /// A health check fails.
     #[serde(untagged)]
     Health(HealthReason),
 }
 
 impl Reason {
-    /// How long it stands in the way at most, if it is only a matter of time.
+    /// The longest time for which this reason still applies, if it expires by itself.
     #[must_use]
     pub const fn left(&self) -> Option<Duration> {
         match self {
@@ -320,32 +323,31 @@ impl Reason {
     }
 }
 
-/// Why what a leader sees cannot be trusted for a moment.
+/// Why the leader temporarily distrusts its own observations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SuspensionCause {
-    /// Much more time than usual lies between two rounds: the process or the machine stood still, or the
-    /// clock jumped.
+    /// Two rounds were unusually far apart: the process or the machine froze, or the clock jumped.
     TimeGap,
-    /// The leader was in contact with too few voters for a quorum, or most members fell silent at once.
+    /// The leader was in contact with too few voters for a quorum, or most members stopped responding at once.
     CutOff,
 }
 
 impl fmt::Display for SuspensionCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
-            Self::TimeGap => "the leader stood still or its clock jumped",
-            Self::CutOff => "the leader was cut off from most servers",
+            Self::TimeGap => "the leader froze or its clock jumped",
+            Self::CutOff => "the leader lost contact with most servers",
         })
     }
 }
 
-/// Why a server does not vote yet, and when that may change by itself.
+/// Why a server is not a voter yet, and when that may change.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct BlockedBy {
-    /// The first rule in the way.
+    /// The first rule that blocks the promotion.
     pub reason: Reason,
-    /// When the rule stops being in the way if nothing else happens; `None` when that cannot be told.
+    /// When the rule stops blocking if nothing else changes; `None` if unknown.
     #[serde(default)]
     pub earliest: Option<Time>,
 }

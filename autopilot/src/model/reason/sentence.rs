@@ -1,88 +1,91 @@
-//! Each reason as a sentence: the one place where the words are made.
+//! The text of each reason: a lower-case phrase that callers put after a colon or in parentheses.
 
 use std::fmt;
 
 use raft_types::ServerId;
 
-use super::Reason;
 use super::duration_text::short;
+use super::{HealthReason, Reason};
 
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Policy { promoter, text } => write!(f, "{text} (promoter {promoter})"),
-            Self::Stale => f.write_str("a member that the application does not know"),
-            Self::Failed { status } => write!(f, "the application reports it as {status}"),
+            Self::Policy { promoter, text } if text.is_empty() => {
+                write!(f, "proposed by promoter {promoter}")
+            }
+            Self::Policy { text, .. } => f.write_str(text),
+            Self::Stale => f.write_str("unknown to the application"),
+            Self::Failed { status } => HealthReason::NotAlive { status: *status }.fmt(f),
             Self::Requested => f.write_str("on request"),
-            Self::Healthy => f.write_str("every health rule holds"),
+            Self::Healthy => f.write_str("all health checks pass"),
             Self::Probation { left, required } => {
                 let (left, required) = (short(*left), short(*required));
                 write!(f, "probation, {left} left of {required}")
             }
             Self::Grace { left, required } => {
                 let (left, required) = (short(*left), short(*required));
-                write!(f, "dead for a short time only, {left} left of {required}")
+                write!(f, "grace period, {left} left of {required}")
             }
-            Self::NextRound => f.write_str("waiting for the next round of changes"),
-            Self::OneStepAtATime { first } => write!(f, "waiting for the step about server {first}"),
+            Self::NextRound => f.write_str("waiting for the next reconciliation round"),
+            Self::OneStepAtATime { first } => write!(f, "waiting for the change to server {first}"),
             Self::CoolDown { left, error } => {
-                write!(f, "failed a moment ago ({error}), tried again in {}", short(*left))
+                write!(f, "last attempt failed ({error}), retrying in {}", short(*left))
             }
-            Self::NotWanted { promoter } => write!(f, "promoter {promoter} does not ask for it"),
-            Self::NeverVotes { promoter, node_type } => {
-                write!(f, "promoter {promoter} takes it for a {node_type}, which never votes")
+            Self::NotWanted { .. } => f.write_str("not selected by the promotion policy"),
+            Self::NeverVotes { node_type, .. } => write!(f, "not eligible to vote (node type {node_type})"),
+            Self::KeptByPolicy { text, .. } => write!(f, "kept by policy{}", aside(text)),
+            Self::PromoterFault { promoter, fault } => {
+                write!(f, "error in promoter {promoter}{}", aside(fault))
             }
-            Self::KeptByPolicy { promoter, text } => write!(f, "promoter {promoter} keeps it: {text}"),
-            Self::PromoterFault { promoter, fault } => write!(f, "promoter {promoter} is wrong: {fault}"),
-            Self::NotLeader => f.write_str("this server does not lead in the expected term"),
-            Self::LeaderNotMember { leader } => write!(f, "the leader {leader} is no member"),
-            Self::LeaderNotReady => f.write_str("the leader has committed nothing in its term yet"),
+            Self::NotLeader => f.write_str("this server is not the leader in the expected term"),
+            Self::LeaderNotMember { leader } => write!(f, "leader {leader} is not in the Raft configuration"),
+            Self::LeaderNotReady => f.write_str("the leader has not committed an entry in its term yet"),
             Self::ChangeInProgress { index } => {
-                write!(f, "the change of members at index {index} is not committed yet")
+                write!(f, "the membership change at index {index} is not committed yet")
             }
-            Self::ReconciliationDisabled => f.write_str("changes by autopilot are switched off"),
-            Self::CleanupDisabled => f.write_str("the removal of dead servers is switched off"),
-            Self::NoConfig => f.write_str("the application gave no configuration"),
-            Self::Unsupported { what } => write!(f, "the engine cannot {what}"),
+            Self::ReconciliationDisabled => f.write_str("autopilot reconciliation is disabled"),
+            Self::CleanupDisabled => f.write_str("cleanup_dead_servers is disabled"),
+            Self::NoConfig => f.write_str("the application provided no autopilot configuration"),
+            Self::Unsupported { what } => write!(f, "the Raft engine cannot {what}"),
             Self::IsLeader => f.write_str("it is the leader"),
-            Self::IsStaging => f.write_str("the engine is catching it up"),
-            Self::NotVoter => f.write_str("it does not vote"),
-            Self::AlreadyVoter => f.write_str("it votes already"),
+            Self::IsStaging => f.write_str("staging, the Raft engine is catching it up"),
+            Self::NotVoter => f.write_str("not a voter"),
+            Self::AlreadyVoter => f.write_str("already a voter"),
             Self::NoQuorum { healthy, quorum } => {
-                write!(f, "{}, a quorum needs {quorum}", count(*healthy, "healthy voter"))
+                write!(f, "no quorum ({}, {quorum} needed)", count(*healthy, "healthy voter"))
             }
             Self::QuorumAfter { healthy, quorum } => {
                 let left = count(*healthy, "healthy voter");
-                write!(f, "would leave {left} where a quorum needs {quorum}")
+                write!(f, "would leave {left}, quorum is {quorum}")
             }
             Self::MinQuorum { voters, min_quorum } => {
                 write!(f, "would leave {}, min_quorum is {min_quorum}", count(*voters, "voter"))
             }
-            Self::ApplicationKnowsNobody => f.write_str("the application reports no servers at all"),
+            Self::ApplicationKnowsNobody => f.write_str("the application reports no servers"),
             Self::ApplicationMissesLeader { leader } => {
                 write!(f, "the application does not know the leader {leader}")
             }
-            Self::ApplicationError { error } => write!(f, "the application did not answer: {error}"),
-            Self::StatusUnknown => f.write_str("the application cannot tell whether it is alive"),
+            Self::ApplicationError { error } => write!(f, "failed to list known servers{}", aside(error)),
+            Self::StatusUnknown => f.write_str("liveness unknown"),
             Self::StillAnswers { last_contact } => {
-                write!(f, "it answered the leader {} ago", short(*last_contact))
+                write!(f, "still responding to the leader (last contact {} ago)", short(*last_contact))
             }
             Self::Overtaken { index } => {
-                write!(f, "the cluster is not what it was; the configuration stands at index {index}")
+                write!(f, "the cluster changed after the step was planned (configuration index {index})")
             }
             Self::Outdated { age } => {
-                write!(f, "it rests on a look of {} ago, which is too old", short(*age))
+                write!(f, "the cluster state is too old to act on (observed {} ago)", short(*age))
             }
-            Self::NotDead => f.write_str("it is not dead"),
-            Self::EngineRefused { error } => write!(f, "the engine refused: {error}"),
+            Self::NotDead => f.write_str("not reported as failed"),
+            Self::EngineRefused { error } => write!(f, "Raft engine error{}", aside(error)),
             Self::Health(reason) => reason.fmt(f),
-            _ => order_or_limit(self, f),
+            _ => override_or_limit(self, f),
         }
     }
 }
 
-/// The sentences about orders and limits.
-fn order_or_limit(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+/// Formats the reasons about operator overrides and limits.
+fn override_or_limit(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     match reason {
         Reason::Cordoned { by, why } => write!(f, "cordoned by {by}{}", because(why)),
         Reason::Drained { by, why } => write!(f, "drained by {by}{}", because(why)),
@@ -92,84 +95,79 @@ fn order_or_limit(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         Reason::Paused { by, why, left } => {
             write!(f, "paused by {by}{}, {} left", because(why), short(*left))
         }
-        Reason::Leaving { left } => write!(f, "it was told that it may stop, {} left", short(*left)),
+        Reason::Leaving { left } => write!(f, "approved to stop, {} left", short(*left)),
         Reason::RateLimit { left, max, window } => write!(
             f,
-            "{} taken within {}, the next may follow in {}",
-            were(*max, "step"),
+            "rate limit of {} per {} reached, next change in {}",
+            count(*max, "change"),
             short(*window),
             short(*left)
         ),
         Reason::RemovalBudget { left, max, window } => write!(
             f,
-            "{} taken out within {}, the next may follow in {}",
-            were(*max, "dead server"),
+            "removal budget of {} per {} used up, next removal in {}",
+            count(*max, "server"),
             short(*window),
             short(*left)
         ),
         Reason::RemovalCoolDown { left, required } => {
-            write!(f, "a voter was taken out a moment ago, {} left of {}", short(*left), short(*required))
+            write!(f, "cool-down after the last voter removal, {} left of {}", short(*left), short(*required))
         }
         Reason::Suspended { cause, left } => {
-            write!(f, "{cause}, so nothing is taken away, {} left", short(*left))
+            write!(f, "removals and demotions suspended because {cause}, {} left", short(*left))
         }
-        Reason::Joining { left } => write!(
-            f,
-            "it has never been healthy yet and makes progress; that counts for another {}",
-            short(*left)
-        ),
+        Reason::Joining { left } => {
+            write!(f, "still catching up, protected from removal for another {}", short(*left))
+        }
         Reason::NotCorroborated { dead, alive, required } => write!(
             f,
-            "{dead} other servers call it dead and {alive} hear from it; {required} must call it dead, and more than hear from it"
+            "failure unconfirmed ({dead} servers report it dead, {alive} alive; needs {required} and a majority)"
         ),
-        Reason::Flapping { left, count } => write!(
-            f,
-            "it turned unhealthy about {} times lately, {} left until it is trusted again",
-            count / 1_000,
-            short(*left)
-        ),
+        Reason::Flapping { left, count } => {
+            write!(f, "flapping (about {} recent failures), {} left", count / 1_000, short(*left))
+        }
         Reason::LedgerTaken { age } => {
-            write!(f, "an earlier leader left its history, at most {} old", short(*age))
+            write!(f, "restored a previous leader's health history (at most {} old)", short(*age))
         }
-        Reason::LedgerRefused { error } => write!(f, "the history of an earlier leader is not used: {error}"),
+        Reason::LedgerRefused { error } => {
+            write!(f, "discarded a previous leader's health history{}", aside(error))
+        }
         Reason::OrdersUnread { error } => {
-            write!(f, "what an earlier leader left, orders included, is not read yet: {error}")
+            write!(f, "operator overrides are not loaded yet{}", aside(error))
         }
-        Reason::NoSuccessor => f.write_str("no other voter is fit to lead"),
+        Reason::NoSuccessor => f.write_str("no other voter is eligible to lead"),
         Reason::TooManyLeaving { leaving } => {
-            write!(f, "{leaving} servers were told that they may stop, and no more can be remembered")
+            write!(f, "too many servers are already approved to stop ({leaving})")
         }
-        Reason::NoState => f.write_str("nothing is known about the cluster now"),
-        Reason::NotMember => f.write_str("it is no member"),
-        Reason::Draining => f.write_str("it still votes; its vote is being given away"),
-        Reason::DrainDone => f.write_str("it has neither vote nor leadership any more and may be stopped"),
+        Reason::NoState => f.write_str("no cluster state is available"),
+        Reason::NotMember => f.write_str("not a cluster member"),
+        Reason::Draining => f.write_str("drain in progress, still a voter"),
+        Reason::DrainDone => f.write_str("drain complete, safe to stop"),
         other => vote(other, f),
     }
 }
 
-/// The sentences about votes that are missed.
+/// Formats the reasons about the number of voters.
 fn vote(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     match reason {
-        Reason::Floor { voters, size } => write!(
-            f,
-            "would leave {} where {size} were stable; it goes once another votes in its place",
-            count(*voters, "voter")
-        ),
-        Reason::NotReplaced { voters, size } => {
-            write!(f, "not replaced yet: would leave {} where {size} were stable", count(*voters, "voter"))
+        Reason::Floor { voters, size } => {
+            write!(f, "would leave {} instead of {size}, waiting for a replacement", count(*voters, "voter"))
         }
-        Reason::Replaces { server, why } => write!(f, "it takes the place of server {server}: {why}"),
+        Reason::NotReplaced { voters, size } => {
+            write!(f, "not replaced yet, would leave {} instead of {size}", count(*voters, "voter"))
+        }
+        Reason::Replaces { server, why } => write!(f, "takes over from {server}{}", aside(why)),
         Reason::Returned { before, after } => {
             write!(
                 f,
-                "it is back after it was removed for its silence; {after} may fail with its vote, {before} without"
+                "rejoined after automatic removal, and its vote raises failure tolerance from {before} to {after}"
             )
         }
         other => evidence(other, f),
     }
 }
 
-/// The sentences about the ability to commit.
+/// Formats the reasons about the ability to commit.
 fn evidence(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     let list = |servers: &[ServerId]| servers.iter().map(ServerId::as_str).collect::<Vec<_>>().join(", ");
     match reason {
@@ -184,7 +182,7 @@ fn evidence(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             short(*left)
         ),
         Reason::Alarm { text, .. } => f.write_str(text),
-        Reason::LeaderUnhealthy { leader, why } => write!(f, "leader {leader} is unhealthy: {why}"),
+        Reason::LeaderUnhealthy { leader, why } => write!(f, "leader {leader} is unhealthy{}", aside(why)),
         other => f.write_str(other.code()),
     }
 }
@@ -193,14 +191,14 @@ fn because(why: &str) -> String {
     if why.is_empty() { String::new() } else { format!(" ({why})") }
 }
 
-/// A number of things: one voter, two voters.
-fn count(number: usize, what: &str) -> String {
-    format!("{number} {what}{}", if number == 1 { "" } else { "s" })
+/// Formats a nested text: in parentheses, or after a comma if it has parentheses of its own.
+fn aside(text: &str) -> String {
+    if text.contains('(') { format!(", {text}") } else { because(text) }
 }
 
-/// The same with its verb in the past.
-fn were(number: usize, what: &str) -> String {
-    format!("{} {}", count(number, what), if number == 1 { "was" } else { "were" })
+/// Formats a count with its noun: `1 voter`, `2 voters`.
+fn count(number: usize, what: &str) -> String {
+    format!("{number} {what}{}", if number == 1 { "" } else { "s" })
 }
 
 #[cfg(test)]
@@ -210,18 +208,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_thing_is_told_as_one() {
+    fn counts_of_one_are_singular() {
         let window = Duration::from_secs(60);
         for (reason, sentence) in [
-            (
-                Reason::QuorumAfter { healthy: 1, quorum: 2 },
-                "would leave 1 healthy voter where a quorum needs 2",
-            ),
-            (Reason::NoQuorum { healthy: 0, quorum: 2 }, "0 healthy voters, a quorum needs 2"),
+            (Reason::QuorumAfter { healthy: 1, quorum: 2 }, "would leave 1 healthy voter, quorum is 2"),
+            (Reason::NoQuorum { healthy: 0, quorum: 2 }, "no quorum (0 healthy voters, 2 needed)"),
             (Reason::MinQuorum { voters: 1, min_quorum: 3 }, "would leave 1 voter, min_quorum is 3"),
             (
                 Reason::RateLimit { left: window, max: 1, window },
-                "1 step was taken within 60.0s, the next may follow in 60.0s",
+                "rate limit of 1 change per 60.0s reached, next change in 60.0s",
             ),
         ] {
             assert_eq!(reason.to_string(), sentence);
