@@ -63,7 +63,7 @@ impl<'a> Canary<'a> {
         let soak = versions.upgrade.canary.unwrap_or_default();
         match self {
             Self::Off | Self::Passed => None,
-            Self::Awaited => Some(String::from("a first server of the new version must vote")),
+            Self::Awaited => Some(String::from("a canary on the new version must be promoted first")),
             Self::OnTrial(canary) | Self::Suspect(canary) => {
                 Some(format!("{} must be healthy for {soak:?} first", canary.id))
             }

@@ -1,6 +1,6 @@
 //! Fills a number of seats with voters: evenly over the failure domains, and with the fewest changes.
 //!
-//! Who votes and is healthy keeps the vote, unless there are too many or the vote is better placed elsewhere.
+//! A healthy voter keeps its vote, unless there are too many or the vote is better placed elsewhere.
 //! Vacancies go to the least crowded domain, there to the server that has been healthy for longest, then to
 //! the lowest id.
 
@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use autopilot::{ServerState, server_order};
 
-/// How votes should lie over the domains of one level.
+/// How voters are distributed over the domains of one level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rule {
     /// As evenly as possible.
@@ -17,7 +17,7 @@ pub(crate) enum Rule {
     NoMajority,
 }
 
-/// Where a server runs on the way from the old version to the new one.
+/// A server's version relative to the upgrade target.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Generation {
     /// Another version than the highest, or none is higher than another.
@@ -38,12 +38,12 @@ pub(crate) struct Candidate<'a> {
     pub(crate) domains: Vec<usize>,
 }
 
-/// How many should vote.
+/// The desired number of voters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Size {
-    /// Everybody who can.
+    /// Every eligible server.
     All,
-    /// As many as do, odd and at least three. One of an even number may be there in the place of a failed one.
+    /// The current number, odd and at least three. In an even number, one voter may be replacing a failed one.
     Same,
     /// This odd number.
     Odd(usize),
@@ -61,13 +61,12 @@ impl Candidate<'_> {
     }
 }
 
-/// Everybody who could vote.
+/// All candidates for a vote.
 #[derive(Debug)]
 pub(crate) struct Field<'a> {
-    /// Who is fit: the leader, other voters, then those without a vote; each group by the time for which they
-    /// have been healthy.
+    /// The fit candidates: the leader, other voters, then non-voters, each group ordered by time healthy.
     pub(crate) fit: Vec<Candidate<'a>>,
-    /// The voters that are not, those that failed last first.
+    /// The unfit voters, most recently failed first.
     pub(crate) failed: Vec<Candidate<'a>>,
     pub(crate) rules: Vec<Rule>,
     pub(crate) size: Size,
@@ -75,7 +74,7 @@ pub(crate) struct Field<'a> {
     pub(crate) surplus: bool,
 }
 
-/// How few voters the number of servers or zones asks for at least.
+/// The minimum when the number of voters is derived from the number of servers or zones.
 pub(crate) const VOTERS_MIN: usize = 3;
 
 impl<'a> Field<'a> {
@@ -85,12 +84,12 @@ impl<'a> Field<'a> {
         self.failed.sort_by(by_order);
     }
 
-    /// Who votes, whether fit or not.
+    /// The current voters, fit or not.
     pub(crate) fn voters(&self) -> impl Iterator<Item = &Candidate<'a>> {
         self.fit.iter().chain(&self.failed).filter(|candidate| candidate.server.is_voter())
     }
 
-    /// How many of these should vote. A number that has to stay below the wished one grows in odd steps: the
+    /// How many of these should vote. A number that has to stay below the desired one grows in odd steps: the
     /// fourth voter would add nothing.
     pub(crate) fn seats(&self, among: impl Fn(&Candidate<'a>) -> bool) -> usize {
         let fit = self.fit.iter().filter(|candidate| among(candidate));
@@ -110,7 +109,7 @@ impl<'a> Field<'a> {
         if seats < wished && seats.is_multiple_of(2) && needless { seats - 1 } else { seats }
     }
 
-    /// Who of these takes the seats, as places in `fit`, in its order.
+    /// Chooses the voters among these candidates, as sorted indices into `fit`.
     pub(crate) fn choose(&self, seats: usize, among: impl Fn(&Candidate<'a>) -> bool) -> Vec<usize> {
         self.choose_from(None, seats, among)
     }

@@ -1,4 +1,4 @@
-//! Who should vote in the end.
+//! Computes the desired set of voters.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -13,20 +13,20 @@ use crate::view::{View, is_barred};
 use crate::zones::tag;
 use crate::{Policies, ReadReplicas};
 
-/// How many voters are spread where no number is wished: two may fail, and more would slow every write.
+/// The number of voters for the spread policy without a target: two may fail, and more would slow every write.
 pub(crate) const SPREAD_VOTERS: usize = 5;
 
-/// Who should vote in the end.
+/// The desired set of voters.
 #[derive(Debug)]
 pub(crate) struct Goal<'a> {
     pub(crate) field: Field<'a>,
-    /// Who should, as places in `field.fit`.
+    /// The chosen voters, as indices into `field.fit`.
     chosen: Vec<usize>,
-    /// The same, and the failed voters that keep their vote because nobody stands in.
+    /// The chosen voters, and the failed voters that keep their vote for lack of a standby.
     votes: BTreeSet<&'a ServerId>,
-    /// How many should.
+    /// The desired number of voters.
     pub(crate) seats: usize,
-    /// Whether and how a blue/green upgrade goes on.
+    /// The blue/green upgrade in progress, if any.
     pub(crate) migration: Option<Migration<'a>>,
 }
 
@@ -50,12 +50,12 @@ impl<'a> Goal<'a> {
         Self { field, chosen, votes, seats, migration }
     }
 
-    /// Those who should vote and can.
+    /// The chosen voters.
     pub(crate) fn chosen(&self) -> impl Iterator<Item = &Candidate<'a>> {
         self.chosen.iter().map(|at| &self.field.fit[*at])
     }
 
-    /// Whether the server should vote, or keep a vote that nobody else can take.
+    /// Whether the server should vote, or keep a vote that no other server can take.
     pub(crate) fn votes(&self, id: &ServerId) -> bool {
         self.votes.contains(id)
     }
@@ -75,13 +75,13 @@ fn field<'a>(policies: &'a Policies, view: &View<'a>, versions: Option<&Versions
     let may_vote = |server: &&ServerState| !never_votes(policies, server);
     let servers: Vec<&ServerState> = view.state.servers.values().filter(may_vote).collect();
     let carried = |key: &&str| servers.iter().any(|server| tag(server, key).is_some());
-    // A key that nobody carries tells nothing apart.
+    // Ignore a key that no server has.
     let mut zone = policies.zones.as_ref().map(|zones| zones.tag.as_str()).filter(carried);
     let levels = policies.spread.iter().flat_map(|spread| &spread.levels).map(String::as_str);
     let mut levels: Vec<&str> = levels.filter(carried).collect();
     let size = size(policies, view, || zone.map_or(0, |zone| domains(&servers, zone)), !levels.is_empty());
     if size == Size::Same {
-        // Where a wish makes no sense, the votes stay where they are.
+        // If the settings do not fit the cluster, keep the current voters.
         zone = None;
         levels.clear();
     }
@@ -91,7 +91,7 @@ fn field<'a>(policies: &'a Policies, view: &View<'a>, versions: Option<&Versions
     let surplus = view.state.stable_size.is_some_and(|size| view.state.voters.len() > size);
     let mut field = Field { fit: Vec::new(), failed: Vec::new(), rules, size, surplus };
     let serving = versions.and_then(|versions| in_service(view, versions));
-    // A repair does not wait for a standby in doubt while another one is ready.
+    // A repair does not wait for a suspect standby while another one is ready.
     let urgent = view.state.healthy_voters_count() < view.state.voters.len()
         && servers.iter().any(|s| !s.is_voter() && s.health.doubts.is_empty() && fitness(view, s).is_some());
     let mut numbers = Numbers::default();
@@ -151,7 +151,7 @@ fn domains(servers: &[&ServerState], key: &str) -> usize {
     named.len() + alone
 }
 
-/// Whether the server can vote, or still has a vote although it cannot; `None` if it has none to lose.
+/// `Some(true)` if the server is fit to vote, `Some(false)` for a failed voter, `None` if it is no candidate.
 fn fitness(view: &View<'_>, server: &ServerState) -> Option<bool> {
     if view.is_drained(server) {
         return None;

@@ -1,4 +1,4 @@
-//! How far an upgrade is.
+//! Upgrade progress.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::upgrade::{UpgradeInfo, UpgradeMode, UpgradeStatus, VersionServers, Ve
 use crate::view::View;
 
 impl Policies {
-    /// How far the upgrade is, and what it waits for; `None` without the policy.
+    /// Returns the progress of the upgrade; `None` without an upgrade policy.
     #[must_use]
     pub fn upgrade(&self, state: &State) -> Option<UpgradeInfo> {
         let versions = self.upgrade.as_ref()?.versions(state);
@@ -83,16 +83,16 @@ fn blue_green(policies: &Policies, state: &State, versions: &Versions<'_>, info:
             (UpgradeStatus::Halted, Some(needs.clone()))
         }
         Err(needs) if other.voters.is_empty() => (UpgradeStatus::AwaitNewServers, Some(needs.clone())),
-        Err(needs) => (UpgradeStatus::AwaitNewVoters, Some(with_orders(needs, state, target))),
+        Err(needs) => (UpgradeStatus::AwaitNewVoters, Some(with_overrides(needs, state, target))),
         Ok(()) if promoting => (UpgradeStatus::Promoting, None),
         Ok(()) if !other.voters.iter().all(leads) => (UpgradeStatus::Demoting, None),
         Ok(()) if !other.voters.is_empty() => (UpgradeStatus::LeaderTransfer, None),
         Ok(()) if versions.upgrade.named().is_some() || target.replace(other) => (
             UpgradeStatus::AwaitServerRemoval,
-            Some(String::from("servers of other versions can be removed")),
+            Some(String::from("servers on other versions can be removed")),
         ),
         Ok(()) => {
-            let needs = format!("as many servers of {} as there are of other versions", migration.to);
+            let needs = format!("as many servers on version {} as on other versions", migration.to);
             (UpgradeStatus::AwaitNewServers, Some(needs))
         }
     };
@@ -103,18 +103,18 @@ fn blue_green(policies: &Policies, state: &State, versions: &Versions<'_>, info:
     }
 }
 
-/// Adds the servers of the target version that an order keeps from voting.
-fn with_orders(needs: &str, state: &State, target: &VersionServers) -> String {
+/// Adds the servers of the target version that an operator override keeps from voting.
+fn with_overrides(needs: &str, state: &State, target: &VersionServers) -> String {
     let waiting = target.nonvoters.iter().filter_map(|id| state.server(id));
     let held: Vec<&str> =
         waiting.filter(|it| View::from(state).is_held_back(it)).map(|it| it.id.as_str()).collect();
     match held.is_empty() {
         true => needs.to_owned(),
-        false => format!("{needs}; a drain, cordon or other order keeps {} from voting", held.join(", ")),
+        false => format!("{needs}; a drain, cordon or other override keeps {} from voting", held.join(", ")),
     }
 }
 
-/// The same for people, given the versions.
+/// Returns the upgrade progress as state details.
 pub(crate) fn details(
     versions: Option<&Versions<'_>>,
     info: Option<&UpgradeInfo>,

@@ -1,4 +1,4 @@
-//! Who should lead, where several could.
+//! Leader preference.
 
 use std::time::Duration;
 
@@ -7,17 +7,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::zones::tag;
 
-/// Where leadership should be, and where not. It moves only between healthy voters, when nothing else is to
-/// be done, and not before the leader has led for [`LeaderPreference::settle`].
+/// Which servers should or should not lead. Leadership is transferred only to a healthy voter, when no other
+/// change is pending, and not before the leader has led for [`LeaderPreference::settle`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct LeaderPreference {
-    /// Who leads rather than others.
+    /// The servers that are preferred as leader.
     pub preferred: Vec<Place>,
-    /// Who leads only if nobody else can. A server that is in both lists is in neither.
+    /// The servers that lead only if no other can. A server in both lists counts as in neither.
     pub avoided: Vec<Place>,
-    /// How long a leader leads at least: ten minutes are at most six moves an hour.
+    /// The minimum time before a leader is replaced. The default of ten minutes allows six transfers an hour.
     #[serde(with = "crate::duration_text")]
     pub settle: Duration,
 }
@@ -28,10 +28,11 @@ impl Default for LeaderPreference {
     }
 }
 
-/// One server, or all that share a property.
+/// Selects one server, or all servers with a metadata value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
+#[doc(alias = "selector")]
 pub enum Place {
     /// The server with this id, or with this name.
     Server(ServerId),
@@ -45,7 +46,8 @@ pub enum Place {
 }
 
 impl Place {
-    /// Whether the server is there.
+    /// Whether the selector matches the server.
+    #[doc(alias = "matches")]
     #[must_use]
     pub fn holds(&self, server: &ServerState) -> bool {
         match self {
@@ -63,7 +65,7 @@ impl Place {
 }
 
 impl LeaderPreference {
-    /// Lower leads rather than higher.
+    /// A lower rank is preferred as leader.
     pub(crate) fn rank(&self, server: &ServerState) -> u8 {
         let holds = |places: &[Place]| places.iter().any(|place| place.holds(server));
         match (holds(&self.preferred), holds(&self.avoided)) {

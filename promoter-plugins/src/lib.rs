@@ -1,13 +1,13 @@
 //! Promotion policies for autopilot.
 //!
 //! * [`ReadReplicas`]: servers that declare themselves read replicas never vote.
-//! * [`Upgrade`]: votes and leadership move to the servers of a new version, or stay while servers restart.
-//! * [`Policies::target`]: so many servers vote.
-//! * [`Zones`]: one voter in each redundancy zone, the others stand by.
-//! * [`Spread`]: no region, zone, rack or host holds the majority.
-//! * [`LeaderPreference`]: who leads rather than others.
+//! * [`Upgrade`]: blue/green and rolling upgrades.
+//! * [`Policies::target`]: a fixed number of voters.
+//! * [`Zones`]: one voter per redundancy zone; the other servers are standbys.
+//! * [`Spread`]: no region, zone, rack or host holds a majority of the voters.
+//! * [`LeaderPreference`]: which servers should or should not lead.
 //!
-//! [`Policies`] is any of them, or several, as one promoter.
+//! [`Policies`] combines any of them into one promoter.
 //!
 //! ```
 //! use autopilot::testing::Situation;
@@ -21,7 +21,7 @@
 //! }
 //! let wished = situation.ask(&policies, |input| autopilot::Promoter::changes(&policies, input));
 //! assert_eq!(wished.promotions[0].server.as_str(), "n5");
-//! assert_eq!(wished.promotions[0].reason, "zones: zone c has no healthy voter");
+//! assert_eq!(wished.promotions[0].reason, "zone c has no healthy voter");
 //! assert_eq!(wished.demotions[0].server.as_str(), "n3");
 //! ```
 

@@ -12,7 +12,7 @@ use crate::size::voters_wanted;
 use crate::upgrade::Versions;
 use crate::view::View;
 
-/// Whether and how a blue/green upgrade goes on.
+/// The state of a blue/green upgrade.
 #[derive(Debug)]
 pub(crate) struct Migration<'a> {
     /// The new version.
@@ -24,7 +24,7 @@ pub(crate) struct Migration<'a> {
     pub(crate) size: usize,
 }
 
-/// Who should vote, as places among the fit; how many should; and why.
+/// Returns the chosen voters as indices into `field.fit`, the desired number of voters and the upgrade's state.
 pub(crate) fn migrate<'a>(
     policies: &Policies,
     versions: &Versions<'_>,
@@ -58,7 +58,7 @@ pub(crate) fn migrate<'a>(
     (chosen, seats, Migration { to, ready, canary, size })
 }
 
-/// Who votes as long as the new servers do not take over, and how many.
+/// Returns the voters and their number for the time before the new servers take over.
 fn meanwhile(field: &Field<'_>, canary: Canary<'_>, needed: usize, most: usize) -> (Vec<usize>, usize) {
     let voters = field.fit.iter().filter(|candidate| candidate.server.is_voter());
     let (voters, new) = (voters.clone().count(), voters.filter(|voter| voter.is_new()).count());
@@ -116,12 +116,12 @@ fn enough(
         fewer.map(|(zone, (old, new))| format!("{} in zone {zone}", servers(old - new, to))).collect();
     Err(match (fewer.is_empty(), missing) {
         (false, _) => fewer.join(" and "),
-        (true, 0) => format!("servers of {to} in as many failure domains as the others"),
+        (true, 0) => format!("servers on version {to} in as many failure domains as the current voters"),
         (true, missing) => servers(missing, to),
     })
 }
 
 fn servers(count: usize, version: &str) -> String {
     let plural = if count == 1 { "" } else { "s" };
-    format!("{count} more healthy server{plural} of {version}")
+    format!("{count} more healthy server{plural} on version {version}")
 }

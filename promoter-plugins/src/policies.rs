@@ -1,14 +1,14 @@
-//! Several policies as one, as plain data.
+//! The combined, serializable policy settings.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{LeaderPreference, ReadReplicas, Upgrade, Zones};
 
-/// Which policies are in force. It is a promoter itself; without any policy it is
+/// The enabled policies, as one promoter. With none enabled it behaves like
 /// [`StablePromoter`](autopilot::StablePromoter).
 ///
-/// All of them together choose one set of servers that should vote, and autopilot changes as little as leads
-/// there. Where they contradict, the first field wins over the next one.
+/// The policies together choose one set of voters, and autopilot makes the fewest changes that reach it. If
+/// policies conflict, an earlier field takes precedence over a later one.
 ///
 /// ```
 /// use promoter_plugins::{Policies, Zones};
@@ -23,27 +23,26 @@ use crate::{LeaderPreference, ReadReplicas, Upgrade, Zones};
 pub struct Policies {
     /// Whether servers that declare themselves [read replicas](ReadReplicas) never vote.
     pub read_replicas: bool,
-    /// How the cluster gets from one version to the next.
+    /// How the cluster is upgraded to a new version.
     pub upgrade: Option<Upgrade>,
-    /// How many servers should vote. An even number counts as the next odd one, since the last voter of an
-    /// even number adds nothing. As long as there are fewer servers, all of them vote, or all but one.
+    /// The target number of voters. An even number is rounded up, because it tolerates no more failures than
+    /// the odd number below it. While there are fewer servers, all of them vote, or all but one.
     pub target: Option<usize>,
     /// One voter in each redundancy zone.
     pub zones: Option<Zones>,
-    /// No failure domain may hold so many voters that its loss stops the cluster.
+    /// Spreads voters so that the cluster keeps quorum if one failure domain is lost.
     pub spread: Option<Spread>,
-    /// Who should lead.
+    /// Which servers should lead.
     pub leader: Option<LeaderPreference>,
 }
 
-/// Keeps the votes in so many failure domains that the loss of one leaves a quorum, where that is possible,
-/// and moves no more of them than it takes. Without a [target](Policies::target) or zones, five servers vote.
+/// Spreads voters over failure domains so that the loss of one domain leaves a quorum, if that is possible,
+/// with as few changes as needed. Without a [target](Policies::target) or zones, five servers vote.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Spread {
-    /// The metadata that names the domains of a server, the largest first, such as region, zone, rack and
-    /// host.
+    /// The metadata keys of the failure domains, largest first, such as region, zone, rack and host.
     pub levels: Vec<String>,
 }
 
@@ -56,7 +55,7 @@ impl Spread {
 }
 
 impl Policies {
-    /// Whether one of them says how many servers vote.
+    /// Whether a policy sets the number of voters.
     pub(crate) const fn is_sized(&self) -> bool {
         self.target.is_some() || self.zones.is_some() || self.spread.is_some()
     }

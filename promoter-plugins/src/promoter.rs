@@ -1,4 +1,4 @@
-//! The policies in force as one promoter.
+//! The [`Promoter`] implementation of [`Policies`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,7 +48,7 @@ impl Promoter for Policies {
             && let Some(canary) = self.upgrade(input.state).and_then(|info| info.failed_canary)
             && dead.values().any(|ids| ids.contains(&canary))
         {
-            keep.insert(canary, String::from("upgrade: it is the failed canary that halts the upgrade"));
+            keep.insert(canary, String::from("failed canary that halts the upgrade"));
         }
         let Some(zones) = self.zones.as_ref().filter(|_| self.target.is_none()) else { return keep };
         let failed = |id: &ServerId| {
@@ -72,7 +72,7 @@ impl Promoter for Policies {
             if let Some(zone) = zones.zone(server)
                 && alive.insert(zone)
             {
-                keep.insert(server.id.clone(), format!("zones: it is the last server of zone {zone}"));
+                keep.insert(server.id.clone(), format!("last server in zone {zone}"));
             }
         }
         keep
@@ -100,7 +100,7 @@ impl Promoter for Policies {
         }
         for (zone, Count { servers, voters, healthy }) in survey.zones {
             let tolerance = healthy.saturating_sub(1);
-            let text = format!("{voters} of {servers} servers vote, {tolerance} may fail");
+            let text = format!("{voters} of {servers} servers vote, failure tolerance {tolerance}");
             details.insert(format!("zone.{zone}"), text);
         }
         details
@@ -112,7 +112,7 @@ impl Promoter for Policies {
     }
 }
 
-/// What is told of one server alone.
+/// Describes a single server.
 fn description(policies: &Policies, server: &ServerState, state: &State) -> Description {
     let mut said = Description::default();
     Votes::new(policies, state).describe(server, &mut said);

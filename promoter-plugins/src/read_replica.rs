@@ -30,7 +30,7 @@ impl ReadReplicas {
     pub const META_KEY: &str = "read_replica";
 
     /// Whether this server declares itself a read replica: the value `true`, in any case. Anything else, also
-    /// a missing value, means an ordinary server, so that a typing error costs no vote.
+    /// a missing value, means an ordinary server, so that a typo never demotes a voter.
     #[must_use]
     pub fn is_read_replica(server: &ServerState) -> bool {
         is_read_replica(server)
@@ -38,14 +38,14 @@ impl ReadReplicas {
 }
 
 impl<P: Promoter> ReadReplicas<P> {
-    /// Leaves all servers that are no read replicas to `inner`.
+    /// Leaves all servers that are not read replicas to `inner`.
     #[must_use]
     pub const fn with_inner(inner: P) -> Self {
         Self { inner }
     }
 
     fn successor<'a>(input: &PromoterInput<'a>) -> Option<&'a ServerState> {
-        // One that must not lead would be asked in vain, round after round.
+        // A transfer to a server that must not lead would be refused in every round.
         let fit = |server: &&ServerState| {
             let votes = server.is_undoubted_voter() && !server.is_leader();
             votes && !is_read_replica(server) && !input.hand.holds_back(&server.id, input.now)
@@ -69,10 +69,10 @@ impl<P: Promoter> Promoter for ReadReplicas<P> {
         }
         for server in input.state.servers.values().filter(|s| s.is_voter() && is_read_replica(s)) {
             if !server.is_leader() {
-                changes.demote(&server.id, "it is declared a read replica");
+                changes.demote(&server.id, "read replicas never vote");
             } else if let Some(successor) = Self::successor(input) {
                 // The leader cannot be demoted; it can be once another server leads.
-                changes.transfer_to(&successor.id, format!("the leader {} is a read replica", server.id));
+                changes.transfer_to(&successor.id, format!("leader {} is a read replica", server.id));
             }
         }
         changes

@@ -1,4 +1,4 @@
-//! Rolling upgrades: the same servers restart on the new version, and are told whose turn it is.
+//! Rolling upgrades: the same servers restart on the new version, one at a time.
 
 use autopilot::{ServerId, ServerState, State};
 
@@ -12,13 +12,13 @@ use crate::upgrade::{UpgradeMode, Versions};
 pub(crate) enum Turn {
     /// This server may restart on the new version.
     Restart(ServerId),
-    /// The leader is the last one. It should hand over before it restarts.
+    /// The leader is the last one. It should transfer leadership before it restarts.
     HandOver,
-    /// Nobody may restart, for this reason.
+    /// No server may restart, for this reason.
     Wait(String),
 }
 
-/// Whose turn it is, while a rolling upgrade is under way.
+/// Returns the next step while a rolling upgrade is under way.
 pub(crate) fn turn(policies: &Policies, versions: &Versions<'_>, state: &State) -> Option<Turn> {
     let is_under_way = versions.upgrade.mode == UpgradeMode::Rolling && versions.differ();
     is_under_way.then(|| next(policies, versions, state))
@@ -30,7 +30,7 @@ fn next(policies: &Policies, versions: &Versions<'_>, state: &State) -> Turn {
     }
     let old = |server: &&ServerState| versions.generation(server) == Generation::Old;
     let others = state.servers.values().filter(old).filter(|server| !server.is_leader());
-    // Those without a vote cost nothing, and show whether the new version starts at all.
+    // Non-voters go first: they do not affect quorum, and show whether the new version starts at all.
     let Some(next) = others.min_by_key(|server| (server.is_voter(), !never_votes(policies, server))) else {
         return match state.voters.len() {
             0 | 1 => Turn::Wait(String::from("another voter must be able to lead while the leader restarts")),

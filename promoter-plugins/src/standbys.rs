@@ -1,20 +1,20 @@
-//! Few of many servers that wait for a vote: those that could get one.
+//! Narrows a large set of standbys to the few that could be promoted.
 
 use std::collections::BTreeMap;
 
 use autopilot::{ServerState, server_order};
 
-/// Servers without a vote that could get one. Of those that are alike in all that a choice looks at, such as
-/// version and zone, only the first matter, and the others need not be put in order.
+/// Promotable non-voters, grouped by the properties that affect selection, such as version and zone. Only the
+/// best few of each group matter, so the rest need no sorting.
 #[derive(Debug, Default)]
 pub(crate) struct Standbys<'a> {
     alike: BTreeMap<Vec<Option<&'a str>>, Vec<&'a ServerState>>,
-    /// Filled again for each server.
+    /// A buffer that is reused for each server.
     properties: Vec<Option<&'a str>>,
 }
 
 impl<'a> Standbys<'a> {
-    /// It is found sooner if the first properties tell more servers apart than the last ones.
+    /// Adds a server to its group. The lookup is faster if the most selective properties come first.
     pub(crate) fn add(&mut self, server: &'a ServerState, properties: impl Iterator<Item = Option<&'a str>>) {
         self.properties.clear();
         self.properties.extend(properties);
@@ -24,7 +24,7 @@ impl<'a> Standbys<'a> {
         }
     }
 
-    /// Those from whom so many seats can be filled, and one more, as if all were there.
+    /// Returns the best `seats + 1` servers of each group, which gives the same selection as the full set.
     pub(crate) fn first(self, seats: usize) -> impl Iterator<Item = &'a ServerState> {
         self.alike.into_values().flat_map(move |mut alike| {
             if alike.len() > seats {

@@ -1,4 +1,4 @@
-//! Upgrades: from servers of one version to servers of a higher one.
+//! Upgrade settings, upgrade status and version classification.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -12,21 +12,21 @@ use crate::choice::Generation;
 use crate::version::Version;
 use crate::zones::tag;
 
-/// Moves votes and leadership to the servers of the highest version, or watches while the same servers
-/// restart on it. A server whose version is unknown never loses its vote for that.
+/// Moves votes and leadership to servers on the highest version (blue/green), or tracks the servers as they
+/// restart on it (rolling). A server is never demoted because its version is unknown.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Upgrade {
-    /// How the new version comes.
+    /// The upgrade strategy.
     pub mode: UpgradeMode,
-    /// The metadata that holds the version. Without it the version is the one that the application reports.
+    /// The metadata key that holds the version. By default, the version that the application reports is used.
     pub tag: Option<String>,
-    /// For how long the first server of the new version must have been healthy before others follow. It votes
-    /// in that time, beside the old ones. Only for [`UpgradeMode::BlueGreen`].
+    /// How long the first server on the new version must be healthy before others are promoted. It votes
+    /// alongside the old voters meanwhile. Only for [`UpgradeMode::BlueGreen`].
     #[serde(with = "crate::duration_text::optional")]
     pub canary: Option<Duration>,
-    /// How many more voters must be able to fail while one restarts. Only for [`UpgradeMode::Rolling`].
+    /// The failure tolerance that must remain while a voter restarts. Only for [`UpgradeMode::Rolling`].
     pub tolerance: usize,
     /// The version to move to instead of the highest one: a lower version for a rollback, or one without an
     /// order, such as an image id. A rollback to a lower version needs no canary.
@@ -38,47 +38,47 @@ pub struct Upgrade {
     pub halted_version: Option<String>,
 }
 
-/// How a new version comes into the cluster.
+/// An upgrade strategy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum UpgradeMode {
-    /// New servers join beside the old ones. Once they are as many and as well spread, they take over, and
-    /// the old ones can go.
+    /// New servers join alongside the old ones. Once they match the old voters in number and spread, they take
+    /// over, and the old servers can be removed.
     #[default]
     BlueGreen,
     /// The same servers restart on the new version, one after the other.
     Rolling,
-    /// Versions decide nothing.
+    /// Versions are ignored.
     Disabled,
 }
 
-/// How far an upgrade is, in the words of Consul, Vault and Nomad.
+/// The phase of an upgrade, named as in Consul, Vault and Nomad.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum UpgradeStatus {
-    /// It is switched off.
+    /// Upgrade migration is disabled.
     Disabled,
     /// No version is higher than another.
     Idle,
-    /// Too few servers of the new version could vote.
+    /// Too few servers on the new version are ready to vote.
     AwaitNewVoters,
-    /// Servers of the new version get votes.
+    /// Servers on the new version are being promoted.
     Promoting,
-    /// Servers of other versions lose theirs.
+    /// Servers on other versions are being demoted.
     Demoting,
     /// Leadership moves to the new version.
     LeaderTransfer,
-    /// The new version votes and leads, and has fewer servers than the others yet.
+    /// The new version votes and leads, but still has fewer servers than the other versions.
     AwaitNewServers,
-    /// Servers of other versions can be removed.
+    /// Servers on other versions can be removed.
     AwaitServerRemoval,
     /// The canary failed, and the new version does not take over.
     Halted,
 }
 
 impl UpgradeStatus {
-    /// The word on the wire.
+    /// The name used in text output and JSON.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -101,11 +101,11 @@ impl fmt::Display for UpgradeStatus {
     }
 }
 
-/// How far an upgrade is, and what it waits for.
+/// The progress of an upgrade, and what it waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct UpgradeInfo {
-    /// Where it stands.
+    /// The current phase.
     pub status: UpgradeStatus,
     /// The configured target version, or else the highest known one.
     pub target_version: Option<String>,
@@ -113,7 +113,7 @@ pub struct UpgradeInfo {
     pub target: VersionServers,
     /// All others, those of unknown version included.
     pub other: VersionServers,
-    /// What somebody has to do for it to go on, as a sentence without a full stop.
+    /// What the upgrade needs in order to continue, without a final full stop.
     pub needs: Option<String>,
     /// Which server may restart on the new version now. Only for [`UpgradeMode::Rolling`].
     pub next: Option<ServerId>,
@@ -123,20 +123,20 @@ pub struct UpgradeInfo {
     pub(crate) voters_wanted: Option<usize>,
 }
 
-/// Servers by what they do.
+/// Servers grouped by role.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct VersionServers {
-    /// Who votes.
+    /// The voters.
     pub voters: Vec<ServerId>,
-    /// Who does not, and may.
+    /// The non-voters that are eligible to vote.
     pub nonvoters: Vec<ServerId>,
-    /// Who never votes.
+    /// The servers that never vote.
     pub read_replicas: Vec<ServerId>,
 }
 
 impl VersionServers {
-    /// Whether these can do what the others do, or did.
+    /// Whether there are enough of these servers to replace `other`, including its read replicas.
     pub(crate) const fn replace(&self, other: &Self) -> bool {
         let (these, others) =
             (self.voters.len() + self.nonvoters.len(), other.voters.len() + other.nonvoters.len());
@@ -144,7 +144,7 @@ impl VersionServers {
     }
 }
 
-/// The versions in a cluster, each text read once.
+/// The versions in a cluster, each parsed once.
 #[derive(Debug)]
 pub(crate) struct Versions<'a> {
     pub(crate) upgrade: &'a Upgrade,
@@ -155,7 +155,7 @@ pub(crate) struct Versions<'a> {
 }
 
 impl Upgrade {
-    /// What the server says that it runs, which may be no version at all; empty if it says nothing.
+    /// The server's version string, which may be invalid; empty if it reports none.
     fn text<'a>(&self, server: &'a ServerState) -> &'a str {
         match &self.tag {
             Some(key) => tag(server, key).unwrap_or_default(),
@@ -251,18 +251,18 @@ impl<'a> Versions<'a> {
             .filter(|halted| applies && Version::parse(halted) > self.parsed)
     }
 
-    /// Texts that are no versions.
-    pub(crate) fn nonsense(&self) -> Vec<&'a str> {
+    /// The version strings that cannot be parsed.
+    pub(crate) fn unparsable(&self) -> Vec<&'a str> {
         let wrong = self.by_text.iter().filter(|(text, version)| !text.is_empty() && version.is_none());
         wrong.map(|(text, _)| *text).collect()
     }
 
-    /// Whether the version of some server is unknown because it tells none.
-    pub(crate) fn some_say_nothing(&self) -> bool {
+    /// Whether any server reports no version.
+    pub(crate) fn any_missing(&self) -> bool {
         self.by_text.contains_key("")
     }
 
-    /// What the server says that it runs.
+    /// The server's version string.
     pub(crate) fn text<'s>(&self, server: &'s ServerState) -> &'s str {
         self.upgrade.text(server)
     }

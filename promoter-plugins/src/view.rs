@@ -1,13 +1,13 @@
-//! What a policy looks at: the inputs of a round, or a state alone.
+//! A policy's view of the cluster: the inputs of a round, or a state alone.
 
 use autopilot::{Hand, PromoterInput, Reason, ServerState, State, Time};
 
-/// What is looked at.
+/// The cluster as a policy sees it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct View<'a> {
     pub(crate) state: &'a State,
     pub(crate) now: Time,
-    /// What was ordered. Where only the state is given, the servers' `blocked_by` stands in.
+    /// The operator overrides. With only a state, the servers' `blocked_by` is used instead.
     hand: Option<&'a Hand>,
     pub(crate) min_quorum: usize,
 }
@@ -32,7 +32,7 @@ impl View<'_> {
         self.hand.is_some()
     }
 
-    /// Whether an order keeps it from getting a vote or leadership.
+    /// Whether an operator override keeps the server from being promoted or made leader.
     pub(crate) fn is_held_back(&self, server: &ServerState) -> bool {
         match self.hand {
             Some(hand) => hand.holds_back(&server.id, self.now),
@@ -48,7 +48,7 @@ impl View<'_> {
         }
     }
 
-    /// Whether autopilot takes its vote without being asked here.
+    /// Whether the server is drained, in which case autopilot demotes it without the policy.
     pub(crate) fn is_drained(&self, server: &ServerState) -> bool {
         match self.hand {
             Some(hand) => hand.drained.contains_key(&server.id),

@@ -1,4 +1,4 @@
-//! What is told of a server: its role, its zone, and which policy keeps it without a vote.
+//! Describes a server: its node type, its zone, and why it is a non-voter.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -11,14 +11,14 @@ use crate::upgrade::Versions;
 use crate::view::is_barred;
 use crate::{Policies, UpgradeMode};
 
-/// Who votes. What is told of the others rests on that, so the voters are looked at once and not for each.
+/// A summary of the voters, computed once and used to describe every server.
 pub(crate) struct Votes<'a> {
     policies: &'a Policies,
     /// The first voter: the leader, or the one that has been healthy for longest.
     first: Option<&'a ServerState>,
-    /// The first voter of each zone, and what is told of those who stand by for it.
+    /// The first voter of each zone, and the text for its standbys.
     zones: BTreeMap<&'a str, (&'a ServerId, String)>,
-    /// What is told of everybody else where enough servers vote.
+    /// The text for other non-voters, if the voter target is met.
     enough: Option<String>,
     /// The versions, during a blue/green upgrade.
     versions: Option<Versions<'a>>,
@@ -30,31 +30,32 @@ impl<'a> Votes<'a> {
         let mut zones = BTreeMap::new();
         for voter in voters() {
             if let Some(zone) = policies.zones.as_ref().and_then(|zones| zones.zone(voter)) {
-                let stands_by = || (&voter.id, format!("zones: it stands by for {}", voter.id));
+                let stands_by =
+                    || (&voter.id, format!("standby for {} (zone {zone} already has a voter)", voter.id));
                 zones.entry(zone).or_insert_with(stands_by);
             }
         }
         let votes = state.voters.len();
         let enough = policies.target.filter(|target| votes >= *target);
-        let enough = enough.map(|_| format!("target: {votes} servers vote, which is enough"));
+        let enough = enough.map(|target| format!("standby (the voter target of {target} is met)"));
         let upgrade = policies.upgrade.as_ref().filter(|upgrade| upgrade.mode == UpgradeMode::BlueGreen);
         let versions = upgrade.map(|upgrade| upgrade.versions(state)).filter(Versions::differ);
         Self { policies, first: voters().next(), zones, enough, versions }
     }
 
-    /// Writes what is to be told of the server over what was told before, which is mostly the same.
-    pub(crate) fn describe(&self, server: &ServerState, said: &mut Description) {
+    /// Updates the server's description in place, since it rarely changes.
+    pub(crate) fn describe(&self, server: &ServerState, description: &mut Description) {
         let zone = self.policies.zones.as_ref().and_then(|zones| zones.zone(server));
         let never = is_replica(self.policies, server);
-        said.node_type = if never { NodeType::READ_REPLICA } else { self.node_type(server, zone) };
+        description.node_type = if never { NodeType::READ_REPLICA } else { self.node_type(server, zone) };
         let no_vote = match never {
-            true => Some("read-replicas: it is declared a read replica"),
+            true => Some("read replica (never votes)"),
             false => self.no_vote(server, zone),
         };
         let details = [("no-vote", no_vote), ("zone", zone)];
         let details = details.into_iter().filter_map(|(key, text)| Some((key, text?)));
-        if !said.details.iter().map(|(key, text)| (key.as_str(), text.as_str())).eq(details.clone()) {
-            said.details = details.map(|(key, text)| (key.to_owned(), text.to_owned())).collect();
+        if !description.details.iter().map(|(key, text)| (key.as_str(), text.as_str())).eq(details.clone()) {
+            description.details = details.map(|(key, text)| (key.to_owned(), text.to_owned())).collect();
         }
     }
 
@@ -69,7 +70,7 @@ impl<'a> Votes<'a> {
         }
     }
 
-    /// Which policy keeps a server that may vote without one, and why.
+    /// Why an eligible server is a non-voter.
     fn no_vote(&self, server: &ServerState, zone: Option<&str>) -> Option<&str> {
         if server.is_voter() || is_barred(server) {
             return None;
@@ -77,13 +78,13 @@ impl<'a> Votes<'a> {
         if let (Some(versions), Some(first)) = (&self.versions, self.first) {
             match (versions.generation(server), versions.generation(first)) {
                 (Generation::New, Generation::Old) => {
-                    return Some("upgrade: its version has not taken over yet");
+                    return Some("waiting for the upgrade to promote the new version");
                 }
                 (Generation::Old, _) if versions.compare(server, first).is_some_and(Ordering::is_lt) => {
-                    return Some("upgrade: a newer version has taken over");
+                    return Some("superseded by voters on a newer version");
                 }
                 (Generation::Old, Generation::New) => {
-                    return Some("upgrade: it does not run the target version");
+                    return Some("not running the target version of the upgrade");
                 }
                 _ => {}
             }

@@ -1,4 +1,4 @@
-//! Settings that make no sense for this cluster. None of them changes a member; a person should know.
+//! Warnings about policy settings that do not fit the cluster. They never cause a membership change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,13 +16,13 @@ use crate::{
     LeaderPreference, Policies, ReadReplicas, Upgrade, UpgradeInfo, UpgradeMode, UpgradeStatus, Zones,
 };
 
-/// Something that a person should look at.
+/// A policy problem that needs an operator's attention.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Warning {
-    /// What it is about, as a stable word.
+    /// A stable name in kebab case.
     pub code: &'static str,
-    /// The same as a sentence without a full stop.
+    /// The description, without a final full stop.
     pub text: String,
 }
 
@@ -32,17 +32,17 @@ const NAMED_MAX: usize = 5;
 const VOTERS_USEFUL_MAX: usize = 7;
 
 impl Policies {
-    /// What makes no sense in these settings for this cluster, or is better known.
+    /// Returns the warnings about these settings for this cluster.
     #[must_use]
     pub fn warnings(&self, state: &State) -> Vec<Warning> {
         all(self, state, &Survey::new(self, state))
     }
 }
 
-/// What is told of a cluster rests on this, so that thousands of servers are looked at only once.
+/// A summary that warnings and state details share, so that thousands of servers are scanned only once.
 #[derive(Debug)]
 pub(crate) struct Survey<'a> {
-    /// Those that may vote.
+    /// The servers that are eligible to vote.
     servers: Vec<&'a ServerState>,
     pub(crate) zones: BTreeMap<&'a str, Count>,
     pub(crate) versions: Option<Versions<'a>>,
@@ -67,7 +67,8 @@ impl<'a> Survey<'a> {
 pub(crate) fn all(policies: &Policies, state: &State, survey: &Survey<'_>) -> Vec<Warning> {
     let mut warnings = Warnings { state, survey, found: Vec::new() };
     if survey.servers.is_empty() && !state.is_empty() {
-        warnings.add("no-voters", "every server is a read replica, so the voters stay".to_owned());
+        warnings
+            .add("no-voters", "every server is a read replica, so the current voters are kept".to_owned());
     }
     policies.target.into_iter().for_each(|target| warnings.target(target));
     policies.zones.iter().for_each(|zones| warnings.zones(zones));
@@ -75,7 +76,7 @@ pub(crate) fn all(policies: &Policies, state: &State, survey: &Survey<'_>) -> Ve
     let unknown = levels.filter(|level| !warnings.carried(level)).map(String::as_str);
     let unknown: Vec<&str> = unknown.collect();
     if !unknown.is_empty() {
-        warnings.add("spread-unknown", format!("no server has the metadata {}", unknown.join(", ")));
+        warnings.add("spread-unknown", format!("no server has the metadata key {}", unknown.join(", ")));
     }
     policies.upgrade.iter().for_each(|upgrade| warnings.upgrade(upgrade));
     policies.leader.iter().for_each(|leader| warnings.leader(leader));
@@ -104,20 +105,24 @@ impl<'a> Warnings<'a> {
     fn target(&mut self, target: usize) {
         let servers = self.survey.servers.len();
         if target == 0 {
-            self.add("target-zero", "a target of 0 voters is no target, so their number stays".to_owned());
+            self.add(
+                "target-zero",
+                "a voter target of 0 is ignored, so the number of voters is unchanged".to_owned(),
+            );
         } else if target > servers {
-            let text = format!("the target is {target} voters, and only {servers} servers may vote");
+            let text =
+                format!("the voter target is {target}, but only {servers} servers are eligible to vote");
             self.add("target-above-servers", text);
         } else if target.is_multiple_of(2) {
-            let text = format!("{target} voters survive no more failures than {}", target - 1);
-            self.add("target-even", format!("{text}, so the target is {}", target + 1));
+            let text = format!("{target} voters tolerate no more failures than {}", target - 1);
+            self.add("target-even", format!("{text}, so the target is rounded up to {}", target + 1));
         }
     }
 
     fn zones(&mut self, zones: &Zones) {
         let key = &zones.tag;
         if !self.carried(key) {
-            self.add("zone-unknown", format!("no server has the metadata {key}, so there are no zones"));
+            self.add("zone-unknown", format!("no server has the metadata key {key}, so there are no zones"));
             return;
         }
         let zoned: usize = self.survey.zones.values().map(|count| count.servers).sum();
@@ -127,24 +132,24 @@ impl<'a> Warnings<'a> {
             without.extend(servers.filter(|server| zones.zone(server).is_none()));
         }
         if !without.is_empty() {
-            let text = format!("{} without a zone, each counts as a zone of its own", named(&without));
+            let text = format!("{} missing a zone; each such server counts as its own zone", named(&without));
             self.add("zone-missing", text);
         }
         match (self.survey.zones.len() + without.len(), self.survey.zones.keys().next()) {
             (1, Some(zone)) => {
                 self.add(
                     "zone-single",
-                    format!("all servers are in zone {zone}, whose loss stops the cluster"),
+                    format!("all servers are in zone {zone}, so a zone outage stops the cluster"),
                 );
             }
             (2, _) => {
-                let text = "with two zones, the loss of the one with more voters stops the cluster";
+                let text = "with two zones, an outage of the zone with more voters loses quorum";
                 self.add("zone-even", text.to_owned());
             }
             (count, _) if count.is_multiple_of(2) => {
                 self.add(
                     "zone-even",
-                    format!("{count} zones are an even number, so one of them votes twice"),
+                    format!("the number of zones is even ({count}), so one zone has two voters"),
                 );
             }
             _ => {}
@@ -159,29 +164,32 @@ impl<'a> Warnings<'a> {
             self.add("upgrade-halted", needs);
         }
         if let Some(key) = upgrade.tag.as_ref().filter(|key| !self.carried(key)) {
-            self.add("version-unknown", format!("no server has the metadata {key}, so no version is known"));
+            self.add(
+                "version-unknown",
+                format!("no server has the metadata key {key}, so no version is known"),
+            );
             return;
         }
-        let nonsense = versions.nonsense();
+        let invalid = versions.unparsable();
         if let Some(target) = upgrade.named() {
             self.target_version(versions, target);
-        } else if !nonsense.is_empty() {
-            let some: Vec<&str> = nonsense.into_iter().take(NAMED_MAX).collect();
+        } else if !invalid.is_empty() {
+            let some: Vec<&str> = invalid.into_iter().take(NAMED_MAX).collect();
             self.add(
                 "version-invalid",
                 format!(
-                    "{} is no version such as 1.4.0, so it has no order; set the target version to upgrade",
+                    "cannot order {} (expected a version such as 1.4.0); set the target version to upgrade",
                     some.join(", ")
                 ),
             );
         }
         let mut silent = Vec::new();
-        if versions.some_say_nothing() {
+        if versions.any_missing() {
             let servers = self.survey.servers.iter().copied();
             silent.extend(servers.filter(|server| versions.text(server).is_empty()));
         }
         if !silent.is_empty() {
-            self.add("version-missing", format!("{} without a version", named(&silent)));
+            self.add("version-missing", format!("{} missing a version", named(&silent)));
         }
     }
 
@@ -219,8 +227,8 @@ impl<'a> Warnings<'a> {
         let ignored =
             self.eligible(|server| !policies.read_replicas && ReadReplicas::is_read_replica(server));
         if !ignored.is_empty() {
-            let text = format!("{} declared a read replica but may vote", named(&ignored));
-            self.add("read-replica-ignored", format!("{text}; turn on the read replica policy"));
+            let text = format!("{} tagged read_replica but can be promoted", named(&ignored));
+            self.add("read-replica-ignored", format!("{text}; enable the read replica policy"));
         }
     }
 
@@ -259,9 +267,11 @@ impl<'a> Warnings<'a> {
         let spreads = policies.spread.iter().flat_map(|spread| &spread.levels).any(|key| self.carried(key));
         let (limit, cause) = match (policies.target, &policies.zones) {
             (Some(target), _) => (target, "the voter target allows no more"),
-            (None, Some(_)) if zoned > 0 => (zones.max(VOTERS_MIN), "one server per zone votes"),
-            (None, None) if spreads => (SPREAD_VOTERS, "spread uses five voters"),
-            _ if policies.is_sized() => (VOTERS_MIN, "no server names its failure domain"),
+            (None, Some(_)) if zoned > 0 => {
+                (zones.max(VOTERS_MIN), "the zone policy allows one voter per zone")
+            }
+            (None, None) if spreads => (SPREAD_VOTERS, "the spread policy defaults to five voters"),
+            _ if policies.is_sized() => (VOTERS_MIN, "no server has failure domain metadata"),
             _ => (usize::MAX, ""),
         };
         if voters >= (limit | 1) {
@@ -270,7 +280,7 @@ impl<'a> Warnings<'a> {
         let info =
             self.survey.upgrade.as_ref().filter(|info| info.voters_wanted.is_some_and(|it| voters >= it))?;
         let needs = info.needs.as_ref()?;
-        Some(format!("the number of voters is fixed until all servers run one version (upgrade: {needs})"))
+        Some(format!("the number of voters is fixed until all servers run one version ({needs})"))
     }
 
     /// Explains why a server leads although the preference ranks another one higher.
@@ -285,7 +295,7 @@ impl<'a> Warnings<'a> {
         let upgrades = self.survey.upgrade.as_ref().is_some_and(|it| it.status != UpgradeStatus::Disabled);
         let why = if !better.iter().any(|server| server.is_voter()) {
             String::from(
-                "only voters lead, and the preference moves no vote; drain a voter or prefer another server",
+                "only voters can lead, and the preference promotes no server; drain a voter or prefer another server",
             )
         } else if !better.iter().any(|server| server.is_healthy_voter()) {
             String::from("no preferred voter is healthy")
@@ -295,7 +305,7 @@ impl<'a> Warnings<'a> {
                 humantime::format_duration(preference.settle)
             )
         } else if upgrades {
-            String::from("the upgrade decides who leads until all servers run one version")
+            String::from("the upgrade controls leadership until all servers run one version")
         } else {
             String::from("the transfer is pending; check for a pause or a cordon")
         };
@@ -308,13 +318,19 @@ impl<'a> Warnings<'a> {
     fn leader(&mut self, leader: &LeaderPreference) {
         let twice = leader.preferred.iter().find(|place| leader.avoided.contains(place));
         if let Some(place) = twice {
-            let text = format!("{} is both preferred and avoided, which counts as neither", place.text());
+            let text = format!(
+                "{} is both preferred and avoided, so both settings are ignored for it",
+                place.text()
+            );
             self.add("leader-contradiction", text);
         }
-        let nobody = |place: &&Place| !self.survey.servers.iter().any(|server| place.holds(server));
-        let empty = leader.preferred.iter().chain(&leader.avoided).find(nobody).map(Place::text);
+        let unmatched = |place: &&Place| !self.survey.servers.iter().any(|server| place.holds(server));
+        let empty = leader.preferred.iter().chain(&leader.avoided).find(unmatched).map(Place::text);
         if let Some(place) = empty {
-            self.add("leader-unknown", format!("no server that may vote is {place}"));
+            self.add(
+                "leader-unknown",
+                format!("the leader preference {place} matches no server that is eligible to vote"),
+            );
         }
     }
 }

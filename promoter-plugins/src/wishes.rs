@@ -1,8 +1,8 @@
-//! The difference between who votes and who should, as wishes. Each says whose it is and why.
+//! Turns the difference between the current and the desired voters into proposed changes, each with a reason.
 
 use std::time::Duration;
 
-use autopilot::{Changes, PromoterInput, ServerState, server_order};
+use autopilot::{Changes, NodeStatus, PromoterInput, ServerState, server_order};
 
 use crate::choice::{Candidate, Generation, Size};
 use crate::goal::{Goal, is_replica, never_votes};
@@ -10,15 +10,15 @@ use crate::rolling::{Turn, turn};
 use crate::view::View;
 use crate::{LeaderPreference, Policies};
 
-/// Votes are given first, then taken from those who failed, then from healthy ones. So the cluster never
-/// survives fewer failures on the way than at the end.
+/// Promotes first, then demotes failed voters, then healthy ones, so that failure tolerance is never lower
+/// during the transition than at its end.
 pub(crate) fn changes(policies: &Policies, input: &PromoterInput<'_>) -> Changes {
     let view = View::from(input);
     let versions = policies.upgrade.as_ref().map(|upgrade| upgrade.versions(view.state));
     let goal = Goal::new(policies, &view, versions.as_ref());
     let mut changes = Changes::default();
     if goal.chosen().next().is_none() {
-        // Nobody could take over from whoever votes now.
+        // No server could replace the current voters.
         return changes;
     }
     let reasons = Reasons { policies, view, goal: &goal };
@@ -26,7 +26,7 @@ pub(crate) fn changes(policies: &Policies, input: &PromoterInput<'_>) -> Changes
         changes.promote(&candidate.server.id, reasons.promotion(candidate));
     }
     let settled = changes.promotions.is_empty();
-    // Where no number is wished, a failed voter still shows how many there should be until another one votes.
+    // Without a configured size, a failed voter marks the intended size until its replacement is promoted.
     let replaceable = matches!(goal.field.size, Size::Odd(_)) || goal.migration.is_some();
     let ordered = |voter: &ServerState| view.is_drained(voter) || view.is_maintained(voter);
     let voters = input.state.voters.iter().rev().filter_map(|id| input.state.server(id));
@@ -51,7 +51,7 @@ pub(crate) fn changes(policies: &Policies, input: &PromoterInput<'_>) -> Changes
     changes
 }
 
-/// Wishes for another leader, if there is one to wish for.
+/// Proposes a leadership transfer, if one is needed and a successor exists.
 fn lead(changes: &mut Changes, reasons: &Reasons<'_>, turn: Option<&Turn>) {
     let Reasons { policies, view, goal } = reasons;
     let Some(leader) = view.state.leader.as_ref().and_then(|id| view.state.server(id)) else { return };
@@ -64,7 +64,7 @@ fn lead(changes: &mut Changes, reasons: &Reasons<'_>, turn: Option<&Turn>) {
         server.is_undoubted_voter() && !server.is_leader() && !view.is_held_back(server)
     };
     let rank = |server: &ServerState| preference.rank(server);
-    // Back on an older version it would return as soon as the upgrade goes on, and so in turns for ever.
+    // Leadership never returns to an older version: the upgrade would move it again, in an endless loop.
     let is_new = |candidate: &&Candidate<'_>| candidate.generation == Generation::New;
     let upgraded =
         goal.migration.is_some() && goal.chosen().filter(is_new).any(|new| new.server.id == leader.id);
@@ -73,7 +73,8 @@ fn lead(changes: &mut Changes, reasons: &Reasons<'_>, turn: Option<&Turn>) {
     let best = successors.min_by(|a, b| rank(a).cmp(&rank(b)).then_with(|| server_order(a, b)));
     let Some(best) = best else { return };
     if !goal.votes(&leader.id) {
-        changes.transfer_to(&best.id, reasons.demotion(leader));
+        let why = format!("leader {} is to be demoted ({})", leader.id, reasons.demotion(leader));
+        changes.transfer_to(&best.id, why);
         return;
     }
     // Demotions come first, unless `min_quorum` forbids them.
@@ -82,14 +83,14 @@ fn lead(changes: &mut Changes, reasons: &Reasons<'_>, turn: Option<&Turn>) {
     }
     match turn {
         Some(Turn::HandOver) => {
-            let why = format!("upgrade: the leader {} is the last to restart on the new version", leader.id);
+            let why = format!("leader {} is the last server to upgrade", leader.id);
             changes.transfer_to(&best.id, why);
         }
         None if rank(best) < rank(leader) && led_for(view) >= preference.settle => {
-            let why = if rank(leader) > 1 { "is avoided" } else { "is not preferred" };
-            changes.transfer_to(&best.id, format!("leader: {} {why}", leader.id));
+            let why = if rank(leader) > 1 { "avoids" } else { "ranks another voter above" };
+            changes.transfer_to(&best.id, format!("the leader preference {why} {}", leader.id));
         }
-        // While servers restart, leadership moves for that alone.
+        // During a rolling upgrade, only the upgrade moves leadership.
         _ => {}
     }
 }
@@ -99,7 +100,7 @@ fn led_for(view: &View<'_>) -> Duration {
     view.now.since(view.state.first_state_at)
 }
 
-/// Says why, after the name of the policy behind it.
+/// Builds the reason texts of proposed changes.
 struct Reasons<'a> {
     policies: &'a Policies,
     view: View<'a>,
@@ -111,17 +112,17 @@ impl Reasons<'_> {
         self.policies.zones.as_ref()?.zone(server)
     }
 
-    /// The policy that says how many vote, and how many that are.
+    /// Names the policy that sets the number of voters, and that number.
     fn size(&self) -> String {
         let seats = self.goal.seats;
-        let are = if seats == 1 { " is" } else { "s are" };
+        let plural = if seats == 1 { "" } else { "s" };
         let policy = match self.policies {
-            Policies { target: Some(_), .. } => "target",
-            Policies { zones: Some(_), .. } => "zones",
-            Policies { spread: Some(_), .. } => "spread",
+            Policies { target: Some(_), .. } => "voter target",
+            Policies { zones: Some(_), .. } => "zone policy",
+            Policies { spread: Some(_), .. } => "spread policy",
             _ => "upgrade",
         };
-        format!("{policy}: {seats} voter{are}")
+        format!("the {policy} calls for {seats} voter{plural}")
     }
 
     fn promotion(&self, candidate: &Candidate<'_>) -> String {
@@ -130,8 +131,8 @@ impl Reasons<'_> {
             self.goal.migration.as_ref().filter(|_| candidate.generation == Generation::New)
         {
             return match migration.ready {
-                Ok(()) => format!("upgrade: servers of {} take over", migration.to),
-                Err(_) => format!("upgrade: it fills a vacancy or is the canary of {}", migration.to),
+                Ok(()) => format!("upgrading to version {}", migration.to),
+                Err(_) => format!("fills a vacancy or is the canary for version {}", migration.to),
             };
         }
         let votes = |zone: &str| {
@@ -139,30 +140,32 @@ impl Reasons<'_> {
             voters.any(|voter| voter.is_healthy_voter() && self.zone(voter) == Some(zone))
         };
         match self.zone(server) {
-            Some(zone) if !votes(zone) => format!("zones: zone {zone} has no healthy voter"),
-            _ if self.policies.is_sized() => format!("{} wished, and it is the next", self.size()),
-            _ => String::from("it is healthy for long enough"),
+            Some(zone) if !votes(zone) => format!("zone {zone} has no healthy voter"),
+            _ if self.policies.is_sized() => self.size(),
+            _ => String::from("healthy for the stabilization time"),
         }
     }
 
     fn demotion(&self, server: &ServerState) -> String {
         if is_replica(self.policies, server) {
-            return String::from("read-replicas: it is declared a read replica");
+            return String::from("read replicas never vote");
         }
         if never_votes(self.policies, server) {
-            return String::from("the promoter does not allow it to vote");
+            return String::from("not eligible to vote");
         }
         let migration = self.goal.migration.as_ref().filter(|migration| migration.ready.is_ok());
         if let Some(migration) = migration {
-            return format!("upgrade: servers of {} have taken over", migration.to);
+            return format!("superseded by voters on version {}", migration.to);
         }
         if !server.health.healthy {
-            return format!("{} enough, and it is not healthy", self.size());
+            let failed = server.node_status == NodeStatus::Failed;
+            let zone = self.zone(server).map(|zone| format!(" in zone {zone}")).unwrap_or_default();
+            return format!("{} voter{zone}", if failed { "failed" } else { "unhealthy" });
         }
         let elsewhere = |zone: &&str| self.goal.chosen().any(|other| self.zone(other.server) == Some(zone));
         match self.zone(server).filter(elsewhere) {
-            Some(zone) => format!("zones: zone {zone} has another voter"),
-            None => format!("{} enough, and others are better placed", self.size()),
+            Some(zone) => format!("zone {zone} has another voter"),
+            None => format!("{} and other servers rank higher", self.size()),
         }
     }
 }

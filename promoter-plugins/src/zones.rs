@@ -1,20 +1,20 @@
-//! Redundancy zones: one voter a zone, the others stand by.
+//! Redundancy zones: one voter per zone; the other servers are standbys.
 
 use std::collections::BTreeMap;
 
 use autopilot::{ServerId, ServerState};
 use serde::{Deserialize, Serialize};
 
-/// One voter in each zone; the others of the zone stand by for it. While a zone is down, another zone votes
-/// twice.
+/// Keeps one voter in each zone, with the zone's other servers as standbys. While a zone is down, another zone
+/// has two voters.
 ///
-/// The number of voters is that of the zones, odd and at least three: an even number gets one voter more. A
-/// [target size](crate::Policies::target) takes its place. A server without a zone is a zone of its own.
+/// The number of voters is the number of zones, rounded up to an odd number and at least three. A
+/// [voter target](crate::Policies::target) overrides it. A server without a zone counts as its own zone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Zones {
-    /// The metadata that names the zone of a server.
+    /// The metadata key that holds a server's zone.
     pub tag: String,
 }
 
@@ -25,7 +25,7 @@ impl Default for Zones {
 }
 
 impl Zones {
-    /// Zones by the value of this metadata.
+    /// Reads zones from this metadata key.
     #[must_use]
     pub fn by(tag: impl Into<String>) -> Self {
         Self { tag: tag.into() }
@@ -38,13 +38,13 @@ impl Zones {
     }
 }
 
-/// One zone, as a person or an HTTP answer shows it.
+/// The state of one zone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ZoneState {
     /// Its servers that may vote.
     pub servers: Vec<ServerId>,
-    /// Those that do: one, or more while another zone is down or the cluster is upgraded.
+    /// Its voters: one, or more while another zone is down or the cluster is upgraded.
     pub voters: Vec<ServerId>,
     /// How many of its servers may fail before none is left.
     pub failure_tolerance: usize,
@@ -58,7 +58,7 @@ pub(crate) struct Count {
     pub(crate) healthy: usize,
 }
 
-/// The zones of these servers, in figures alone.
+/// Counts the servers of each zone.
 pub(crate) fn counts<'a>(zones: &Zones, servers: &[&'a ServerState]) -> BTreeMap<&'a str, Count> {
     let mut counts: BTreeMap<&str, Count> = BTreeMap::new();
     for server in servers.iter().copied() {
@@ -95,8 +95,8 @@ pub(crate) fn states<'a>(
     states
 }
 
-/// What a server says under this key, unless it is blank. It has few keys, mostly of other lengths, so a search
-/// that looks for an equal one reads less than one by order. That counts with thousands of servers.
+/// Returns a server's metadata value, unless it is blank. Servers have few keys, mostly of different lengths, so
+/// a linear search by equality beats an ordered lookup. That matters with thousands of servers.
 pub(crate) fn tag<'a>(server: &'a ServerState, key: &str) -> Option<&'a str> {
     let (_, value) = server.meta.iter().find(|(known, _)| *known == key)?;
     Some(value.trim()).filter(|value| !value.is_empty())

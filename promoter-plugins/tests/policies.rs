@@ -55,7 +55,10 @@ fn servers_have_the_types_of_the_reference() {
     let replica = Situation::new("n1").meta("n1", "read_replica", "true");
     let state = replica.state(&Policies::from(ReadReplicas::default()));
     assert_eq!(state.servers[&ServerId::from("n1")].node_type, NodeType::READ_REPLICA);
-    assert_eq!(state.details["warning.no-voters"], "every server is a read replica, so the voters stay");
+    assert_eq!(
+        state.details["warning.no-voters"],
+        "every server is a read replica, so the current voters are kept"
+    );
 }
 
 #[test]
@@ -85,7 +88,7 @@ fn zones_are_told_in_figures_and_in_words() {
     assert_eq!(told["a"].servers, ["n1".into(), "n4".into()]);
     assert_eq!(told["a"].voters, ["n1".into()]);
     assert_eq!([told["a"].failure_tolerance, told["c"].failure_tolerance], [1, 0]);
-    assert_eq!(state.details["zone.c"], "1 of 2 servers vote, 0 may fail");
+    assert_eq!(state.details["zone.c"], "1 of 2 servers vote, failure tolerance 0");
     assert_eq!(state.servers[&ServerId::from("n4")].details["zone"], "a");
     assert_eq!(state.optimistic_failure_tolerance, 1 + 2);
     assert_eq!(state.domain_tolerance.unwrap().worst, 1);
@@ -97,10 +100,10 @@ fn orders_are_heeded() {
         let planned = situation.with(|inputs| inputs.capabilities.atomic = true).round(&zones()).plan.step;
         planned.map(|planned| planned.step.to_string()).unwrap_or_default()
     };
-    assert_eq!(next(six().failed("n3")), "give the vote of server n3 to server n6");
-    let other_zone = "give the vote of server n3 to server n4";
+    assert_eq!(next(six().failed("n3")), "replace voter n3 with standby n6");
+    let other_zone = "replace voter n3 with standby n4";
     assert_eq!(next(six().failed("n3").cordoned("n6")), other_zone);
-    assert_eq!(next(six().drained("n3")), "give the vote of server n3 to server n6");
+    assert_eq!(next(six().drained("n3")), "replace voter n3 with standby n6");
     let mut maintained = six().failed("n3");
     maintained.order(Instruction::Schedule {
         server: Some("n3".into()),
@@ -148,10 +151,10 @@ fn a_server_without_a_vote_says_whose_doing_that_is() {
     let state = situation.state(&policies);
     let said = |id: &str| state.servers[&ServerId::from(id)].details.get("no-vote").map(String::as_str);
     assert_eq!(said("n3"), None);
-    assert_eq!(said("n4"), Some("zones: it stands by for n1"));
-    assert_eq!(said("n5"), Some("read-replicas: it is declared a read replica"));
-    assert_eq!(said("n6"), Some("upgrade: its version has not taken over yet"));
-    assert_eq!(said("n7"), Some("target: 3 servers vote, which is enough"));
+    assert_eq!(said("n4"), Some("standby for n1 (zone a already has a voter)"));
+    assert_eq!(said("n5"), Some("read replica (never votes)"));
+    assert_eq!(said("n6"), Some("waiting for the upgrade to promote the new version"));
+    assert_eq!(said("n7"), Some("standby (the voter target of 3 is met)"));
 }
 
 #[test]
@@ -172,12 +175,12 @@ fn an_upgrade_tells_who_runs_what() {
     let info = policies.upgrade(&state).unwrap();
     assert_eq!(info.status, UpgradeStatus::AwaitNewVoters);
     assert_eq!(info.target.read_replicas, ["n6".into()]);
-    assert_eq!(info.needs.as_deref(), Some("1 more healthy server of 1.4.0"));
+    assert_eq!(info.needs.as_deref(), Some("1 more healthy server on version 1.4.0"));
 
     let joined = ["n4", "n5", "n6"].into_iter();
     let joined = joined.fold(six().with(versions), |six, id| six.healthy_for(id, Duration::from_secs(1)));
     let info = policies.upgrade(&joined.state(&policies)).unwrap();
-    assert_eq!(info.needs.as_deref(), Some("3 more healthy servers of 1.4.0"), "nobody restarted");
+    assert_eq!(info.needs.as_deref(), Some("3 more healthy servers on version 1.4.0"), "nobody restarted");
 }
 
 #[test]
@@ -218,8 +221,11 @@ fn leadership_settles_before_it_moves_again() {
     };
     let three = Situation::new("n1").voter("n2").voter("n3");
     assert_eq!(led_for(9, &three), None);
-    assert_eq!(led_for(10, &three).as_deref(), Some("hand leadership to server n2"));
-    assert_eq!(led_for(10, &three.clone().cordoned("n2")).as_deref(), Some("hand leadership to server n3"));
+    assert_eq!(led_for(10, &three).as_deref(), Some("transfer leadership to server n2"));
+    assert_eq!(
+        led_for(10, &three.clone().cordoned("n2")).as_deref(),
+        Some("transfer leadership to server n3")
+    );
     assert_eq!(led_for(10, &three.cordoned("n2").cordoned("n3")), None);
 }
 
@@ -300,7 +306,7 @@ fn surprising_settings_are_reported() {
         (zones(), six().meta("n4", "zone", "eu-1").meta("n5", "zone", "eu_1"), "zone-similar", "eu_1"),
         (zones(), six().meta("n4", "read_replica", "true"), "read-replica-ignored", "n4 is"),
         (zones(), six(), "policy-limits-tolerance", "set the voter target to 5"),
-        (led, six(), "leader-ignored", "only voters lead"),
+        (led, six(), "leader-ignored", "only voters can lead"),
     ] {
         let warnings = policies.warnings(&situation.state(&policies));
         assert!(warnings.iter().any(|it| it.code == code && it.text.contains(text)), "{warnings:?}");
@@ -317,7 +323,7 @@ fn a_takeover_waits_for_min_quorum_new_servers_and_says_so() {
         }
     });
     let state = situation.state(&policies);
-    assert_eq!(state.details["upgrade.needs"], "1 more healthy server of 1.4.0");
+    assert_eq!(state.details["upgrade.needs"], "1 more healthy server on version 1.4.0");
     assert_eq!(policies.upgrade(&state).unwrap().status, UpgradeStatus::AwaitNewVoters);
 }
 
@@ -329,5 +335,19 @@ fn a_demotion_that_min_quorum_forbids_does_not_block_the_leader_preference() {
     policies.read_replicas = true;
     let three = Situation::new("n1").voter("n2").voter("n3").meta("n3", "read_replica", "true");
     let planned = three.config(|config| config.min_quorum = 3).round(&policies).plan.step.unwrap();
-    assert_eq!(planned.step.to_string(), "hand leadership to server n2");
+    assert_eq!(planned.step.to_string(), "transfer leadership to server n2");
+}
+
+#[test]
+fn explanations_name_the_zone_and_the_replacement() {
+    let explained = |situation: Situation, server: &str| {
+        let round = situation.with(|inputs| inputs.capabilities.atomic = true).round(&zones());
+        autopilot::explain(&round.state, &round.plan, &server.into()).unwrap().to_string()
+    };
+    let standby = explained(six(), "n4");
+    assert!(standby.contains("Standby for n1 (zone a already has a voter)."), "{standby}");
+    for server in ["n3", "n6"] {
+        let text = explained(six().failed("n3"), server);
+        assert!(text.contains("Next step: replace failed voter n3 with standby n6 (zone c)."), "{text}");
+    }
 }

@@ -35,7 +35,7 @@ fn a_read_replica_is_never_promoted_and_others_are() {
     assert!(!policy().may_vote(replica));
     let blocked = replica.blocked_by.as_ref().unwrap();
     assert_eq!(blocked.code(), "never-votes");
-    assert_eq!(blocked.to_string(), "promoter read-replicas takes it for a read-replica, which never votes");
+    assert_eq!(blocked.to_string(), "not eligible to vote (node type read-replica)");
     assert_eq!(state.servers[&ServerId::from("n5")].node_type, NodeType::VOTER);
 }
 
@@ -44,7 +44,7 @@ fn a_read_replica_that_votes_is_demoted_with_a_reason() {
     let situation = three().meta("n3", "read_replica", "true");
     let changes = changes(&situation);
     assert_eq!(ids(&changes.demotions), ["n3"]);
-    assert_eq!(changes.demotions[0].reason, "it is declared a read replica");
+    assert_eq!(changes.demotions[0].reason, "read replicas never vote");
     assert!(changes.promotions.is_empty() && changes.leader.is_none());
 }
 
@@ -138,7 +138,7 @@ fn the_inner_policy_decides_about_the_others_only() {
     let wanted = situation.meta("n2", "read_replica", "true").ask(&policy, |input| policy.changes(input));
     assert_eq!(ids(&wanted.promotions), ["n4"]);
     assert_eq!(ids(&wanted.demotions), ["n1", "n3", "n2"]);
-    assert_eq!(wanted.demotions[2].reason, "it is declared a read replica");
+    assert_eq!(wanted.demotions[2].reason, "read replicas never vote");
     assert_eq!(wanted.leader, None, "the inner choice, n5, is a read replica");
 }
 
