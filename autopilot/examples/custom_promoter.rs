@@ -1,4 +1,4 @@
-//! A policy of one's own: one voter in each rack. Pure, so it is tested without a cluster.
+//! A custom promoter: one voter per rack. It is pure, so it can be tested without a cluster.
 
 use autopilot::testing::{Situation, promoter_conformance};
 use autopilot::{Changes, Promoter, PromoterInput};
@@ -20,7 +20,7 @@ impl Promoter for OnePerRack {
                 changes.promote(&candidate.id, format!("rack {rack} has no healthy voter"));
             }
         }
-        changes // a wish; what is not safe is refused, with the reason
+        changes // a proposal: autopilot rejects unsafe changes, with a reason
     }
 }
 

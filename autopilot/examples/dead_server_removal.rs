@@ -1,4 +1,4 @@
-//! Removes the dead servers that may go, now, and says why the others stay.
+//! Triggers dead-server removal and prints why any servers were kept.
 
 use std::error::Error;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use autopilot::{Autopilot, Config, NodeStatus, Server, Term};
 async fn main() -> Result<(), Box<dyn Error>> {
     let voters = ["n1", "n2", "n3"].map(|id| Server::voter(id, format!("{id}:8300")));
     let cluster = FakeCluster::new(voters.into_iter().chain([Server::nonvoter("n4", "n4:8300")]).collect());
-    let application = FakeApplication::knowing(&["n1", "n2", "n3"]); // nobody knows n4 any more
+    let application = FakeApplication::knowing(&["n1", "n2", "n3"]); // n4 is no longer known
     application.set_config(Some(Config { min_quorum: 3, ..Config::reference() }));
     application.status("n3", NodeStatus::Failed);
     cluster.silent("n3", Duration::from_secs(60));

@@ -1,4 +1,4 @@
-//! How many zones may be lost, told by a promoter that knows zones.
+//! Reports how many zones may fail, using a zone-aware promoter.
 
 use autopilot::testing::Situation;
 use autopilot::{Changes, Promoter, PromoterInput, ServerState, StablePromoter};

@@ -1,5 +1,5 @@
-//! Takes a server out for maintenance: drain it, wait until it may be stopped, let it back in, and read the
-//! audit.
+//! Server maintenance: drains a server, waits until it is safe to stop, returns it to service, and reads the
+//! audit log.
 
 use std::error::Error;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Runs autopilot for as long as this server leads: the one call that most programs need.
+//! Runs autopilot while this server is the leader. Most programs need only this call.
 
 use std::error::Error;
 use std::io::{self, Read, Write};
@@ -44,7 +44,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .transport(MemoryNetwork::new().transport("n1:8300"))
         .start()
         .await?;
-    // A program implements `ApplicationIntegration` for what it knows, for example from gossip.
+    // A real program implements `ApplicationIntegration`, for example on top of gossip.
     let application = FakeApplication::knowing(&["n1"]);
     let supervisor = supervise(raft.leadership(), Autopilot::builder(raft.clone(), application));
     let mut runs = supervisor.changes();
@@ -53,7 +53,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let run = runs.wait_for(Option::is_some).await?.clone().ok_or("a run was seen")?;
     println!("leading: {run:?}, healthy: {}", run.state().healthy);
 
-    raft.shutdown().await; // leadership ends with the server, and autopilot with leadership
+    raft.shutdown().await; // ends leadership, which stops autopilot
     runs.wait_for(Option::is_none).await?;
     supervisor.stop().await;
     println!("stopped: {run:?}, servers in the state: {}", run.state().servers.len());

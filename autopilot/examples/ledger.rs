@@ -1,4 +1,4 @@
-//! Probation survives an election: one leader's ledger is stored, and the next one takes it over.
+//! Stabilization time survives a failover: one leader stores its ledger, and the next one loads it.
 
 use std::error::Error;
 use std::time::Duration;
@@ -11,7 +11,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let servers = vec![Server::voter("n1", "n1.test:8300"), Server::nonvoter("n2", "n2.test:8300")];
     for stored in [true, false] {
         let cluster = FakeCluster::new(servers.clone());
-        // It stores the ledger; yours would put it where every server finds it.
+        // Stores the ledger. A real application must make it available to every server.
         let application = FakeApplication::knowing(&["n1", "n2"]);
         let builder = Autopilot::builder(cluster.clone(), application.clone());
         let first = builder.reconciliation(false).clock(runtime_clock()).start(Term(1)).await;

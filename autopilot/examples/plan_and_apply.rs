@@ -1,5 +1,4 @@
-//! What would autopilot do? Ask, look at the steps, approve them. A plan for a cluster that has changed is
-//! refused.
+//! Requests a plan, reviews its steps and applies it. A plan is rejected if the cluster has changed since.
 
 use autopilot::testing::{FakeApplication, FakeCluster};
 use autopilot::{Autopilot, NodeStatus, Server, ServerId, Term};
@@ -9,8 +8,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let voters = ["n1", "n2", "n3"].map(|id| Server::voter(id, format!("{id}.test:8300")));
     let cluster = FakeCluster::new(voters.to_vec());
     let application = FakeApplication::knowing(&["n1", "n2", "n3"]);
-    application.status("n3", NodeStatus::Left); // gone on purpose, so it may go at once
-    // Only people change this cluster.
+    application.status("n3", NodeStatus::Left); // left gracefully, so no grace period applies
+    // Only operators change this cluster.
     let builder = Autopilot::builder(cluster.clone(), application).reconciliation(false);
     let autopilot = builder.start(Term(1)).await;
 

@@ -1,4 +1,4 @@
-//! Asks who is healthy, why not, and why somebody does not vote yet. Reading the state waits for nothing.
+//! Shows each server's health, and why a server is unhealthy or not yet a voter. Reading the state never blocks.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A dead voter is replaced, not removed: by one step where the engine can, and otherwise by two.
+//! Replaces a dead voter: in one step if the engine supports it, otherwise in two.
 
 use std::time::Duration;
 

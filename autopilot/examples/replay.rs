@@ -1,5 +1,4 @@
-//! Would `min_quorum = 3` have prevented last night? Records of rounds are decided again under another
-//! configuration.
+//! Replays recorded rounds under another configuration, to see if `min_quorum = 3` would have prevented an incident.
 
 use std::time::Duration;
 
@@ -7,7 +6,7 @@ use autopilot::testing::Situation;
 use autopilot::{Config, Record, Round, StablePromoter, replay};
 
 fn main() {
-    // Three voters of which one dies; `Autopilot::records` gives such records of a running autopilot.
+    // One of three voters dies. In production, `Autopilot::records` returns these records.
     let night = Situation::plain("n1").voter("n2").voter("n3").failed("n3");
     let records: Vec<Record> = (0..3)
         .map(|minute| {

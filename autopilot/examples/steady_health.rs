@@ -1,12 +1,12 @@
-//! Health that does not jump to conclusions: one late answer is a doubt, several are not, a server that comes
-//! and goes waits for its vote, and a leader whose own clock jumped takes nothing away.
+//! Health hysteresis: one late response makes a server suspect and several make it unhealthy, a flapping server
+//! waits for promotion, and a leader whose clock jumped removes no servers.
 
 use std::time::Duration;
 
 use autopilot::testing::Situation;
 use autopilot::{Mode, NodeStatus, ServerState, StablePromoter};
 
-/// One look, two seconds after the last: n4 answered so many milliseconds ago.
+/// One observation, two seconds after the previous one, with n4's last contact in milliseconds.
 fn look(situation: &mut Situation, late_by: u64) -> ServerState {
     let inputs = &mut situation.inputs;
     (inputs.now, inputs.mode) = (inputs.now + Duration::from_secs(2), Mode::Watch);
@@ -37,7 +37,7 @@ fn main() {
         println!("back for the {time}. time, no vote: {} [{}]", blocked.reason, blocked.reason.code());
     }
 
-    // n5 has been dead for a minute. The leader stood still for ten seconds just now, and may be what is ill.
+    // n5 has been dead for a minute. The leader just paused for ten seconds, so it may be the faulty one.
     let five = Situation::plain("n1").voter("n2").voter("n3").voter("n4").voter("n5").failed("n5");
     let five = five.config(|config| config.health.suspension = Duration::from_secs(10));
     for gap in [2, 10] {

@@ -1,7 +1,7 @@
-//! A program on all three libraries: `raft` replicates its data, `autopilot` looks after its servers wherever one
-//! of them leads, and a policy of `promoter-plugins` says who votes.
+//! Uses all three libraries: `raft` replicates the data, `autopilot` manages membership on the leader, and a policy
+//! from `promoter-plugins` chooses the voters.
 //!
-//! The servers talk in memory here. `raft/examples/three_servers.rs` has disks and sockets.
+//! The transport is in memory. `raft/examples/three_servers.rs` uses disks and sockets.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -21,7 +21,7 @@ use raft::storage::{MemoryLog, MemorySnapshots};
 use raft::transport::MemoryNetwork;
 use raft::{Configuration, Raft, Server, SnapshotWriter, StateMachine};
 
-/// The data: the zone of each server. A command is `ID ZONE`. Clones share it, so that everybody can read it.
+/// The data: the zone of each server. A command is `ID ZONE`. Clones share the data.
 #[derive(Clone, Default)]
 struct Inventory(Arc<Mutex<BTreeMap<String, String>>>);
 
@@ -52,12 +52,12 @@ impl StateMachine for Inventory {
     }
 }
 
-/// What autopilot asks and tells the program. The other calls have defaults.
+/// Autopilot's callbacks into the program. The other methods have defaults.
 #[async_trait]
 impl ApplicationIntegration for Inventory {
     async fn config(&self) -> Option<Config> {
         Some(Config {
-            // So that the example is quick, also on a busy machine.
+            // Keeps the example fast, even on a busy machine.
             server_stabilization_time: Duration::from_millis(300),
             last_contact_threshold: Duration::from_secs(3),
             ..Config::default()
@@ -66,7 +66,7 @@ impl ApplicationIntegration for Inventory {
 
     async fn known_servers(&self) -> Result<Vec<KnownServer>, ApplicationError> {
         let known = |(id, zone): (&String, &String)| {
-            // `node_status` is for what you know of its health, for example by gossip. Here all are alive.
+            // Set `node_status` from your failure detector, such as gossip. Here all servers are alive.
             let mut server = KnownServer::alive(id.as_str(), format!("{id}:8300"));
             server.meta = Arc::new([("zone".to_owned(), zone.clone())].into());
             server
@@ -96,7 +96,7 @@ async fn start(network: &MemoryNetwork, id: &str) -> Result<(Raft, Inventory, Su
     Ok((raft, inventory, supervisor))
 }
 
-/// Waits for autopilot on this server, which must lead, and for such a state.
+/// Waits until autopilot's state matches the condition. This server must be the leader.
 async fn wait(
     supervisor: &Supervisor,
     holds: impl FnMut(&Arc<State>) -> bool,
@@ -127,7 +127,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let autopilot = wait(&next_supervisor, |state| state.healthy).await?;
     println!("n2 leads, voters: {:?}", autopilot.state().voters);
 
-    second.linearizable_read().await?; // after this, the copy on this server is fresh
+    second.linearizable_read().await?; // after this, the local copy is up to date
     println!("zone of n4: {}", copy.0.lock().unwrap()["n4"]);
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! Three servers on the bare core: without tokio, threads, sockets or files. Time, network, disk and state
-//! machine are in this loop, so put your own there.
+//! Three servers on the bare core: without tokio, threads, sockets or files. This loop supplies the time,
+//! network, disk and state machine; replace them with your own.
 
 use std::collections::VecDeque;
 
@@ -9,7 +9,7 @@ use raft::{Config, Configuration, Server, Time};
 fn main() {
     let (mut now, mut effects) = (Time::ZERO, Vec::new());
     let mut cores = ["0", "1", "2"].map(|id| {
-        let disk = Persisted::default(); // what the disk holds; here nothing yet
+        let disk = Persisted::default(); // the persisted state, initially empty
         let seed = id.parse().expect("a number");
         RaftCore::restore(Peer::new(id, id), &Config::default(), seed, now, disk, &mut effects)
             .expect("sound")
@@ -55,7 +55,7 @@ fn main() {
                     inputs.push_back((at, Input::Applied { index: through }));
                 }
                 Effect::Resolve { outcome, .. } => println!("at {now}: {outcome:?}"),
-                _ => {} // snapshots, and news for observers
+                _ => {} // snapshots and observer events
             }
         }
     }

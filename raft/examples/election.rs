@@ -1,4 +1,4 @@
-//! Processes that elect one of themselves over HTTP. Start three, each with its own address and then all:
+//! Leader election over HTTP. Start three processes, each with its own address followed by all three addresses:
 //!
 //! ```sh
 //! cargo run -p raft --example election -- 127.0.0.1:7001 127.0.0.1:7001 127.0.0.1:7002 127.0.0.1:7003

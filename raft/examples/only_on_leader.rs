@@ -1,4 +1,4 @@
-//! Runs a job on one of three servers: on the one that leads. They talk in memory; `election.rs` has a network.
+//! Runs a job only on the leader of three servers. The transport is in memory; `election.rs` uses HTTP.
 
 use std::collections::BTreeMap;
 use std::error::Error;

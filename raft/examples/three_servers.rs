@@ -1,4 +1,4 @@
-//! Three servers in one process, with disks and sockets: elect, replicate, lose the leader, go on.
+//! Three servers in one process, with disks and sockets: election, replication and failover.
 
 use std::error::Error;
 use std::io::{self, Read, Write};
@@ -10,7 +10,7 @@ use raft::storage::{DataDirectory, LogOptions};
 use raft::transport::{TcpOptions, TcpTransport};
 use raft::{Config, Configuration, Raft, Role, Server, SnapshotWriter, StateMachine};
 
-/// Adds numbers up.
+/// A state machine that sums numbers.
 struct Sum(u64);
 
 impl StateMachine for Sum {
@@ -37,7 +37,7 @@ impl StateMachine for Sum {
 async fn start(id: &str, path: &std::path::Path) -> Result<Raft, Box<dyn Error>> {
     let mut directory = DataDirectory::open(path.join(id))?;
     let transport = TcpTransport::bind("127.0.0.1:0", TcpOptions::default()).await?;
-    // Longer than the default, as this may run on a busy machine: no pause of it is taken for the end of the leader.
+    // Longer than the default, so that a pause on a busy machine does not trigger an election.
     let config = Config { election_timeout: Duration::from_secs(2), ..Config::default() };
     Ok(Raft::builder(id, Sum(0))
         .config(config)
@@ -48,7 +48,7 @@ async fn start(id: &str, path: &std::path::Path) -> Result<Raft, Box<dyn Error>>
         .await?)
 }
 
-/// The server that leads and may be written to.
+/// Returns the leader once it accepts writes.
 async fn leader(servers: &[Raft]) -> Result<Raft, Box<dyn Error>> {
     loop {
         for server in servers {

@@ -1,5 +1,5 @@
-//! Servers of openraft in one program, each with autopilot: a learner is promoted, a dead voter is removed, and
-//! leadership is handed on.
+//! An in-process openraft cluster with autopilot: a learner is promoted, a dead voter is removed, and
+//! leadership is transferred.
 //!
 //! `cargo run -p autopilot-openraft --all-features --example heal`
 
@@ -16,7 +16,7 @@ use network::Network;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {
-    // A real one says who is alive from gossip, or from whatever runs the servers.
+    // A real application gets liveness from gossip or from its orchestrator.
     let application = FakeApplication::default();
     let second = Duration::from_secs(1);
     let mut config = Config {
@@ -61,7 +61,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Waits until this server leads, and its autopilot shows such a state.
+/// Waits until this server is the leader and its autopilot state matches the condition.
 async fn until(server: &Supervisor, holds: impl Fn(&State) -> bool) -> Result<Autopilot, String> {
     for _ in 0..1200 {
         if let Some(autopilot) = server.current().filter(|autopilot| holds(&autopilot.state())) {

@@ -1,4 +1,4 @@
-//! What a program on openraft 0.10 has already: servers with stores, and a network. These are in memory.
+//! In-memory stores and network for openraft 0.10. A real program already has its own.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ type Answer<T> = Result<T, RPCError<Types>>;
 #[derive(Clone, Default)]
 pub(crate) struct Network {
     servers: Arc<Mutex<BTreeMap<u64, Raft>>>,
-    /// To whom this clone speaks.
+    /// The server that this clone sends to.
     to: u64,
 }
 
@@ -63,7 +63,7 @@ impl RaftNetworkV2<Types> for Network {
         Ok(self.peer()?.vote(ask).await.map_err(Unreachable::from_string)?)
     }
 
-    /// openraft does not require this one, and cannot hand leadership on without it.
+    /// Optional in openraft, but required for leadership transfer.
     async fn transfer_leader(
         &mut self,
         ask: rpc::TransferLeaderRequest<Types>,
