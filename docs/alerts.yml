@@ -70,7 +70,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: '{{ $labels.instance }} has no room for more data'
+          summary: '{{ $labels.instance }} is out of disk space'
           action: Delete keys, or other files on its disk.
       # Counted as in LeadersChangeOften: each series first appears with its first event.
       - alert: AutopilotFails

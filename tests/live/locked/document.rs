@@ -1,4 +1,4 @@
-//! "A locked cluster of three", as docs/operations.md says it, on three machines that are folders and addresses here.
+//! Runs "Secure a three-server cluster" from docs/operations.md, with a directory and a loopback address per machine.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -69,5 +69,5 @@ fn a_cluster_is_locked_in_ten_lines() {
         &desk,
         &format!("{variables}unset AUTOPILOT_HTTP_TOKEN_FILE\nautopilot kv get greeting"),
     ));
-    assert!(String::from_utf8_lossy(&stranger.stderr).contains("a token is needed"), "{stranger:?}");
+    assert!(String::from_utf8_lossy(&stranger.stderr).contains("a token is required"), "{stranger:?}");
 }
