@@ -94,7 +94,7 @@
 //! let n3 = state.server(&"n3".into()).unwrap();
 //! assert_eq!(n3.health.reasons[0].code(), "not-alive");
 //! let explained = autopilot.explain(&"n3".into()).unwrap().to_string();
-//! assert!(explained.contains("It is not removed: would leave 2 voters where 3 were stable"));
+//! assert!(explained.contains("Not removed: would leave 2 voters instead of 3"));
 //! # autopilot.stop().await;
 //! # }
 //! # #[cfg(not(feature = "tokio"))]

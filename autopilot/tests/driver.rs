@@ -462,7 +462,7 @@ async fn a_newcomer_takes_nobodys_place_who_answers_and_no_quorum() {
     assert_eq!(reason.code(), "quorum-after");
     assert_eq!(
         refused.to_string(),
-        "server n9 has the address of server n2, which stays: would leave 1 healthy voter, quorum is 2"
+        "server n9 has the address of server n2, which cannot be removed: would leave 1 healthy voter, quorum is 2"
     );
     assert_eq!(cluster.performed(), []);
     // The dead one makes room.

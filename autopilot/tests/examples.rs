@@ -43,9 +43,9 @@ fn plan_and_apply_shows_tolerance_and_refuses_a_stale_plan() {
     let printed = run("plan_and_apply");
     assert!(printed.contains("Removal pending"), "{printed}");
     assert!(printed.contains("1. remove failed voter n3, now"), "{printed}");
-    assert!(printed.contains("may fail: 0 before, 0 during, 0 after"), "{printed}");
+    assert!(printed.contains("failure tolerance: 0 before, 0 during, 0 after"), "{printed}");
     assert!(printed.contains("performed 1 of 1 steps"), "{printed}");
-    assert!(printed.contains("again: the proposal was made for the configuration at index"), "{printed}");
+    assert!(printed.contains("again: the proposal was made for configuration index"), "{printed}");
 }
 
 #[test]

@@ -652,7 +652,7 @@ async fn a_ledger_that_cannot_be_read_pauses_autopilot_until_somebody_says_so() 
         seconds(60).await;
         let pause = autopilot.hand().paused.clone().expect("what was ordered is not known");
         assert_eq!(pause.order.by, Actor::AUTOPILOT);
-        assert!(pause.order.why.contains("cannot be read"), "{}", pause.order.why);
+        assert!(pause.order.why.contains("failed to decode the ledger"), "{}", pause.order.why);
         assert_eq!(cluster.performed(), []);
         autopilot.stop().await;
         cluster.edit(|view| view.term = Term(term));

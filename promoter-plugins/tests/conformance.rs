@@ -103,7 +103,7 @@ impl Promoter for Restless {
 }
 
 #[test]
-#[should_panic(expected = "does not come to rest")]
+#[should_panic(expected = "does not converge")]
 fn a_policy_that_undoes_its_own_work_is_noticed() {
     promoter_conformance(&Restless);
 }

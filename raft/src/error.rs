@@ -277,7 +277,7 @@ pub enum TransferError {
     RestoreInProgress,
     /// The target did not take over in time; this server remains the leader. A retry is safe. The target may
     /// still campaign.
-    #[error("the target did not take over in time")]
+    #[error("leadership transfer timed out")]
     Failed,
     /// Leadership was lost without a message from the target, which may or may not be the leader now. Check
     /// the leader before retrying.

@@ -146,7 +146,7 @@ pub struct Recovery {
 
 impl fmt::Display for Recovery {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "recovered everything through {}; the cluster is now", self.last)?;
+        write!(f, "recovered the log up to index {}; the members are now", self.last.index)?;
         for (position, server) in self.snapshot.configuration.servers().iter().enumerate() {
             let comma = if position == 0 { "" } else { "," };
             let vote = if server.suffrage == Suffrage::Voter { "" } else { ", non-voter" };

@@ -37,6 +37,17 @@ pub(super) enum Change {
     Transfer(ServerId),
 }
 
+impl std::fmt::Display for Change {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Step(step) => step.fmt(f),
+            Self::Remove { id, .. } => write!(f, "remove server {id}"),
+            Self::Add { id, address, .. } => write!(f, "add server {id} at {address}"),
+            Self::Transfer(id) => write!(f, "transfer leadership to server {id}"),
+        }
+    }
+}
+
 /// A change with its reason, actor and basis.
 #[derive(Clone, Debug)]
 pub(super) struct ChangeRequest {
@@ -143,7 +154,7 @@ impl Task {
 
     async fn submit(&mut self) -> Result<Option<LogIndex>, ClusterError> {
         let Some(InFlight { asked, .. }) = &self.in_flight else { return Ok(None) };
-        tracing::info!(change = ?asked.change, reason = %asked.reason, by = %asked.by, "submitting a change");
+        tracing::info!(change = %asked.change, reason = %asked.reason, by = %asked.by, "submitting a change");
         let begun = self.now();
         let outcome = self.ports.perform(asked.change.clone(), asked.basis.index).await;
         self.was_busy(begun, self.ports.intervals.change);

@@ -376,7 +376,7 @@ impl Task {
     pub(super) fn publish(&mut self, inputs: Inputs, mut round: Round) -> Arc<Plan> {
         for News { what, server, reason } in round.events {
             if what == EventKind::Refused {
-                tracing::info!(%server, %reason, "refused");
+                tracing::info!(%server, %reason, "refused a membership change");
             }
             self.emit(self.event(what, server, reason));
         }

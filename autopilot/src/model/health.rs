@@ -129,6 +129,7 @@ impl fmt::Display for HealthReason {
                 let (last, limit) = (duration_text::short(*last_contact), duration_text::short(*limit));
                 write!(f, "last contact {last} ago, limit {limit}")
             }
+            Self::LastTerm { term, .. } if term.0 == 0 => f.write_str("no log entry acknowledged yet"),
             Self::LastTerm { term, leader } => {
                 write!(f, "last log term is {term}, the leader's is {leader}")
             }

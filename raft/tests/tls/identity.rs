@@ -50,7 +50,7 @@ async fn a_certificate_speaks_for_no_other_server_in_any_request() {
     let is_refused = |error: SendError| {
         let text = error.to_string();
         assert!(matches!(error, SendError::Refused(_)), "{text}");
-        assert!(text.contains("says that it is b and has proven to be raft.example, c"), "{text}");
+        assert!(text.contains("claims to be b but is authenticated as raft.example, c"), "{text}");
     };
     for (number, request) in (100..).zip(requests()) {
         forger.transport.send(&a.peer, Sequence(number), request, Regard::default());
@@ -85,7 +85,7 @@ async fn who_answers_must_be_the_server_that_is_meant() {
     let asked = a.ask(&impostor.peer);
     let error = a.failed(asked).await;
     assert!(matches!(error, SendError::Unreachable { .. }), "{error}");
-    let reason = "b is meant, and the certificate is one of raft.example, c";
+    let reason = "expected b, but the certificate is for raft.example, c";
     assert!(error.to_string().contains(reason), "{error}");
     assert!(impostor.inbox.try_recv().is_err(), "it was sent something");
 }

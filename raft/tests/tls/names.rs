@@ -35,7 +35,7 @@ async fn the_certificate_must_carry_the_host_that_is_dialled() {
     client.hand_over(&mut server, &vec![7; 1 << 20]).await;
     // Of another id, for a connection that exists would be given up first.
     let nameless = Peer { id: "nameless".into(), address: "no name:1".into() };
-    is_not_dialled(&mut client, &nameless, "no name that a certificate can carry").await;
+    is_not_dialled(&mut client, &nameless, "not a valid TLS server name").await;
 }
 
 #[tokio::test]

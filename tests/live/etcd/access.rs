@@ -33,7 +33,7 @@ fn a_member_that_asks_for_a_certificate_is_watched_with_one() {
     let good = "--cacert ca.pem --cert me.pem --key me-key.pem";
     once(&etcd, good, 0, "etcd: healthy");
     Watcher::start(&etcd, &format!("--act {good}")).says("acting:");
-    once(&etcd, "", 1, "needs the certificate of an authority");
+    once(&etcd, "", 1, "no CA certificate is given");
     once(&etcd, "--cacert ca.pem", 1, "cannot be reached");
     once(&etcd, &good.replace("ca.pem", "other/ca.pem"), 1, "invalid peer certificate");
     once(&etcd, &good.replace("me-key", "n0-key"), 1, "does not go with me.pem");
@@ -45,7 +45,7 @@ fn with_users_a_watcher_logs_in_and_again_when_its_token_is_gone() {
     let mut etcd = Etcd::of_three();
     etcd.join();
     enable_users(&etcd);
-    once(&etcd, "", 1, "give a user with the role root");
+    once(&etcd, "", 1, "specify a user with the role root");
     once(&etcd, "--user root:wrong", 1, "cannot log in as root");
     once(&etcd, "--user root:se:cret", 0, "would promote n3");
     // A learner refuses logins.
@@ -75,14 +75,14 @@ fn another_cluster_is_never_taken_for_the_watched_one() {
         1,
         "different clusters",
     );
-    once(&etcd, &format!("--endpoints {}", etcd.members[0].peer), 1, "is it a client URL");
+    once(&etcd, &format!("--endpoints {}", etcd.members[0].peer), 1, "is this a client URL");
     let mut watcher = Watcher::start(&etcd, "--act");
     watcher.says("acting:");
     etcd.kill(0);
     other.kill(0);
     other.members[0].client.clone_from(&etcd.members[0].client);
     other.start(0, 1, "new");
-    watcher.says("another cluster answers there (restart the watcher");
+    watcher.says("a different cluster responds at this URL (restart the watcher");
     assert_eq!(other.status(0)["header"]["revision"], "1");
 }
 

@@ -76,7 +76,7 @@ fn a_voter_that_hangs_stays_unless_the_cluster_may_shrink() {
     watcher.says("no-standby");
     watcher.goes_on();
     assert_eq!(etcd.listed_by(0), "n0 n1 n2");
-    once(&etcd, "", 2, "n2 stays");
+    once(&etcd, "", 2, "n2 is not removed");
     watcher.process.signal("-TERM");
     assert!(watcher.process.0.wait().unwrap().success());
     let _shrinking = Watcher::start(&etcd, "--act --dead-after 1s --autopilot-min-quorum 2");
@@ -92,10 +92,10 @@ fn without_a_quorum_nothing_is_done_and_it_says_so() {
     (1..3).for_each(|member| etcd.kill(member));
     watcher.says("no-quorum");
     watcher.goes_on();
-    once(&etcd, "", 2, "nothing is changed: no ");
+    once(&etcd, "", 2, "changes are suspended: no ");
     etcd.kill(0);
     watcher.says("unreachable");
-    once(&etcd, "", 1, "nothing listens there");
+    once(&etcd, "", 1, "connection refused");
     (0..3).for_each(|member| etcd.start(member, 3, "new"));
     watcher.says("\"Severity\":\"healthy\"");
     assert_eq!(etcd.listed_by(0), "n0 n1 n2");

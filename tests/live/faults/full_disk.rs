@@ -74,7 +74,7 @@ fn a_full_disk_takes_no_more_data_and_everything_else_goes_on() {
             Err(_) => {}
         }
     };
-    assert!(refused.contains("no room for more data: ") && refused.contains("MiB left"), "{refused}");
+    assert!(refused.contains("not enough disk space: ") && refused.contains("MiB left"), "{refused}");
     assert_eq!(cluster.running().len(), 3);
 
     // Something else takes the rest, and a server is started again.

@@ -44,7 +44,7 @@ fn keys_are_changed_one_server_at_a_time_and_nobody_misses_anybody() {
             take(agent, keys);
             agent.signal("HUP");
             wait("the keys to be read again", || {
-                let times = agent.log().matches("gossip has other keys").count();
+                let times = agent.log().matches("gossip keys changed").count();
                 if times == step + 1 { Ok(()) } else { Err(agent.log_tail()) }
             });
             // Everybody speaks to everybody several times.
@@ -52,7 +52,11 @@ fn keys_are_changed_one_server_at_a_time_and_nobody_misses_anybody() {
         }
     }
     for agent in &cluster.agents {
-        assert!(!agent.log().contains("is not heard"), "a datagram was lost:\n{}", agent.log_tail());
+        assert!(
+            !agent.log().contains("rejected a gossip datagram"),
+            "a datagram was lost:\n{}",
+            agent.log_tail()
+        );
         wait_for(agent, (3, 0));
     }
 
@@ -60,7 +64,7 @@ fn keys_are_changed_one_server_at_a_time_and_nobody_misses_anybody() {
     let stranger = &cluster.agents[stranger];
     let asked = &cluster.agents[0];
     wait("the stranger to be refused", || {
-        if asked.log().contains("is not heard") { Ok(()) } else { Err(asked.log_tail()) }
+        if asked.log().contains("rejected a gossip datagram") { Ok(()) } else { Err(asked.log_tail()) }
     });
     wait_for(asked, (3, 0));
     assert_eq!(sees(stranger), Ok((1, 0)));

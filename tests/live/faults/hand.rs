@@ -129,7 +129,7 @@ fn a_removed_server_is_told_and_comes_back_only_when_it_is_let_in() {
     });
     assert!(told.starts_with("removed by night shift at "), "{told}");
     let log = cluster.agents[extra].log_tail();
-    assert!(log.contains("this server is not part of its cluster any more"), "{log}");
+    assert!(log.contains("this server is no longer a cluster member"), "{log}");
     for _ in 0..10 {
         std::thread::sleep(std::time::Duration::from_millis(200));
         let members = wait("the members", || cluster.members(asked));
@@ -211,7 +211,7 @@ fn orders_that_make_no_sense_are_one_clear_line() {
         (&["readmit", "nobody"], 1, "no server has the id or name \"nobody\""),
         (&["maintenance", "nobody"], 1, "no server has the id or name \"nobody\""),
         (&["pause", "--for", "9000h"], 1, "at most 365 days"),
-        (&["pause", "--for", "0s"], 1, "more than nothing"),
+        (&["pause", "--for", "0s"], 1, "greater than zero"),
         (&["pause", "--for", "soon"], 2, "is not a duration"),
         (&["set-config", "--json", "{\"Removal\":{\"Budgt\":1}}"], 1, "Budgt"),
     ] {
@@ -235,5 +235,5 @@ fn zones_are_shown_with_what_they_cost() {
     let answer = operator(&cluster, 0, &["state"]);
     let printed = text(&answer.stdout);
     assert!(printed.contains("Failure Domains To Lose:      1\n"), "{printed}");
-    assert!(printed.contains("   east: 1 of 1 voters healthy, 0 standing by; may be lost\n"), "{printed}");
+    assert!(printed.contains("   east: 1 of 1 voters healthy, 0 on standby; may be lost\n"), "{printed}");
 }

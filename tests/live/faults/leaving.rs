@@ -71,9 +71,9 @@ fn a_hangup_reads_the_configuration_again_and_ends_nobody() {
         });
         get(&agent.url("/v1/status/leader")).expect("it goes on");
     };
-    hangup("zone = 7", "nothing is changed: ");
+    hangup("zone = 7", "nothing was changed: ");
     hangup("zone = 'z1'\n[raft]\ntrailing_logs = 77", "raft.trailing_logs is 77 and was 10240");
-    hangup("zone = 'z2'", "waits for a restart: zone");
+    hangup("zone = 'z2'", "restart required for: zone");
     hangup("log_level = 'debug'", "log_level is debug");
     assert!(agent.terminate().success());
 }

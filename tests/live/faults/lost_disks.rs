@@ -12,7 +12,7 @@ use live_tests::http::get;
 use live_tests::{Agent, Cluster, wait};
 
 /// What a server says when it finds that it has no past, or has lost it.
-const STARTED_OVER: &str = "this server has no past in the cluster, or has lost it";
+const STARTED_OVER: &str = "this server is new to the cluster or has lost its data";
 
 /// What was acknowledged.
 type Acknowledged = BTreeMap<String, String>;
@@ -181,7 +181,7 @@ fn a_founder_with_a_wiped_disk_comes_back_into_the_cluster_that_it_formed() {
         cluster.agents[0].start(&["--bootstrap-expect", "1"]);
         cluster.settle();
         holds_all(&cluster, &acknowledged);
-        assert_eq!(times_said(&cluster, 0, "formed a new cluster"), 1, "only at its first start");
+        assert_eq!(times_said(&cluster, 0, "bootstrapped a new cluster"), 1, "only at its first start");
     }
 }
 

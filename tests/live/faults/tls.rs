@@ -95,7 +95,7 @@ fn a_server_with_the_certificate_of_another_does_not_start() {
     let output = run(&mut agent.command());
     let text = String::from_utf8_lossy(&output.stderr);
     assert!(
-        !output.status.success() && text.contains("is one of n1, and this server has the id n4"),
+        !output.status.success() && text.contains("was issued for n1, but this server has the id n4"),
         "{text}"
     );
 }

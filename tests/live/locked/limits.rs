@@ -39,7 +39,7 @@ fn a_client_that_asks_too_much_hears_when_to_come_back_and_the_servers_go_on() {
     });
     let refusal = answers.split("HTTP/1.1 ").find(|answer| answer.starts_with("429")).expect("it is there");
     assert!(
-        refusal.to_lowercase().contains("retry-after: 1") && refusal.contains("asks too much"),
+        refusal.to_lowercase().contains("retry-after: 1") && refusal.contains("exceeded the rate limit"),
         "{refusal}"
     );
 

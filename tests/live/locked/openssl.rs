@@ -67,7 +67,7 @@ fn what_peers_would_refuse_is_refused_with_cause_and_remedy() {
             let error = validate(&keys, section, prefix).expect_err(script);
             // OpenSSL 3.2 and later make a v3 certificate without names instead of a v1 one.
             assert!(
-                error.contains(why) || (why.starts_with("v3") && error.contains("does not carry")),
+                error.contains(why) || (why.starts_with("v3") && error.contains("does not contain the name")),
                 "{script}: {error}"
             );
         }

@@ -35,16 +35,16 @@ fn certificates_that_do_not_fit_stop_a_start_and_say_what_to_do() {
         flags[2 * at + 1] = keys.file(file);
         refused(&keys, &flags)
     };
-    check(&with(1, "n2.pem"), &["tls.cert", "n2.pem", "is one of n2", "has the id n1"]);
+    check(&with(1, "n2.pem"), &["tls.cert", "n2.pem", "was issued for n2", "has the id n1"]);
     check(&with(2, "n2-key.pem"), &["tls.key", "n2-key.pem", "n1.pem"]);
     check(&with(2, "n1.pem"), &["tls.key", "n1.pem", "no private key"]);
     check(&with(1, "missing.pem"), &["tls.cert", "missing.pem"]);
     check(&refused(&keys, &good[..4]), &["tls.key", "is missing"]);
     let other = Keys::new(&["n1"]);
     std::fs::copy(other.path("ca.pem"), keys.path("other.pem")).expect("copied");
-    check(&with(0, "other.pem"), &["tls.cert", "n1.pem", "not from an authority in", "other.pem"]);
+    check(&with(0, "other.pem"), &["tls.cert", "n1.pem", "not signed by a CA in", "other.pem"]);
     set_permissions(keys.path("n1-key.pem"), Permissions::from_mode(0o644)).expect("changed");
-    check(&refused(&keys, &good), &["tls.key", "others may read", "chmod 600"]);
+    check(&refused(&keys, &good), &["tls.key", "accessible to other users", "chmod 600"]);
     let identity = std::fs::read_to_string(keys.path("n1/identity")).expect("a data directory");
     assert!(!identity.contains("n1"), "the folder belongs to nobody yet: {identity}");
 }
@@ -65,7 +65,7 @@ fn a_certificate_that_has_ended_stops_a_start() {
     std::fs::write(keys.path("ca.pem"), own.pem()).expect("written");
     std::fs::write(keys.path("n1.pem"), ended.pem()).expect("written");
     let text = refused(&keys, &keys.tls("n1"));
-    check(&text, &["tls.cert", "n1.pem", "ended on 2002-01-01", "autopilot tls init"]);
+    check(&text, &["tls.cert", "n1.pem", "expired on 2002-01-01", "autopilot tls init"]);
 }
 
 #[test]

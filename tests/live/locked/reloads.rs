@@ -57,7 +57,7 @@ fn a_reload_never_weakens_security_and_applies_all_or_nothing() {
         (&[&tokens, &app, &tls], "gossip encryption is off"),
         (&[&tokens, &app, GOSSIP, "plain = \"send\"\n", &tls], "gossip encryption is off"),
         (&[&tokens, &app, GOSSIP], "TLS is off"),
-        (&[&tokens, &app, GOSSIP, &tls.replace("n1-key", "n2-key")], "is not that of the certificate"),
+        (&[&tokens, &app, GOSSIP, &tls.replace("n1-key", "n2-key")], "does not match the certificate"),
     ];
     for (parts, why) in cases {
         set(parts);
@@ -130,7 +130,7 @@ fn changed_files_are_reloaded_and_a_removed_ca_closes_open_connections() {
     // The excluded server refuses this file, so it still trusts the others and keeps its connections.
     write(keys.path("ca.pem"), &new_ca).expect("written");
     reloads(3);
-    logs(&cluster.agents[excluded], "the changed TLS files were refused");
+    logs(&cluster.agents[excluded], "the changed TLS files were rejected");
 
     write(new.path("both.pem"), format!("{old_ca}{new_ca}")).expect("written");
     let both = Access { ca: Some(new.path("both.pem")), ..keys.access("ops") };

@@ -17,7 +17,7 @@ fn reload(agent: &Agent) {
     agent.signal("HUP");
     wait("the configuration to be read again", || {
         let log = agent.log_tail();
-        if log.contains("read the configuration again") { Ok(()) } else { Err(log) }
+        if log.contains("reloaded the configuration") { Ok(()) } else { Err(log) }
     });
 }
 
@@ -28,7 +28,10 @@ fn a_cluster_gets_another_authority_without_a_restart() {
     let mut cluster = keys.cluster(3);
     wait("a warning of the end", || note(&cluster).ok_or_else(|| "no note".to_owned()));
     let log = cluster.agents[0].log_tail();
-    assert!(log.contains("the certificate of n1 ends on") && log.contains("autopilot tls init n1"), "{log}");
+    assert!(
+        log.contains("the certificate of n1 expires on") && log.contains("autopilot tls init n1"),
+        "{log}"
+    );
 
     // First both authorities count, then each server shows a certificate of the new one, then that alone counts.
     let others = Keys::new(&["n1", "n2", "n3"]);

@@ -38,23 +38,37 @@ fn a_token_does_what_its_entry_says_at_every_server() {
                 "/v1/kv/shared/1",
                 String::new(),
                 403,
-                "lacks write for a beginning of the key \"shared/1\"",
+                "has no write permission for key \"shared/1\"",
             ),
-            (&app, "GET", "/v1/kv/public/1", String::new(), 403, "\"app\" lacks read"),
-            (&app, "GET", "/v1/kv/?recurse", String::new(), 403, "lacks read"),
-            (&app, "GET", "/v1/kv/ap?recurse&stale", String::new(), 403, "lacks read"),
-            (&app, "DELETE", "/v1/kv/ap?recurse", String::new(), 403, "lacks write"),
-            (&app, "DELETE", "/v1/kv/?recurse", String::new(), 403, "lacks write"),
+            (&app, "GET", "/v1/kv/public/1", String::new(), 403, "\"app\" has no read permission"),
+            (&app, "GET", "/v1/kv/?recurse", String::new(), 403, "has no read permission"),
+            (&app, "GET", "/v1/kv/ap?recurse&stale", String::new(), 403, "has no read permission"),
+            (&app, "DELETE", "/v1/kv/ap?recurse", String::new(), 403, "has no write permission"),
+            (&app, "DELETE", "/v1/kv/?recurse", String::new(), 403, "has no write permission"),
             (&app, "PUT", "/v1/txn", txn("get-tree", "shared/"), 200, "shared/1"),
             (&app, "PUT", "/v1/txn", txn("delete-tree", "shared/"), 403, "\"shared/\""),
-            (&app, "PUT", "/v1/txn", txn("get-tree", ""), 403, "lacks read"),
+            (&app, "PUT", "/v1/txn", txn("get-tree", ""), 403, "has no read permission"),
             (&app, "GET", "/v1/agent/members", String::new(), 200, "n1"),
-            (&app, "GET", "/v1/snapshot", String::new(), 403, "lacks operate, and write for every key"),
-            (&app, "PUT", "/v1/operator/autopilot/pause", String::new(), 403, "\"app\" lacks operate"),
-            (&app, "DELETE", "/v1/operator/raft/peer?id=n1", String::new(), 403, "lacks operate"),
+            (
+                &app,
+                "GET",
+                "/v1/snapshot",
+                String::new(),
+                403,
+                "needs operate permission and write permission for all keys",
+            ),
+            (
+                &app,
+                "PUT",
+                "/v1/operator/autopilot/pause",
+                String::new(),
+                403,
+                "\"app\" has no operate permission",
+            ),
+            (&app, "DELETE", "/v1/operator/raft/peer?id=n1", String::new(), 403, "has no operate permission"),
             (&nobody, "GET", "/v1/kv/public/1?raw", String::new(), 200, "v"),
-            (&nobody, "GET", "/v1/kv/app/1", String::new(), 403, "\"anonymous\" lacks read"),
-            (&nobody, "PUT", "/v1/kv/public/1", String::new(), 403, "lacks write"),
+            (&nobody, "GET", "/v1/kv/app/1", String::new(), 403, "\"anonymous\" has no read permission"),
+            (&nobody, "PUT", "/v1/kv/public/1", String::new(), 403, "has no write permission"),
             (&nobody, "GET", "/v1/kv/app/1?token=guessed", String::new(), 403, "does not know the token"),
         ] {
             let (found, text) = ask(agent, access, method, path, &body);
@@ -116,7 +130,7 @@ fn the_command_line_says_how_to_get_in() {
     refused(&[&https], "--ca-file");
     refused(&[&agent.http, "--ca-file", &ca], "--token-file");
     refused(&[&agent.http, "--ca-file", &ca, "--tls-server-name", "n2"], "--tls-server-name");
-    refused(&[&agent.http, "--ca-file", &keys.file("n1-key.pem")], "no certificate");
+    refused(&[&agent.http, "--ca-file", &keys.file("n1-key.pem")], "no PEM certificate");
     refused(&[&https, "--ca-file", &ca, "--client-cert", &ca], "--client-key");
     let other = Keys::new(&["n1"]);
     refused(&[&agent.http, "--ca-file", &other.file("ca.pem")], "--ca-file");

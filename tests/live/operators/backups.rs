@@ -138,7 +138,7 @@ fn a_damaged_backup_is_refused_and_changes_nothing() {
         let output =
             live_tests::agent::run(std::process::Command::new(live_tests::agent::binary()).args(line));
         let said = complaint(&output);
-        assert!(said.contains("backup.snap: the snapshot is damaged or cut off"), "{said}");
+        assert!(said.contains("backup.snap: the snapshot is damaged or truncated"), "{said}");
     }
     assert_eq!(marks(&cluster, 0, 3), Ok(vec!["new".to_owned()]));
     assert!(put(&url, &whole).expect("an answer").ok().is_ok(), "the whole one is taken");

@@ -130,8 +130,8 @@ mod tests {
             for (cert, key, why) in [
                 ("n3.pem", "n1-key.pem", "n3.pem"),
                 ("n1.pem", "n3-key.pem", "n3-key.pem"),
-                ("n1.pem", "n2-key.pem", "n2-key.pem is not that of the certificate in"),
-                ("old.pem", "old-key.pem", "old.pem ended on 2020-02-03"),
+                ("n1.pem", "n2-key.pem", "n2-key.pem does not match the certificate in"),
+                ("old.pem", "old-key.pem", "old.pem expired on 2020-02-03"),
             ] {
                 let error = of(cert, key).expect_err(why);
                 assert!(error.starts_with(section) && error.contains(why), "{error}");
@@ -146,7 +146,7 @@ mod tests {
         );
         assert_eq!(check(format!("node_id = 'n1'\n{tls}")), Ok(None));
         let other = check(format!("node_id = 'n2'\n{tls}")).expect_err("not the one of n2");
-        assert!(other.contains("is one of n1, and this server has the id n2"), "{other}");
+        assert!(other.contains("was issued for n1, but this server has the id n2"), "{other}");
         let mut data = DataDirectory::open(path("data")).expect("new");
         data.bind_id(&"n2".into()).expect("written");
         let used = check(format!("data_dir = {:?}\n{tls}", path("data")));

@@ -174,14 +174,14 @@ mod tests {
     #[test]
     fn a_server_that_has_to_stay_says_why() {
         const NEEDED: &str = r#"{"Server":"id-2","Safe":false,"FailureTolerance":0,"Reasons":[
-            {"Code":"quorum-after","Text":"would leave 1 healthy voter where a quorum needs 2"}]}"#;
+            {"Code":"quorum-after","Text":"would leave 1 healthy voter, quorum is 2"}]}"#;
         let fake = Fake::start(|request| match request.target.as_str() {
             "/v1/agent/leave" => (409, NEEDED.into()),
             _ => (200, String::new()),
         });
         let stays = leave_through(&fake.client(), false, Format::Pretty).expect("an answer");
         let text = "Not left: the cluster needs id-2, which keeps running\n   \
-                    would leave 1 healthy voter where a quorum needs 2 [quorum-after]\n";
+                    would leave 1 healthy voter, quorum is 2 [quorum-after]\n";
         assert_eq!(stays, Outcome::text(text).with_code(1));
         let left = leave_through(&fake.client(), true, Format::Pretty).expect("an answer");
         assert_eq!(left, Outcome::line("Graceful leave complete"));

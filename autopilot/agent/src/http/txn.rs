@@ -288,7 +288,7 @@ mod tests {
             (format!(r#"{{"KV": {get}, "kv": {get}}}"#), "duplicate field"),
             (format!(r#"{{"KV": {get}, "Node": {{"Verb": "get"}}}}"#), "not \"Node\""),
             (format!(r#"{{"KVS": {get}}}"#), "not \"KVS\""),
-            (r#"{"KV": {"Verb": "get", "Key": "a", "Namespace": "b"}}"#.to_owned(), "no \"b\""),
+            (r#"{"KV": {"Verb": "get", "Key": "a", "Namespace": "b"}}"#.to_owned(), "not supported: \"b\""),
         ] {
             let Err(ApiError::BadRequest(text)) = parse(format!("[{operation}]").as_bytes()) else {
                 panic!("{operation} passed")

@@ -22,7 +22,8 @@ async fn the_certificates_of_raft_have_an_end_that_is_a_figure_and_a_note() {
     form(&agent).await;
     healthy(&agent[0], 1).await;
     until(&agent[0], "/v1/operator/autopilot/health", |answer| {
-        answer.text().contains("certificate-ends") && answer.text().contains("the certificate of a ends on")
+        answer.text().contains("certificate-ends")
+            && answer.text().contains("the certificate of a expires on")
     })
     .await;
     until(&agent[0], "/v1/agent/metrics?format=prometheus", |answer| {

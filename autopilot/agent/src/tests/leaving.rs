@@ -50,7 +50,7 @@ async fn a_server_that_was_told_that_it_may_stop_is_not_given_leadership() {
     let path = format!("/v1/operator/raft/transfer-leader?id={}", told.id());
     let refused = call(&agents[0], "POST", &path, "").await;
     assert_eq!(refused.status, StatusCode::CONFLICT, "{}", refused.text());
-    assert!(refused.text().contains("told that it may stop"), "{}", refused.text());
+    assert!(refused.text().contains("approved to stop"), "{}", refused.text());
     assert_eq!(leader_of(&agents).await, leader);
     for agent in agents {
         agent.stop().await;

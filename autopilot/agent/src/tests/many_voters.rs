@@ -16,7 +16,7 @@ async fn an_eighth_voter_is_told_of_and_keeps_its_vote() {
         answer.status == StatusCode::OK && notes(answer)
     });
     let text = health.await.json()["Notes"][0]["Text"].as_str().expect("text").to_owned();
-    assert!(text.starts_with("8 servers vote"), "{text}");
+    assert!(text.starts_with("the cluster has 8 voters"), "{text}");
     let state = get(&agents[0], "/v1/operator/autopilot/state").await;
     assert!(notes(&state), "{}", state.text());
     assert_eq!(state.json()["Voters"].as_array().map(Vec::len), Some(8));

@@ -489,7 +489,7 @@ async fn each_server_says_what_keeps_it_from_being_part_of_a_cluster() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let a = start(dir.path(), "a", 3, &[]).await;
     let b = start(dir.path(), "b", 0, &[&a]).await;
-    let missing = "; b was started without it: start 1 of them again with --bootstrap-expect 3, and 1 more";
+    let missing = "; b was started without it: restart 1 of them with --bootstrap-expect 3, and 1 more";
     let says = async |agent: &Agent| {
         let refused = until(agent, "/v1/kv/k", |answer| answer.text().ends_with(missing)).await;
         assert!(refused.text().starts_with("No cluster leader: "), "{}", refused.text());
@@ -769,10 +769,10 @@ async fn bad_requests_get_their_status_and_a_reason() {
     check("PUT", "/v1/txn", large((1 << 20) + 1), 413, "1048576").await;
     let escaped = format!(r#"[{{"KV":{{"Verb":"get","Key":"{}"}}}}]"#, r"\\".repeat(700));
     check("PUT", "/v1/txn", escaped.into(), 409, "doesn't exist").await;
-    check("PUT", "/v1/kv/a?acquire=s", "x".into(), 501, "no sessions").await;
-    check("PUT", "/v1/kv/a?release=s", "x".into(), 501, "no sessions").await;
-    check("PUT", "/v1/session/create", none(), 501, "must not take itself for the leader").await;
-    check("GET", "/v1/session/list", none(), 501, "no sessions").await;
+    check("PUT", "/v1/kv/a?acquire=s", "x".into(), 501, "locks are not supported").await;
+    check("PUT", "/v1/kv/a?release=s", "x".into(), 501, "locks are not supported").await;
+    check("PUT", "/v1/session/create", none(), 501, "must not act as the leader").await;
+    check("GET", "/v1/session/list", none(), 501, "locks are not supported").await;
     check("PUT", "/v1/kv/a?cas=-1", "x".into(), 400, "cas").await;
     check("PUT", &format!("/v1/kv/{}", "k".repeat(1025)), "x".into(), 400, "1024").await;
     check("DELETE", "/v1/kv/a?recurse&cas=1", none(), 400, "recurse").await;

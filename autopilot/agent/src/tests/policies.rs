@@ -44,7 +44,7 @@ async fn a_standby_takes_over_for_its_zone_for_as_long_as_there_are_zones() {
     assert_eq!(settled.json()["Servers"][standby]["NodeType"], "zone-standby");
     let path = format!("/v1/operator/autopilot/explain?server={standby}");
     let explained = get(&agents[0], &path).await;
-    assert!(explained.text().contains(&format!("zones: it stands by for {voter}")), "{}", explained.text());
+    assert!(explained.text().contains(&format!("Standby for {voter}")), "{}", explained.text());
 
     let dead =
         agents.remove(agents.iter().position(|agent| agent.id().as_str() == voter).expect("one of them"));
@@ -156,7 +156,7 @@ async fn a_server_that_cannot_read_a_policy_and_one_that_is_set_keep_each_other_
         until(&agent, "/v1/operator/autopilot/health", |answer| answer.json()["LockedOut"].is_array());
     let health = health.await.json();
     let reason = health["LockedOut"][0]["Reason"].as_str().expect("a reason");
-    assert!(reason.contains("cannot read the policy"), "{reason}");
+    assert!(reason.contains("cannot read this cluster's policy"), "{reason}");
     assert_eq!(health["Servers"].as_array().map(Vec::len), Some(1), "{health}");
     old.stop().await;
     agent.stop().await;

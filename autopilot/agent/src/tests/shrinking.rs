@@ -28,7 +28,7 @@ async fn three_of_five_are_a_quorum_once_the_removed_one_is_back() {
     until(&agents[0], "/v1/operator/raft/configuration", |answer| voters(answer) == 4).await;
     let told = until(&agents[0], health, |answer| answer.json()["Notes"].is_array()).await.json();
     assert_eq!(told["Notes"][0]["Code"], "fewer-voters");
-    let text = format!("4 servers vote, and 5 did when all were well; start {name} again, or add a server");
+    let text = format!("the cluster has 4 voters, down from 5; restart {name}, or add a server");
     assert_eq!(told["Notes"][0]["Text"], text.as_str());
 
     let mut back = config(dir.path(), &name, 5, &[&agents[0]]);

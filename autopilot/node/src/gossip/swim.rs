@@ -456,7 +456,7 @@ fn log_changes(before: &BTreeMap<&str, &MemberView>, after: &[MemberView]) {
         let known = before.get(member.profile.id.as_str());
         if known.is_none_or(|known| known.liveness != member.liveness) {
             let profile = &member.profile;
-            tracing::info!(id = %profile.id, name = %profile.name, gossip = %member.gossip, liveness = ?member.liveness, "member");
+            tracing::info!(id = %profile.id, name = %profile.name, gossip = %member.gossip, liveness = ?member.liveness, "gossip member changed");
         }
     }
 }

@@ -65,7 +65,7 @@ fn wire(explanation: Explanation, server: &ServerState, now: Time) -> Explained 
     let policy = server.details.get(NO_VOTE).map(|why| Fact {
         topic: Topic::Vote.to_string(),
         code: NO_VOTE.to_owned(),
-        text: format!("Non-voter by policy {why}."),
+        text: sentence(why),
         earliest_in: None,
     });
     let facts = explanation.facts.into_iter().map(|fact| Fact {
@@ -79,6 +79,11 @@ fn wire(explanation: Explanation, server: &ServerState, now: Time) -> Explained 
         name: explanation.name.to_string(),
         facts: facts.chain(policy).collect(),
     }
+}
+
+fn sentence(phrase: &str) -> String {
+    let mut letters = phrase.chars();
+    letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).chain(['.']).collect()
 }
 
 /// The key of the detail in which policies explain a non-voter.

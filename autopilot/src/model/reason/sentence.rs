@@ -14,7 +14,6 @@ impl fmt::Display for Reason {
                 write!(f, "proposed by promoter {promoter}")
             }
             Self::Policy { text, .. } => f.write_str(text),
-            Self::Stale => f.write_str("unknown to the application"),
             Self::Failed { status } => HealthReason::NotAlive { status: *status }.fmt(f),
             Self::Requested => f.write_str("on request"),
             Self::Healthy => f.write_str("all health checks pass"),
@@ -66,7 +65,6 @@ impl fmt::Display for Reason {
                 write!(f, "the application does not know the leader {leader}")
             }
             Self::ApplicationError { error } => write!(f, "failed to list known servers{}", aside(error)),
-            Self::StatusUnknown => f.write_str("liveness unknown"),
             Self::StillAnswers { last_contact } => {
                 write!(f, "still responding to the leader (last contact {} ago)", short(*last_contact))
             }
@@ -76,7 +74,6 @@ impl fmt::Display for Reason {
             Self::Outdated { age } => {
                 write!(f, "the cluster state is too old to act on (observed {} ago)", short(*age))
             }
-            Self::NotDead => f.write_str("not reported as failed"),
             Self::EngineRefused { error } => write!(f, "Raft engine error{}", aside(error)),
             Self::Health(reason) => reason.fmt(f),
             _ => override_or_limit(self, f),
@@ -84,9 +81,12 @@ impl fmt::Display for Reason {
     }
 }
 
-/// Formats the reasons about operator overrides and limits.
+/// Formats the reasons about liveness, operator overrides and limits.
 fn override_or_limit(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     match reason {
+        Reason::Stale => f.write_str("unknown to the application"),
+        Reason::StatusUnknown => f.write_str("liveness unknown"),
+        Reason::NotDead => f.write_str("not reported as failed"),
         Reason::Cordoned { by, why } => write!(f, "cordoned by {by}{}", because(why)),
         Reason::Drained { by, why } => write!(f, "drained by {by}{}", because(why)),
         Reason::Maintenance { by, why, left } => {

@@ -280,7 +280,7 @@ impl Actor {
                 if let Some(reason) = self.core.take_step_down_reason() {
                     warn!(%term, "the leader stepped down: {reason}");
                 }
-                info!(%role, %term, "role");
+                info!(%role, %term, "role changed");
                 let name = match role {
                     Role::Follower => telemetry::STATE_FOLLOWER,
                     Role::Candidate => telemetry::STATE_CANDIDATE,

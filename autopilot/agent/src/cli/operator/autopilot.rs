@@ -209,7 +209,7 @@ fn state_text(state: &AutopilotState) -> String {
             let (healthy, voters) = (domain.healthy_voters, domain.voters);
             let lost = if domain.expendable { "may be lost" } else { "must not be lost" };
             let spares = domain.standbys;
-            let line = format!("{name}: {healthy} of {voters} voters healthy, {spares} standing by; {lost}");
+            let line = format!("{name}: {healthy} of {voters} voters healthy, {spares} on standby; {lost}");
             block.heading(3, &line);
         }
     }

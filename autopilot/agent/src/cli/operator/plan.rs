@@ -20,8 +20,16 @@ pub(super) fn explain(client: &Client, server: Option<&str>, format: Format) -> 
     let mut text = String::new();
     for server in explained {
         text.push_str(&format!("{} ({})\n", clean(&server.id), clean(&server.name)));
+        // A policy's reason has two codes.
+        let mut facts: Vec<(String, String)> = Vec::new();
         for fact in server.facts {
-            text.push_str(&format!("   {} [{}]\n", clean(&fact.text), clean(&fact.code)));
+            match facts.iter_mut().find(|(text, _)| *text == fact.text) {
+                Some((_, codes)) => *codes = format!("{codes}] [{}", fact.code),
+                None => facts.push((fact.text, fact.code)),
+            }
+        }
+        for (fact, codes) in facts {
+            text.push_str(&format!("   {} [{}]\n", clean(&fact), clean(&codes)));
         }
     }
     Ok(Outcome::text(text))

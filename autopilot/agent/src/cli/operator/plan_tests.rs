@@ -21,11 +21,11 @@ fn night() -> Situation {
 fn explain_prints_a_sentence_and_its_code_for_each_fact() {
     let fake = Fake::start(|_| {
         let body = r#"[{"ID":"id-2","Name":"n2","Facts":[{"Topic":"vote","Code":"probation",
-            "Text":"It does not vote: probation.","EarliestIn":"6s"}]}]"#;
+            "Text":"Non-voter: probation.","EarliestIn":"6s"}]}]"#;
         (200, body.into())
     });
     let outcome = explain(&fake.client(), Some("n2"), Format::Pretty).expect("an answer");
-    assert_eq!(text(&outcome), "id-2 (n2)\n   It does not vote: probation. [probation]\n");
+    assert_eq!(text(&outcome), "id-2 (n2)\n   Non-voter: probation. [probation]\n");
     assert_eq!(fake.requests(), ["GET /v1/operator/autopilot/explain?server=n2"]);
 }
 

@@ -34,6 +34,6 @@ fn what_is_no_snapshot_is_not_sent() {
     std::fs::write(&file, "a letter").expect("written");
     let fake = Fake::start(|_| (200, String::new()));
     let error = restore::restore(&fake.client(), &file, &Moved::default()).expect_err("a letter");
-    assert!(error.to_string().contains("this is no snapshot"), "{error}");
+    assert!(error.to_string().contains("not a snapshot"), "{error}");
     assert_eq!(fake.requests(), [""; 0]);
 }
