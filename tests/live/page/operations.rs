@@ -32,6 +32,10 @@ fn a_failed_server_is_named_in_the_banner_and_stays_visible_after_its_removal() 
 
     cluster.agents[failed].kill();
     wait_for_text(&mut browser, &[&format!("Quorum at risk: {name} is down, failure tolerance is 0")]);
+    wait_for_text(
+        &mut browser,
+        &["Failed: no response for ", &format!("Cannot remove {name}: would leave 2 voters")],
+    );
     assert_eq!(browser.run("document.getElementById('banner').className"), "bad");
     assert_eq!(browser.run("document.querySelector('figcaption strong').innerText"), "0", "the plot agrees");
     keep_picture(&mut browser, "degraded");

@@ -22,8 +22,12 @@ const names = new Map();
 /// Replaces server ids with names.
 const named = (text) => [...names].reduce((text, [id, name]) => text.replaceAll(id, () => name), text);
 
-function showNext(plan) {
-  const lines = plan.split("\n").slice(1).filter((line) => line && !line.startsWith("   "));
+function showNext(plan, decisions) {
+  const planned = plan.split("\n").slice(1).filter((line) => line && !line.startsWith("   "));
+  const refused = decisions.filter((decision) => decision.Verdict === "refused" && decision.Action === "remove")
+    .map((decision) => `Cannot remove ${decision.Server}: ${decision.Reason.Text}`);
+  // Without steps, the only line says that no changes are needed, which is untrue while one is refused.
+  const lines = planned.length === 1 && refused.length > 0 ? refused : planned;
   by("next").replaceChildren(...lines.map((line) => make("li", {}, named(line))));
 }
 
@@ -151,7 +155,7 @@ async function refresh() {
     showUpgrade(state.Upgrade, named);
     showServers(state, explained, orders, act);
     showRemoved(state, tombstones, named);
-    showNext(plan);
+    showNext(plan, state.Decisions);
     showPlots(state, history);
     showEvents(recent.filter((event) => event.Index > (events.at(-1)?.Index ?? 0)));
     latest = { state, age };

@@ -36,7 +36,7 @@ function plot(title, unit, samples, value, steps) {
     drawn("path", { d: path }),
     drawn("text", { x: LEFT, y: HEIGHT - 4 }, new Date(start).toLocaleTimeString()),
     drawn("text", { x: WIDTH, y: HEIGHT - 4, "text-anchor": "end" }, new Date(end).toLocaleTimeString()));
-  return make("figure", {}, make("figcaption", {}, title, make("strong", {}, `${last.toLocaleString()}${unit}`)), svg);
+  return make("figure", {}, make("figcaption", {}, title, make("strong", { className: "if-fresh" }, `${last.toLocaleString()}${unit}`)), svg);
 }
 
 /// One sample per refresh. The leader samples less often, and would miss a short dip that the banner has shown.

@@ -29,7 +29,9 @@ function overrides(server, orders) {
 /// The one line that explains a server's state.
 function reason(server, facts, overridden) {
   if (!server.Healthy) {
-    const cause = server.Reasons?.[0]?.Text ?? "no data yet";
+    const silence = milliseconds(server.LastContact);
+    const cause = server.NodeStatus === "failed" && silence > 0
+      ? `failed: no response for ${roughly(silence)}` : server.Reasons?.[0]?.Text ?? "no data yet";
     return server.JoiningFor ? { level: "warning", text: `Joining: ${cause}` } : { level: "bad", text: `✕ ${sentence(cause)}` };
   }
   if (server.Doubts?.length) return { level: "warning", text: `Suspect: ${server.Doubts[0].Text}` };

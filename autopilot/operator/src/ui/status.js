@@ -14,6 +14,9 @@ const SEVERITIES = {
   "quorum-at-risk": ["bad", "Quorum at risk"],
 };
 
+/// Notes that describe a valid configuration. They are listed, but do not colour the banner.
+const ADVICE = ["policy-limits-tolerance", "standby"];
+
 const UPGRADE_PHASES = {
   "await-new-voters": "waiting for new servers",
   promoting: "promoting new servers",
@@ -34,7 +37,7 @@ function describe(servers, condition) {
 
 /// Returns `{ level, text }` for the banner.
 export function verdict(state) {
-  const notes = state.Notes ?? [];
+  const notes = (state.Notes ?? []).filter((note) => !ADVICE.includes(note.Code));
   const tolerance = `failure tolerance is ${state.FailureTolerance}`;
   if (notes.some((note) => note.Code === "out-of-space")) return { level: "bad", text: "Out of disk space: the cluster refuses writes" };
   if (!state.Leader) return { level: "bad", ...NO_LEADER };
@@ -48,7 +51,7 @@ export function verdict(state) {
     const affected = ["down", "unhealthy", "joining"].flatMap((word) => describe(unhealthy.filter((server) => condition(server) === word), word));
     return { level, text: `${title}: ${[...affected, tolerance].join(", ")}` };
   }
-  // Engines choose their own alarm codes, so no note can be assumed harmless.
+  // Engines choose their own alarm codes, so no other note can be assumed harmless.
   if (notes.length > 0) return { level: "warning", text: `Needs attention: ${notes.length} ${notes.length === 1 ? "warning" : "warnings"}, ${tolerance}` };
   return { level: "good", text: `Healthy: ${tolerance}` };
 }
