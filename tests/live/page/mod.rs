@@ -65,7 +65,7 @@ fn the_page_shows_the_cluster_and_never_runs_user_text() {
     // Any server will do.
     browser.visit(&cluster.agents[cluster.follower()].url("/ui/"));
     let said = format!("Cordoned by night shift: {TRAP}");
-    wait_for_text(&mut browser, &["Healthy: failure tolerance is 1", "Zone east", "n1", "leader", &said]);
+    wait_for_text(&mut browser, &["All is well: failure tolerance is 1", "Zone east", "n1", "leader", &said]);
     assert_eq!(browser.run("document.querySelectorAll('main img, main script').length"), 0);
     assert_ne!(browser.run("document.title"), "caught");
     keep_picture(&mut browser, "cordoned");

@@ -28,7 +28,7 @@ fn a_failed_server_is_named_in_the_banner_and_stays_visible_after_its_removal() 
     let (leader, failed) = (cluster.leader(), cluster.follower());
     let name = cluster.agents[failed].name.clone();
     let mut browser = open(&cluster.agents[leader].url("/ui/"));
-    wait_for_text(&mut browser, &["Healthy: failure tolerance is 1"]);
+    wait_for_text(&mut browser, &["All is well: failure tolerance is 1"]);
 
     cluster.agents[failed].kill();
     wait_for_text(&mut browser, &[&format!("Quorum at risk: {name} is down, failure tolerance is 0")]);
@@ -41,7 +41,7 @@ fn a_failed_server_is_named_in_the_banner_and_stays_visible_after_its_removal() 
     keep_picture(&mut browser, "degraded");
 
     cluster.add("n4", &[]);
-    wait_for_text(&mut browser, &["Recently removed", "Healthy: failure tolerance is 1"]);
+    wait_for_text(&mut browser, &["Recently removed", "All is well: failure tolerance is 1"]);
     assert_eq!(browser.run("document.querySelector('#removed h4').innerText"), name);
     keep_picture(&mut browser, "replaced");
 }
@@ -62,14 +62,14 @@ fn standbys_and_the_progress_of_an_upgrade_are_shown() {
         cluster.add_placed(&format!("n{number}"), &[], |agent| agent.flags = flags(number, "1.0.0"));
     }
     let mut browser = open(&cluster.agents[0].url("/ui/"));
-    wait_for_text(&mut browser, &["Healthy: ", "Standby for n1", "Standby for n2", "Standby for n3"]);
+    wait_for_text(&mut browser, &["All is well: ", "Standby for n1", "Standby for n2", "Standby for n3"]);
     keep_picture(&mut browser, "healthy");
     assert_eq!(browser.run("document.getElementById('upgrade').hidden"), true);
 
     cluster.add_placed("n7", &[], |agent| agent.flags = flags(7, "1.1.0"));
     wait_for_text(
         &mut browser,
-        &["Healthy: ", "Upgrade to 1.1.0: ", "0 of 3 voters on 1.1.0", "1 of 7 servers on 1.1.0"],
+        &["All is well: ", "Upgrade to 1.1.0: ", "0 of 3 voters on 1.1.0", "1 of 7 servers on 1.1.0"],
     );
     keep_picture(&mut browser, "upgrading");
 }
@@ -105,7 +105,7 @@ fn the_page_and_its_actions_work_behind_nginx_under_a_sub_path() {
     wait("nginx", || get(&url)?.ok());
 
     let mut browser = open(&url);
-    wait_for_text(&mut browser, &["Healthy: "]);
+    wait_for_text(&mut browser, &["All is well: "]);
     press_and_confirm(&mut browser, "Drain");
     wait_for_text(&mut browser, &["Drained n1.", "Drained by "]);
     let orders = get(&cluster.agents[1].url("/v1/operator/autopilot/orders")).expect("a response").json();

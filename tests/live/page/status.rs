@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use super::browser::Browser;
 use super::{keep_picture, press, press_and_confirm, wait_for_text};
 
-const WELL: &str = "Healthy";
+const WELL: &str = "All is well";
 
 fn open(agent: &Agent) -> Browser {
     let mut browser = Browser::start();

@@ -53,7 +53,7 @@ export function verdict(state) {
   }
   // Engines choose their own alarm codes, so no other note can be assumed harmless.
   if (notes.length > 0) return { level: "warning", text: `Needs attention: ${notes.length} ${notes.length === 1 ? "warning" : "warnings"}, ${tolerance}` };
-  return { level: "good", text: `Healthy: ${tolerance}` };
+  return { level: "good", text: `All is well: ${tolerance}` };
 }
 
 export function showSummary(state, orders, named) {
