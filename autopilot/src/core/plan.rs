@@ -30,7 +30,7 @@ impl Candidate {
 
 /// The candidate steps, in order of priority.
 pub(super) struct Considered {
-    /// Evacuation of the leader, swaps, drains and the promoter's proposals.
+    /// Leadership transfer off a faulty leader, voter replacements, drains and the promoter's proposals.
     pub(super) wishes: Vec<Candidate>,
     /// Dead members.
     pub(super) removals: Vec<Candidate>,
@@ -123,7 +123,7 @@ fn consider(
 ) {
     let Candidate { server, action, judged } = candidate;
     let (verdict, reason) = match judged {
-        // The obstacle expires by itself.
+        // The blocking condition is temporary.
         Err(reason) if reason.left().is_some() => (Verdict::Deferred, reason),
         Err(reason) => (Verdict::Refused, reason),
         Ok((step, reason)) => {

@@ -69,7 +69,7 @@ impl Pilots {
             match autopilot.safe_to_stop(server.id.clone()).await {
                 Ok(answer) if answer.safe => {
                     // The hold must not influence the next response.
-                    autopilot.uncordon(server.id.clone()).await.expect("the hold can be lifted");
+                    autopilot.uncordon(server.id.clone()).await.expect("the stop approval can be revoked");
                     return Ok(());
                 }
                 refusal => refusals.push(refusal),

@@ -1,6 +1,7 @@
 //! What an operator needs on the first day: backups, and commands that say how things are.
 
 mod backups;
+mod helm;
 mod package;
 
 use std::process::{Command, Output};

@@ -104,10 +104,10 @@ fn the_page_and_its_actions_work_behind_nginx_under_a_sub_path() {
     let url = format!("http://127.0.0.1:{port}/raft/ui");
     wait("nginx", || get(&url)?.ok());
 
-    let mut browser = open(&url);
+    let mut browser = open(&url.replace("://", "://user:password@"));
     wait_for_text(&mut browser, &["All is well: "]);
     press_and_confirm(&mut browser, "Drain");
-    wait_for_text(&mut browser, &["Drained n1.", "Drained by "]);
+    wait_for_text(&mut browser, &["Draining n1.", "Drained by "]);
     let orders = get(&cluster.agents[1].url("/v1/operator/autopilot/orders")).expect("a response").json();
     assert_eq!(orders["Drained"][0]["Server"], "n1");
 }

@@ -877,7 +877,7 @@ async fn without_a_quorum_a_request_says_so_and_stale_reads_go_on() {
     // Each request looks for a leader for seconds, and the reason is that both are silent.
     until(&a, "/v1/agent/members", |answer| answer.text().matches(r#""Status":4"#).count() == 2).await;
     let refused = until(&a, "/v1/kv/k", |answer| answer.text().contains("No cluster leader: ")).await;
-    assert!(refused.text().contains("Quorum lost for good"), "{}", refused.text());
+    assert!(refused.text().contains("Recover from quorum loss"), "{}", refused.text());
     let old = until(&a, "/v1/kv/k?raw&stale", |answer| contact(answer) >= 1000).await;
     assert_eq!(old.text(), "v");
     assert_eq!(get(&a, "/v1/kv/k?raw&stale&max_stale=1h").await.text(), "v");

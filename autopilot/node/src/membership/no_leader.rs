@@ -51,7 +51,7 @@ fn voters_lost(configuration: &Configuration, members: &[MemberView], own: &Serv
     let names = names.collect::<Vec<_>>().join(", ");
     Some(format!(
         "{quorum} of the {voters} voters are needed, and {names} cannot be reached: restart the failed servers. Only \
-         if the quorum is permanently lost, disks included, recover with peers.json; see \"Quorum lost for good\" in \
+         if the quorum is permanently lost, disks included, recover with peers.json; see \"Recover from quorum loss\" in \
          docs/operations.md"
     ))
 }

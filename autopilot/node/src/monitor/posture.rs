@@ -55,7 +55,7 @@ async fn notes(monitor: &Arc<SecurityMonitor>) -> Vec<String> {
     servers.iter().filter_map(note).collect()
 }
 
-/// Asks a server for its posture. A refusal shows a part of it.
+/// Fetches a server's security settings. A 403 implies that it requires tokens.
 async fn posture_of(monitor: &SecurityMonitor, peer: &Peer) -> Option<Posture> {
     let mut inferred = Vec::new();
     let mut response = monitor.peers.get(cluster_of(&monitor.raft), peer, PATH, TIMEOUT).await;

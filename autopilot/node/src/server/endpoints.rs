@@ -52,7 +52,7 @@ async fn index(server: Arc<Server>, _: Arc<Call>) -> Result<Reply, ApiError> {
     let version = &server.application.version;
     Ok(Reply::text(
         StatusCode::OK,
-        format!("This is the HTTP API of an autopilot server, version {version}.\n"),
+        format!("This is the HTTP API of an autopilot server, version {version}. The web UI is at ui/.\n"),
     ))
 }
 

@@ -41,7 +41,7 @@ export async function perform({ label, method, action, server }) {
   show("Waiting for the response…");
   try {
     const body = JSON.parse(await request(method, `operator/autopilot/${action}`, { server: server.ID, why }, isCheck ? { accept: 409 } : {}));
-    if (!isCheck) show(`${label}ed ${name}.`);
+    if (!isCheck) show(`${label === "Drain" ? "Draining" : `${label}ed`} ${name}.`);
     else if (body.Safe) show(`${name} is safe to stop.`);
     else show(`${name} is not safe to stop: ${body.Reasons.map((reason) => reason.Text).join("; ")}`);
     return false;

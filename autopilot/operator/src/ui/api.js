@@ -28,8 +28,8 @@ export async function request(method, path, parameters = {}, { timeout = REQUEST
   if (/[^ -~]/.test(token)) throw new HttpError(401, new Headers(), "The token contains invalid characters.");
   // Only a page of the same origin can set X-Requested-With. The server relies on that when a proxy rewrites Host.
   const headers = { "X-Requested-With": "autopilot", ...(token && { "X-Consul-Token": token }) };
-  // Relative, because a proxy may serve the agent under a sub-path.
-  const url = `../v1/${path}?${new URLSearchParams(parameters)}`;
+  // Relative, because a proxy may serve the agent under a sub-path. fetch rejects a base URL with credentials.
+  const url = new URL(`../v1/${path}?${new URLSearchParams(parameters)}`, location.origin + location.pathname).href;
   const response = await fetch(url, { method, headers, cache: "no-store", signal: AbortSignal.timeout(timeout) });
   const body = await response.text();
   if (!response.ok && response.status !== accept) throw new HttpError(response.status, response.headers, body);

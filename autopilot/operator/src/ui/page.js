@@ -23,11 +23,11 @@ const names = new Map();
 const named = (text) => [...names].reduce((text, [id, name]) => text.replaceAll(id, () => name), text);
 
 function showNext(plan, decisions) {
-  const planned = plan.split("\n").slice(1).filter((line) => line && !line.startsWith("   "));
+  const planned = plan.split("\n").slice(1).filter((line) => line && !line.startsWith("   ") && !line.startsWith("No further"));
   const refused = decisions.filter((decision) => decision.Verdict === "refused" && decision.Action === "remove")
     .map((decision) => `Cannot remove ${decision.Server}: ${decision.Reason.Text}`);
   // Without steps, the only line says that no changes are needed, which is untrue while one is refused.
-  const lines = planned.length === 1 && refused.length > 0 ? refused : planned;
+  const lines = !planned[0]?.startsWith("1.") && refused.length > 0 ? refused : planned;
   by("next").replaceChildren(...lines.map((line) => make("li", {}, named(line))));
 }
 
