@@ -141,7 +141,7 @@ mod driver;
 pub mod testing;
 
 pub use core::{
-    CoolDown, Explanation, Fact, Inputs, KnownServers, Mode, News, Proposal, ProposedStep, Record,
+    CoolDown, Explanation, Fact, Inputs, KnownServers, Mode, News, Preview, Proposal, ProposedStep, Record,
     RecordedRound, Replay, ReplayedRound, Round, SilentPromoter, Spare, Takeover, Topic, explain, replay,
     safe_to_stop,
 };

@@ -36,7 +36,11 @@ fn transfer_leadership(inputs: &Inputs, state: &State, safety: &Safety<'_>, reas
         }
         (None, leader) => {
             let server = leader.clone().unwrap_or_else(|| inputs.view.id.clone());
-            Candidate { server, action, judged: Err(Reason::NoSuccessor) }
+            let reason = match inputs.capabilities.transfer {
+                true => Reason::NoSuccessor,
+                false => Reason::Unsupported { what: String::from("transfer leadership") },
+            };
+            Candidate { server, action, judged: Err(reason) }
         }
     }
 }

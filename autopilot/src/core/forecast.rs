@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::inputs::{Inputs, Mode, Round};
 use super::progress;
-use crate::model::{Action, Actor, Performed, PlannedStep, Step, duration_text};
+use crate::model::{Actor, Performed, PlannedStep, ServerStats, State, Step, duration_text};
 use crate::promoter::Promoter;
 
 /// A dry-run plan: the steps that autopilot would take if no server's condition changed.
@@ -47,6 +47,26 @@ pub struct ProposedStep {
     pub tolerance_after: usize,
 }
 
+/// The predicted result of a configuration. Unlike a [`Proposal`], it continues after a leadership transfer, so its
+/// steps cannot be applied.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Preview {
+    /// The steps.
+    pub proposal: Proposal,
+    /// The state after the last step.
+    pub state: State,
+}
+
+impl Preview {
+    /// Simulates rounds from these inputs, as [`Proposal::compute`] does.
+    #[must_use]
+    pub fn compute(inputs: &Inputs, promoter: &dyn Promoter) -> Self {
+        let (proposal, state) = Proposal::simulate(inputs, promoter, true);
+        Self { proposal, state }
+    }
+}
+
 impl Proposal {
     /// The maximum number of simulated steps.
     pub const STEPS_MAX: usize = 64;
@@ -55,6 +75,10 @@ impl Proposal {
     /// whether to apply the proposal.
     #[must_use]
     pub fn compute(inputs: &Inputs, promoter: &dyn Promoter) -> Self {
+        Self::simulate(inputs, promoter, false).0
+    }
+
+    fn simulate(inputs: &Inputs, promoter: &dyn Promoter, through_transfers: bool) -> (Self, State) {
         let mut simulated = Inputs { mode: Mode::Reconcile, reconciliation_enabled: true, ..inputs.clone() };
         simulated.hand.paused = None;
         let mut round = Round::run(&simulated, promoter);
@@ -69,10 +93,10 @@ impl Proposal {
         // Each iteration takes a step or advances the clock; if it does neither, the goal is reached.
         for _ in 0..Self::STEPS_MAX * 2 {
             match (&round.plan.step, round.next_wake) {
-                (Some(_), _) if proposal.steps.len() == Self::STEPS_MAX => return proposal,
+                (Some(_), _) if proposal.steps.len() == Self::STEPS_MAX => break,
                 (Some(planned), _) => {
                     let planned = planned.clone();
-                    let changed = perform(&mut simulated, &planned.step);
+                    let changed = perform(&mut simulated, &planned.step, through_transfers);
                     proposal.steps.push(ProposedStep {
                         planned,
                         wait: simulated.now.since(inputs.now),
@@ -81,13 +105,13 @@ impl Proposal {
                         tolerance_after: round.state.failure_tolerance,
                     });
                     if !changed {
-                        return proposal;
+                        break;
                     }
                 }
                 (None, Some(wake)) => pass_time(&mut simulated, wake),
                 (None, None) => {
                     proposal.complete = true;
-                    return proposal;
+                    break;
                 }
             }
             let stepped = round.plan.step.is_some();
@@ -104,7 +128,7 @@ impl Proposal {
                 last.tolerance_during = last.tolerance_before.min(last.tolerance_after);
             }
         }
-        proposal
+        (proposal, round.state)
     }
 
     /// The steps that need no waiting.
@@ -123,11 +147,15 @@ fn pass_time(simulated: &mut Inputs, wake: Time) {
     contacts.filter(|contact| **contact > limit).for_each(|c| *c = c.saturating_add(passed));
 }
 
-/// Applies a step to the simulated configuration. Returns false if it cannot be simulated, as with a transfer,
-/// after which another leader decides.
-fn perform(simulated: &mut Inputs, step: &Step) -> bool {
-    if step.action() == Action::Transfer {
-        return false;
+/// Applies a step to the simulated cluster. Returns false if the simulation ends with it.
+fn perform(simulated: &mut Inputs, step: &Step, through_transfers: bool) -> bool {
+    if let Step::Transfer { id } = step {
+        let view = &mut simulated.view;
+        let (last_term, last_index) = (view.last.term, view.last.index);
+        let former = std::mem::replace(&mut view.id, id.clone());
+        view.stats.insert(former, ServerStats { last_contact: Some(Duration::ZERO), last_term, last_index });
+        view.leader = Some(id.clone());
+        return through_transfers;
     }
     let Ok(configuration) = step.apply(&simulated.view.configuration) else { return false };
     simulated.view.configuration = configuration;

@@ -47,7 +47,7 @@ pub use add::{AddPlan, AddRefusal, may_evict, plan_add};
 pub use conditions::Conditions;
 pub use drain::successor;
 pub use explain::{Explanation, Fact, Topic, explain};
-pub use forecast::{Proposal, ProposedStep};
+pub use forecast::{Preview, Proposal, ProposedStep};
 pub use inputs::{CoolDown, Inputs, KnownServers, Mode, News, Round, SilentPromoter};
 pub use leave::{Leave, leave};
 pub use ledger::Takeover;

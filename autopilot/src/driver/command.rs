@@ -6,11 +6,12 @@ use raft_types::{ServerAddress, ServerId};
 use tokio::sync::oneshot;
 
 use super::error::{AddServerError, ApplyError, OrderError, PruneError, RemoveServerError, RequestError};
-use crate::core::{Proposal, RecordedRound};
+use crate::core::{Preview, Proposal, RecordedRound};
 use crate::model::{
-    Actor, AddServerOutcome, ApplyReport, Event, Hand, Instruction, LeaveAnswer, Ledger, PruneReport, State,
-    StopAnswer, Tombstone,
+    Actor, AddServerOutcome, ApplyReport, Config, Event, Hand, Instruction, KnownServer, LeaveAnswer, Ledger,
+    PruneReport, State, StopAnswer, Tombstone,
 };
+use crate::promoter::Promoter;
 
 pub(super) type Reply<T, E> = oneshot::Sender<Result<T, E>>;
 
@@ -22,6 +23,19 @@ pub(super) struct Join {
     /// `Ok` for an explicit request, which overrides an earlier removal. `Err` with the server's incarnation if
     /// it joins by itself.
     pub(super) wanted: Result<(), Option<u64>>,
+}
+
+/// Settings to preview.
+pub(super) struct Candidate {
+    pub(super) config: Config,
+    /// `None` keeps the current promoter.
+    pub(super) promoter: Option<Arc<dyn Promoter>>,
+}
+
+impl std::fmt::Debug for Candidate {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Candidate").field("config", &self.config).finish_non_exhaustive()
+    }
 }
 
 /// A command and the actor that sent it.
@@ -48,6 +62,8 @@ pub(super) enum Command {
     Ledger { reply: Reply<Ledger, RequestError> },
     ComputeState { reply: Reply<Arc<State>, RequestError> },
     Plan { reply: Reply<Proposal, RequestError> },
+    Preview { candidate: Box<Candidate>, reply: Reply<Preview, RequestError> },
+    Known { id: ServerId, reply: Reply<Option<KnownServer>, RequestError> },
     Apply { proposal: Box<Proposal>, reply: Reply<ApplyReport, ApplyError> },
     Records { reply: Reply<Vec<RecordedRound>, RequestError> },
     VotersCount { reply: Reply<usize, RequestError> },

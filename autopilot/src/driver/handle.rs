@@ -247,6 +247,33 @@ impl Autopilot {
         self.call(|reply| Command::Plan { reply }).await
     }
 
+    /// Predicts the steps that autopilot would take with this configuration and, if given, this promoter. Changes
+    /// nothing.
+    ///
+    /// # Errors
+    /// See [`RequestError`]. Cancel safe.
+    #[doc(alias = "dry run")]
+    pub async fn preview(
+        &self,
+        config: crate::Config,
+        promoter: Option<Arc<dyn crate::Promoter>>,
+    ) -> Result<crate::Preview, RequestError> {
+        let candidate = Box::new(super::command::Candidate { config, promoter });
+        self.call(|reply| Command::Preview { candidate, reply }).await
+    }
+
+    /// Returns what the application last reported about a server.
+    ///
+    /// # Errors
+    /// See [`RequestError`]. Cancel safe.
+    pub async fn known_server(
+        &self,
+        id: impl Into<ServerId>,
+    ) -> Result<Option<crate::KnownServer>, RequestError> {
+        let id = id.into();
+        self.call(|reply| Command::Known { id, reply }).await
+    }
+
     /// Executes the steps of a proposal that are due now, even if reconciliation is disabled. Each step must
     /// match the one that a fresh round chooses, so all safety rules apply. Stops at the first mismatch.
     ///

@@ -12,7 +12,7 @@ use super::handle::Autopilot;
 use super::task::Task;
 use crate::core::{Mode, Probe, safe_to_stop};
 use crate::model::{
-    Actor, Event, EventKind, Hand, Instruction, Ledger, Reason, State, StopAnswer, Tombstone,
+    Actor, ClusterError, Event, EventKind, Hand, Instruction, Ledger, Reason, State, StopAnswer, Tombstone,
 };
 
 impl Autopilot {
@@ -160,6 +160,9 @@ impl Task {
         by: &Actor,
     ) -> Result<Arc<Hand>, OrderError> {
         self.ready().await?;
+        if let Instruction::Drain { server, .. } = &instruction {
+            self.check_drain(server).map_err(RequestError::from)?;
+        }
         let (what, reason) = (instruction.event(), instruction.reason(by));
         let about = instruction.server().cloned();
         self.expire_orders();
@@ -173,6 +176,20 @@ impl Task {
         }
         self.store_overrides().await?;
         Ok(Arc::new(self.hand.clone()))
+    }
+
+    /// Refuses a drain that the engine could never complete.
+    fn check_drain(&self, server: &ServerId) -> Result<(), ClusterError> {
+        let Some(inputs) = self.records.newest().map(|record| &record.inputs) else { return Ok(()) };
+        if !inputs.capabilities.demotion
+            && inputs.view.configuration.voters().any(|voter| voter.id == *server)
+        {
+            return Err(ClusterError::Unsupported { what: "demote voters" });
+        }
+        if !inputs.capabilities.transfer && inputs.view.leader.as_ref() == Some(server) {
+            return Err(ClusterError::Unsupported { what: "transfer leadership" });
+        }
+        Ok(())
     }
 
     pub(super) async fn safe_to_stop(

@@ -3,10 +3,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use super::command::Candidate;
 use super::error::{ApplyError, RequestError};
 use super::task::Task;
-use crate::core::{Inputs, Mode, Proposal, Record, RecordedRound, Round};
+use crate::core::{Inputs, Mode, Preview, Proposal, Record, RecordedRound, Round};
 use crate::model::{Actor, AppliedStep, ApplyReport, ClusterError, CopyOnWrite, Memory, PlannedStep, Reason};
+use crate::promoter::Promoter;
 
 /// The latest rounds, for replay. Bounded by count (about half an hour) and by size.
 #[derive(Debug, Default)]
@@ -73,6 +75,19 @@ impl Task {
         self.run.memory = inputs.memory.clone();
         let answer = self.call_promoter(move |promoter| Proposal::compute(&inputs, promoter)).await;
         answer.map_err(|error| RequestError::Promoter { fault: error.to_string() })
+    }
+
+    pub(super) async fn preview(&mut self, candidate: Candidate) -> Result<Preview, RequestError> {
+        self.ready().await?;
+        let mut inputs = self.inputs(Mode::Reconcile).await?;
+        self.run.memory = inputs.memory.clone();
+        inputs.config = Some(candidate.config);
+        let compute = move |promoter: &dyn Promoter| Preview::compute(&inputs, promoter);
+        let preview = match candidate.promoter {
+            Some(promoter) => self.ports.call_promoter(promoter, compute).await,
+            None => self.call_promoter(compute).await,
+        };
+        preview.map_err(|error| RequestError::Promoter { fault: error.to_string() })
     }
 
     /// Executes the steps that are due, each only if a fresh round chooses the same step.

@@ -65,6 +65,12 @@ impl Task {
             Command::Plan { reply } => {
                 let _ = reply.send(self.propose().await);
             }
+            Command::Preview { candidate, reply } => {
+                let _ = reply.send(self.preview(*candidate).await);
+            }
+            Command::Known { id, reply } => {
+                let _ = reply.send(Ok(self.known_server(&id)));
+            }
             Command::Apply { proposal, reply } => {
                 let _ = reply.send(self.apply(&proposal, &by).await);
             }
@@ -232,6 +238,9 @@ impl Task {
     async fn successor(&mut self, to: Option<ServerId>) -> Result<(ServerId, Basis), ClusterError> {
         let decided = self.decide().await?;
         let refused = |reason: Reason| ClusterError::Refused { reason: reason.to_string() };
+        if !decided.record.inputs.capabilities.transfer {
+            return Err(ClusterError::Unsupported { what: "transfer leadership" });
+        }
         let mut candidates = State::clone(&decided.state);
         let to = loop {
             let id = to.clone().or_else(|| successor(&decided.record.inputs, &candidates));

@@ -160,6 +160,12 @@ impl Hand {
                 self.windows.push(window);
                 Ok(true)
             }
+            Instruction::EndWindow { server, why } => {
+                let before = self.windows.len();
+                self.windows
+                    .retain(|window| window.server.as_ref() != Some(&server) || window.order.why != why);
+                Ok(self.windows.len() != before)
+            }
             Instruction::Unschedule { server } => {
                 let before = self.windows.len();
                 self.windows.retain(|window| window.server != server);
@@ -311,6 +317,8 @@ pub enum Instruction {
         lasts: Duration,
         why: String,
     },
+    /// Cancels the windows of this server that have this reason, and keeps its others.
+    EndWindow { server: ServerId, why: String },
     /// Cancels all windows of this server, or all cluster-wide windows.
     Unschedule {
         /// The server, or `None` for the whole cluster.
@@ -324,7 +332,8 @@ impl Instruction {
             Self::Cordon { why, .. }
             | Self::Drain { why, .. }
             | Self::Pause { why, .. }
-            | Self::Schedule { why, .. } => why,
+            | Self::Schedule { why, .. }
+            | Self::EndWindow { why, .. } => why,
             Self::Uncordon { .. } | Self::Undrain { .. } | Self::Resume | Self::Unschedule { .. } => "",
         }
     }
@@ -336,7 +345,8 @@ impl Instruction {
             Self::Cordon { server, .. }
             | Self::Uncordon { server }
             | Self::Drain { server, .. }
-            | Self::Undrain { server } => Some(server),
+            | Self::Undrain { server }
+            | Self::EndWindow { server, .. } => Some(server),
             Self::Schedule { server, .. } | Self::Unschedule { server } => server.as_ref(),
             Self::Pause { .. } | Self::Resume => None,
         }
@@ -353,7 +363,7 @@ impl Instruction {
             Self::Pause { .. } => EventKind::Paused,
             Self::Resume => EventKind::Resumed,
             Self::Schedule { .. } => EventKind::Scheduled,
-            Self::Unschedule { .. } => EventKind::Unscheduled,
+            Self::Unschedule { .. } | Self::EndWindow { .. } => EventKind::Unscheduled,
         }
     }
 
@@ -366,9 +376,11 @@ impl Instruction {
             Self::Drain { .. } => Reason::Drained { by, why },
             Self::Pause { lasts, .. } => Reason::Paused { by, why, left: *lasts },
             Self::Schedule { lasts, .. } => Reason::Maintenance { by, why, left: *lasts },
-            Self::Uncordon { .. } | Self::Undrain { .. } | Self::Resume | Self::Unschedule { .. } => {
-                Reason::Requested
-            }
+            Self::Uncordon { .. }
+            | Self::Undrain { .. }
+            | Self::Resume
+            | Self::Unschedule { .. }
+            | Self::EndWindow { .. } => Reason::Requested,
         }
     }
 }

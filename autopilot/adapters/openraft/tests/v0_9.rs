@@ -213,6 +213,21 @@ async fn a_change_is_refused_when_the_program_has_changed_the_members_since_the_
 }
 
 #[tokio::test(start_paused = true)]
+async fn draining_the_leader_is_refused_because_it_cannot_transfer_leadership() {
+    let servers = Servers::of_three().await;
+    let supervisor = servers.supervise(FakeApplication::knowing(&["0", "1", "2"]));
+    let autopilot = supervisor.changes().wait_for(Option::is_some).await.unwrap().clone().unwrap();
+    for error in [
+        autopilot.drain("0", "").await.unwrap_err().to_string(),
+        autopilot.transfer_leadership(None).await.unwrap_err().to_string(),
+    ] {
+        assert!(error.contains("cannot transfer leadership"), "{error}");
+    }
+    assert!(autopilot.orders().await.unwrap().drained.is_empty());
+    autopilot.drain("1", "").await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn autopilot_replaces_a_dead_voter_and_ends_with_its_server() {
     let mut servers = Servers::of_three().await;
     let (raft, moment) = (servers.peer().unwrap(), Duration::from_millis(300));
