@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use autopilot::{Autopilot, ServerId, State, Supervisor};
+use autopilot::{Autopilot, Config, ServerId, State, Supervisor};
 use tokio::sync::watch;
 
 use crate::api::Reason;
@@ -40,6 +40,18 @@ pub trait Host: Send + Sync + 'static {
         Err(FIXED)
     }
 
+    /// Returns what autopilot would run with if this configuration were stored. Without rules, the promoter stays.
+    fn candidate(&self, settings: AutopilotSettings, policy: Policy) -> (Config, Option<Rules>) {
+        let _ = policy;
+        (settings.config(), None)
+    }
+
+    /// Returns why this autopilot must not write to the cluster, if so. It then takes no overrides and approves no stop.
+    fn read_only(&self, autopilot: &Autopilot) -> Option<String> {
+        let _ = autopilot;
+        None
+    }
+
     /// Returns the rules by which zones and upgrades are shown.
     fn rules(&self) -> Rules {
         Rules::default()
@@ -48,6 +60,11 @@ pub trait Host: Send + Sync + 'static {
     /// Returns autopilot's state, with any problem that only the host knows.
     fn state(&self, autopilot: &Autopilot) -> Arc<State> {
         autopilot.state()
+    }
+
+    /// Returns autopilot's findings. A host may adapt their advice to its engine.
+    fn findings(&self, autopilot: &Autopilot) -> Vec<Reason> {
+        autopilot.findings().iter().map(|finding| Reason::new(&finding.code, &finding.text)).collect()
     }
 
     /// Returns the host's own notes for operators, most urgent first.

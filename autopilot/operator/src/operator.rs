@@ -11,7 +11,9 @@ use axum::http::Method;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use crate::endpoints::{Context, events, metrics, overrides, plan, state, target, ui};
+use crate::endpoints::{
+    Context, events, metrics, overrides, plan, preview, restart, standalone, state, target, ui,
+};
 use crate::events::EventLog;
 use crate::history::{self, History};
 use crate::host::Host;
@@ -43,6 +45,7 @@ impl Operator {
             metrics,
             journal,
             waiting: Arc::new(Semaphore::new(Self::WAITING_MAX)),
+            claiming: tokio::sync::Mutex::default(),
             stopping: CancellationToken::new(),
         }))
     }
@@ -81,11 +84,26 @@ impl Operator {
 
     /// Returns the API and the web UI, without authentication or forwarding.
     pub fn router(&self) -> Router {
-        let for_ui = Routes::new(Arc::clone(&self.0))
-            .route(Method::GET, "/v1/status/leader", Place::Local, Permission::View, ui::leader)
-            .route(Method::GET, "/v1/agent/members", Place::Local, Permission::View, ui::members);
-        http::router(self.endpoints().into_iter().chain(for_ui.finish()), &Arc::new(Direct))
-            .merge(ui::web_ui())
+        http::router(self.standalone_endpoints(), &Arc::new(Direct)).merge(ui::web_ui())
+    }
+
+    /// Returns [`Operator::endpoints`], and the probes, leader, members and leadership transfer for a host that has
+    /// none of its own.
+    #[must_use]
+    pub fn standalone_endpoints(&self) -> Vec<Endpoint> {
+        let own = Routes::new(Arc::clone(&self.0))
+            .route(Method::GET, "/livez", Place::Local, Permission::None, standalone::livez)
+            .route(Method::GET, "/readyz", Place::Local, Permission::None, standalone::readyz)
+            .route(Method::GET, "/v1/status/leader", Place::Local, Permission::None, standalone::leader)
+            .route(Method::GET, "/v1/agent/members", Place::Local, Permission::View, standalone::members)
+            .route(
+                Method::POST,
+                "/v1/operator/raft/transfer-leader",
+                Place::Leader,
+                Permission::Operate,
+                standalone::transfer_leader,
+            );
+        [self.endpoints(), own.finish()].concat()
     }
 
     /// Returns the endpoints of the API.
@@ -119,7 +137,17 @@ impl Operator {
             .route(delete(), "/v1/operator/autopilot/pause", Leader, Operate, overrides::resume)
             .route(put(), "/v1/operator/autopilot/maintenance", Leader, Operate, overrides::schedule)
             .route(delete(), "/v1/operator/autopilot/maintenance", Leader, Operate, overrides::unschedule)
-            .route(put(), "/v1/operator/autopilot/safe-to-stop", Leader, Operate, overrides::safe_to_stop)
+            .route(
+                put(),
+                "/v1/operator/autopilot/safe-to-stop",
+                Leader,
+                OperateOrServer,
+                overrides::safe_to_stop,
+            )
+            .route(put(), "/v1/operator/autopilot/preview", Leader, View, preview::preview)
+            .route(get(), "/v1/operator/autopilot/restart", Leader, View, restart::status)
+            .route(put(), "/v1/operator/autopilot/restart", Leader, Operate, restart::claim)
+            .route(delete(), "/v1/operator/autopilot/restart", Leader, Operate, restart::release)
             .route(get(), "/v1/operator/autopilot/tombstones", Leader, View, overrides::tombstones)
             .route(get(), "/v1/agent/autopilot/events", Leader, View, events::events)
             .route(get(), "/v1/agent/autopilot/rounds", Local, View, plan::parts)

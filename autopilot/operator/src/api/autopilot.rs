@@ -428,3 +428,33 @@ pub struct Pruned {
     /// The dead servers that stay, by id, each with the reason.
     pub kept: BTreeMap<String, Reason>,
 }
+
+/// The response of `operator/autopilot/preview`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+#[non_exhaustive]
+pub struct Preview {
+    pub changes: Vec<super::configuration::SettingChange>,
+    /// The steps that would follow, in the form of `operator/autopilot/plan`.
+    pub plan: autopilot::Proposal,
+    /// The voters, leader and failure tolerance after those steps.
+    pub voters: Vec<String>,
+    pub leader: String,
+    pub failure_tolerance: usize,
+    pub warnings: Vec<Reason>,
+}
+
+/// The response of `GET operator/autopilot/restart`: a fresh observation of one server.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+#[non_exhaustive]
+pub struct RestartStatus {
+    /// Changes when the server's process restarts. Null if the engine does not report it.
+    pub generation: Option<u64>,
+    /// The server's last durable index.
+    pub last_index: u64,
+    /// The leader's last index.
+    pub leader_index: u64,
+    /// Why the server is unhealthy or suspect; empty if it is neither.
+    pub problems: Vec<Reason>,
+}

@@ -1,10 +1,12 @@
 //! The autopilot configuration in the HTTP API: Consul's keys and four extension groups.
 
+use std::collections::BTreeSet;
+use std::fmt;
 use std::time::Duration;
 
 use autopilot::{ChangePolicy, HealthPolicy, RemovalPolicy};
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use crate::duration::GoDuration;
 use crate::settings::{AutopilotSettings, Policy, Versioned};
@@ -71,7 +73,53 @@ pub(crate) struct Changes {
     window: GoDuration,
 }
 
+/// A setting that differs between two configurations.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+#[non_exhaustive]
+pub struct SettingChange {
+    /// The path of keys, such as `Removal.Budget`.
+    pub key: String,
+    pub before: Value,
+    pub after: Value,
+}
+
+impl fmt::Display for SettingChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {} -> {}", self.key, self.before, self.after)
+    }
+}
+
+fn compare(path: &str, before: &Value, after: &Value, changes: &mut Vec<SettingChange>) {
+    let keys: BTreeSet<&String> =
+        [before, after].into_iter().filter_map(Value::as_object).flat_map(Map::keys).collect();
+    if keys.is_empty() && before != after {
+        let key = path.trim_start_matches('.').to_owned();
+        changes.push(SettingChange { key, before: before.clone(), after: after.clone() });
+    }
+    for key in keys.into_iter().filter(|key| !["CreateIndex", "ModifyIndex"].contains(&key.as_str())) {
+        compare(&format!("{path}.{key}"), &before[key], &after[key], changes);
+    }
+}
+
 impl AutopilotConfiguration {
+    /// Creates a configuration that is not stored.
+    pub fn new(value: AutopilotSettings, policy: Policy) -> Self {
+        Self { policy, ..Versioned { value, create_index: 0, modify_index: 0 }.into() }
+    }
+
+    /// Lists the settings that differ in `after`.
+    pub fn changes_to(&self, after: &Self) -> Vec<SettingChange> {
+        let [before, after] = [self, after].map(|configuration| {
+            let mut all = json!(configuration);
+            all["Policy"] = json!(configuration.policy);
+            all
+        });
+        let mut changes = Vec::new();
+        compare("", &before, &after, &mut changes);
+        changes
+    }
+
     /// Parses a body as Go does: keys are case-insensitive, and `null` counts as missing. Go's client sends `null` for
     /// every unset duration.
     ///

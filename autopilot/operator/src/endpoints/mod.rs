@@ -4,6 +4,9 @@ pub(crate) mod events;
 pub(crate) mod metrics;
 pub(crate) mod overrides;
 pub(crate) mod plan;
+pub(crate) mod preview;
+pub(crate) mod restart;
+pub(crate) mod standalone;
 pub(crate) mod state;
 pub(crate) mod target;
 pub(crate) mod ui;
@@ -12,7 +15,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use autopilot::{Actor, Autopilot, State};
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, Semaphore};
 use tokio_util::sync::CancellationToken;
 
 use crate::events::EventLog;
@@ -31,6 +34,8 @@ pub(crate) struct Context {
     pub(crate) journal: Option<PathBuf>,
     /// Permits for blocking queries.
     pub(crate) waiting: Arc<Semaphore>,
+    /// Serializes the claims of rolling restarts.
+    pub(crate) claiming: Mutex<()>,
     pub(crate) stopping: CancellationToken,
 }
 
@@ -39,9 +44,13 @@ impl Context {
         self.host.runs().borrow().clone().ok_or(ApiError::NoLeader)
     }
 
-    /// Returns the running autopilot, acting in the name of the caller.
+    /// Returns the running autopilot for a change, acting in the name of the caller.
     pub(crate) fn acting_for(&self, call: &Call) -> Result<Autopilot, ApiError> {
-        Ok(self.autopilot()?.acting_as(call.actor()?))
+        let autopilot = self.autopilot()?;
+        match self.host.read_only(&autopilot) {
+            Some(why) => Err(ApiError::Conflict(format!("nothing was changed: {why}"))),
+            None => Ok(autopilot.acting_as(call.actor()?)),
+        }
     }
 
     /// Returns the state if this server leads and has one.

@@ -55,7 +55,7 @@ fn orders_of(hand: &Hand, now: Time) -> Orders {
 }
 
 /// Returns the request's target server.
-fn server(context: &Context, autopilot: &Autopilot, call: &Call) -> Result<ServerId, ApiError> {
+pub(super) fn server(context: &Context, autopilot: &Autopilot, call: &Call) -> Result<ServerId, ApiError> {
     named(context, autopilot, call)?
         .ok_or_else(|| ApiError::BadRequest("Missing server: specify an id or name with ?server=".to_owned()))
 }
@@ -70,7 +70,11 @@ fn span(call: &Call, name: &str, default: Duration) -> Result<Duration, ApiError
 }
 
 /// Stores an override, then returns the active ones.
-async fn order(call: &Call, autopilot: &Autopilot, instruction: Instruction) -> Result<Reply, ApiError> {
+pub(super) async fn order(
+    call: &Call,
+    autopilot: &Autopilot,
+    instruction: Instruction,
+) -> Result<Reply, ApiError> {
     let hand = autopilot.order(instruction).await.map_err(|error| match error {
         OrderError::Request(error) => error.into(),
         error => ApiError::BadRequest(error.to_string()),
@@ -80,7 +84,7 @@ async fn order(call: &Call, autopilot: &Autopilot, instruction: Instruction) -> 
 
 /// Returns the active overrides.
 pub(crate) async fn orders(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let autopilot = context.acting_for(&call)?;
+    let autopilot = context.autopilot()?;
     Ok(Reply::json(&call, &orders_of(&*autopilot.orders().await?, autopilot.now())))
 }
 
@@ -144,11 +148,26 @@ pub(crate) async fn unschedule(context: Arc<Context>, call: Arc<Call>) -> Result
 
 /// Returns 200 if a server is safe to stop, else 409. Not a GET, because an approval is recorded for a minute.
 pub(crate) async fn safe_to_stop(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let autopilot = context.acting_for(&call)?;
+    let autopilot = context.autopilot()?.acting_as(call.actor()?);
     let server = server(&context, &autopilot, &call)?;
-    let StopAnswer { server, safe, failure_tolerance, reasons } = autopilot.safe_to_stop(server).await?;
-    let reasons = reasons.iter().map(|reason| Reason::new(reason.code(), reason));
-    let body = Stop { server: server.to_string(), safe, failure_tolerance, reasons: reasons.collect() };
+    let read_only = context.host.read_only(&autopilot);
+    let StopAnswer { server, safe, failure_tolerance, reasons } = match read_only {
+        None => autopilot.safe_to_stop(server).await?,
+        Some(_) => {
+            let (state, hand) = (autopilot.compute_state().await?, autopilot.orders().await?);
+            autopilot::safe_to_stop(&state, &hand, &server, autopilot.now())
+        }
+    };
+    let mut reasons: Vec<_> = reasons.iter().map(|reason| Reason::new(reason.code(), reason)).collect();
+    if let Some(why) = read_only {
+        let looks = if safe { "the other voters look healthy enough, but " } else { "" };
+        let text = format!(
+            "{looks}without a write it is not proven that they can persist entries, and no approval is held: {why}"
+        );
+        reasons.push(Reason::new("read-only", &text));
+    }
+    let safe = reasons.is_empty();
+    let body = Stop { server: server.to_string(), safe, failure_tolerance, reasons };
     let status = if safe { StatusCode::OK } else { StatusCode::CONFLICT };
     Ok(Reply::json(&call, &body).with_status(status))
 }
@@ -167,7 +186,7 @@ fn removed(stone: &Tombstone, now: Time) -> Removed {
 
 /// Returns the tombstone of one server, by id, or all tombstones.
 pub(crate) async fn tombstones(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let autopilot = context.acting_for(&call)?;
+    let autopilot = context.autopilot()?;
     let asked = call.params.get("server").filter(|asked| !asked.is_empty());
     let stones = autopilot.tombstones().await?;
     let now = autopilot.now();

@@ -1,12 +1,11 @@
 //! `/v1/operator/autopilot`: the shared configuration, health and the whole state with its reasons.
 
-use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::sync::Arc;
 
 use autopilot::{Autopilot, NodeStatus, ServerId, Severity, State};
 use axum::http::StatusCode;
 use promoter_plugins::Policies;
-use serde_json::{Map, Value, json};
 
 use super::Context;
 use crate::api::Reason;
@@ -33,7 +32,7 @@ pub(crate) async fn configuration(context: Arc<Context>, call: Arc<Call>) -> Res
     Ok(context.host.with_freshness(Reply::json(&call, &shown(stored)).with_header("x-consul-index", index)))
 }
 
-fn shown((settings, policy): (Versioned<AutopilotSettings>, Policy)) -> AutopilotConfiguration {
+pub(super) fn shown((settings, policy): (Versioned<AutopilotSettings>, Policy)) -> AutopilotConfiguration {
     AutopilotConfiguration { policy, ..settings.into() }
 }
 
@@ -44,11 +43,10 @@ pub(crate) async fn configure(context: Arc<Context>, call: Arc<Call>) -> Result<
         let stored = context.host.configuration(false).await?;
         let index = stored.as_ref().map_or(0, |(settings, _)| settings.modify_index);
         let current = stored.map(shown).unwrap_or_default();
-        let body = current
-            .updated(&call.body)
-            .map_err(|error| ApiError::BadRequest(format!("Error parsing autopilot config: {error}")))?;
+        let body = current.updated(&call.body).map_err(invalid)?;
         let (changes, by) = (describe_changes(&current, &body), call.actor()?);
-        let applied = store(&context, body, cas.unwrap_or(index)).await;
+        let (settings, policy) = validated(body)?;
+        let applied = context.host.store_configuration(settings, policy, cas.unwrap_or(index)).await;
         match &applied {
             Ok(true) => context.audit("configured", &by, &changes),
             Err(ApiError::OutcomeUnknown(_)) => {
@@ -68,32 +66,20 @@ pub(crate) async fn configure(context: Arc<Context>, call: Arc<Call>) -> Result<
 
 /// Lists the settings that differ, as in `MinQuorum: 0 -> 3`.
 fn describe_changes(before: &AutopilotConfiguration, after: &AutopilotConfiguration) -> String {
-    fn compare(path: &str, before: &Value, after: &Value, changes: &mut Vec<String>) {
-        let keys: BTreeSet<&String> =
-            [before, after].into_iter().filter_map(Value::as_object).flat_map(Map::keys).collect();
-        if keys.is_empty() && before != after {
-            changes.push(format!("{}: {before} -> {after}", path.trim_start_matches('.')));
-        }
-        for key in keys.into_iter().filter(|key| !["CreateIndex", "ModifyIndex"].contains(&key.as_str())) {
-            compare(&format!("{path}.{key}"), &before[key], &after[key], changes);
-        }
-    }
-    let mut changes = Vec::new();
-    compare("", &json!(before), &json!(after), &mut changes);
+    let changes: Vec<_> = before.changes_to(after).iter().map(ToString::to_string).collect();
     if changes.is_empty() { "no setting changed".to_owned() } else { changes.join(", ") }
 }
 
-/// Validates the configuration and stores it if the current one has this index.
-async fn store(context: &Context, body: AutopilotConfiguration, index: u64) -> Result<bool, ApiError> {
+pub(super) fn invalid(error: impl Display) -> ApiError {
+    ApiError::BadRequest(format!("Error parsing autopilot config: {error}"))
+}
+
+pub(super) fn validated(body: AutopilotConfiguration) -> Result<(AutopilotSettings, Policy), ApiError> {
     let policy = body.policy.clone().unpacked();
     let settings = AutopilotSettings::from(body);
-    let valid = settings.validate().and_then(|()| policy.validate());
-    valid.map_err(|error| ApiError::BadRequest(format!("Error parsing autopilot config: {error}")))?;
-    settings
-        .config()
-        .validate()
-        .map_err(|error| ApiError::BadRequest(format!("Error parsing autopilot config: {error}")))?;
-    context.host.store_configuration(settings, policy, index).await
+    settings.validate().and_then(|()| policy.validate()).map_err(invalid)?;
+    settings.config().validate().map_err(invalid)?;
+    Ok((settings, policy))
 }
 
 /// Returns the local autopilot and its latest state.
@@ -179,7 +165,7 @@ fn zone_of(policies: &Policies, state: &State, id: &ServerId) -> Option<String> 
 
 /// Returns what needs an operator's attention, most urgent first.
 fn notes(context: &Context, autopilot: &Autopilot, state: &State) -> Vec<Reason> {
-    let mut notes: Vec<_> = autopilot.findings().iter().map(|it| Reason::new(&it.code, &it.text)).collect();
+    let mut notes = context.host.findings(autopilot);
     notes.extend(context.host.notes(state));
     notes.extend(context.host.rules().warnings(state).iter().map(|(code, text)| Reason::new(code, text)));
     notes

@@ -51,19 +51,3 @@ fn file(content_type: &'static str, text: &'static str) -> MethodRouter {
 pub(crate) async fn history(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     Ok(Reply::json(&call, &context.history.samples()))
 }
-
-/// Returns the leader's address, for a host without its own status endpoints.
-pub(crate) async fn leader(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let address =
-        context.state().and_then(|state| Some(state.server(state.leader.as_ref()?)?.address.to_string()));
-    Ok(Reply::json(&call, &address.unwrap_or_default()))
-}
-
-/// Returns the names of the members, for a host without gossip.
-pub(crate) async fn members(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let state = context.autopilot()?.state();
-    let named = state.servers.values().filter(|server| !server.name.is_empty());
-    let members = named
-        .map(|server| serde_json::json!({ "Name": &*server.name, "Tags": { "id": server.id.as_str() } }));
-    Ok(Reply::json(&call, &members.collect::<Vec<_>>()))
-}

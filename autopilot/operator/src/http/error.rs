@@ -137,6 +137,7 @@ impl From<RequestError> for ApiError {
                 | ClusterError::ChangeInProgress { .. }
                 | ClusterError::ConfigurationMoved { .. },
             ) => Self::Unavailable(error.to_string()),
+            RequestError::Cluster(ClusterError::Unsupported { .. }) => Self::Conflict(error.to_string()),
             RequestError::Stopped
             | RequestError::NotStored { .. }
             | RequestError::Cluster(ClusterError::OutcomeUnknown { .. }) => {

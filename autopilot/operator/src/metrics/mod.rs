@@ -83,17 +83,12 @@ fn count_plan(plan: &Plan) {
     }
 }
 
-/// For a program that runs autopilot's rounds without an [`Operator`](crate::Operator).
 impl Metrics {
     /// The content type of [`Metrics::render`].
     pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-    /// Sets the health gauges and counts the events, and the decisions of a plan that was not counted yet.
-    pub fn report_round(&self, state: &State, events: &[Event], plan: Option<&Plan>) {
-        self.record(|| {
-            report_health(Some(state));
-            events.iter().for_each(count_event);
-            plan.into_iter().for_each(count_plan);
-        });
+    /// Sets the cluster's health gauges from this state.
+    pub fn report_health(&self, state: &State) {
+        self.record(|| report_health(Some(state)));
     }
 }

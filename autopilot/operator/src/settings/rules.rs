@@ -107,10 +107,8 @@ impl Rules {
         let mut warnings = Vec::new();
         for Warning { code, text, .. } in policies.warnings(state) {
             let flags = match code {
-                "read-replica-ignored" => r#"--json '{"Policy":{"ReadReplicas":true}}'"#,
-                "policy-limits-tolerance" if text.contains("voter target") => {
-                    r#"--json '{"Policy":{"Target":N}}'"#
-                }
+                "read-replica-ignored" => "--read-replicas",
+                "policy-limits-tolerance" if text.contains("voter target") => "--target-voters N",
                 "upgrade-halted" => "--upgrade-target-version VERSION, or --resume-upgrade",
                 "version-invalid" | "version-target-unknown" => "--upgrade-target-version VERSION",
                 "version-pinned" => "--upgrade-target-version ''",

@@ -1,0 +1,52 @@
+//! `PUT /v1/operator/autopilot/preview`: a dry run of a configuration change.
+//!
+//! It is not a parameter of the configuration endpoint, because an older leader would ignore that and store the change.
+
+use std::sync::Arc;
+
+use autopilot::Promoter;
+
+use super::Context;
+use super::state::{invalid, shown, validated};
+use crate::api::Reason;
+use crate::api::autopilot::Preview;
+use crate::http::{ApiError, Call, Reply};
+use crate::settings::{PromoterKind, Rules};
+
+pub(crate) async fn preview(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let current = context.host.configuration(false).await?.map(shown).unwrap_or_default();
+    let wanted = current.updated(&call.body).map_err(invalid)?;
+    let changes = current.changes_to(&wanted);
+    let (settings, policy) = validated(wanted)?;
+    let has_policy =
+        Rules::new(settings.clone(), policy.clone(), PromoterKind::default()) != Rules::default();
+    let (config, rules) = context.host.candidate(settings, policy);
+    let promoter = rules.clone().map(|rules| Arc::new(rules.promoter()) as Arc<dyn Promoter>);
+    let autopilot = context.autopilot()?;
+    let autopilot::Preview { proposal, state, .. } = autopilot.preview(config, promoter).await?;
+
+    let of_rules = rules.iter().flat_map(|rules| rules.warnings(&state));
+    let mut warnings: Vec<_> = of_rules.map(|(code, text)| Reason::new(code, &text)).collect();
+    let (before, after) = (proposal.failure_tolerance, state.failure_tolerance);
+    if after < before {
+        warnings.push(Reason::new(
+            "tolerance-drops",
+            &format!("the failure tolerance drops from {before} to {after}"),
+        ));
+    }
+    if has_policy && rules.is_none() {
+        warnings.push(Reason::new(
+            "policy-ignored",
+            &"this program has its own promoter, so policies have no effect",
+        ));
+    }
+    if autopilot.hand().paused.is_some() {
+        warnings.push(Reason::new("paused", &"autopilot is paused, and takes no step until it resumes"));
+    }
+    let voters = state.voters.iter().map(ToString::to_string).collect();
+    let leader = state.leader.map(|id| id.to_string()).unwrap_or_default();
+    Ok(Reply::json(
+        &call,
+        &Preview { changes, plan: proposal, voters, leader, failure_tolerance: after, warnings },
+    ))
+}

@@ -1,0 +1,79 @@
+//! `/v1/operator/autopilot/restart`: the server side of a rolling restart.
+//!
+//! A run claims a server with a short maintenance window, which it renews. The window keeps autopilot from replacing
+//! the server, excludes other runs, survives a failover, and expires if the client disappears.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use autopilot::{Instruction, Window};
+
+use super::Context;
+use super::overrides::{order, server};
+use crate::api::Reason;
+use crate::api::autopilot::RestartStatus;
+use crate::duration::short;
+use crate::http::{ApiError, Call, Reply};
+
+/// How long a claim lasts without a renewal.
+const CLAIM: Duration = Duration::from_secs(60);
+/// The reason of a claim's window is this prefix and the id of the run.
+const PREFIX: &str = "rolling restart ";
+
+fn claim_reason(call: &Call) -> Result<String, ApiError> {
+    match call.audited_text("run")? {
+        "" => Err(ApiError::BadRequest("Missing run: specify a unique id with ?run=".to_owned())),
+        run => Ok(format!("{PREFIX}{run}")),
+    }
+}
+
+/// Claims a server or renews the claim. Returns 409 while another run has one.
+pub(crate) async fn claim(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let (autopilot, why) = (context.acting_for(&call)?, claim_reason(&call)?);
+    let server = server(&context, &autopilot, &call)?;
+    let _claiming = context.claiming.lock().await;
+    let (hand, now) = (autopilot.orders().await?, autopilot.now());
+    let is_other = |window: &&Window| {
+        window.until > now && window.order.why.starts_with(PREFIX) && window.order.why != why
+    };
+    if let Some(Window { order, until, .. }) = hand.windows.iter().find(is_other) {
+        return Err(ApiError::Conflict(format!(
+            "another rolling restart by {} is in progress; if it has crashed, its claim expires in {}",
+            order.by,
+            short(until.since(now))
+        )));
+    }
+    let window = Instruction::Schedule { server: Some(server), starts_in: Duration::ZERO, lasts: CLAIM, why };
+    order(&call, &autopilot, window).await
+}
+
+/// Ends a run's claim on a server, and with it the approval to stop that server.
+pub(crate) async fn release(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let (autopilot, why) = (context.acting_for(&call)?, claim_reason(&call)?);
+    let server = server(&context, &autopilot, &call)?;
+    let is_own = |window: &Window| window.server.as_ref() == Some(&server) && window.order.why == why;
+    if autopilot.orders().await?.windows.iter().any(is_own) {
+        autopilot.stay(server.clone()).await?;
+    }
+    order(&call, &autopilot, Instruction::EndWindow { server, why }).await
+}
+
+/// Observes a server now, instead of returning the last round's state.
+pub(crate) async fn status(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let autopilot = context.autopilot()?;
+    let id = server(&context, &autopilot, &call)?;
+    // Read first, so that the state is at least as new as the generation.
+    let generation = autopilot.known_server(id.clone()).await?.and_then(|known| known.incarnation);
+    let state = autopilot.compute_state().await?;
+    let mut status =
+        RestartStatus { generation, leader_index: state.last.index.0, ..RestartStatus::default() };
+    match state.server(&id) {
+        None => status.problems.push(Reason::new("not-member", &autopilot::Reason::NotMember)),
+        Some(server) => {
+            let problems = server.health.reasons.iter().chain(&server.health.doubts);
+            status.problems = problems.map(|reason| Reason::new(reason.code(), reason)).collect();
+            status.last_index = server.stats.last_index.0;
+        }
+    }
+    Ok(Reply::json(&call, &status))
+}

@@ -1,0 +1,55 @@
+//! The endpoints that `autopilot-node` serves from Raft and gossip, derived from autopilot's state for other hosts.
+
+use std::sync::Arc;
+
+use axum::http::StatusCode;
+
+use super::{Context, target};
+use crate::api::Transferred;
+use crate::http::{ApiError, Call, Reply};
+
+/// Returns the leader's address.
+pub(crate) async fn leader(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let address =
+        context.state().and_then(|state| Some(state.server(state.leader.as_ref()?)?.address.to_string()));
+    Ok(Reply::json(&call, &address.unwrap_or_default()))
+}
+
+/// Returns the names of the members.
+pub(crate) async fn members(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let state = context.autopilot()?.state();
+    let named = state.servers.values().filter(|server| !server.name.is_empty());
+    let members = named
+        .map(|server| serde_json::json!({ "Name": &*server.name, "Tags": { "id": server.id.as_str() } }));
+    Ok(Reply::json(&call, &members.collect::<Vec<_>>()))
+}
+
+/// Transfers leadership to `id`, or to the best candidate.
+pub(crate) async fn transfer_leader(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let autopilot = context.acting_for(&call)?;
+    let asked = call.params.get("id").filter(|id| !id.is_empty());
+    let to = asked.map(|asked| target::find(&context, Some(&autopilot), asked)).transpose()?;
+    if let Some(id) = &to
+        && let Some(reason) = autopilot.orders().await?.held_back(id, autopilot.now())
+    {
+        return Err(ApiError::Conflict(format!("server {id} must not lead: {reason}")));
+    }
+    autopilot.transfer_leadership(to).await?;
+    Ok(Reply::json(&call, &Transferred { success: true }))
+}
+
+pub(crate) async fn livez(_: Arc<Context>, _: Arc<Call>) -> Result<Reply, ApiError> {
+    Ok(Reply::text(StatusCode::OK, "ok\n"))
+}
+
+/// Ready means that this process runs autopilot, sees a leader and accepts overrides.
+pub(crate) async fn readyz(context: Arc<Context>, _: Arc<Call>) -> Result<Reply, ApiError> {
+    let (status, text) = match (context.autopilot(), context.state()) {
+        (Ok(autopilot), _) if context.host.read_only(&autopilot).is_some() => {
+            (StatusCode::SERVICE_UNAVAILABLE, "not ready: read-only\n")
+        }
+        (_, Some(state)) if state.leader.is_some() => (StatusCode::OK, "ok\n"),
+        _ => (StatusCode::SERVICE_UNAVAILABLE, "not ready: autopilot is not running with a leader\n"),
+    };
+    Ok(Reply::text(status, text))
+}
