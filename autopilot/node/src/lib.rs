@@ -85,6 +85,7 @@ pub use self::address::Addresses;
 pub use self::application::Application;
 pub use self::builder::Builder;
 pub use self::config::Setup;
+pub use self::http::ApiServer;
 pub use self::machine::{Controlled, Raw, Replicated};
 pub use self::node::{Node, RunError};
 pub use self::proposer::COMMAND_BYTES_MAX;

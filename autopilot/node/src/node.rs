@@ -332,6 +332,14 @@ impl<S> Node<S> {
         duplicate_id::found(&self.server.membership).await
     }
 
+    /// Waits up to `limit` until stopping this server keeps the quorum. Call it before [`Node::stop`].
+    ///
+    /// It transfers leadership and asks the leader for approval. If too many voters stop at once, it leaves the
+    /// cluster instead, and joins again at its next start.
+    pub async fn wait_until_safe_to_stop(&self, limit: std::time::Duration) {
+        crate::membership::shutdown::wait_until_safe(&self.server.membership, limit).await;
+    }
+
     /// Runs until `shutdown` resolves, the server has left at an operator's request, or it must stop. Then stops it.
     ///
     /// # Errors

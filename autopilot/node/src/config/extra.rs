@@ -20,12 +20,17 @@ pub(crate) struct ExtraConfig {
     pub(crate) gossip: Keyring,
     /// Certificates, tokens and limits.
     pub(crate) security: SecurityConfig,
+    /// Whether the process logs JSON.
+    pub(crate) log_json: bool,
 }
 
 /// The arguments of `autopilot agent` that [`AgentArgs`](super::AgentArgs) does not have.
 #[derive(Clone, Debug, Default)]
 #[cfg_attr(feature = "cli", derive(clap::Args))]
 pub(crate) struct ExtraArgs {
+    /// Log one JSON object per line [default: false]
+    #[cfg_attr(feature = "cli", arg(long, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL"))]
+    log_json: Option<bool>,
     /// `[gossip]`
     #[cfg_attr(feature = "cli", command(flatten))]
     pub(super) gossip: GossipSection,
@@ -40,6 +45,13 @@ pub(super) struct ExtraFile {
     pub(super) policy: PolicySection,
     gossip: GossipSection,
     pub(super) security: SecuritySections,
+    log: LogKeys,
+}
+
+/// The top-level keys that are not in [`Settings`](super::Settings).
+#[derive(Debug, Default, Deserialize)]
+struct LogKeys {
+    log_json: Option<bool>,
 }
 
 impl ExtraFile {
@@ -48,7 +60,9 @@ impl ExtraFile {
         let policy = PolicySection::take_out_of(file)?;
         let gossip = GossipSection::take_out_of(file)?;
         let security = SecuritySections::take_out_of(file)?;
-        Ok(Self { policy, gossip, security })
+        let log: DeTable<'_> = file.get_mut().remove_entry("log_json").into_iter().collect();
+        let log = LogKeys::deserialize(toml::Deserializer::from(Spanned::new(file.span(), log)))?;
+        Ok(Self { policy, gossip, security, log })
     }
 
     /// Applies the flags and validates the result.
@@ -57,6 +71,7 @@ impl ExtraFile {
             policy: self.policy.policy,
             gossip: self.gossip.with(&args.gossip).keyring()?,
             security: self.security.with(&args.security)?,
+            log_json: args.log_json.or(self.log.log_json).unwrap_or(false),
         })
     }
 }

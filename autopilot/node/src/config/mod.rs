@@ -6,6 +6,7 @@
 #![cfg_attr(not(feature = "cli"), allow(dead_code, reason = "the parsers of flags"))]
 
 mod agent;
+mod api;
 mod error;
 mod extra;
 mod gossip;
@@ -14,6 +15,7 @@ mod settings;
 mod setup;
 
 pub use agent::{AgentConfig, RaftTls};
+pub use api::ApiArgs;
 pub use autopilot_operator::duration::Span;
 pub use autopilot_operator::settings::PromoterKind;
 pub use error::ConfigError;

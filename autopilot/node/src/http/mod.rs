@@ -5,6 +5,8 @@ mod access;
 mod connection_limit;
 mod gateway;
 mod server;
+mod standalone;
 
 pub(crate) use gateway::NodeGateway;
 pub(crate) use server::serve;
+pub use standalone::ApiServer;

@@ -111,6 +111,10 @@ async fn enter(
         Ok(Entry::Welcome(stream, visitor)) => {
             let refuse = |request: &mut Request<Incoming>| {
                 request.extensions_mut().insert(visitor);
+                // A rate-limited probe would take a healthy server out of service.
+                if !connected.crowds && ["/livez", "/readyz"].contains(&request.uri().path()) {
+                    return None;
+                }
                 access::count(&security, visitor, request.headers(), connected.crowds)
             };
             serve_connection(stream, router, refuse, place, stop).await;

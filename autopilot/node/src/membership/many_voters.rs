@@ -9,7 +9,7 @@ pub(crate) fn note(voters: usize) -> Option<String> {
         format!(
             "the cluster has {voters} voters; more than {VOTERS_MAX} slow down writes, because the leader waits for \
              {} of them on each write; start the extra servers with --read-replica, and enable read replicas with: \
-             autopilot operator autopilot set-config --json '{{\"Policy\": {{\"ReadReplicas\": true}}}}'",
+             autopilot operator autopilot set-config --read-replicas",
             voters / 2 + 1
         )
     })

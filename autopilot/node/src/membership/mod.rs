@@ -13,7 +13,9 @@ pub(crate) mod follow;
 pub(crate) mod leader;
 pub(crate) mod leave;
 pub(crate) mod many_voters;
+pub(crate) mod readiness;
 pub(crate) mod removed;
+pub(crate) mod shutdown;
 pub(crate) mod transfer;
 
 mod admission;

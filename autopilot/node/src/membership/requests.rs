@@ -40,6 +40,18 @@ pub(super) async fn to_let_go(membership: &Membership, wait: Duration) -> Result
     }
 }
 
+/// Asks for approval to stop this server.
+pub(super) async fn to_stop(membership: &Membership) -> Result<Stop, ApiError> {
+    let query = format!(
+        "server={}&by={}",
+        encode(membership.id.as_str(), ""),
+        encode(&membership.config.node_name, "")
+    );
+    let reply = membership.leader.call(Method::PUT, "/v1/operator/autopilot/safe-to-stop", &query).await?;
+    serde_json::from_slice(&reply.body)
+        .map_err(|_| ApiError::Failed(String::from_utf8_lossy(&reply.body).into_owned()))
+}
+
 /// Joins the reasons in the leader's refusal.
 fn reasons(response: &str) -> String {
     serde_json::from_str::<Stop>(response).map_or_else(

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use autopilot::{Autopilot, Severity, State};
+use autopilot::{Autopilot, Config, Severity, State};
 use autopilot_operator::api::Reason;
 use autopilot_operator::api::autopilot::LockedOut;
 use autopilot_operator::http::{ApiError, Reply};
@@ -12,6 +12,7 @@ use autopilot_operator::{Host, LogProgress, ServerName};
 use raft::Role;
 use tokio::sync::watch;
 
+use super::integration::config_for;
 use super::reachability::Reachability;
 use crate::disk::DiskGuard;
 use crate::gossip::Liveness;
@@ -62,6 +63,12 @@ impl Host for NodeHost {
             return Err(ApiError::Conflict(obstacle));
         }
         Ok(control.configure(settings, policy, index).await?)
+    }
+
+    fn candidate(&self, settings: AutopilotSettings, policy: Policy) -> (Config, Option<Rules>) {
+        let Membership { raft, config, .. } = &*self.membership;
+        let effective = config_for(&settings, raft.configuration().configuration.voters_count());
+        (effective, (!self.has_own_promoter).then(|| Rules::new(settings, policy, config.promoter)))
     }
 
     fn rules(&self) -> Rules {

@@ -56,7 +56,7 @@ pub(crate) struct Integration {
 const VOTERS_KEPT: usize = 3;
 
 /// Returns autopilot's configuration for this many voters.
-fn config_for(settings: &AutopilotSettings, voters: usize) -> Config {
+pub(super) fn config_for(settings: &AutopilotSettings, voters: usize) -> Config {
     let mut config = settings.config();
     config.removal.floor_from_size |= voters <= VOTERS_KEPT;
     config

@@ -4,4 +4,5 @@ pub(crate) mod canary;
 pub(crate) mod host;
 pub(crate) mod integration;
 pub(crate) mod reachability;
+pub(crate) mod seed;
 pub(crate) mod witnesses;

@@ -9,7 +9,7 @@ use tracing_appender::non_blocking::{ErrorCounter, NonBlockingBuilder, WorkerGua
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
-use tracing_subscriber::{Registry, fmt, reload};
+use tracing_subscriber::{Layer, Registry, fmt, reload};
 
 use crate::config::LogLevel;
 use crate::log::Logger;
@@ -48,6 +48,16 @@ impl Log {
     /// Installs the global `tracing` subscriber; `None` if the program has one already.
     #[must_use]
     pub fn to_stderr(level: LogLevel) -> Option<Self> {
+        Self::install(level, false)
+    }
+
+    /// Like [`Log::to_stderr`], with one JSON object per line.
+    #[must_use]
+    pub fn json_to_stderr(level: LogLevel) -> Option<Self> {
+        Self::install(level, true)
+    }
+
+    fn install(level: LogLevel, json: bool) -> Option<Self> {
         let (filter, level) = reload::Layer::new(filter(level));
         let (logged, written) = (Arc::<AtomicUsize>::default(), Arc::default());
         let builder = NonBlockingBuilder::default().buffered_lines_limit(QUEUE_LINES).thread_name("log");
@@ -60,8 +70,11 @@ impl Log {
             queue.clone()
         };
         // Internal errors would go to standard error directly, and panic if it is closed.
-        let lines =
-            fmt::layer().with_writer(writer).with_ansi(io::stderr().is_terminal()).log_internal_errors(false);
+        let lines = fmt::layer().with_writer(writer).log_internal_errors(false);
+        let lines = match json {
+            true => lines.json().flatten_event(true).boxed(),
+            false => lines.with_ansi(io::stderr().is_terminal()).boxed(),
+        };
         tracing_subscriber::registry().with(filter).with(lines).try_init().ok().map(|()| log)
     }
 }

@@ -37,6 +37,9 @@ pub struct Args {
     /// Shut down gracefully when standard input closes, so that the server does not outlive its parent process
     #[arg(long)]
     exit_on_stdin_close: bool,
+    /// After SIGTERM or SIGINT, keep serving for up to this long, until stopping is safe for the quorum [default: stop at once]
+    #[arg(long, value_name = "DURATION", value_parser = autopilot_operator::duration::parse)]
+    shutdown_wait: Option<Duration>,
 }
 
 impl Args {
@@ -47,6 +50,20 @@ impl Args {
     pub fn setup(&self) -> Result<Setup, ConfigError> {
         self.setup.load()
     }
+}
+
+/// Lets each long flag of the command also come from a variable: `--node-name` from `AUTOPILOT_AGENT_NODE_NAME`. A flag
+/// overrides its variable, and an empty variable counts as unset.
+#[must_use]
+pub fn with_environment(command: Command) -> Command {
+    command.mut_args(|arg| {
+        let name =
+            arg.get_long().map(|flag| format!("AUTOPILOT_AGENT_{}", flag.replace('-', "_").to_uppercase()));
+        match name.filter(|name| std::env::var_os(name).is_some_and(|value| !value.is_empty())) {
+            Some(name) => arg.env(name).hide_env(true),
+            None => arg,
+        }
+    })
 }
 
 impl<S: Send + Sync + 'static> Builder<S> {
@@ -66,15 +83,21 @@ impl<S: Send + Sync + 'static> Builder<S> {
     #[must_use]
     pub fn run(mut self, args: &Args) -> ExitCode {
         let setup = args.setup();
-        if let Some(log) = setup.as_ref().ok().and_then(|setup| Log::to_stderr(setup.config.log_level)) {
+        let json = setup.as_ref().is_ok_and(|setup| setup.extra.log_json);
+        let install = if json { Log::json_to_stderr } else { Log::to_stderr };
+        if let Some(log) = setup.as_ref().ok().and_then(|setup| install(setup.config.log_level)) {
             self = self.log(log);
         }
         let logger = self.plan.logger.clone();
         let result = setup.map_err(Box::from).and_then(|setup| self.setup(setup).serve(args));
-        let message = result
-            .as_ref()
-            .err()
-            .map_or_else(String::new, |error| format!("Error: {}\n", with_sources(&**error)));
+        let message = match result.as_ref().map_err(|error| with_sources(&**error)) {
+            Ok(()) => String::new(),
+            Err(error) if json => {
+                tracing::error!("{error}");
+                String::new()
+            }
+            Err(error) => format!("Error: {error}\n"),
+        };
         logging::write_or_give_up(logger.as_deref(), io::stderr(), message);
         if result.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
     }
@@ -83,7 +106,7 @@ impl<S: Send + Sync + 'static> Builder<S> {
     #[must_use]
     pub fn main(self) -> ExitCode {
         let Application { name, version } = self.plan.application.clone();
-        let command = Args::augment_args(Command::new(name.clone()));
+        let command = with_environment(Args::augment_args(Command::new(name.clone())));
         let mut command = command.version(version).about(format!("Run a server of {name}"));
         let args = go_flags(std::env::args_os(), &mut command.clone());
         let args =
@@ -101,7 +124,13 @@ impl<S: Send + Sync + 'static> Builder<S> {
             tokio::spawn(read_again(signal(SignalKind::hangup())?, args.setup.clone(), reload));
             let node = self.start().await?;
             announce(&node).await;
-            Ok(node.run_with_reloads(shutdown(interrupts, terminations, closed), reloads).await?)
+            let shutdown = async {
+                shutdown(interrupts, terminations, closed).await;
+                if let Some(limit) = args.shutdown_wait {
+                    node.wait_until_safe_to_stop(limit).await;
+                }
+            };
+            Ok(node.run_with_reloads(shutdown, reloads).await?)
         });
         runtime.shutdown_timeout(LINGER);
         result

@@ -118,13 +118,15 @@ impl Loaded {
 /// The certificates in use.
 #[derive(Debug)]
 pub(crate) struct Certificates {
-    id: ServerId,
+    /// `None` for a process that is not a Raft server.
+    id: Option<ServerId>,
     current: watch::Sender<Arc<Loaded>>,
 }
 
 impl Certificates {
-    pub(crate) fn load(config: TlsConfig, id: ServerId) -> Result<Arc<Self>, Unfit> {
-        let current = watch::Sender::new(Arc::new(read(config, Some(&id))?));
+    pub(crate) fn load(config: TlsConfig, id: impl Into<Option<ServerId>>) -> Result<Arc<Self>, Unfit> {
+        let id = id.into();
+        let current = watch::Sender::new(Arc::new(read(config, id.as_ref())?));
         Ok(Arc::new(Self { id, current }))
     }
 
@@ -142,7 +144,7 @@ impl Certificates {
         if config == current.config && config.fingerprint() == current.fingerprint {
             return Ok(None);
         }
-        let loaded = read(config, Some(&self.id))?;
+        let loaded = read(config, self.id.as_ref())?;
         if has_peers && !current.trusts(&loaded.chain) {
             let message = format!(
                 "the certificate in {} is from a CA that this server does not trust yet, so peers would reject it; \
@@ -221,6 +223,7 @@ fn unfit(key: &'static str, error: &dyn std::fmt::Display) -> Unfit {
 /// Rejects a secret file that is accessible to all local users.
 pub(crate) fn refuse_public(key: &'static str, path: &Path) -> Result<(), Unfit> {
     match std::fs::metadata(path) {
+        Ok(file) if file.permissions().mode() & 0o007 == 0o004 && is_mounted_secret(path) => Ok(()),
         Ok(file) if file.permissions().mode() & 0o007 != 0 => Err(Unfit {
             key,
             message: format!(
@@ -231,6 +234,16 @@ pub(crate) fn refuse_public(key: &'static str, path: &Path) -> Result<(), Unfit>
         // Reading the file gives the better error.
         _ => Ok(()),
     }
+}
+
+/// Returns whether the file is in a Kubernetes Secret volume, which only its pod can see and whose files have mode 0644
+/// by default. The kubelet keeps them in a directory that the link `..data` points to.
+fn is_mounted_secret(path: &Path) -> bool {
+    let Ok(file) = path.canonicalize() else { return false };
+    file.ancestors().skip(1).any(|directory| {
+        let link = directory.with_file_name("..data");
+        link.is_symlink() && link.canonicalize().is_ok_and(|target| target == directory)
+    })
 }
 
 /// Checks that the certificate identifies this server to peers. The error continues "the certificate in FILE".

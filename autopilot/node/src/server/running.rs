@@ -19,7 +19,7 @@ use crate::disk::{self, DiskGuard};
 use crate::http::{self, NodeGateway};
 use crate::membership::{Membership, bootstrap, follow, leader, leave, removed, transfer};
 use crate::monitor::{SecurityMonitor, certificates, posture};
-use crate::pilot::canary;
+use crate::pilot::{canary, seed};
 
 /// How long a leadership transfer may delay a stop.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -65,6 +65,7 @@ impl Server {
         tasks.spawn(follow::run(Arc::clone(membership)));
         tasks.spawn(removed::watch(Arc::clone(membership)));
         self.spawn(canary::run(membership.control.clone(), membership.supervisor.changes()));
+        self.spawn(seed::warn_if_ignored(Arc::clone(membership)));
         self.spawn(disk::guard::run(Arc::clone(&self.disk)));
         self.spawn(certificates::run(Arc::clone(monitor)));
         self.spawn(posture::run(Arc::clone(monitor)));

@@ -10,13 +10,15 @@ use autopilot_operator::Operator;
 use autopilot_operator::http::{Endpoint, Permission, Place, Routes};
 use axum::http::Method;
 
-use super::{Membership, founding_rpc};
+use super::{Membership, founding_rpc, readiness};
 
 pub(crate) fn all(membership: &Arc<Membership>, operator: &Arc<Operator>) -> Vec<Endpoint> {
     use Permission::{Operate, OperateOrServer, Server, View};
     use Place::{Leader, LeaderUnlessStale, Local};
     let own = Routes::new(Arc::clone(membership))
-        .route(Method::GET, "/v1/status/leader", Local, View, raft::leader)
+        .route(Method::GET, "/livez", Local, Permission::None, readiness::livez)
+        .route(Method::GET, "/readyz", Local, Permission::None, readiness::readyz)
+        .route(Method::GET, "/v1/status/leader", Local, Permission::None, raft::leader)
         .route(Method::GET, "/v1/status/peers", Local, View, raft::peers)
         .route(Method::GET, "/v1/operator/raft/configuration", LeaderUnlessStale, View, raft::configuration)
         .route(Method::DELETE, "/v1/operator/raft/peer", Leader, OperateOrServer, raft::remove_peer)

@@ -1,0 +1,53 @@
+//! Delays a shutdown until the cluster can do without this server.
+
+use std::time::Duration;
+
+use super::{Membership, requests, transfer};
+
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// Returns once the leader has approved the stop or removed this server, or after `limit`.
+pub(crate) async fn wait_until_safe(membership: &Membership, limit: Duration) {
+    if tokio::time::timeout(limit, until_safe(membership)).await.is_err() {
+        tracing::warn!("stopping without approval after {limit:?}; the cluster may lose its quorum");
+    }
+}
+
+async fn until_safe(membership: &Membership) {
+    let mut logged = false;
+    loop {
+        let configuration = membership.raft.configuration().configuration;
+        // With fewer than three voters no stop is safe, so waiting gains nothing.
+        if configuration.voters_count() < 3 || configuration.server(&membership.id).is_none() {
+            return;
+        }
+        let blocked = match requests::to_stop(membership).await {
+            Ok(stop) if stop.safe => return,
+            Ok(stop) if stop.reasons.iter().all(|reason| reason.code == "is-leader") => {
+                match transfer::to_the_fittest(&membership.raft, membership.supervisor.current().as_ref())
+                    .await
+                {
+                    Ok(()) => continue,
+                    Err(error) => error.to_string(),
+                }
+            }
+            // Too many voters are stopping at once. A smaller configuration needs a smaller quorum.
+            Ok(stop) if stop.reasons.iter().any(|reason| reason.code == "quorum-after") => {
+                match requests::to_let_go(membership, Duration::ZERO).await {
+                    Ok(()) => {
+                        return tracing::info!(
+                            "left the cluster, so that the remaining voters keep their quorum"
+                        );
+                    }
+                    Err(error) => error.to_string(),
+                }
+            }
+            Ok(stop) => stop.reasons.into_iter().map(|reason| reason.text).collect::<Vec<_>>().join("; "),
+            Err(error) => error.to_string(),
+        };
+        if !std::mem::replace(&mut logged, true) {
+            tracing::info!("waiting until it is safe to stop: {blocked}");
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
