@@ -37,6 +37,19 @@ fn a_member_that_asks_for_a_certificate_is_watched_with_one() {
     once(&etcd, "--cacert ca.pem", 1, "cannot be reached");
     once(&etcd, &good.replace("ca.pem", "other/ca.pem"), 1, "invalid peer certificate");
     once(&etcd, &good.replace("me-key", "n0-key"), 1, "does not go with me.pem");
+
+    // etcd moves to another CA, and the watcher's files follow one by one.
+    let mut watcher = Watcher::start(&etcd, good);
+    watcher.says("etcd: healthy");
+    let folder = etcd.folder.path().to_owned();
+    let replace = |file: &str| std::fs::rename(folder.join("other").join(file), folder.join(file)).unwrap();
+    replace("me.pem");
+    watcher.says("the previous TLS files stay in use");
+    etcd.kill(0);
+    watcher.says("unreachable");
+    ["ca.pem", "n0.pem", "n0-key.pem", "me-key.pem"].into_iter().for_each(replace);
+    etcd.start(0, 1, "existing");
+    watcher.says("etcd: healthy");
 }
 
 #[test]

@@ -5,6 +5,7 @@ mod adapter;
 mod conformance;
 mod health;
 mod members;
+mod operator;
 mod proxy;
 mod watcher;
 

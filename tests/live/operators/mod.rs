@@ -1,8 +1,11 @@
 //! What an operator needs on the first day: backups, and commands that say how things are.
 
 mod backups;
+mod deployment;
 mod helm;
 mod package;
+mod preview;
+mod rolling_restart;
 
 use std::process::{Command, Output};
 

@@ -45,6 +45,7 @@ pub mod cluster;
 pub mod go;
 pub mod http;
 pub mod nemesis;
+pub mod rolling;
 pub mod usage;
 
 pub use agent::Agent;

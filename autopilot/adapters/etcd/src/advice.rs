@@ -4,7 +4,7 @@ use autopilot::{Finding, NodeStatus, Reason, State};
 
 pub(crate) const LOW_TOLERANCE: &str = "low-tolerance";
 
-/// Replaces remedies that name a drain or cordon, which the watcher does not have.
+/// Replaces remedies that name a drain, which etcd cannot do.
 pub(crate) fn adapt(finding: &Finding, state: &State) -> Option<Finding> {
     let mut finding = finding.clone();
     let server = finding.server.as_ref().and_then(|id| state.server(id));

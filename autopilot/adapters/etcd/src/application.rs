@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use crate::cluster::EtcdCluster;
 
 /// The key of the ledger. Its value is a line with a Unix timestamp in seconds, followed by the ledger.
-const LEDGER: &str = "/autopilot/ledger";
+pub(crate) const LEDGER: &str = "/autopilot/ledger";
 /// The maximum clock skew between two watchers.
 const SKEW: Duration = Duration::from_secs(2);
 

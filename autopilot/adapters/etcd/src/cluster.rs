@@ -1,5 +1,6 @@
 //! [`Cluster`] for etcd.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,7 +12,9 @@ use autopilot::{
 };
 use parking_lot::Mutex;
 use serde_json::{Value, json};
+use tokio::task::JoinSet;
 
+use crate::details::{Database, Process};
 use crate::error::{CallError, OptionsError};
 use crate::gateway::{Gateway, WRITE_LIMIT};
 use crate::guard::{self, Change};
@@ -24,6 +27,8 @@ const INTENT: &str = "/autopilot/intent";
 /// How long a probe waits for its first entry to reach the members, and how often it checks.
 const MARKER_WAIT: Duration = Duration::from_millis(250);
 const MARKER_POLL: Duration = Duration::from_millis(25);
+/// The metadata key of a member's zone.
+pub(crate) const ZONE: &str = "zone";
 
 /// An etcd cluster as its leader sees it, whichever member that is.
 ///
@@ -39,6 +44,9 @@ pub struct EtcdCluster {
     shown: Mutex<Option<LogIndex>>,
     /// The lock that a watcher must hold to make a change.
     pub(crate) lock: Option<Lock>,
+    processes: Mutex<BTreeMap<ServerId, Process>>,
+    /// By member name or id.
+    pub(crate) zones: Mutex<BTreeMap<String, String>>,
 }
 
 impl fmt::Debug for EtcdCluster {
@@ -53,7 +61,13 @@ impl EtcdCluster {
     /// # Errors
     /// See [`OptionsError`].
     pub fn new(options: Options) -> Result<Self, OptionsError> {
-        Ok(Self { surveyor: Surveyor::new(options)?.into(), shown: Mutex::default(), lock: None })
+        Ok(Self {
+            surveyor: Surveyor::new(options)?.into(),
+            shown: Mutex::default(),
+            lock: None,
+            processes: Mutex::default(),
+            zones: Mutex::default(),
+        })
     }
 
     /// Returns the members and their liveness, for an application without its own failure detector.
@@ -61,7 +75,39 @@ impl EtcdCluster {
     /// # Errors
     /// If no member returns the member list. A retry is safe.
     pub async fn known_servers(&self) -> Result<Vec<KnownServer>, ClusterError> {
-        Ok(self.survey().await?.known_servers())
+        let mut servers = self.survey().await?.known_servers();
+        let (processes, zones) = (self.processes.lock(), self.zones.lock());
+        for server in &mut servers {
+            server.incarnation = processes.get(&server.id).and_then(|process| process.started);
+            if let Some(zone) = zones.get(server.id.as_str()).or_else(|| zones.get(&*server.name)) {
+                Arc::make_mut(&mut server.meta).insert(ZONE.to_owned(), zone.clone());
+            }
+        }
+        Ok(servers)
+    }
+
+    /// Reads the metrics of each member that responds, and returns their databases.
+    pub(crate) async fn scrape(&self, survey: &Survey) -> Vec<Database> {
+        let gateways = self.surveyor.lock().await.gateways(survey);
+        let scrapes: JoinSet<_> =
+            gateways.into_iter().map(|(id, gateway)| async move { (id, gateway.metrics().await) }).collect();
+        let scrapes = scrapes.join_all().await;
+        let mut processes = self.processes.lock();
+        processes.retain(|id, _| survey.members.iter().any(|member| member.id() == *id));
+        for (id, metrics) in scrapes {
+            if let Ok(metrics) = metrics {
+                processes.entry(id).or_default().update(&metrics);
+            }
+        }
+        let responding = survey.members.iter().filter(|member| member.error.is_none());
+        responding
+            .map(|member| Database {
+                member: member.id(),
+                size: member.status.db_size.0,
+                in_use: member.status.db_size_in_use.0,
+                quota: processes.get(&member.id()).and_then(|process| process.quota),
+            })
+            .collect()
     }
 
     /// Returns the cached survey if it is recent, or else a new one.

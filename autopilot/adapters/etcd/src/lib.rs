@@ -1,4 +1,4 @@
-//! Autopilot for an existing cluster of etcd 3.4 to 3.6, through etcd's JSON gateway.
+//! Autopilot for an existing cluster of etcd 3.4 to 3.7, through etcd's JSON gateway.
 //!
 //! [`EtcdCluster`] is the engine adapter for your own [`Autopilot`](autopilot::Autopilot). [`Watcher`]
 //! implements `autopilot watch etcd`, apart from its output: it follows etcd's leader, and uses a lock so that
@@ -12,6 +12,7 @@ mod gateway;
 mod options;
 mod wire;
 
+mod details;
 mod survey;
 mod versions;
 
@@ -25,6 +26,7 @@ mod policy;
 mod watcher;
 
 pub use cluster::EtcdCluster;
+pub use details::Database;
 pub use error::OptionsError;
 pub use options::Options;
 pub use versions::Note;

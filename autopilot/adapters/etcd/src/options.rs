@@ -85,6 +85,12 @@ impl Options {
         }
     }
 
+    /// Returns the contents of the TLS files, to detect a change.
+    pub(crate) fn tls_files(&self) -> Vec<Option<Vec<u8>>> {
+        let own = self.identity.iter().flat_map(|(certificate, key)| [certificate, key]);
+        self.authority.iter().chain(own).map(|file| std::fs::read(file).ok()).collect()
+    }
+
     pub(crate) fn tls(&self) -> Result<TlsConfig, OptionsError> {
         let authorities = self.authority.as_deref().map(certificates).transpose()?.unwrap_or_default();
         let own = self.identity.as_ref().map(|(certificate, key)| match self.authority {

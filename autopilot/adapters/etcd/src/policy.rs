@@ -1,7 +1,8 @@
 //! The watcher's promoter. It promotes conservatively, because etcd cannot demote a voter.
 
-use autopilot::{Changes, NodeStatus, Promoter, PromoterInput, ServerState, StablePromoter};
+use autopilot::{Changes, NodeStatus, Promoter, PromoterInput, ServerState, StablePromoter, Wish};
 
+use crate::cluster::ZONE;
 use crate::versions::forbids_promotion;
 
 /// See the fields of [`Settings`](crate::Settings).
@@ -19,6 +20,10 @@ impl Promoter for Policy {
         "etcd"
     }
 
+    fn failure_domain<'a>(&'a self, server: &'a ServerState) -> Option<&'a str> {
+        server.meta.get(ZONE).map(String::as_str)
+    }
+
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
         let servers = || input.state.servers.values();
         let has_been_so = |server: &ServerState, time| input.now.since(server.health.stable_since) >= time;
@@ -33,6 +38,20 @@ impl Promoter for Policy {
         let needed = self.voters.is_none_or(|wanted| voters < wanted);
         let harmless = servers().all(|server| forbids_promotion(&server.version).is_none());
         let mut changes = if needed && harmless { StablePromoter.changes(input) } else { Changes::default() };
+        if self.voters.is_some() {
+            // Of several standbys, the one from the zone with the fewest voters restores the spread.
+            let crowding = |wish: &Wish| {
+                let zone = self.failure_domain(input.state.server(&wish.server)?)?;
+                Some(
+                    servers()
+                        .filter(|it| it.is_voter() && !gone(it) && self.failure_domain(it) == Some(zone))
+                        .count(),
+                )
+            };
+            let crowding = |wish: &Wish| crowding(wish).unwrap_or(usize::MAX);
+            let least = changes.promotions.iter().map(crowding).min();
+            changes.promotions.retain(|wish| Some(crowding(wish)) == least);
+        }
 
         let preferred = || servers().filter(|server| self.leaders.iter().any(|name| is_called(server, name)));
         let fit = |server: &&ServerState| {
@@ -59,6 +78,24 @@ mod tests {
     #[test]
     fn it_keeps_the_rules_for_promoters() {
         promoter_conformance(&Policy { voters: Some(3), leaders: Vec::new() });
+    }
+
+    #[test]
+    fn the_standby_from_the_zone_with_the_fewest_voters_is_chosen() {
+        let policy = Policy { voters: Some(3), leaders: Vec::new() };
+        let inputs = Situation::new("a").voter("b").nonvoter("c").nonvoter("d").nonvoter("e").inputs;
+        let (config, mut state) = (autopilot::Config::default(), Round::run(&inputs, &policy).state);
+        for (server, zone) in state.servers.values_mut().zip(["east", "west", "east", "north"]) {
+            std::sync::Arc::make_mut(&mut server.meta).insert(ZONE.to_owned(), zone.to_owned());
+        }
+        let input = PromoterInput {
+            now: inputs.now + Duration::from_secs(60),
+            config: &config,
+            state: &state,
+            hand: &inputs.hand,
+        };
+        let chosen: Vec<_> = policy.changes(&input).promotions.into_iter().map(|wish| wish.server).collect();
+        assert_eq!(chosen, ["d".into()]);
     }
 
     #[test]

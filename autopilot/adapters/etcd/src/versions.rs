@@ -33,7 +33,7 @@ pub(crate) fn forbids_promotion(version: &str) -> Option<String> {
 pub(crate) fn notes(version: &str, learners: bool) -> Vec<Note> {
     let parsed = parse(version);
     let warnings = [
-        (!matches!(parsed, Some((3, 4..=6, _))), "is not supported; autopilot supports 3.4 to 3.6"),
+        (!matches!(parsed, Some((3, 4..=7, _))), "is not supported; autopilot supports 3.4 to 3.7"),
         (
             matches!(parsed, Some((3, 5, 20..26))),
             "may carry over stale members, so that removed ones return in 3.6; go to 3.5.26 or later first",
@@ -76,7 +76,8 @@ mod tests {
             ("3.6.0-rc.1", true, 1),
             ("3.6.4", false, 1),
             ("3.6.12", false, 0),
-            ("3.7.0", false, 1),
+            ("3.7.0", false, 0),
+            ("3.8.0", false, 1),
             ("new", false, 1),
         ] {
             assert_eq!(forbids_promotion(version).is_some(), refused, "{version}");

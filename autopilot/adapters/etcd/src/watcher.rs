@@ -1,16 +1,18 @@
 //! Runs autopilot alongside etcd. A new run starts for each term, and whenever the lock is acquired or lost.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use autopilot::{
     Action, Autopilot, ClusterError, Config, Event, Finding, Intervals, Plan, Proposal, Reason, State, Term,
 };
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use crate::advice;
-use crate::application::Application;
-use crate::cluster::EtcdCluster;
+use crate::application::{Application, LEDGER};
+use crate::cluster::{EtcdCluster, ZONE};
+use crate::details::Database;
 use crate::lock::{Holder, Lock};
 use crate::policy::{Policy, is_called};
 use crate::survey::Survey;
@@ -71,6 +73,8 @@ pub struct Report {
     pub notes: Vec<Note>,
     /// [`Autopilot::findings`], without those that a note with the same code covers.
     pub findings: Vec<Finding>,
+    /// The databases of the members that respond.
+    pub databases: Vec<Database>,
 }
 
 /// Runs autopilot alongside an etcd cluster. Call [`Watcher::look`] in a loop, and [`Watcher::stop`] at the end.
@@ -81,6 +85,9 @@ pub struct Watcher {
     /// The current run, and the lease under which it acts.
     run: Option<(Autopilot, Option<Number>)>,
     events: (mpsc::Sender<Event>, mpsc::Receiver<Event>),
+    runs: watch::Sender<Option<Autopilot>>,
+    /// The stored ledger at the last poll without the lock.
+    ledger: Option<Vec<u8>>,
 }
 
 impl Watcher {
@@ -91,7 +98,26 @@ impl Watcher {
     #[must_use]
     pub fn new(mut cluster: EtcdCluster, settings: Settings) -> Self {
         cluster.lock = settings.act_as.clone().map(Lock::new);
-        Self { cluster: Arc::new(cluster), settings, run: None, events: mpsc::channel(Autopilot::EVENTS_MAX) }
+        Self {
+            cluster: Arc::new(cluster),
+            settings,
+            run: None,
+            events: mpsc::channel(Autopilot::EVENTS_MAX),
+            runs: watch::Sender::new(None),
+            ledger: None,
+        }
+    }
+
+    /// Follows the running autopilot, which is replaced in each term and when the lock changes hands. It stores
+    /// overrides only while its reconciliation is enabled.
+    #[must_use]
+    pub fn runs(&self) -> watch::Receiver<Option<Autopilot>> {
+        self.runs.subscribe()
+    }
+
+    /// Sets the zones of the members, by name or id. They determine the zone tolerance and the choice of a standby.
+    pub fn set_zones(&self, zones: BTreeMap<String, String>) {
+        *self.cluster.zones.lock() = zones;
     }
 
     /// Polls the cluster: follows the leader, renews or acquires the lock, and returns a report. Not cancel safe.
@@ -102,6 +128,11 @@ impl Watcher {
     pub async fn look(&mut self) -> Result<Report, ClusterError> {
         let survey = self.cluster.survey().await?;
         let (duty, lease) = self.contend(&survey).await;
+        let databases = self.cluster.scrape(&survey).await;
+        if lease.is_none() && self.ledger_has_changed(&survey).await {
+            // Only a new run reads the overrides that the active watcher has stored.
+            self.end_run().await;
+        }
         let term = Term(survey.source.raft_term.0);
         let autopilot = match &self.run {
             // Without a leader the term keeps changing, so do not restart for it.
@@ -115,6 +146,9 @@ impl Watcher {
         let state = state.map_err(|error| ClusterError::Unavailable { reason: error.to_string() })?;
         let plan = autopilot.last_plan();
         let mut notes = [survey.notes(), self.notes(&state, &plan)].concat();
+        notes.extend(
+            databases.iter().filter_map(|database| database.note(&state.server(&database.member)?.name)),
+        );
         let proposal = proposal.transpose().unwrap_or_else(|error| {
             notes.push(Note { code: "no-plan", text: format!("no plan is available: {error}") });
             None
@@ -122,7 +156,7 @@ impl Watcher {
         let mut findings: Vec<_> =
             autopilot.findings().iter().filter_map(|finding| advice::adapt(finding, &state)).collect();
         findings.retain(|finding| notes.iter().all(|note| note.code != finding.code));
-        Ok(Report { duty, state, plan, proposal, notes, findings })
+        Ok(Report { duty, state, plan, proposal, notes, findings, databases })
     }
 
     /// Returns the events since the last call, oldest first: at most [`Autopilot::EVENTS_MAX`].
@@ -155,6 +189,13 @@ impl Watcher {
         }
     }
 
+    async fn ledger_has_changed(&mut self, survey: &Survey) -> bool {
+        let Ok(leader) = &survey.leader else { return false };
+        let Ok(stored) = leader.get(LEDGER).await else { return false };
+        let stored = stored.map(|stored| stored.value());
+        std::mem::replace(&mut self.ledger, stored) != self.ledger
+    }
+
     async fn end_run(&mut self) {
         if let Some((run, _)) = self.run.take() {
             run.stop().await;
@@ -170,6 +211,7 @@ impl Watcher {
         let builder = Autopilot::builder(Arc::clone(&self.cluster), application).intervals(intervals);
         let run = builder.promoter(Policy { voters, leaders }).reconciliation(acts).start(term).await;
         self.run = Some((run.clone(), lease));
+        self.runs.send_replace(Some(run.clone()));
         run
     }
 
@@ -183,6 +225,13 @@ impl Watcher {
                 text: format!("{name} is a preferred leader but not a member"),
             })
             .collect();
+        if !self.cluster.zones.lock().is_empty() {
+            let unplaced =
+                servers().filter(|server| !server.name.is_empty() && !server.meta.contains_key(ZONE));
+            notes.extend(
+                unplaced.map(|server| Note { code: "no-zone", text: format!("{} has no zone", server.name) }),
+            );
+        }
         if let Some(voters) = self.settings.voters.filter(|voters| state.voters.len() >= *voters)
             && servers().any(|server| !server.is_voter())
         {

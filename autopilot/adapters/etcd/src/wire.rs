@@ -46,6 +46,8 @@ pub(crate) struct Status {
     pub(crate) raft_applied_index: Number,
     pub(crate) raft_term: Number,
     pub(crate) is_learner: bool,
+    pub(crate) db_size: Number,
+    pub(crate) db_size_in_use: Number,
     pub(crate) errors: Vec<String>,
 }
 

@@ -11,8 +11,10 @@
 mod about;
 mod access;
 mod args;
+mod child;
 pub(crate) mod client;
 mod cluster;
+mod failover;
 #[cfg(test)]
 pub(crate) mod fake;
 mod keygen;
@@ -30,7 +32,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use autopilot_node::process;
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::dev;
 use outcome::Outcome;
@@ -101,8 +103,10 @@ enum Verb {
 pub fn command_line() -> ExitCode {
     // Consul's flag spelling is accepted.
     let args = process::go_flags(std::env::args_os(), &mut CommandLine::command());
+    let matches =
+        CommandLine::command().mut_subcommand("agent", process::with_environment).get_matches_from(args);
     let palette = Palette::for_stdout();
-    let outcome = match &CommandLine::parse_from(args).verb {
+    let outcome = match &CommandLine::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).verb {
         Verb::Agent(args) => return crate::agent::builder().run(args),
         Verb::Dev(args) => return dev::run(args),
         Verb::Watch(verb) => return watch::run(verb),

@@ -98,6 +98,9 @@ pub(crate) enum VerbError {
         /// What blocks the drain.
         waiting: String,
     },
+    /// A long-running command stopped early. The text says what was done and how to continue.
+    #[error("{0}")]
+    Stopped(String),
     /// A gossip address is invalid. Nothing was sent.
     #[error(
         "{address:?} is not a gossip address: {problem}; write HOST:PORT, such as 10.0.0.1:{GOSSIP_PORT}"

@@ -6,7 +6,7 @@ mod silence;
 mod split;
 mod surveyor;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use autopilot::{
@@ -25,6 +25,8 @@ pub(crate) struct Member {
     pub(crate) listed: Listed,
     /// Its latest status, which may come from an earlier survey.
     pub(crate) status: Status,
+    /// The URL at which it last responded.
+    pub(crate) url: Option<String>,
     pub(crate) answered_at: Option<Instant>,
     /// When it last reported that it follows the leader.
     pub(crate) followed_at: Option<Instant>,
@@ -80,6 +82,8 @@ pub(crate) struct Survey {
     split: Option<String>,
     /// Why the leader's metrics were needed and unavailable.
     metrics_error: Option<String>,
+    /// Why changed TLS files are not in use.
+    tls_error: Option<String>,
     /// Sorted by id.
     pub(crate) members: Vec<Member>,
     /// The commit index at which this membership was first seen. etcd does not report the index of its entry.
@@ -125,6 +129,7 @@ impl Survey {
             name: member.listed.name.as_str().into(),
             version: member.status.version.as_str().into(),
             node_status: member.liveness,
+            meta: BTreeMap::from_iter(member.url.clone().map(|url| ("client_url".to_owned(), url))).into(),
             ..KnownServer::alive(member.id(), member.server().address)
         };
         self.members.iter().map(known).collect()
@@ -171,6 +176,12 @@ impl Survey {
         if let Some(why) = &self.metrics_error {
             let text = format!("no member counts as dead while the leader's /metrics are unavailable: {why}");
             notes.push(Note { code: "no-metrics", text });
+        }
+        if let Some(why) = &self.tls_error {
+            notes.push(Note {
+                code: "reload-failed",
+                text: format!("the previous TLS files stay in use: {why}"),
+            });
         }
         notes.extend(self.alarm_notes());
         let learners = self.members.iter().any(|member| member.listed.is_learner);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use autopilot::{ClusterError, LogIndex, NodeStatus};
+use autopilot::{ClusterError, LogIndex, NodeStatus, ServerId};
 use serde_json::json;
 use tokio::task::JoinSet;
 
@@ -49,10 +49,14 @@ pub(crate) struct Surveyor {
     token_renewed_at: Option<Instant>,
     /// The index of the first entry of the latest probe, and when that probe began.
     marker: Option<(u64, Instant)>,
+    /// The contents of the TLS files at the last check, and why they are not in use, if so.
+    tls_files: Vec<Option<Vec<u8>>>,
+    tls_error: Option<String>,
 }
 
 impl Surveyor {
     pub(crate) fn new(options: Options) -> Result<Self, OptionsError> {
+        let tls_files = options.tls_files();
         let (endpoints, access) = (options.urls()?, Access::new(options)?);
         let mut surveyor = Self {
             access,
@@ -63,6 +67,8 @@ impl Surveyor {
             failed_at: None,
             token_renewed_at: None,
             marker: None,
+            tls_files,
+            tls_error: None,
         };
         surveyor.learn(&[]);
         Ok(surveyor)
@@ -81,7 +87,29 @@ impl Surveyor {
         self.marker = Some((committed.0.saturating_add(1), Instant::now()));
     }
 
+    /// Returns the client of each member that responded in this survey.
+    pub(crate) fn gateways(&self, survey: &Survey) -> Vec<(ServerId, Gateway)> {
+        let gateway = |member: &Member| Some((member.id(), self.gateways.get(member.url.as_ref()?)?.clone()));
+        survey.members.iter().filter(|member| member.error.is_none()).filter_map(gateway).collect()
+    }
+
+    /// Reconnects if the TLS files have changed. Invalid or half-written ones leave the previous ones in use.
+    fn reload_tls(&mut self) {
+        let files = self.access.options.tls_files();
+        if files == self.tls_files {
+            return;
+        }
+        self.tls_files = files;
+        let reloaded = Access::new(self.access.options.clone());
+        self.tls_error = reloaded.as_ref().err().map(ToString::to_string);
+        if let Ok(access) = reloaded {
+            self.gateways.iter_mut().for_each(|(url, gateway)| *gateway = Gateway::new(url.clone(), &access));
+            self.access = access;
+        }
+    }
+
     pub(crate) async fn survey(&mut self) -> Result<Arc<Survey>, ClusterError> {
+        self.reload_tls();
         let survey = self.collect().await;
         self.failed_at = survey.is_err().then(Instant::now);
         // A token names a log index. After a restore etcd does not reject it, but waits for that index.
@@ -117,7 +145,8 @@ impl Surveyor {
         let metrics_error = consult_leader(&list, &mut members).await;
         let List { source, leader, split, .. } = list;
         let index = LogIndex(source.raft_index.0);
-        let mut survey = Survey { at: Instant::now(), source, leader, split, metrics_error, members, index };
+        let (at, tls_error) = (Instant::now(), self.tls_error.clone());
+        let mut survey = Survey { at, source, leader, split, metrics_error, tls_error, members, index };
         if let Some(last) = &self.last {
             let same = last.configuration() == survey.configuration();
             survey.index = if same { last.index } else { index.max(last.index.next()) };
@@ -213,8 +242,10 @@ impl Surveyor {
         let before = before.cloned().unwrap_or_default();
         let mut member = Member { listed: listed.clone(), follows: false, error: None, ..before };
         let now = Instant::now();
-        if let Some((_, status)) = answered(answers).find(|(_, status)| status.header.member_id == listed.id)
+        if let Some((url, status)) =
+            answered(answers).find(|(_, status)| status.header.member_id == listed.id)
         {
+            member.url = Some(url.clone());
             member.follows =
                 status.leader == list.source.header.member_id && status.raft_term == list.source.raft_term;
             member.followed_at = member.follows.then_some(now).or(member.followed_at);

@@ -7,12 +7,15 @@ mod network;
 
 use std::collections::BTreeSet;
 use std::error::Error;
+use std::sync::Arc;
 use std::time::Duration;
 
 use autopilot::testing::FakeApplication;
 use autopilot::{Autopilot, Config, KnownServer, NodeStatus, State, Supervisor, supervise};
 use autopilot_openraft::OpenRaftCluster;
+use autopilot_operator::Operator;
 use network::Network;
+use tokio::net::TcpListener;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {
@@ -35,8 +38,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
         let cluster = OpenRaftCluster::new(raft.clone());
         let leadership = cluster.leadership();
         let autopilot = Autopilot::builder(cluster, application.clone());
-        supervisors
-            .push(supervise(leadership, autopilot.update_interval(second / 2).reconcile_interval(second)));
+        supervisors.push(Arc::new(supervise(
+            leadership,
+            autopilot.update_interval(second / 2).reconcile_interval(second),
+        )));
         rafts.push(raft);
     }
     rafts[0].initialize(BTreeSet::from([0, 1, 2])).await?;
@@ -51,6 +56,16 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     autopilot.transfer_leadership(Some("3".into())).await?;
     until(&supervisors[3], |state| state.healthy && state.voters.len() == 3).await?;
+
+    // The operator API, the web UI and metrics. A real program mounts them on every server.
+    let operator = Arc::new(Operator::new(Arc::clone(&supervisors[3])));
+    tokio::spawn(Arc::clone(&operator).run());
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let url = format!("http://{}/v1/operator/autopilot/safe-to-stop?server=2", listener.local_addr()?);
+    tokio::spawn(axum::serve(listener, operator.router()).into_future());
+    let client = ureq::Agent::config_builder().proxy(None).build().new_agent();
+    let ask = move || client.put(url).send_empty()?.body_mut().read_to_string();
+    println!("{}", tokio::task::spawn_blocking(ask).await??);
 
     for supervisor in &supervisors {
         supervisor.stop().await;

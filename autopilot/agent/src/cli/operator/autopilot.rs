@@ -5,7 +5,7 @@ use autopilot_operator::duration;
 use clap::Subcommand;
 
 use super::orders::{DrainArgs, MaintenanceArgs, OrderArgs, StopArgs};
-use super::{configuration, events, orders, plan, replay};
+use super::{configuration, events, orders, plan, replay, restart};
 use crate::cli::args::AskArgs;
 use crate::cli::client::{Client, Method, Request};
 use crate::cli::outcome::{Format, Outcome, VerbError};
@@ -21,6 +21,9 @@ pub(crate) enum AutopilotVerb {
     SetConfig {
         #[command(flatten)]
         changes: Box<configuration::ConfigChanges>,
+        /// Show the changed settings and the steps that would follow, and change nothing
+        #[arg(long)]
+        dry_run: bool,
         #[command(flatten)]
         ask: AskArgs,
     },
@@ -92,6 +95,8 @@ pub(crate) enum AutopilotVerb {
     Maintenance(MaintenanceArgs),
     /// Check whether a server can be stopped safely; exits with 0 if so and 1 if not
     SafeToStop(StopArgs),
+    /// Run a command for each server in turn, as soon as stopping it is safe; the leader goes last
+    RollingRestart(Box<restart::RestartArgs>),
     /// List removed servers, who removed them and why
     Tombstones(AskArgs),
     /// Allow a removed server to rejoin without a restart
@@ -112,9 +117,13 @@ pub(crate) enum AutopilotVerb {
 pub(crate) fn run(verb: &AutopilotVerb, palette: Palette) -> Result<Outcome, VerbError> {
     match verb {
         AutopilotVerb::GetConfig(ask) => configuration::get_config(&ask.client()?, ask.format()),
-        AutopilotVerb::SetConfig { changes, ask } => {
+        AutopilotVerb::SetConfig { changes, dry_run: true, ask } => {
+            configuration::preview(&ask.client()?, changes, ask.format())
+        }
+        AutopilotVerb::SetConfig { changes, ask, .. } => {
             configuration::set_config(&ask.client()?, changes, ask.format())
         }
+        AutopilotVerb::RollingRestart(args) => restart::run(args),
         AutopilotVerb::State(ask) => state(&ask.client()?, ask.format()),
         AutopilotVerb::Health(ask) => health(&ask.client()?, ask.format(), palette),
         AutopilotVerb::Explain { server, ask } => {

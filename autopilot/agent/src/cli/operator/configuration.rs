@@ -2,10 +2,10 @@
 
 use std::fmt::Write;
 
-use autopilot_operator::api::autopilot::AutopilotState;
+use autopilot_operator::api::autopilot::{AutopilotState, Preview};
 use autopilot_operator::duration;
 use clap::Args;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use crate::cli::client::{Client, Method, Request};
 use crate::cli::outcome::{Format, Outcome, VerbError};
@@ -45,6 +45,33 @@ pub(crate) struct ConfigChanges {
     /// Resume an upgrade that a failed canary halted
     #[arg(long)]
     resume_upgrade: bool,
+    /// Keep servers that were started with --read-replica as non-voters
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    read_replicas: Option<bool>,
+    /// Number of voters; the other servers are standbys. 0 for no target
+    #[arg(long, value_name = "COUNT")]
+    target_voters: Option<usize>,
+    /// Metadata keys of the failure domains to spread the voters over, largest first, separated by commas; empty for none
+    #[arg(long, value_name = "KEYS")]
+    spread: Option<String>,
+    /// Servers or KEY=VALUE places that should lead, separated by commas; empty for none
+    #[arg(long, value_name = "PLACES")]
+    prefer_leader: Option<String>,
+    /// Servers or KEY=VALUE places that should not lead, separated by commas; empty for none
+    #[arg(long, value_name = "PLACES")]
+    avoid_leader: Option<String>,
+    /// Minimum time that a leader stays before a preference moves it
+    #[arg(long, value_name = "DURATION", value_parser = duration::checked)]
+    leader_settle: Option<String>,
+    /// How a new version is rolled out
+    #[arg(long, value_name = "MODE", value_parser = ["blue-green", "rolling", "default"])]
+    upgrade_mode: Option<String>,
+    /// How long the first upgraded server must be healthy before others follow; 0s for no canary
+    #[arg(long, value_name = "DURATION", value_parser = duration::checked)]
+    upgrade_canary: Option<String>,
+    /// Failure tolerance to keep while a voter restarts in a rolling upgrade
+    #[arg(long, value_name = "COUNT")]
+    upgrade_tolerance: Option<usize>,
     /// Any settings, including the Health, Removal, Changes and Policy groups, as a JSON object or @FILE: '{"Removal":
     /// {"Budget": 2}}'
     #[arg(long, value_name = "OBJECT", value_parser = json_object)]
@@ -74,14 +101,43 @@ pub(super) fn overlay(config: &mut Map<String, Value>, changes: Map<String, Valu
 impl ConfigChanges {
     /// `--json`, and the flags that stand for keys of a group.
     fn nested(&self) -> Map<String, Value> {
-        let target = self.upgrade_target_version.as_deref().map(str::trim);
-        let target = target.map(|version| ("TargetVersion", Some(version).filter(|it| !it.is_empty())));
+        let list = |text: &String| {
+            json!(text.split(',').map(str::trim).filter(|it| !it.is_empty()).collect::<Vec<_>>())
+        };
+        let unless = |text: &String, unset: bool| if unset { Value::Null } else { json!(text.trim()) };
+        let flags = [
+            ("ReadReplicas", self.read_replicas.map(Value::from)),
+            ("Target", self.target_voters.map(|count| json!(Some(count).filter(|count| *count > 0)))),
+            ("Spread", self.spread.as_ref().map(list)),
+            ("Leader.Preferred", self.prefer_leader.as_ref().map(list)),
+            ("Leader.Avoided", self.avoid_leader.as_ref().map(list)),
+            ("Leader.Settle", self.leader_settle.clone().map(Value::from)),
+            ("Upgrade.Mode", self.upgrade_mode.as_ref().map(|mode| unless(mode, mode == "default"))),
+            (
+                "Upgrade.Canary",
+                self.upgrade_canary
+                    .as_ref()
+                    .map(|time| unless(time, duration::parse(time).is_ok_and(|it| it.is_zero()))),
+            ),
+            ("Upgrade.Tolerance", self.upgrade_tolerance.map(Value::from)),
+            (
+                "Upgrade.TargetVersion",
+                self.upgrade_target_version.as_ref().map(|it| unless(it, it.trim().is_empty())),
+            ),
+            ("Upgrade.HaltedVersion", self.resume_upgrade.then_some(Value::Null)),
+        ];
         let mut nested = self.json.clone().unwrap_or_default();
-        for (key, value) in target.into_iter().chain(self.resume_upgrade.then_some(("HaltedVersion", None))) {
-            let policy = serde_json::json!({"Upgrade": {key: value}});
+        for (path, value) in flags {
+            let Some(value) = value else { continue };
+            let policy = path.rsplit('.').fold(value, |value, key| json!({key: value}));
             overlay(&mut nested, Map::from_iter([("Policy".to_owned(), policy)]));
         }
         nested
+    }
+
+    fn apply(&self, config: &mut Map<String, Value>) {
+        overlay(config, self.nested());
+        config.extend(self.values().into_iter().map(|(name, value)| (name.to_owned(), value)));
     }
 
     /// The given values under their names in the API.
@@ -152,6 +208,36 @@ fn policy_text(text: &mut String, name: &str, value: &Value) {
     writeln!(text, "{} = {}", clean(name), clean(&value)).expect("writing to a String cannot fail");
 }
 
+/// Shows what [`set_config`] would cause.
+pub(super) fn preview(
+    client: &Client,
+    changes: &ConfigChanges,
+    format: Format,
+) -> Result<Outcome, VerbError> {
+    let mut config: Map<String, Value> = client.json(&configuration_request())?;
+    changes.apply(&mut config);
+    let request =
+        Request::new(Method::Put, "/operator/autopilot/preview").body(Value::Object(config).to_string());
+    let body = client.expect(&request)?;
+    if format == Format::Json {
+        return Ok(Outcome::text(json(&body)));
+    }
+    let Preview { changes, plan, voters, leader, failure_tolerance, warnings, .. } =
+        client.read(&request, &body)?;
+    let mut lines =
+        vec![if changes.is_empty() { "No setting would change." } else { "Settings:" }.to_owned()];
+    lines.extend(changes.iter().map(|change| format!("   {change}")));
+    lines.push(plan.to_string());
+    lines.push(format!(
+        "Result: voters {}; leader {leader}; failure tolerance {failure_tolerance}",
+        voters.join(", ")
+    ));
+    lines
+        .extend(warnings.iter().map(|warning| format!("Warning: {} [{}]", warning.sentence(), warning.code)));
+    lines.push("Dry run: nothing was changed".to_owned());
+    Ok(Outcome::text(super::plan::lines(&lines.join("\n"))))
+}
+
 /// Updates the configuration with check-and-set. Unknown keys are preserved.
 pub(super) fn set_config(
     client: &Client,
@@ -164,8 +250,7 @@ pub(super) fn set_config(
         ["RedundancyZoneTag", "UpgradeVersionTag", "Policy"].map(|key| config.get(key).cloned())
     };
     let before = policy(&config);
-    overlay(&mut config, changes.nested());
-    config.extend(changes.values().into_iter().map(|(name, value)| (name.to_owned(), value)));
+    changes.apply(&mut config);
     let policy_changes = policy(&config) != before;
     let request = Request::new(Method::Put, "/operator/autopilot/configuration")
         .parameter("cas", Some(read_at))

@@ -7,6 +7,7 @@ pub(super) mod orders;
 mod plan;
 mod raft;
 mod replay;
+mod restart;
 
 use clap::Subcommand;
 

@@ -7,11 +7,12 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use autopilot::Config;
 use autopilot_etcd::{Options, Settings};
-use autopilot_node::config::{AgentConfig, AutopilotSection};
+use autopilot_node::config::{AgentConfig, ApiArgs, AutopilotSection};
 use autopilot_operator::duration;
 use autopilot_operator::typed::plain;
 use clap::Args;
 
+use super::zones::ZoneArgs;
 use crate::cli::args::FormatArgs;
 
 /// Upper limit for the request timeout: a poll must leave time to renew the lock.
@@ -37,7 +38,7 @@ pub(crate) struct EtcdArgs {
     #[arg(long)]
     pub(super) act: bool,
     /// Check once and exit, with code 2 if the cluster is unhealthy; never acts
-    #[arg(long, conflicts_with_all = ["act", "metrics_addr"])]
+    #[arg(long, conflicts_with_all = ["act", "metrics_addr", "listen"])]
     pub(super) once: bool,
     #[command(flatten)]
     pub(super) format: FormatArgs,
@@ -72,7 +73,14 @@ pub(crate) struct EtcdArgs {
     #[arg(long, value_name = "FILE", requires = "user")]
     password_file: Option<PathBuf>,
     #[command(flatten)]
+    pub(super) zones: ZoneArgs,
+    #[command(flatten)]
     autopilot: AutopilotSection,
+    /// Serve the operator API, the web UI and metrics on this address
+    #[arg(long, value_name = "IP:PORT", help_heading = "API options")]
+    pub(super) listen: Option<SocketAddr>,
+    #[command(flatten, next_help_heading = "API options")]
+    pub(super) api: ApiArgs,
 }
 
 impl EtcdArgs {
@@ -88,7 +96,9 @@ impl EtcdArgs {
         let intervals = &mut settings.intervals;
         (intervals.update, intervals.query) = (agent.update_interval, agent.update_interval.max(TIMEOUT_MAX));
         intervals.reconcile = agent.reconcile_interval;
-        settings.act_as = self.act.then(|| format!("process {} on {}", std::process::id(), agent.node_name));
+        let api = self.listen.map(|address| format!(" (API at {address})")).unwrap_or_default();
+        settings.act_as =
+            self.act.then(|| format!("process {} on {}{api}", std::process::id(), agent.node_name));
         settings.voters = self.voters.map(usize::from);
         let leaders = self.prefer_leader.iter().map(|name| plain(name).to_owned());
         settings.leaders = leaders.filter(|name| !name.is_empty()).collect();

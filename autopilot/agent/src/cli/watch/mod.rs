@@ -1,21 +1,24 @@
 //! `autopilot watch`: runs autopilot alongside an external cluster.
 
 mod args;
+mod host;
 mod metrics;
 mod picture;
 mod screen;
+mod serve;
+mod zones;
 
 use std::io::Write;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::Context;
 use autopilot::{ClusterError, ServerState};
 use autopilot_etcd::{EtcdCluster, Report, Watcher};
+use autopilot_node::ApiServer;
+use autopilot_operator::api::Reason;
 use clap::Subcommand;
-use tokio::net::TcpListener;
 
-use self::metrics::WatchMetrics;
+use self::host::WatchHost;
 use crate::dev::interrupt::Interrupt;
 use args::EtcdArgs;
 use picture::Picture;
@@ -46,13 +49,12 @@ fn watch(args: &EtcdArgs) -> anyhow::Result<ExitCode> {
     let pause = settings.intervals.update.min(Watcher::PAUSE_MAX);
     // Autopilot needs a few rounds beyond the stall timeout to reach its verdict.
     let stall_wait = settings.config.stall_timeout().unwrap_or_default() + pause * 4;
+    let config = settings.config.clone();
     let mut watcher = Watcher::new(EtcdCluster::new(args.options(&settings)?)?, settings);
+    watcher.set_zones(args.zones.load()?);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    let mut metrics = WatchMetrics::default();
-    if let Some(address) = args.metrics_addr {
-        let listener = runtime.block_on(TcpListener::bind(address));
-        runtime.spawn(metrics.serve(listener.with_context(|| format!("cannot listen on {address}"))?));
-    }
+    let host = WatchHost::new(watcher.runs(), config);
+    let api = runtime.block_on(serve::start(args, &host))?;
     let interrupt = Interrupt::listen()?;
     let mut look = runtime.block_on(watcher.look());
     for _ in 1..FIRST_LOOKS {
@@ -66,8 +68,9 @@ fn watch(args: &EtcdArgs) -> anyhow::Result<ExitCode> {
         let mut look = Ok(first);
         loop {
             let events = watcher.events();
-            metrics.report(look.as_ref().ok(), &events);
-            let picture = Picture::new(&look, &events);
+            let mut picture = Picture::new(&look, &events);
+            picture.state.notes.extend(reload(args, &watcher, api.as_ref()));
+            host.update(look.ok(), picture.state.notes.clone());
             // With `--act`, keep running after standard output is closed.
             let unread = screen.show(&picture).is_err() && !args.act;
             if args.once && !picture.state.healthy {
@@ -82,6 +85,16 @@ fn watch(args: &EtcdArgs) -> anyhow::Result<ExitCode> {
     runtime.block_on(watcher.stop());
     runtime.shutdown_timeout(Duration::ZERO);
     Ok(ended?)
+}
+
+/// Reads the zones, tokens and certificates again, and returns a note for each file that is rejected.
+fn reload(args: &EtcdArgs, watcher: &Watcher, api: Option<&ApiServer>) -> Vec<Reason> {
+    let zones = args.zones.load().map(|zones| watcher.set_zones(zones));
+    let api = api.map_or(Ok(()), ApiServer::reload).map_err(anyhow::Error::from);
+    let errors = [zones, api].into_iter().filter_map(Result::err);
+    errors
+        .map(|error| Reason::new("reload-failed", &format!("the previous settings stay in use: {error:#}")))
+        .collect()
 }
 
 /// One observation cannot distinguish a member that trails by a few entries from one with a hung disk. Polls until

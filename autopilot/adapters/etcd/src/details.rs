@@ -1,0 +1,79 @@
+//! What only a member's own `/metrics` show: when its process started, and its database quota.
+
+use autopilot::ServerId;
+
+use crate::versions::Note;
+
+/// The kernel derives a start time from the wall clock, so it can move by a second without a restart.
+const START_JITTER_MS: u64 = 1500;
+/// The share of the quota from which a database causes a note.
+const QUOTA_WARNING_PERCENT: u64 = 80;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Process {
+    /// Milliseconds since 1970. Serves as the member's generation.
+    pub(crate) started: Option<u64>,
+    pub(crate) quota: Option<u64>,
+}
+
+impl Process {
+    pub(crate) fn update(&mut self, metrics: &str) {
+        #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the cast saturates")]
+        let value = |name: &str, scale: f64| {
+            let text = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
+            Some((text.trim().parse::<f64>().ok()? * scale) as u64)
+        };
+        let started = value("process_start_time_seconds", 1000.0);
+        let restarted = |new: &u64| self.started.is_none_or(|old| old.abs_diff(*new) > START_JITTER_MS);
+        self.started = started.filter(restarted).or(self.started);
+        self.quota = value("etcd_server_quota_backend_bytes", 1.0).filter(|quota| *quota > 0);
+    }
+}
+
+/// The database of a member that responds. Sizes are in bytes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Database {
+    /// The member.
+    pub member: ServerId,
+    /// The size of the file, which counts against the quota.
+    pub size: u64,
+    /// The size that would remain after a defragmentation.
+    pub in_use: u64,
+    /// The quota, if the member serves `/metrics` on its client URL.
+    pub quota: Option<u64>,
+}
+
+impl Database {
+    pub(crate) fn note(&self, name: &str) -> Option<Note> {
+        let quota = self.quota.filter(|quota| self.size >= quota / 100 * QUOTA_WARNING_PERCENT)?;
+        let remedy = if self.in_use < self.size / 2 {
+            "defragment it"
+        } else {
+            "compact and defragment, or raise the quota"
+        };
+        let text = format!(
+            "the database of {name} uses over {QUOTA_WARNING_PERCENT}% of its quota of {} MiB; {remedy}",
+            quota >> 20
+        );
+        Some(Note { code: "near-quota", text })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_clearly_different_start_time_is_a_restart() {
+        let mut process = Process::default();
+        for (seconds, started) in
+            [("1.0e+03", 1_000_000), ("1001", 1_000_000), ("1004.5", 1_004_500), ("x", 1_004_500)]
+        {
+            process.update(&format!(
+                "etcd_server_quota_backend_bytes 2.147483648e+09\nprocess_start_time_seconds {seconds}\n"
+            ));
+            assert_eq!(process, Process { started: Some(started), quota: Some(2 << 30) });
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! `operator autopilot rolling-restart`: the order of the servers, and the report. `step` handles one server.
+
+mod step;
+
+use std::time::Duration;
+
+use autopilot_operator::api::autopilot::{AutopilotState, ServerState};
+use autopilot_operator::duration;
+use clap::Args;
+
+use self::step::Run;
+use crate::cli::access::AccessArgs;
+use crate::cli::args::http_client;
+use crate::cli::client::{Method, Request};
+use crate::cli::failover::Failover;
+use crate::cli::outcome::{Outcome, VerbError};
+use crate::cli::render::clean;
+
+/// Longer than a server waits for a leader.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// `rolling-restart`.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct RestartArgs {
+    /// Shell command that restarts one server. It gets the variables `AUTOPILOT_SERVER_ID`, `_NAME`, `_HOST` and
+    /// `_ENDPOINT`, and no terminal input
+    #[arg(long, value_name = "COMMAND", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    exec: String,
+    /// The command restarts nothing, as with etcdctl defrag: wait only until the server is healthy
+    #[arg(long)]
+    no_restart: bool,
+    /// Ids or names of servers to leave out, separated by commas; use it to resume
+    #[arg(long, value_name = "SERVER", value_delimiter = ',')]
+    skip: Vec<String>,
+    /// Show the order of the servers, and run nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Time limit for each server: for the approval, the command and the recovery together
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = duration::parse)]
+    timeout: Duration,
+    /// Name to record in the audit log
+    #[arg(long, value_name = "NAME", default_value = "operator")]
+    by: String,
+    /// The HTTP address of any server, as HOST:PORT or http://HOST:PORT
+    /// [env: AUTOPILOT_HTTP_ADDR, then CONSUL_HTTP_ADDR] [default: http://127.0.0.1:8500]
+    #[arg(long, value_name = "ADDRESS")]
+    http_addr: Option<String>,
+    #[command(flatten)]
+    access: AccessArgs,
+}
+
+fn state_request() -> Request {
+    Request::new(Method::Get, "/operator/autopilot/state")
+}
+
+fn name(server: &ServerState) -> String {
+    clean(if server.name.is_empty() { &server.id } else { &server.name })
+}
+
+/// Sorts the servers: unhealthy ones first, since the others must wait for them, then non-voters, followers and the
+/// leader. Drops those that are no longer members.
+fn in_order(state: &AutopilotState, ids: &[String]) -> Vec<ServerState> {
+    let mut servers: Vec<_> = ids.iter().filter_map(|id| state.servers.get(id)).cloned().collect();
+    servers.sort_by_key(|server| {
+        (server.id == state.leader, server.healthy, server.is_voter(), server.name.clone())
+    });
+    servers
+}
+
+/// Returns the ids of the servers to skip and of the others.
+fn select(state: &AutopilotState, skip: &[String]) -> Result<(Vec<String>, Vec<String>), String> {
+    let mut skipped = Vec::new();
+    for asked in skip {
+        let named = state.servers.values().filter(|server| server.name == *asked).collect::<Vec<_>>();
+        match (state.servers.get(asked), named.as_slice()) {
+            (Some(server), _) | (None, &[server]) => skipped.push(server.id.clone()),
+            _ => return Err(format!("--skip {asked:?} is not the id or unique name of a member")),
+        }
+    }
+    let pending: Vec<_> = state.servers.keys().filter(|id| !skipped.contains(id)).cloned().collect();
+    if state.voters.len() < 3 && pending.iter().any(|id| state.voters.contains(id)) {
+        return Err("with fewer than 3 voters, stopping one loses the quorum; add servers first".to_owned());
+    }
+    Ok((skipped, pending))
+}
+
+pub(super) fn run(args: &RestartArgs) -> Result<Outcome, VerbError> {
+    let client = http_client(args.http_addr.as_deref(), REQUEST_TIMEOUT, &args.access)?;
+    let mut state: AutopilotState = client.json(&state_request())?;
+    let selected = select(&state, &args.skip);
+    let (mut done, mut pending) =
+        selected.map_err(|why| VerbError::Stopped(format!("nothing was run: {why}")))?;
+    let total = pending.len();
+    if args.dry_run {
+        let lines = in_order(&state, &pending).into_iter().zip(1..).map(|(server, number)| {
+            let health = if server.healthy { "" } else { ", unhealthy" };
+            let transfer = if server.id == state.leader { ", after a leadership transfer" } else { "" };
+            format!("{number}. {} ({}{health}){transfer}\n", name(&server), clean(&server.status))
+        });
+        return Ok(Outcome::text(lines.chain(["Dry run: nothing was run\n".to_owned()]).collect::<String>()));
+    }
+    let mut run = Run::new(args, Failover::new(client))?;
+    let mut finished = 0;
+    // The order is decided anew for each server, because leadership may move.
+    while let Some(server) = in_order(&state, &pending).into_iter().next() {
+        let label = format!("[{}/{total}] {}", finished + 1, name(&server));
+        if let Err(why) = run.restart(&server, label) {
+            let left_behind = run.release_all();
+            let report = report(&run.state().unwrap_or(state), &done, left_behind);
+            return Err(VerbError::Stopped(format!(
+                "stopped at {}: {}\n{report}",
+                name(&server),
+                clean(&why)
+            )));
+        }
+        pending.retain(|id| *id != server.id);
+        done.push(server.id);
+        finished += 1;
+        state = run.state().unwrap_or(state);
+    }
+    let left_behind = run.release_all();
+    Ok(Outcome::line(format!("Done: {finished} of {total} servers")).with_note(left_behind))
+}
+
+/// Describes the last known state after a failure, and how to resume.
+fn report(state: &AutopilotState, done: &[String], left_behind: Option<String>) -> String {
+    let mut lines = vec![format!("Failure tolerance: {}", state.failure_tolerance)];
+    lines.extend(state.servers.values().map(|server| {
+        let health = server.reasons.first().map_or("healthy", |reason| reason.sentence());
+        let progress = if done.contains(&server.id) { "done" } else { "not done" };
+        format!("   {}: {progress}; {}, {}", name(server), clean(&server.status), clean(health))
+    }));
+    lines.extend(left_behind);
+    let skip = clean(&done.join(",")).replace('\'', r"'\''");
+    lines.push(match done.is_empty() {
+        true => "To resume, run the same command again.".to_owned(),
+        false => format!("To resume, run the same command with: --skip '{skip}'"),
+    });
+    lines.join("\n")
+}

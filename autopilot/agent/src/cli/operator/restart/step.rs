@@ -1,0 +1,306 @@
+//! One server of a rolling restart: claim it, get approval, run the command, and wait for its recovery.
+
+use std::io::Write;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use autopilot_operator::api::Reason;
+use autopilot_operator::api::autopilot::{AutopilotState, Orders, RestartStatus, ServerState, Stop};
+use autopilot_operator::duration::short;
+
+use super::{RestartArgs, name, state_request};
+use crate::cli::child::{self, Child};
+use crate::cli::client::{Method, Request, RequestError};
+use crate::cli::failover::{Failover, is_final};
+use crate::cli::outcome::VerbError;
+use crate::cli::render::clean;
+use crate::dev::interrupt::Interrupt;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// A claim and an approval each last a minute.
+const RENEW_INTERVAL: Duration = Duration::from_secs(15);
+/// How long to retry the release of a claim, which covers a failover.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long an interrupted command has to exit.
+const STOP_GRACE: Duration = Duration::from_secs(5);
+
+/// Why a phase has not finished.
+enum Pending {
+    /// It may still finish.
+    Waiting(String),
+    Failed(String),
+}
+
+impl From<RequestError> for Pending {
+    fn from(error: RequestError) -> Self {
+        match &error {
+            RequestError::Refused { status: 404, body, .. } if body.contains("endpoint") => {
+                Self::Failed(format!("{error}; the servers' version does not support rolling restarts"))
+            }
+            error if is_final(error) => Self::Failed(error.to_string()),
+            error => Self::Waiting(error.to_string()),
+        }
+    }
+}
+
+fn waiting<T>(reasons: &[Reason]) -> Result<T, Pending> {
+    Err(Pending::Waiting(reasons.iter().map(Reason::sentence).collect::<Vec<_>>().join("; ")))
+}
+
+/// Returns the host of `HOST:PORT`, or of the first URL in a list.
+fn host(address: &str) -> &str {
+    let first = address.split(',').next().unwrap_or_default();
+    let authority = first.split_once("://").map_or(first, |(_, rest)| rest).trim_end_matches('/');
+    match authority.strip_prefix('[') {
+        Some(bracketed) => bracketed.split(']').next().unwrap_or_default(),
+        None => authority.split(':').next().unwrap_or_default(),
+    }
+}
+
+pub(super) struct Run<'a> {
+    args: &'a RestartArgs,
+    cluster: Failover,
+    interrupt: Interrupt,
+    /// Identifies this run's claims.
+    id: String,
+    /// The servers that this run may have claimed. The last one is the current server.
+    claimed: Vec<String>,
+    renewed: Instant,
+    deadline: Instant,
+    label: String,
+}
+
+impl<'a> Run<'a> {
+    pub(super) fn new(args: &'a RestartArgs, cluster: Failover) -> Result<Self, VerbError> {
+        let interrupt =
+            Interrupt::listen().map_err(|error| VerbError::Stopped(format!("nothing was run: {error}")))?;
+        let (id, now) = (format!("{:016x}", rand::random::<u64>()), Instant::now());
+        Ok(Self {
+            args,
+            cluster,
+            interrupt,
+            id,
+            claimed: Vec::new(),
+            renewed: now,
+            deadline: now,
+            label: String::new(),
+        })
+    }
+
+    pub(super) fn state(&mut self) -> Result<AutopilotState, RequestError> {
+        self.cluster.json(&state_request()).or_else(|_| self.cluster.json(&state_request()))
+    }
+
+    /// Handles one server. Its claim lasts until the next one is claimed, so that no other run can start in between.
+    pub(super) fn restart(&mut self, server: &ServerState, label: String) -> Result<(), String> {
+        let (id, began) = (server.id.as_str(), Instant::now());
+        (self.label, self.deadline, self.renewed) =
+            (label, began + self.args.timeout.min(Duration::from_secs(1 << 30)), began);
+        self.cluster.learn();
+        self.claimed.push(id.to_owned());
+        self.until("the claim", |run| Ok(run.claim(id)?))?;
+        self.until("the release of the previous server", |run| Ok(run.release_but(1)?))?;
+        let generation = self.until("approval", |run| run.approve(id))?;
+        self.say("running the command");
+        self.execute(server)?;
+        let mut marker = None;
+        self.until("recovery", |run| run.recovered(id, generation, &mut marker))?;
+        let verb = if self.args.no_restart { "healthy" } else { "restarted and healthy" };
+        self.say(&format!("{verb} after {}", short(began.elapsed())));
+        Ok(())
+    }
+
+    /// Releases every claim and approval. Returns a warning if that fails.
+    pub(super) fn release_all(&mut self) -> Option<String> {
+        let deadline = Instant::now() + RELEASE_TIMEOUT;
+        loop {
+            let error = self.release_but(0).err()?;
+            if is_final(&error) || Instant::now() >= deadline {
+                // A final refusal means that the claim was refused too.
+                return (!is_final(&error))
+                    .then(|| format!("The claim was not released, and expires within a minute: {error}"));
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    fn request(&self, method: Method, what: &str, server: &str) -> Request {
+        let request =
+            Request::new(method, format!("/operator/autopilot/{what}")).parameter("server", Some(server));
+        request.parameter("run", Some(&self.id)).parameter("by", Some(&self.args.by))
+    }
+
+    fn claim(&mut self, server: &str) -> Result<(), RequestError> {
+        self.cluster.send(&self.request(Method::Put, "restart", server), None)?;
+        self.renewed = Instant::now();
+        Ok(())
+    }
+
+    /// Releases the oldest claims, until `kept` remain.
+    fn release_but(&mut self, kept: usize) -> Result<(), RequestError> {
+        while self.claimed.len() > kept {
+            self.cluster.send(&self.request(Method::Delete, "restart", &self.claimed[0]), None)?;
+            self.claimed.remove(0);
+        }
+        Ok(())
+    }
+
+    fn status(&mut self, server: &str) -> Result<RestartStatus, RequestError> {
+        self.cluster.json(&self.request(Method::Get, "restart", server))
+    }
+
+    fn safe_to_stop(&mut self, server: &str) -> Result<Stop, RequestError> {
+        let request = self.request(Method::Put, "safe-to-stop", server);
+        let response = self.cluster.send(&request, Some(409))?;
+        self.cluster.read(&request, &response)
+    }
+
+    /// Succeeds, with the server's generation, once no other voter is down and the leader has approved the stop.
+    fn approve(&mut self, id: &str) -> Result<Option<u64>, Pending> {
+        let state = self.state()?;
+        let orders: Orders = self.cluster.json(&Request::new(Method::Get, "/operator/autopilot/orders"))?;
+        for other in state.servers.values().filter(|other| other.is_voter() && other.id != id) {
+            if let Some(problem) = other.reasons.iter().chain(&other.doubts).next() {
+                return Err(Pending::Waiting(format!("voter {}: {}", name(other), problem.sentence())));
+            }
+            if orders.leaving.iter().any(|hold| hold.server == other.id) {
+                return Err(Pending::Waiting(format!("voter {} is approved to stop", name(other))));
+            }
+        }
+        let status = self.status(id)?;
+        // A server that is down has no known generation, so any generation proves its restart.
+        if status.generation.is_none() && status.problems.is_empty() && !self.args.no_restart {
+            let why = "its restart could not be verified, because its start time is unknown; if the command itself waits for the restart, use --no-restart";
+            return Err(Pending::Failed(why.to_owned()));
+        }
+        let stop = self.safe_to_stop(id)?;
+        if stop.safe {
+            // This process may have been suspended for longer than a claim lasts.
+            self.claim(id)?;
+            return Ok(status.generation);
+        }
+        if stop.reasons.iter().all(|reason| reason.code == "is-leader") {
+            let transfer = Request::new(Method::Post, "/operator/raft/transfer-leader")
+                .parameter("by", Some(&self.args.by));
+            self.cluster.send(&transfer, None)?;
+            self.say("transferred leadership");
+            return Err(Pending::Waiting(String::new()));
+        }
+        waiting(&stop.reasons)
+    }
+
+    fn execute(&mut self, server: &ServerState) -> Result<(), String> {
+        let endpoint = server.meta.get("client_url").filter(|_| self.cluster.addresses.is_empty());
+        let endpoint = self.cluster.addresses.get(&server.id).or(endpoint).map_or("", String::as_str);
+        let mut command = Command::new("sh");
+        command.arg("-c").arg(&self.args.exec).stdin(Stdio::null()).envs([
+            ("AUTOPILOT_SERVER_ID", server.id.as_str()),
+            ("AUTOPILOT_SERVER_NAME", &server.name),
+            ("AUTOPILOT_SERVER_HOST", host(&server.address)),
+            ("AUTOPILOT_SERVER_ENDPOINT", endpoint),
+        ]);
+        let mut child = Child::spawn(&mut command).map_err(|error| format!("cannot run sh: {error}"))?;
+        loop {
+            if let Some(status) = child.exited() {
+                return status
+                    .success()
+                    .then_some(())
+                    .ok_or_else(|| format!("the command failed ({status})"));
+            }
+            if let Err(why) = self.pause(child::POLL_INTERVAL) {
+                child.stop(STOP_GRACE);
+                return Err(format!(
+                    "{why}; the command was stopped, so check whether the server is running"
+                ));
+            }
+            // Stopping a restart halfway does more harm than a lost claim, which the next phase reports.
+            if self.renewed.elapsed() >= RENEW_INTERVAL && self.claim(&server.id).is_ok() {
+                let _ = self.safe_to_stop(&server.id);
+            }
+        }
+    }
+
+    /// Succeeds once the server is healthy and has persisted an entry that was written after its restart. `marker` is
+    /// the leader's last index when the restart was seen.
+    fn recovered(
+        &mut self,
+        id: &str,
+        generation: Option<u64>,
+        marker: &mut Option<u64>,
+    ) -> Result<(), Pending> {
+        let status = self.status(id)?;
+        if !self.args.no_restart && (status.generation == generation || status.generation.is_none()) {
+            return Err(Pending::Waiting(
+                "it has not restarted yet (use --no-restart if the command restarts nothing)".to_owned(),
+            ));
+        }
+        let marker = *marker.get_or_insert(status.leader_index);
+        if !status.problems.is_empty() {
+            return waiting(&status.problems);
+        }
+        if status.last_index > marker {
+            return Ok(());
+        }
+        if status.leader_index <= marker {
+            // A renewal writes an entry.
+            self.claim(id)?;
+        }
+        Err(Pending::Waiting(String::new()))
+    }
+
+    /// Repeats an attempt until it succeeds, and shows what it waits for.
+    fn until<T>(
+        &mut self,
+        what: &str,
+        mut attempt: impl FnMut(&mut Self) -> Result<T, Pending>,
+    ) -> Result<T, String> {
+        // Without their numbers, so that a countdown is shown once.
+        let gist = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
+        let mut last = String::new();
+        self.pause(Duration::ZERO)?;
+        loop {
+            let due = self.claimed.last().cloned().filter(|_| self.renewed.elapsed() >= RENEW_INTERVAL);
+            let renewed = due.map_or(Ok(()), |server| self.claim(&server));
+            match renewed.map_err(Pending::from).and_then(|()| attempt(self)) {
+                Ok(done) => return Ok(done),
+                Err(Pending::Failed(why)) => return Err(why),
+                Err(Pending::Waiting(why)) if why.is_empty() => {}
+                Err(Pending::Waiting(why)) => {
+                    if gist(&why) != gist(&last) {
+                        self.say(&format!("waiting for {what}: {why}"));
+                    }
+                    last = why;
+                }
+            }
+            self.pause(POLL_INTERVAL).map_err(|why| format!("{why} while waiting for {what}: {last}"))?;
+        }
+    }
+
+    fn pause(&self, time: Duration) -> Result<(), String> {
+        if self.interrupt.wait(time) {
+            return Err("interrupted".to_owned());
+        }
+        (Instant::now() < self.deadline)
+            .then_some(())
+            .ok_or_else(|| format!("timed out after {}", short(self.args.timeout)))
+    }
+
+    /// A closed standard output does not stop the run.
+    fn say(&self, text: &str) {
+        let _ = writeln!(std::io::stdout(), "{}: {}", self.label, clean(text));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn hosts_are_found_in_addresses_and_peer_urls() {
+        for (address, host) in [
+            ("10.0.0.1:8300", "10.0.0.1"),
+            ("[fd00::2]:8300", "fd00::2"),
+            ("https://a.example:2380,http://b:1", "a.example"),
+        ] {
+            assert_eq!(super::host(address), host);
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! The watcher's listeners: the operator API and the plain metrics port.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use anyhow::Context;
+use autopilot_node::ApiServer;
+use autopilot_operator::{Host, Metrics, Operator};
+use axum::Router;
+use axum::routing::get;
+use tokio::net::TcpListener;
+
+use super::args::EtcdArgs;
+use super::host::WatchHost;
+
+async fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
+    TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))
+}
+
+/// Starts the listeners that the flags ask for. Returns the API server, if any, for reloads.
+pub(super) async fn start(args: &EtcdArgs, host: &Arc<WatchHost>) -> anyhow::Result<Option<ApiServer>> {
+    let operator = Arc::new(Operator::with(Arc::clone(host), host.metrics.clone(), None));
+    tokio::spawn(Arc::clone(&operator).run());
+    if let Some(address) = args.metrics_addr {
+        let host = Arc::clone(host);
+        let text = get(async move || {
+            host.metrics.record(|| host.report_metrics());
+            ([("content-type", Metrics::CONTENT_TYPE)], host.metrics.render())
+        });
+        let router = Router::new().route("/metrics", text.clone()).route("/v1/agent/metrics", text);
+        tokio::spawn(axum::serve(bind(address).await?, router).into_future());
+    }
+    let Some(address) = args.listen else { return Ok(None) };
+    let server = ApiServer::new(args.api.clone())?;
+    if !address.ip().is_loopback() && !server.is_secured() {
+        eprintln!(
+            "Warning: {address} does not require both TLS and a token; keep it inside a trusted network"
+        );
+    }
+    tokio::spawn(server.serve(bind(address).await?, operator.standalone_endpoints()));
+    Ok(Some(server))
+}

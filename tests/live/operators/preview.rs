@@ -1,0 +1,59 @@
+//! `set-config --dry-run`, the policy flags, and settings that the cluster does not use.
+
+use std::process::Command;
+
+use live_tests::agent::{binary, run};
+use live_tests::{Cluster, wait};
+use serde_json::{Value, json};
+
+fn set_config(cluster: &Cluster, flags: &str) -> String {
+    let mut command = Command::new(binary());
+    command
+        .args(["operator", "autopilot", "set-config", "--http-addr", &cluster.agents[0].http])
+        .args(flags.split(' '));
+    let output = run(&mut command);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).expect("text")
+}
+
+#[test]
+fn a_dry_run_changes_nothing_and_predicts_what_then_happens() {
+    let mut cluster = Cluster::start(5);
+    let configuration = |cluster: &Cluster| {
+        cluster.agents[0].ask("GET", "/v1/operator/autopilot/configuration", b"").expect("a response").json()
+    };
+    let (before, preferred) = (configuration(&cluster), cluster.agents[cluster.follower()].name.clone());
+    let flags = format!("--target-voters 3 --prefer-leader {preferred} --leader-settle 1s");
+
+    let text = set_config(&cluster, &format!("{flags} --dry-run"));
+    for expected in
+        ["Policy.Target: null -> 3", "demote server", "transfer leadership", "tolerance drops from 2 to 1"]
+    {
+        assert!(text.contains(expected), "{expected}: {text}");
+    }
+    assert!(set_config(&cluster, "--redundancy-zone-tag rack --dry-run").contains("Warning: "));
+    let preview: Value =
+        serde_json::from_str(&set_config(&cluster, &format!("{flags} --dry-run --format json")))
+            .expect("JSON");
+    assert_eq!((&preview["Leader"], &preview["FailureTolerance"]), (&json!(preferred), &json!(1)));
+    assert_eq!(configuration(&cluster), before);
+
+    set_config(&cluster, &flags);
+    wait("the predicted result", || {
+        let state = cluster.agents[0].ask("GET", "/v1/operator/autopilot/state", b"")?.json();
+        let same = ["Voters", "Leader"].iter().all(|key| state[key] == preview[key]);
+        if same { Ok(()) } else { Err(format!("{} instead of {}", state["Voters"], preview["Voters"])) }
+    });
+
+    let file = cluster.folder().join("n6.toml");
+    std::fs::write(&file, "[autopilot.policy]\ntarget = 5\n").expect("written");
+    let joined = cluster.add("n6", &["--config", file.to_str().expect("text")]);
+    wait("the warning", || {
+        let log = cluster.agents[joined].log();
+        if log.contains("which apply: Policy.Target is 5 here and 3 in the cluster;") {
+            Ok(())
+        } else {
+            Err(log)
+        }
+    });
+}

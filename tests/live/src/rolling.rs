@@ -1,0 +1,100 @@
+//! Runs `rolling-restart` with a command that hands each restart to the test, which owns the servers' processes.
+
+use std::fs::{self, File};
+use std::process::{Child, Command, Stdio};
+
+use tempfile::TempDir;
+
+use crate::agent::binary;
+use crate::wait;
+
+/// Writes the server's name and host to a file, and exits once the test has removed it.
+pub const HANDOVER: &str = r#"printf '%s %s' "$AUTOPILOT_SERVER_NAME" "$AUTOPILOT_SERVER_HOST" > next; mv next request
+    while [ -e request ]; do sleep 0.02; done"#;
+
+/// One process of `rolling-restart`.
+#[derive(Debug)]
+pub struct RollingRestart {
+    process: Child,
+    folder: TempDir,
+}
+
+impl RollingRestart {
+    /// Starts a run against this address.
+    ///
+    /// # Panics
+    /// If the binary does not run.
+    #[must_use]
+    pub fn start(address: &str, exec: &str, flags: &[&str]) -> Self {
+        let folder = TempDir::new().expect("a temporary folder");
+        let output =
+            File::options().create(true).append(true).open(folder.path().join("output")).expect("a file");
+        let mut command = Command::new(binary());
+        command
+            .args(["operator", "autopilot", "rolling-restart", "--http-addr", address, "--exec", exec])
+            .args(flags);
+        command
+            .current_dir(folder.path())
+            .stdin(Stdio::null())
+            .stderr(output.try_clone().expect("a file"))
+            .stdout(output);
+        Self { process: command.spawn().expect("the binary runs"), folder }
+    }
+
+    /// Waits until [`HANDOVER`] runs and returns the server's name, or `None` once the run has exited.
+    ///
+    /// # Panics
+    /// If neither happens.
+    pub fn request(&mut self) -> Option<String> {
+        wait("the next server", || match fs::read_to_string(self.folder.path().join("request")) {
+            Ok(request) => Ok(Some(request.strip_suffix(" 127.0.0.1").expect("the host").to_owned())),
+            Err(_) if self.process.try_wait().is_ok_and(|status| status.is_some()) => Ok(None),
+            Err(_) => Err(self.output()),
+        })
+    }
+
+    /// Lets [`HANDOVER`] exit.
+    ///
+    /// # Panics
+    /// If it is not running.
+    pub fn proceed(&self) {
+        fs::remove_file(self.folder.path().join("request")).expect("a request");
+    }
+
+    /// Sends SIGINT.
+    ///
+    /// # Panics
+    /// If `kill` fails.
+    pub fn interrupt(&self) {
+        assert!(
+            Command::new("kill")
+                .args(["-INT", &self.process.id().to_string()])
+                .status()
+                .expect("kill")
+                .success()
+        );
+    }
+
+    /// Waits for the exit, checks its code, and returns the output.
+    ///
+    /// # Panics
+    /// If the code differs.
+    #[track_caller]
+    pub fn exits(&mut self, code: i32) -> String {
+        let status =
+            wait("the run to exit", || self.process.try_wait().ok().flatten().ok_or_else(|| self.output()));
+        assert_eq!(status.code(), Some(code), "{}", self.output());
+        self.output()
+    }
+
+    fn output(&self) -> String {
+        fs::read_to_string(self.folder.path().join("output")).unwrap_or_default()
+    }
+}
+
+impl Drop for RollingRestart {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
