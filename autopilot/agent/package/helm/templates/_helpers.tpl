@@ -1,0 +1,51 @@
+{{/* The name of the StatefulSet and the client Service. Pod names, which are the server ids, start with it. */}}
+{{- define "autopilot.name" -}}
+{{- if contains "autopilot" .Release.Name }}{{ .Release.Name }}{{ else }}{{ .Release.Name }}-autopilot{{ end }}
+{{- end }}
+
+{{- define "autopilot.selector" -}}
+app.kubernetes.io/name: autopilot
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{- define "autopilot.labels" -}}
+{{ include "autopilot.selector" . }}
+app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+{{- end }}
+
+{{/* Refuses the unsafe values that values.schema.json cannot express. */}}
+{{- define "autopilot.validate" -}}
+{{- $name := include "autopilot.name" . }}
+{{- $replicas := int .Values.replicas }}
+{{- if or (gt (len $name) 52) (not (regexMatch "^[a-z][a-z0-9-]*$" $name)) }}
+  {{- fail (printf "the name %s must start with a letter and have at most 52 letters, digits and dashes; use another release name" $name) }}
+{{- end }}
+{{- if ge (mul 2 .Values.maxUnavailable) $replicas }}
+  {{- fail "maxUnavailable must be less than half of replicas, or evictions can cost the quorum" }}
+{{- end }}
+{{- if gt (int .Values.minQuorum) $replicas }}
+  {{- fail "minQuorum must not exceed replicas, or stopped servers remain voters" }}
+{{- end }}
+{{- if and .Values.tokens.secretName (not .Values.tls.secretName) }}
+  {{- fail "tokens.secretName requires tls.secretName, or tokens travel in plaintext" }}
+{{- end }}
+{{- if and (ne .Values.service.type "ClusterIP") (not .Values.tokens.secretName) }}
+  {{- fail (printf "service.type %s requires tokens.secretName, or every client has full access" .Values.service.type) }}
+{{- end }}
+{{- $managed := list "config" "node-name" "node-id" "data-dir" "bind" "advertise" "raft-addr" "http-addr" "gossip-addr"
+  "bootstrap-expect" "join" "shutdown-wait" "autopilot-min-quorum" "log-level" "log-json" "tls-cert" "tls-key" "tls-ca"
+  "gossip-keys-file" }}
+{{- $unsupported := dict
+  "tls-verify-clients" "the kubelet's probes have no client certificate"
+  "read-replica" "a cluster of read replicas has no voters"
+  "exit-on-stdin-close" "the container has no standard input" }}
+{{- range .Values.extraArgs }}
+  {{- $flag := regexFind "^--?[a-z-]+" . | trimAll "-" }}
+  {{- if has $flag $managed }}
+    {{- fail (printf "extraArgs must not contain --%s: the chart sets it" $flag) }}
+  {{- else if hasKey $unsupported $flag }}
+    {{- fail (printf "extraArgs must not contain --%s: %s" $flag (get $unsupported $flag)) }}
+  {{- end }}
+{{- end }}
+{{- end }}

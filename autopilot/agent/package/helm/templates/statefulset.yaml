@@ -1,0 +1,173 @@
+{{- include "autopilot.validate" . }}
+{{- $name := include "autopilot.name" . }}
+{{- $repository := required "image.repository is required: build the package's Dockerfile and push the image" .Values.image.repository }}
+{{- $scheme := empty .Values.tls.secretName | ternary "HTTP" "HTTPS" }}
+{{- $secrets := dict }}
+{{- range $feature := list "tls" "gossip" "tokens" }}
+  {{- with (get $.Values $feature).secretName }}{{ $_ := set $secrets $feature . }}{{ end }}
+{{- end -}}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "autopilot.labels" . | nindent 4 }}
+spec:
+  replicas: {{ int .Values.replicas }}
+  serviceName: {{ $name }}-headless
+  # No pod is ready without a quorum, so they must start together.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels:
+      {{- include "autopilot.selector" . | nindent 6 }}
+  template:
+    metadata:
+      labels:
+        {{- include "autopilot.selector" . | nindent 8 }}
+      {{- with .Values.podAnnotations }}
+      annotations:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+    spec:
+      terminationGracePeriodSeconds: {{ add .Values.shutdownWaitSeconds 30 }}
+      automountServiceAccountToken: false
+      # The variables generated for a Service could collide with the agent's AUTOPILOT_* variables.
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: {{ int .Values.user }}
+        runAsGroup: {{ int .Values.user }}
+        fsGroup: {{ int .Values.user }}
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile:
+          type: RuntimeDefault
+      topologySpreadConstraints:
+        {{- range $key, $action := dict "topology.kubernetes.io/zone" .Values.spread.zones "kubernetes.io/hostname" .Values.spread.hosts }}
+        - topologyKey: {{ $key }}
+          maxSkew: 1
+          whenUnsatisfiable: {{ $action }}
+          # Otherwise a tainted node, such as a control plane node, counts as empty and blocks scheduling.
+          nodeTaintsPolicy: Honor
+          labelSelector:
+            matchLabels:
+              {{- include "autopilot.selector" $ | nindent 14 }}
+        {{- end }}
+      {{- with .Values.nodeSelector }}
+      nodeSelector:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+      {{- with .Values.tolerations }}
+      tolerations:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+      {{- with .Values.priorityClassName }}
+      priorityClassName: {{ quote . }}
+      {{- end }}
+      {{- with .Values.image.pullSecrets }}
+      imagePullSecrets:
+        {{- range . }}
+        - name: {{ quote . }}
+        {{- end }}
+      {{- end }}
+      containers:
+        - name: autopilot
+          image: {{ printf "%s:%s" $repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          args:
+            - agent
+            - --node-id=$(AUTOPILOT_AGENT_NODE_NAME)
+            - --data-dir=/var/lib/autopilot/data
+            - {{ printf "--bind=%s" .Values.bind | quote }}
+            - --join={{ $name }}-headless.{{ .Release.Namespace }}.svc:8301
+            - --autopilot-min-quorum={{ int .Values.minQuorum }}
+            - --shutdown-wait={{ int .Values.shutdownWaitSeconds }}s
+            - --log-level={{ .Values.log.level }}
+            {{- if .Values.log.json }}
+            - --log-json
+            {{- end }}
+            {{- if $secrets.tls }}
+            - --tls-ca=/etc/autopilot/tls/ca.pem
+            - --tls-cert=/etc/autopilot/tls/$(AUTOPILOT_AGENT_NODE_NAME).pem
+            - --tls-key=/etc/autopilot/tls/$(AUTOPILOT_AGENT_NODE_NAME)-key.pem
+            {{- end }}
+            {{- if $secrets.gossip }}
+            - --gossip-keys-file=/etc/autopilot/gossip/keys
+            {{- end }}
+            {{- if $secrets.tokens }}
+            - --config=/etc/autopilot/tokens/tokens.toml
+            {{- end }}
+            {{- range .Values.extraArgs }}
+            - {{ quote . }}
+            {{- end }}
+          env:
+            - name: AUTOPILOT_AGENT_NODE_NAME
+              valueFrom:
+                fieldRef: {fieldPath: metadata.name}
+            - name: AUTOPILOT_AGENT_ADVERTISE
+              valueFrom:
+                fieldRef: {fieldPath: status.podIP}
+            - name: AUTOPILOT_AGENT_BOOTSTRAP_EXPECT
+              valueFrom:
+                configMapKeyRef: {name: {{ $name }}, key: bootstrap-expect}
+            {{- if $secrets.tls }}
+            # For the command line in "kubectl exec".
+            - name: AUTOPILOT_CACERT
+              value: /etc/autopilot/tls/ca.pem
+            - name: AUTOPILOT_HTTP_ADDR
+              value: https://localhost:8500
+            {{- end }}
+          ports:
+            - {name: raft, containerPort: 8300}
+            - {name: gossip, containerPort: 8301, protocol: UDP}
+            - {name: api, containerPort: 8500}
+          # Allows ten minutes to load a large state.
+          startupProbe:
+            httpGet: {path: /livez, port: api, scheme: {{ $scheme }}}
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 300
+          livenessProbe:
+            httpGet: {path: /livez, port: api, scheme: {{ $scheme }}}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          # Three failures outlast an election.
+          readinessProbe:
+            httpGet: {path: /readyz, port: api, scheme: {{ $scheme }}}
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 3
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          {{- with .Values.resources }}
+          resources:
+            {{- toYaml . | nindent 12 }}
+          {{- end }}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/autopilot}
+            {{- range $feature, $_ := $secrets }}
+            - {name: {{ $feature }}, mountPath: /etc/autopilot/{{ $feature }}, readOnly: true}
+            {{- end }}
+      {{- with $secrets }}
+      volumes:
+        {{- range $feature, $secret := . }}
+        - name: {{ $feature }}
+          secret:
+            secretName: {{ quote $secret }}
+        {{- end }}
+      {{- end }}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests:
+            storage: {{ quote .Values.storage.size }}
