@@ -60,15 +60,20 @@ pub(crate) fn find(
             known.gone.insert(server.id.to_string());
         }
     }
+    let state = autopilot.map(Autopilot::state);
+    for server in state.iter().flat_map(|state| state.servers.values()) {
+        known.add(server.id.as_str(), &server.name);
+    }
     if let Some(autopilot) = autopilot {
-        for server in autopilot.state().servers.values() {
-            known.add(server.id.as_str(), &server.name);
-        }
         for id in ordered(&autopilot.hand()) {
             known.add(id.as_str(), "");
         }
     }
-    known.find(asked)
+    match known.find(asked) {
+        // During a failover, the server may be a member that is not known yet.
+        Err(ApiError::NotFound(_)) if state.is_some_and(|state| state.is_empty()) => Err(ApiError::NoLeader),
+        found => found,
+    }
 }
 
 /// Returns the targets of overrides.
