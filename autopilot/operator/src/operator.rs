@@ -95,6 +95,13 @@ impl Operator {
             .route(Method::GET, "/livez", Place::Local, Permission::None, standalone::livez)
             .route(Method::GET, "/readyz", Place::Local, Permission::None, standalone::readyz)
             .route(Method::GET, "/v1/status/leader", Place::Local, Permission::None, standalone::leader)
+            .route(
+                Method::GET,
+                "/v1/operator/raft/configuration",
+                Place::Leader,
+                Permission::View,
+                standalone::configuration,
+            )
             .route(Method::GET, "/v1/agent/members", Place::Local, Permission::View, standalone::members)
             .route(
                 Method::POST,

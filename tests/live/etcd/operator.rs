@@ -42,6 +42,9 @@ fn without_act_the_api_shows_everything_and_writes_nothing() {
 
     let index = etcd.status(0)["raftIndex"].clone();
     expect(&address, "explain n1", 0, "[healthy]");
+    let peers = get(&format!("http://{address}/v1/operator/raft/configuration")).expect("a response").json();
+    assert_eq!(peers["Servers"].as_array().map(Vec::len), Some(3));
+    assert_eq!(get(&format!("http://{address}/v1/kv/a")).map(|response| response.status), Ok(501));
     expect(&address, "plan", 0, "No changes needed");
     expect(&address, "set-config --min-quorum 2 --dry-run", 0, "MinQuorum: 0 -> 2");
     expect(&address, "set-config --min-quorum 2", 1, "from its flags");
@@ -125,6 +128,19 @@ fn members_are_restarted_and_defragmented_one_at_a_time() {
         );
     }
     expect(&address, "orders", 0, "No operator overrides");
+
+    let member = etcd.status(0)["header"]["member_id"].clone();
+    etcd.insist(
+        0,
+        "maintenance/alarm",
+        &serde_json::json!({ "action": "ACTIVATE", "memberID": member, "alarm": "NOSPACE" }),
+    );
+    expect(&address, "health", 2, "NOSPACE");
+    assert!(
+        RollingRestart::start(&address, defrag, &["--no-restart"])
+            .exits(1)
+            .contains("etcdctl defrag --cluster")
+    );
 }
 
 #[test]

@@ -78,7 +78,7 @@ fn five_voters_and_a_replica_restart_under_writes() {
     // A name that a shell would execute.
     let replica = "z$(exit);'";
     cluster.add_placed(replica, &[], |agent| {
-        agent.flags = [&replicas[..], &["--read-replica".to_owned()]].concat()
+        agent.flags = [&replicas[..], &["--read-replica".to_owned()]].concat();
     });
     wait("the replica", || (cluster.members(0)?.len() == 6).then_some(()).ok_or_else(String::new));
     let (leader, address) =
@@ -138,7 +138,7 @@ fn a_run_excludes_others_leaves_nothing_behind_and_can_be_resumed() {
 #[ignore = "slow"]
 fn a_second_voter_is_not_stopped_although_the_quorum_would_allow_it() {
     let mut cluster = Cluster::start_placed(5, |_, agent| {
-        agent.flags = vec!["--autopilot-cleanup-dead-servers=false".to_owned()]
+        agent.flags = vec!["--autopilot-cleanup-dead-servers=false".to_owned()];
     });
     let down = cluster.follower();
     cluster.agents[down].kill();
@@ -151,6 +151,19 @@ fn a_second_voter_is_not_stopped_although_the_quorum_would_allow_it() {
     let flags = ["--no-restart", "--timeout", "3s", "--skip", &cluster.agents[down].name];
     let output = RollingRestart::start(&leader.http, "true", &flags).exits(1);
     assert!(output.contains("timed out") && !output.contains("running the command"), "{output}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_advice_names_another_address_if_the_given_server_stays_down() {
+    let mut cluster = Cluster::start(3);
+    let first = cluster.follower();
+    let mut run = RollingRestart::start(&cluster.agents[first].http, HANDOVER, &[]);
+    assert_eq!(run.request().as_ref(), Some(&cluster.agents[first].name));
+    cluster.agents[first].kill();
+    run.interrupt();
+    assert!(run.exits(1).contains("again with: --http-addr 'http://127.0.0.1:"));
+    assert_nothing_is_held(&cluster);
 }
 
 #[test]

@@ -4,8 +4,9 @@ use autopilot::ServerId;
 
 use crate::versions::Note;
 
-/// The kernel derives a start time from the wall clock, so it can move by a second without a restart.
-const START_JITTER_MS: u64 = 1500;
+/// The kernel derives a start time from the wall clock, in whole seconds, so it can move by exactly one second
+/// without a restart.
+const START_JITTER_MS: u64 = 1000;
 /// The share of the quota from which a database causes a note.
 const QUOTA_WARNING_PERCENT: u64 = 80;
 
@@ -21,10 +22,10 @@ impl Process {
         #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the cast saturates")]
         let value = |name: &str, scale: f64| {
             let text = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
-            Some((text.trim().parse::<f64>().ok()? * scale) as u64)
+            Some((text.trim().parse::<f64>().ok()? * scale).round() as u64)
         };
         let started = value("process_start_time_seconds", 1000.0);
-        let restarted = |new: &u64| self.started.is_none_or(|old| old.abs_diff(*new) > START_JITTER_MS);
+        let restarted = |new: &u64| self.started.is_none_or(|old| old.abs_diff(*new) != START_JITTER_MS);
         self.started = started.filter(restarted).or(self.started);
         self.quota = value("etcd_server_quota_backend_bytes", 1.0).filter(|quota| *quota > 0);
     }
@@ -65,10 +66,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_clearly_different_start_time_is_a_restart() {
+    fn a_start_time_that_moves_by_exactly_a_second_is_not_a_restart() {
         let mut process = Process::default();
         for (seconds, started) in
-            [("1.0e+03", 1_000_000), ("1001", 1_000_000), ("1004.5", 1_004_500), ("x", 1_004_500)]
+            [("1.0e+03", 1_000_000), ("1001", 1_000_000), ("1001.4", 1_001_400), ("x", 1_001_400)]
         {
             process.update(&format!(
                 "etcd_server_quota_backend_bytes 2.147483648e+09\nprocess_start_time_seconds {seconds}\n"

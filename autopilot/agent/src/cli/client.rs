@@ -266,6 +266,11 @@ impl Client {
         Self::with_access(address, self.timeout, self.access.clone())
     }
 
+    /// Returns `SCHEME://HOST:PORT`.
+    pub(crate) fn base(&self) -> &str {
+        &self.base
+    }
+
     /// Returns the request URL, with the TLS server name, if any, in place of the host.
     fn url(&self, request: &Request) -> String {
         match (&self.access.server_name, self.base.strip_prefix("https://")) {

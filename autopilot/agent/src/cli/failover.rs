@@ -39,6 +39,11 @@ impl Failover {
         self.current %= self.clients.len();
     }
 
+    /// Returns the address in use, if it is not the user's.
+    pub(super) fn fallback(&self) -> Option<&str> {
+        (self.current > 0).then(|| self.clients[self.current].base())
+    }
+
     /// Sends a request once, and returns a response with status 200 or `also`. After a failure that another server
     /// might not have, the next request goes to the next server.
     pub(super) fn send(&mut self, request: &Request, also: Option<u16>) -> Result<Answer, RequestError> {
@@ -71,7 +76,7 @@ impl Failover {
 pub(super) const fn is_final(error: &RequestError) -> bool {
     match error {
         RequestError::Refused { status: 408 | 429, .. } => false,
-        RequestError::Refused { status: 400..500 | 501, .. } | RequestError::Form { .. } => true,
+        RequestError::Refused { status: 400..=499 | 501, .. } | RequestError::Form { .. } => true,
         _ => false,
     }
 }

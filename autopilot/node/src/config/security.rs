@@ -38,7 +38,7 @@ impl SecurityConfig {
 #[derive(Clone, Debug, Default)]
 #[cfg_attr(feature = "cli", derive(clap::Args))]
 pub(crate) struct TlsArgs {
-    /// Server certificate (PEM), as from "autopilot tls init"; enables TLS on all TCP ports [default: plain TCP]
+    /// Server certificate (PEM), as from "autopilot tls init"; enables TLS [default: plain TCP]
     #[cfg_attr(feature = "cli", arg(long, value_name = "FILE"))]
     tls_cert: Option<PathBuf>,
     /// Private key (PEM) of the server certificate

@@ -12,6 +12,11 @@ use crate::config::{ApiArgs, ConfigError};
 use crate::security::Security;
 use crate::security::certificates::Certificates;
 
+const UNSUPPORTED: ApiError = ApiError::NotImplemented(
+    "this process runs autopilot for another Raft engine, and serves only the operator API and the web UI at ui/; use \
+     that engine's own tools for keys, snapshots and membership changes",
+);
+
 /// Serves endpoints and the web UI with a node's TLS, tokens and limits, for a program that runs another engine.
 #[derive(Debug)]
 pub struct ApiServer {
@@ -65,8 +70,9 @@ impl ApiServer {
     /// Returns a future that serves until it is dropped.
     pub fn serve(&self, listener: TcpListener, endpoints: Vec<Endpoint>) -> impl Future<Output = ()> + use<> {
         let gateway = Arc::new(Authorizing(Arc::clone(&self.security)));
-        let router =
-            http::router(endpoints, &gateway).merge(autopilot_operator::web_ui()).fallback(http::not_found);
+        let router = http::router(endpoints, &gateway)
+            .merge(autopilot_operator::web_ui())
+            .fallback(async || UNSUPPORTED);
         super::server::serve(listener, router, Arc::clone(&self.security), CancellationToken::new())
     }
 }

@@ -56,7 +56,8 @@ impl Args {
 /// overrides its variable, and an empty variable counts as unset.
 #[must_use]
 pub fn with_environment(command: Command) -> Command {
-    command.mut_args(|arg| {
+    let help = "Each flag can also be set by a variable: --node-name by AUTOPILOT_AGENT_NODE_NAME.";
+    command.after_help(help).mut_args(|arg| {
         let name =
             arg.get_long().map(|flag| format!("AUTOPILOT_AGENT_{}", flag.replace('-', "_").to_uppercase()));
         match name.filter(|name| std::env::var_os(name).is_some_and(|value| !value.is_empty())) {

@@ -442,6 +442,8 @@ pub struct Preview {
     pub leader: String,
     pub failure_tolerance: usize,
     pub warnings: Vec<Reason>,
+    /// The names of the servers, by id.
+    pub names: BTreeMap<String, String>,
 }
 
 /// The response of `GET operator/autopilot/restart`: a fresh observation of one server.

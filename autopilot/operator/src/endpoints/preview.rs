@@ -44,9 +44,12 @@ pub(crate) async fn preview(context: Arc<Context>, call: Arc<Call>) -> Result<Re
         warnings.push(Reason::new("paused", &"autopilot is paused, and takes no step until it resumes"));
     }
     let voters = state.voters.iter().map(ToString::to_string).collect();
+    let named = autopilot.state();
+    let named = named.servers.values().filter(|server| !server.name.is_empty());
+    let names = named.map(|server| (server.id.to_string(), server.name.to_string())).collect();
     let leader = state.leader.map(|id| id.to_string()).unwrap_or_default();
     Ok(Reply::json(
         &call,
-        &Preview { changes, plan: proposal, voters, leader, failure_tolerance: after, warnings },
+        &Preview { changes, plan: proposal, voters, leader, failure_tolerance: after, warnings, names },
     ))
 }

@@ -31,6 +31,13 @@ fn claim_reason(call: &Call) -> Result<String, ApiError> {
 pub(crate) async fn claim(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let (autopilot, why) = (context.acting_for(&call)?, claim_reason(&call)?);
     let server = server(&context, &autopilot, &call)?;
+    if let Some(alarm) = context.host.notes(&autopilot.state()).into_iter().find(|note| note.code == "alarm")
+    {
+        return Err(ApiError::Conflict(format!(
+            "a rolling restart cannot record its claim; do this by hand first: {}",
+            alarm.text
+        )));
+    }
     let _claiming = context.claiming.lock().await;
     let (hand, now) = (autopilot.orders().await?, autopilot.now());
     let is_other = |window: &&Window| {

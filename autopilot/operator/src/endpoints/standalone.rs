@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::http::StatusCode;
 
 use super::{Context, target};
-use crate::api::Transferred;
+use crate::api::{RaftConfiguration, RaftServer, Transferred};
 use crate::http::{ApiError, Call, Reply};
 
 /// Returns the leader's address.
@@ -22,6 +22,25 @@ pub(crate) async fn members(context: Arc<Context>, call: Arc<Call>) -> Result<Re
     let members = named
         .map(|server| serde_json::json!({ "Name": &*server.name, "Tags": { "id": server.id.as_str() } }));
     Ok(Reply::json(&call, &members.collect::<Vec<_>>()))
+}
+
+/// Returns the Raft configuration.
+pub(crate) async fn configuration(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let state = context.state().ok_or(ApiError::NoLeader)?;
+    let servers = state.servers.values().map(|server| RaftServer {
+        id: server.id.to_string(),
+        node: server.name.to_string(),
+        address: server.address.to_string(),
+        leader: server.is_leader(),
+        protocol_version: "unknown".to_owned(),
+        voter: server.is_voter(),
+        last_index: Some(server.stats.last_index.0),
+        last_failure: None,
+    });
+    Ok(Reply::json(
+        &call,
+        &RaftConfiguration { servers: servers.collect(), index: state.configuration_index.0 },
+    ))
 }
 
 /// Transfers leadership to `id`, or to the best candidate.

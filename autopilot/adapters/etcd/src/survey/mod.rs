@@ -143,7 +143,7 @@ impl Survey {
     fn alarm_notes(&self) -> impl Iterator<Item = Note> {
         let alarms = self.source.errors.iter().filter(|error| error.contains("alarm")).map(|alarm| {
             let remedy = if alarm.contains("NOSPACE") {
-                "compact and defragment"
+                "compact, run `etcdctl defrag --cluster`"
             } else {
                 "repair or replace that member"
             };

@@ -222,12 +222,17 @@ pub(super) fn preview(
     if format == Format::Json {
         return Ok(Outcome::text(json(&body)));
     }
-    let Preview { changes, plan, voters, leader, failure_tolerance, warnings, .. } =
+    let Preview { changes, plan, voters, leader, failure_tolerance, warnings, names, .. } =
         client.read(&request, &body)?;
     let mut lines =
         vec![if changes.is_empty() { "No setting would change." } else { "Settings:" }.to_owned()];
     lines.extend(changes.iter().map(|change| format!("   {change}")));
-    lines.push(plan.to_string());
+    // A short id may also be a word or a number in the text.
+    let generated = names.iter().filter(|(id, _)| id.len() >= 12);
+    lines.push(generated.fold(plan.to_string(), |text, (id, name)| text.replace(id, name)));
+    let name = |id: &String| names.get(id).unwrap_or(id).clone();
+    let (mut voters, leader) = (voters.iter().map(name).collect::<Vec<_>>(), name(&leader));
+    voters.sort();
     lines.push(format!(
         "Result: voters {}; leader {leader}; failure tolerance {failure_tolerance}",
         voters.join(", ")

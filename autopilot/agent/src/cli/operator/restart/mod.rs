@@ -24,8 +24,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct RestartArgs {
     /// Shell command that restarts one server. It gets the variables `AUTOPILOT_SERVER_ID`, `_NAME`, `_HOST` and
     /// `_ENDPOINT`, and no terminal input
-    #[arg(long, value_name = "COMMAND", value_parser = clap::builder::NonEmptyStringValueParser::new())]
-    exec: String,
+    #[arg(long, value_name = "COMMAND", value_parser = clap::builder::NonEmptyStringValueParser::new(), required_unless_present = "dry_run")]
+    exec: Option<String>,
     /// The command restarts nothing, as with etcdctl defrag: wait only until the server is healthy
     #[arg(long)]
     no_restart: bool,
@@ -106,7 +106,8 @@ pub(super) fn run(args: &RestartArgs) -> Result<Outcome, VerbError> {
         let label = format!("[{}/{total}] {}", finished + 1, name(&server));
         if let Err(why) = run.restart(&server, label) {
             let left_behind = run.release_all();
-            let report = report(&run.state().unwrap_or(state), &done, left_behind);
+            let state = run.state().unwrap_or(state);
+            let report = report(&state, &done, left_behind, run.cluster.fallback());
             return Err(VerbError::Stopped(format!(
                 "stopped at {}: {}\n{report}",
                 name(&server),
@@ -123,7 +124,12 @@ pub(super) fn run(args: &RestartArgs) -> Result<Outcome, VerbError> {
 }
 
 /// Describes the last known state after a failure, and how to resume.
-fn report(state: &AutopilotState, done: &[String], left_behind: Option<String>) -> String {
+fn report(
+    state: &AutopilotState,
+    done: &[String],
+    left_behind: Option<String>,
+    address: Option<&str>,
+) -> String {
     let mut lines = vec![format!("Failure tolerance: {}", state.failure_tolerance)];
     lines.extend(state.servers.values().map(|server| {
         let health = server.reasons.first().map_or("healthy", |reason| reason.sentence());
@@ -131,10 +137,15 @@ fn report(state: &AutopilotState, done: &[String], left_behind: Option<String>) 
         format!("   {}: {progress}; {}, {}", name(server), clean(&server.status), clean(health))
     }));
     lines.extend(left_behind);
-    let skip = clean(&done.join(",")).replace('\'', r"'\''");
-    lines.push(match done.is_empty() {
-        true => "To resume, run the same command again.".to_owned(),
-        false => format!("To resume, run the same command with: --skip '{skip}'"),
-    });
+    let flags = [
+        ("--skip", Some(done.join(",")).filter(|ids| !ids.is_empty())),
+        ("--http-addr", address.map(str::to_owned)),
+    ];
+    let quoted = |(flag, value): (&str, Option<String>)| {
+        Some(format!(" {flag} '{}'", clean(&value?).replace('\'', r"'\''")))
+    };
+    let flags: String = flags.into_iter().filter_map(quoted).collect();
+    let with = if flags.is_empty() { "" } else { " with:" };
+    lines.push(format!("To resume, fix the cause and run the command again{with}{flags}"));
     lines.join("\n")
 }

@@ -21,6 +21,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const RENEW_INTERVAL: Duration = Duration::from_secs(15);
 /// How long to retry the release of a claim, which covers a failover.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Shorter waits are normal during a restart or a leadership transfer, and are not shown.
+const QUIET: Duration = Duration::from_secs(5);
 /// How long an interrupted command has to exit.
 const STOP_GRACE: Duration = Duration::from_secs(5);
 
@@ -59,7 +61,7 @@ fn host(address: &str) -> &str {
 
 pub(super) struct Run<'a> {
     args: &'a RestartArgs,
-    cluster: Failover,
+    pub(super) cluster: Failover,
     interrupt: Interrupt,
     /// Identifies this run's claims.
     id: String,
@@ -193,7 +195,7 @@ impl<'a> Run<'a> {
         let endpoint = server.meta.get("client_url").filter(|_| self.cluster.addresses.is_empty());
         let endpoint = self.cluster.addresses.get(&server.id).or(endpoint).map_or("", String::as_str);
         let mut command = Command::new("sh");
-        command.arg("-c").arg(&self.args.exec).stdin(Stdio::null()).envs([
+        command.arg("-c").args(&self.args.exec).stdin(Stdio::null()).envs([
             ("AUTOPILOT_SERVER_ID", server.id.as_str()),
             ("AUTOPILOT_SERVER_NAME", &server.name),
             ("AUTOPILOT_SERVER_HOST", host(&server.address)),
@@ -229,7 +231,15 @@ impl<'a> Run<'a> {
         marker: &mut Option<u64>,
     ) -> Result<(), Pending> {
         let status = self.status(id)?;
+        if status.problems.iter().any(|problem| problem.code == "not-member") {
+            return Err(Pending::Failed(
+                "it is no longer a member; if it has rejoined under a new id, skip that id".to_owned(),
+            ));
+        }
         if !self.args.no_restart && (status.generation == generation || status.generation.is_none()) {
+            if !status.problems.is_empty() {
+                return waiting(&status.problems);
+            }
             return Err(Pending::Waiting(
                 "it has not restarted yet (use --no-restart if the command restarts nothing)".to_owned(),
             ));
@@ -256,7 +266,7 @@ impl<'a> Run<'a> {
     ) -> Result<T, String> {
         // Without their numbers, so that a countdown is shown once.
         let gist = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
-        let mut last = String::new();
+        let (mut last, mut shown, began) = (String::new(), String::new(), Instant::now());
         self.pause(Duration::ZERO)?;
         loop {
             let due = self.claimed.last().cloned().filter(|_| self.renewed.elapsed() >= RENEW_INTERVAL);
@@ -266,8 +276,9 @@ impl<'a> Run<'a> {
                 Err(Pending::Failed(why)) => return Err(why),
                 Err(Pending::Waiting(why)) if why.is_empty() => {}
                 Err(Pending::Waiting(why)) => {
-                    if gist(&why) != gist(&last) {
+                    if gist(&why) != shown && began.elapsed() >= QUIET {
                         self.say(&format!("waiting for {what}: {why}"));
+                        shown = gist(&why);
                     }
                     last = why;
                 }
