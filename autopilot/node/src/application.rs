@@ -1,5 +1,6 @@
 //! The identity of an application, which keeps its data, backups and cluster apart from those of others.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
@@ -15,6 +16,10 @@ const NAME_BYTES_MAX: usize = 32;
 pub struct Application {
     pub(crate) name: String,
     pub(crate) version: String,
+    /// The highest format of commands and snapshots that this program can read.
+    pub(crate) format: u32,
+    /// Additional keys of `Config` in `/v1/agent/self`.
+    pub(crate) description: BTreeMap<&'static str, serde_json::Value>,
 }
 
 impl Application {
@@ -22,7 +27,12 @@ impl Application {
     pub const AGENT: &str = "autopilot";
 
     pub(crate) fn new(name: &str) -> Self {
-        Self { name: name.to_owned(), version: env!("CARGO_PKG_VERSION").to_owned() }
+        Self {
+            name: name.to_owned(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            format: 0,
+            description: BTreeMap::new(),
+        }
     }
 
     /// Returns the name.

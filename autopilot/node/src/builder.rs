@@ -179,6 +179,19 @@ impl<S: Send + Sync + 'static> Builder<S> {
         self
     }
 
+    /// Declares the highest format of commands and snapshots that this program can read; the default is 0. See
+    /// [`Node::check_format`].
+    pub const fn format(mut self, format: u32) -> Self {
+        self.plan.application.format = format;
+        self
+    }
+
+    /// Adds a key to `Config` in the response of `/v1/agent/self`.
+    pub fn describe(mut self, key: &'static str, value: impl Into<serde_json::Value>) -> Self {
+        self.plan.application.description.insert(key, value.into());
+        self
+    }
+
     /// Sets the promoter, in place of the policies that operators configure.
     pub fn promoter(mut self, promoter: impl Promoter + 'static) -> Self {
         self.plan.promoter = Some(Arc::new(promoter));

@@ -10,3 +10,5 @@ pub(crate) const SERVER_TOKEN: &str = "x-autopilot-server-token";
 pub(crate) const OWN: &str = "x-autopilot-own";
 /// How many servers have forwarded the request, which prevents loops.
 pub(crate) const HOPS: &str = "x-autopilot-hops";
+/// The percent-encoded id of the server that received a request from its client.
+pub(crate) const VIA: &str = "x-autopilot-via";

@@ -332,6 +332,26 @@ impl<S> Node<S> {
         duplicate_id::found(&self.server.membership).await
     }
 
+    /// Checks that every member supports the [format](crate::Builder::format) of this program. Call it on the leader,
+    /// before the first command in that format.
+    ///
+    /// # Errors
+    /// Names the members that must be upgraded, or that do not respond.
+    pub async fn check_format(&self) -> Result<(), String> {
+        let obstacle =
+            crate::membership::format::obstacle(&self.server.membership, self.server.application.format);
+        obstacle.await.map_or(Ok(()), Err)
+    }
+
+    /// Returns the name of the server to which the client sent this request. A client can forge it.
+    #[must_use]
+    pub fn receiver(&self, call: &autopilot_operator::http::Call) -> String {
+        let via = call
+            .header(crate::headers::VIA)
+            .and_then(|id| autopilot_operator::http::params::decode(id, false).ok());
+        via.and_then(|id| self.members().name(&id)).unwrap_or_else(|| self.config().node_name.clone())
+    }
+
     /// Waits up to `limit` until stopping this server keeps the quorum. Call it before [`Node::stop`].
     ///
     /// It transfers leadership and asks the leader for approval. If too many voters stop at once, it leaves the

@@ -29,7 +29,7 @@ use super::{ArchiveError, Meta, unpack};
 use crate::application::Application;
 use crate::control::{ControlStore, StagedBackup};
 use crate::disk::DiskGuard;
-use crate::membership::{Membership, earlier_version};
+use crate::membership::{Membership, earlier_version, format};
 use crate::peer_client::hops;
 use crate::read::{self, with_freshness, with_source};
 
@@ -128,6 +128,11 @@ async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiErr
         && let Some(obstacle) = earlier_version::in_the_way(membership)
     {
         return Err(ApiError::Conflict(format!("the snapshot contains a policy: {obstacle}")));
+    }
+    if let Some(remedy) = format::obstacle(membership, staged.format).await {
+        return Err(ApiError::Conflict(format!(
+            "nothing was restored: not every server can read this snapshot; {remedy}"
+        )));
     }
 
     let frame = staged.frame(&membership.control.state()).map_err(not_written)?;

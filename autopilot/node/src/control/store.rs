@@ -10,6 +10,11 @@ pub trait ControlStore: Send + Sync + 'static {
     /// Returns the control state as this server has applied it.
     fn control(&self) -> ControlState;
 
+    /// Returns the [format](crate::Builder::format) that a server must support to read this state. Others cannot join.
+    fn format_in_use(&self) -> u32 {
+        0
+    }
+
     /// Checks the snapshot in a backup and copies everything but the control state to `out`. Blocks.
     ///
     /// # Errors
@@ -39,6 +44,7 @@ type Frame = io::Result<(Vec<u8>, Vec<u8>)>;
 /// A backup that has been checked and copied.
 pub struct StagedBackup {
     pub(crate) control: ControlState,
+    pub(crate) format: u32,
     frame: Box<dyn FnOnce(&ControlState) -> Frame + Send>,
 }
 
@@ -46,7 +52,13 @@ impl StagedBackup {
     /// Takes the backup's control state, and a function that returns the prefix and suffix that turn the staged bytes
     /// into a snapshot with a given control state.
     pub fn new(control: ControlState, frame: impl FnOnce(&ControlState) -> Frame + Send + 'static) -> Self {
-        Self { control, frame: Box::new(frame) }
+        Self { control, format: 0, frame: Box::new(frame) }
+    }
+
+    /// Sets the [format](crate::Builder::format) that every member must support before this backup is restored.
+    #[must_use]
+    pub fn with_format(self, format: u32) -> Self {
+        Self { format, ..self }
     }
 
     /// Returns the prefix and suffix for a cluster whose control state is `present`.

@@ -24,6 +24,7 @@ pub(super) fn admit(security: &Security, call: &mut Call, need: Permission) -> R
     caller.own &= caller.is_server(security);
     call.extensions.insert(caller.clone());
     let tokens = security.tokens();
+    (call.may_operate, call.may_write) = (!tokens.is_enabled(), !tokens.is_enabled());
     if !tokens.is_enabled() || matches!(need, Permission::None) {
         return Ok(());
     }
@@ -68,6 +69,7 @@ pub(super) fn admit(security: &Security, call: &mut Call, need: Permission) -> R
     if let Some(missing) = missing {
         return Err(denied(&format!("token {name:?} {missing}")));
     }
+    (call.may_operate, call.may_write) = (rights.operate, !rights.write.is_empty());
     call.principal = Some(name).filter(|name| name != ANONYMOUS);
     Ok(())
 }

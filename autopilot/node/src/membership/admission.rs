@@ -11,7 +11,7 @@ use autopilot_operator::api::autopilot::LockedOut;
 use raft::{ServerAddress, ServerId};
 
 use super::addresses::seen_at;
-use super::{Membership, earlier_version};
+use super::{Membership, earlier_version, format};
 use crate::gossip::MemberView;
 
 /// The initial backoff after a failure to add a server. It doubles while the error stays the same.
@@ -158,7 +158,9 @@ async fn enter(
     address: ServerAddress,
     shown: Shown,
 ) -> Result<Entry, String> {
-    if let Some(refusal) = earlier_version::refusal(membership, &id) {
+    if let Some(refusal) =
+        earlier_version::refusal(membership, &id).or(format::refusal(membership, &id).await)
+    {
         return Ok(Entry::KeptOut(refusal.to_owned()));
     }
     let note = membership.control.state().kept_out.get(id.as_str()).copied();

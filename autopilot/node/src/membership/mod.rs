@@ -10,6 +10,7 @@ pub(crate) mod duplicate_id;
 pub(crate) mod earlier_version;
 pub(crate) mod endpoints;
 pub(crate) mod follow;
+pub(crate) mod format;
 pub(crate) mod leader;
 pub(crate) mod leave;
 pub(crate) mod many_voters;

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use autopilot_operator::http::{ApiError, Call, Endpoint, NOT_APPLIED, OUTCOME, Reply};
+use autopilot_operator::http::{ApiError, Call, Endpoint, NOT_APPLIED, OUTCOME, Reply, params};
 use axum::body::Body;
 use axum::http::{Method, StatusCode, header};
 use bytes::{Bytes, BytesMut};
@@ -19,7 +19,7 @@ use raft::{ClusterId, Raft, Role};
 use super::client::{PeerClient, cluster_of, of_cluster};
 use super::connector::Peer;
 use crate::gossip::{Apart, Liveness, MemberView, Members};
-use crate::headers::{CLUSTER, HOPS, OWN, TOKEN};
+use crate::headers::{CLUSTER, HOPS, OWN, TOKEN, VIA};
 use crate::read::{EFFECTIVE_CONSISTENCY, READ_BY};
 use crate::security::caller::Caller;
 
@@ -27,6 +27,8 @@ use crate::security::caller::Caller;
 const LEADER_WAIT: Duration = Duration::from_secs(5);
 /// The retry interval.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// How long a former leader has to respond once its successor is known.
+const SUPERSEDED_WAIT: Duration = Duration::from_secs(1);
 /// Attempts without a leader before another server is asked: this one may be removed or not added yet.
 const LOOKS_ALONE: usize = 10;
 /// A request passes at most this many servers after the first.
@@ -184,7 +186,11 @@ impl LeaderClient {
                 Leader::At(peer) if hops(&call) < HOPS_MAX => {
                     let wait = call.wait()?;
                     let within = wait + wait / 16 + ANSWER_TIMEOUT;
-                    match self.forward(&peer, &call, Body::from(call.body.clone()), within).await {
+                    let response = tokio::select! {
+                        response = self.forward(&peer, &call, Body::from(call.body.clone()), within) => response,
+                        () = self.superseded(&peer) => Err(lost(&call, peer.http, "another server leads now")),
+                    };
+                    match response {
                         Err(error) if error.may_be_retried() => error,
                         answer => return answer,
                     }
@@ -201,6 +207,18 @@ impl LeaderClient {
                 call = Arc::new(call.waiting(search.wait.saturating_sub(started.elapsed()))?);
             }
         }
+    }
+
+    /// Resolves a moment after another server has taken over from this one, which may be frozen or partitioned.
+    async fn superseded(&self, peer: &Peer) {
+        let mut metrics = self.raft.metrics();
+        let term = metrics.borrow().term;
+        let is_other = |leader: &raft::core::Peer| Some(leader.id.as_str()) != peer.id.as_deref();
+        if metrics.wait_for(|now| now.term > term && now.leader.as_ref().is_some_and(is_other)).await.is_err()
+        {
+            return std::future::pending().await;
+        }
+        tokio::time::sleep(SUPERSEDED_WAIT).await;
     }
 
     /// Any other live server, a different one each time: it may know the leader.
@@ -227,7 +245,8 @@ impl LeaderClient {
         let to = peer.http;
         let query = if call.query.is_empty() { String::new() } else { format!("?{}", call.query) };
         let request = self.peers.request(call.method.clone(), peer, &format!("{}{query}", call.path));
-        let request = request.header(HOPS, hops(call) + 1);
+        let via = call.header(VIA).map_or_else(|| params::encode(self.raft.id().as_str(), ""), str::to_owned);
+        let request = request.header(HOPS, hops(call) + 1).header(VIA, via);
         let caller = call.extensions.get::<Caller>();
         let own = caller.is_some_and(|caller| caller.own);
         let request = if own { request.header(OWN, 1) } else { request };

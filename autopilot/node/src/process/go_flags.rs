@@ -18,12 +18,28 @@ where
     program.build();
     let args: Vec<OsString> = args.into_iter().collect();
     let command = command_of(&args, program);
-    let mut only_values_follow = false;
+    let (trailing, mut only_values_follow) = (start_of_trailing(&args, command), false);
     let rewrite = |(position, arg): (usize, OsString)| {
-        only_values_follow |= arg == "--";
+        only_values_follow |= arg == "--" || Some(position) == trailing;
         if position == 0 || only_values_follow { Some(arg) } else { go_flag(arg, command) }
     };
     args.into_iter().enumerate().filter_map(rewrite).collect()
+}
+
+/// Returns the position at which another program's arguments start, if the command takes any.
+fn start_of_trailing(args: &[OsString], command: &Command) -> Option<usize> {
+    let before = command.get_positionals().position(Arg::is_trailing_var_arg_set)?;
+    let takes_next = |arg: &OsString| {
+        let name = arg.to_str().filter(|text| text.starts_with('-')).map(|text| text.trim_start_matches('-'));
+        name.is_some()
+            && command
+                .get_arguments()
+                .any(|known| known.get_long() == name && known.get_action().takes_values())
+    };
+    let own = args.iter().position(|arg| arg == command.get_name())?;
+    let is_positional =
+        |at: &usize| !args[*at].as_encoded_bytes().starts_with(b"-") && !takes_next(&args[at - 1]);
+    (own + 1..args.len()).filter(is_positional).nth(before)
 }
 
 /// Returns the subcommand that the arguments name.

@@ -106,7 +106,7 @@ impl<S: Send + Sync + 'static> Builder<S> {
     /// Like [`Builder::run`], for a program that has no flags of its own. Exits after `--help`, `--version` or a usage error.
     #[must_use]
     pub fn main(self) -> ExitCode {
-        let Application { name, version } = self.plan.application.clone();
+        let Application { name, version, .. } = self.plan.application.clone();
         let command = with_environment(Args::augment_args(Command::new(name.clone())));
         let mut command = command.version(version).about(format!("Run a server of {name}"));
         let args = go_flags(std::env::args_os(), &mut command.clone());

@@ -71,6 +71,7 @@ async fn describe(server: Arc<Server>, call: Arc<Call>) -> Result<Reply, ApiErro
     let mut body = AgentSelf::default();
     body.debug_config = BTreeMap::from([
         ("Application", server.application.name.clone()),
+        ("Format", server.application.format.to_string()),
         ("DataDir", config.data_dir.display().to_string()),
         ("RaftAddr", addresses.raft.to_string()),
         ("HTTPAddr", addresses.http.to_string()),
@@ -82,6 +83,7 @@ async fn describe(server: Arc<Server>, call: Arc<Call>) -> Result<Reply, ApiErro
     (body.config.datacenter, body.config.node_name) = (config.datacenter.clone(), config.node_name.clone());
     (body.config.node_id, body.config.server, body.config.version) =
         (id.to_string(), true, server.application.version.clone());
+    body.config.extra.clone_from(&server.application.description);
     body.member = members.member(id.as_str()).map(|member| wire(&server.membership, &member));
     (body.stats, body.meta) = (stats(&server), config.meta.clone());
     Ok(Reply::json(&call, &body))

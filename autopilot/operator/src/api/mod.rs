@@ -133,4 +133,7 @@ pub struct SelfConfig {
     pub server: bool,
     pub revision: &'static str,
     pub version: String,
+    /// The application's own keys.
+    #[serde(flatten)]
+    pub extra: BTreeMap<&'static str, serde_json::Value>,
 }

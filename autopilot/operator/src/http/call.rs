@@ -43,6 +43,10 @@ pub struct Call {
     pub pretty: bool,
     /// The name of the token that authorized the request. The gateway sets it.
     pub principal: Option<String>,
+    /// Whether the caller has the permission `operate`, or no token is required. The gateway sets it.
+    pub may_operate: bool,
+    /// Whether the caller may write at least one resource. The gateway sets it.
+    pub may_write: bool,
     upload: Option<Arc<Mutex<Option<Body>>>>,
 }
 
@@ -72,6 +76,8 @@ impl Call {
             extensions: Extensions::new(),
             body: Bytes::new(),
             principal: None,
+            may_operate: false,
+            may_write: false,
             upload: None,
         })
     }

@@ -13,7 +13,7 @@ use axum::http::StatusCode;
 use crate::address;
 use crate::gossip::{Liveness, MemberView};
 use crate::membership::departure::{LeaveError, Stage};
-use crate::membership::{Membership, earlier_version, leave};
+use crate::membership::{Membership, earlier_version, format, leave};
 
 /// Lists all gossip members.
 pub(super) async fn members(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
@@ -158,7 +158,9 @@ pub(super) async fn readmit(
             "{id} is not alive; start it: a restarted server is readmitted automatically"
         ))
     })?;
-    if let Some(refusal) = earlier_version::refusal(membership, &id) {
+    if let Some(refusal) =
+        earlier_version::refusal(membership, &id).or(format::refusal(membership, &id).await)
+    {
         return Err(ApiError::Conflict(refusal.to_owned()));
     }
     membership.control.keep_out(id.as_str(), 0).await?;
