@@ -17,3 +17,4 @@ mod monitoring;
 mod operators;
 mod page;
 mod released;
+mod sessions;

@@ -72,6 +72,15 @@ pub(crate) struct PutArgs {
     /// Opaque number stored with the key, for the application's use
     #[arg(long, value_name = "NUMBER")]
     flags: Option<u64>,
+    /// Lock the key with --session; fails if another session holds it
+    #[arg(long, group = "locking", requires = "session", conflicts_with = "cas")]
+    acquire: bool,
+    /// Unlock the key, which --session must hold
+    #[arg(long, group = "locking", requires = "session", conflicts_with = "cas")]
+    release: bool,
+    /// The session id for --acquire or --release
+    #[arg(long, value_name = "ID", requires = "locking")]
+    session: Option<String>,
     #[command(flatten)]
     compare: CompareArgs,
     #[command(flatten)]
@@ -118,7 +127,7 @@ pub(crate) fn run(verb: &KvVerb) -> Result<Outcome, VerbError> {
 }
 
 /// The path of a key. A leading slash is dropped as Consul's command line does, since no key begins with one.
-fn path(key: &str) -> String {
+pub(super) fn path(key: &str) -> String {
     format!("/kv/{}", encode(key.trim_start_matches('/'), "/"))
 }
 
@@ -230,8 +239,18 @@ fn put(client: &Client, args: &PutArgs, value: Vec<u8>) -> Result<Outcome, VerbE
     let request = Request::new(Method::Put, path(&args.key))
         .parameter("flags", args.flags)
         .parameter("cas", args.compare.modify_index)
+        .parameter(if args.acquire { "acquire" } else { "release" }, args.session.as_ref())
         .body(value);
+    let key = clean(&args.key);
     match client.json(&request)? {
+        true if args.acquire => Ok(Outcome::line(format!("Success! Lock acquired on: {key}"))),
+        true if args.release => Ok(Outcome::line(format!("Success! Lock released on: {key}"))),
+        false if args.acquire => Err(VerbError::Stopped(format!(
+            "did not acquire {key:?}: another session holds it, or its lock delay has not passed"
+        ))),
+        false if args.release => {
+            Err(VerbError::Stopped(format!("did not release {key:?}: the session does not hold it")))
+        }
         true => Ok(Outcome::line(format!("Success! Data written to: {}", clean(&args.key)))),
         false => Err(VerbError::KeyChanged { verb: "write", key: args.key.clone() }),
     }

@@ -20,6 +20,7 @@ pub(crate) mod fake;
 mod keygen;
 mod kv;
 mod kv_json;
+mod lock;
 mod members;
 mod operator;
 mod outcome;
@@ -65,6 +66,8 @@ enum Verb {
     /// Read and write the replicated key-value store
     #[command(subcommand)]
     Kv(kv::KvVerb),
+    /// Run a command while holding a lock, and stop it if the lock is lost
+    Lock(lock::LockArgs),
     /// Save, restore and inspect backups
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotVerb),
@@ -113,6 +116,7 @@ pub fn command_line() -> ExitCode {
         Verb::Members(args) => members::run(args, palette),
         Verb::Operator(verb) => operator::run(verb, palette),
         Verb::Kv(verb) => kv::run(verb),
+        Verb::Lock(args) => lock::run(args),
         Verb::Snapshot(verb) => snapshot::run(verb),
         Verb::Join(args) => cluster::join(args),
         Verb::Leave(args) => cluster::leave(args),

@@ -98,7 +98,7 @@ pub(crate) enum VerbError {
         /// What blocks the drain.
         waiting: String,
     },
-    /// A long-running command stopped early. The text says what was done and how to continue.
+    /// The command did not reach its goal. The text says what was done.
     #[error("{0}")]
     Stopped(String),
     /// A gossip address is invalid. Nothing was sent.

@@ -5,6 +5,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde::{Deserialize, Serialize};
 
 use crate::kv::Entry;
+use crate::kv::session::Lock;
 
 /// One entry of `kv/:key`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,21 +18,21 @@ pub(crate) struct KvEntry {
     pub(crate) value: Option<String>,
     pub(crate) create_index: u64,
     pub(crate) modify_index: u64,
-    /// Only Consul has sessions, so this agent leaves it empty.
+    /// The holder of the lock, if any.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) session: String,
 }
 
 impl KvEntry {
-    pub(crate) fn new(key: String, entry: &Entry) -> Self {
+    pub(crate) fn new(key: String, entry: &Entry, lock: Lock) -> Self {
         Self {
-            lock_index: 0,
+            lock_index: lock.index,
             key,
             flags: entry.flags,
             value: (!entry.value.is_empty()).then(|| BASE64.encode(&entry.value)),
             create_index: entry.create_index,
             modify_index: entry.modify_index,
-            session: String::new(),
+            session: lock.session,
         }
     }
 }

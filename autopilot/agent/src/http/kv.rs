@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
-use autopilot_node::read::{self, with_freshness, with_source};
+use autopilot_node::read::with_freshness;
 use autopilot_operator::http::{Access, ApiError, Call, Reply};
 use axum::http::StatusCode;
-use rand::RngExt;
 
 use super::entry::KvEntry;
 use super::kv_list::KeyList;
-use super::service::{NO_SESSIONS, Service};
+use super::service::Service;
+use super::{blocking, session};
 use crate::kv::command::KEY_BYTES_MAX;
+use crate::kv::session_command::Locking;
 use crate::kv::store::Reading;
 use crate::kv::{Command, Outcome};
 
@@ -40,40 +41,14 @@ pub(super) fn touched(call: &Call) -> Result<Vec<Access>, ApiError> {
 
 /// Reads one key, a prefix, or only key names. With `index`, blocks until there is a change.
 pub(super) async fn read(service: Arc<Service>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let blocking = call.params.blocking()?;
-    let wanted = call.params.consistency()?;
-    let mut changed = service.store.watch();
-    changed.borrow_and_update();
-    let restores = service.store.restores();
-    let ((reply, index), by) = read::read(service.node.raft(), wanted, || look(&service, &call)).await?;
-    let Some(blocking) = blocking.filter(|blocking| index <= blocking.index) else {
-        return Ok(with_source(reply, wanted, by));
-    };
-    let _place = service.node.operator().blocking_queries().try_acquire().map_err(|_| {
-        ApiError::Busy("too many blocking queries; retry later or use another server".to_owned())
-    })?;
-    // Jitter of up to 1/16, as documented, spreads out clients that started together.
-    let jitter = blocking.wait.mul_f64(rand::rng().random_range(0.0..1.0 / 16.0));
-    let deadline = tokio::time::Instant::now() + blocking.wait + jitter;
-    loop {
-        tokio::select! {
-            news = changed.changed() => {
-                // Anything applied after a fresh read has a higher index than that read.
-                let restored = service.store.restores() != restores;
-                if news.is_err() || restored || index_of(&service, &call)? > blocking.index {
-                    let (reply, _) = look(&service, &call)?;
-                    return Ok(with_source(reply, wanted, by));
-                }
-            }
-            () = tokio::time::sleep_until(deadline) => {
-                let ((reply, _), by) = read::read(service.node.raft(), wanted, || look(&service, &call)).await?;
-                return Ok(with_source(reply, wanted, by));
-            }
-            () = service.node.stopping() => {
-                return Err(ApiError::Unavailable("this server is shutting down".to_owned()));
-            }
-        }
-    }
+    blocking::read(
+        &service,
+        &call,
+        service.store.watch(),
+        || look(&service, &call),
+        || index_of(&service, &call),
+    )
+    .await
 }
 
 /// Returns the index for a blocking query.
@@ -90,7 +65,7 @@ fn look(service: &Service, call: &Call) -> Result<(Reply, u64), ApiError> {
         look_at_many(service, call)?
     } else {
         let key = required_key(call)?;
-        let entry = service.store.get(&key);
+        let (entry, lock) = service.store.get_with_lock(&key);
         let reply = match entry.value {
             None => not_found(),
             Some(found) if params.flag("raw") => {
@@ -99,7 +74,7 @@ fn look(service: &Service, call: &Call) -> Result<(Reply, u64), ApiError> {
                     .with_header("x-content-type-options", "nosniff")
                     .with_header("content-security-policy", "sandbox")
             }
-            Some(found) => Reply::json(call, &[KvEntry::new(key, &found)]),
+            Some(found) => Reply::json(call, &[KvEntry::new(key, &found, lock)]),
         };
         (reply, entry.index)
     };
@@ -126,17 +101,22 @@ fn not_found() -> Reply {
     Reply::empty().with_status(StatusCode::NOT_FOUND)
 }
 
-/// Stores the body. Responds with `true`, or `false` if the check-and-set failed.
+/// Stores the body. Responds with `true`, or `false` if the check-and-set, acquisition or release failed.
 pub(super) async fn put(service: Arc<Service>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let key = required_key(&call)?;
-    if ["acquire", "release"].iter().any(|name| call.params.get(name).is_some()) {
-        return Err(NO_SESSIONS);
-    }
-    let command = Command::Put {
-        key,
-        value: call.body.clone(),
-        flags: call.params.number("flags")?.unwrap_or(0),
-        cas: call.params.number("cas")?,
+    let (value, flags, cas) =
+        (call.body.clone(), call.params.number("flags")?.unwrap_or(0), call.params.number("cas")?);
+    let command = match (call.params.get("acquire"), call.params.get("release"), cas) {
+        (None, None, _) => Command::Put { key, value, flags, cas },
+        (acquire @ Some(id), None, None) | (acquire @ None, Some(id), None) => {
+            let locking = Locking { acquires: acquire.is_some(), session: id.to_owned(), key, value, flags };
+            return session::lock(&service, &call, locking).await;
+        }
+        _ => {
+            return Err(ApiError::BadRequest(
+                "Conflicting flags: give only one of acquire, release and cas".to_owned(),
+            ));
+        }
     };
     service.node.check_disk_space()?;
     let outcome = Outcome::decode(&service.propose(&command).await?);

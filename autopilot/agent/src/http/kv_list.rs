@@ -9,6 +9,7 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use super::entry::KvEntry;
+use crate::kv::session::Lock;
 use crate::kv::{Entry, View};
 
 /// Maximum keys per chunk, because small keys also take time to encode.
@@ -67,12 +68,13 @@ impl Source for KeyList {
             keys += 1;
             keys < KEYS_MAX && out.len() < PIECE_BYTES
         };
+        let sessions = view.sessions.clone();
         let more = match what {
             What::Entries => view.entries(|key, entry| {
                 if entry.value.len() < PART_BYTES {
-                    json.item(out, &KvEntry::new(key.to_owned(), entry));
+                    json.item(out, &KvEntry::new(key.to_owned(), entry, sessions.lock(key)));
                 } else {
-                    *long = Some(json.without_value(out, key, entry));
+                    *long = Some(json.without_value(out, key, entry, sessions.lock(key)));
                 }
                 long.is_none() && is_room(out)
             }),
@@ -131,9 +133,9 @@ impl Json {
     }
 
     /// Writes an entry up to the start of its value.
-    fn without_value(&mut self, out: &mut Vec<u8>, key: &str, entry: &Entry) -> Long {
+    fn without_value(&mut self, out: &mut Vec<u8>, key: &str, entry: &Entry, lock: Lock) -> Long {
         let start = out.len();
-        let mut item = KvEntry::new(key.to_owned(), &Entry { value: Bytes::new(), ..entry.clone() });
+        let mut item = KvEntry::new(key.to_owned(), &Entry { value: Bytes::new(), ..entry.clone() }, lock);
         item.value = Some(String::new());
         self.item(out, &item);
         // Quotes in a key are escaped, so this pattern occurs only once.
@@ -197,7 +199,7 @@ mod tests {
                     .list(prefix)
                     .value
                     .into_iter()
-                    .map(|(key, entry)| KvEntry::new(key, &entry))
+                    .map(|(key, entry)| KvEntry::new(key, &entry, Lock::default()))
                     .collect();
                 let (text, largest) = written(KeyList::entries(store.view(prefix).value, pretty));
                 assert!(text == serde(&all, pretty), "{prefix:?}, {pretty}");

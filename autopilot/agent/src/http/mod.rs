@@ -1,9 +1,14 @@
-//! The HTTP endpoints of the key-value store. The node serves all others.
+//! The HTTP endpoints of the key-value store and its sessions. The node serves all others.
 
+mod blocking;
 pub(crate) mod entry;
+mod expiry;
 mod kv;
 mod kv_list;
 mod service;
+mod session;
+mod session_body;
+mod timers;
 mod txn;
 
 use std::sync::Arc;
@@ -12,14 +17,21 @@ use autopilot_node::{Controlled, Node};
 use autopilot_operator::http::{Endpoint, Permission, Place, Routes};
 use axum::http::Method;
 
-use self::service::{NO_SESSIONS, Service};
+use self::service::Service;
+pub(crate) use self::session_body::TTL_MIN;
 use crate::kv::KvStore;
 use crate::kv::command::VALUE_BYTES_MAX;
 pub use autopilot_operator::duration;
 
+/// Returns the endpoints, and starts the task that expires sessions.
 pub(crate) fn endpoints(node: Node<Controlled<KvStore>>) -> Vec<Endpoint> {
     let keys = Permission::Resources(kv::touched);
-    let mut routes = Routes::new(Arc::new(Service { store: node.store(), node }))
+    let service = Arc::new(Service { store: node.store(), node, timers: parking_lot::Mutex::default() });
+    tokio::spawn(expiry::run(Arc::clone(&service)));
+    let mut routes = Routes::new(service)
+        .route(Method::PUT, "/v1/session/create", Place::Leader, Permission::View, session::create)
+        .route(Method::PUT, "/v1/session/renew/{id}", Place::Leader, Permission::View, session::renew)
+        .route(Method::PUT, "/v1/session/destroy/{id}", Place::Leader, Permission::View, session::destroy)
         .route(Method::PUT, "/v1/txn", Place::Leader, Permission::Resources(txn::touched), txn::run)
         .body_limit(Some(txn::BODY_BYTES_MAX));
     for path in ["/v1/kv", "/v1/kv/", "/v1/kv/{*key}"] {
@@ -29,10 +41,8 @@ pub(crate) fn endpoints(node: Node<Controlled<KvStore>>) -> Vec<Endpoint> {
             .body_limit(Some(VALUE_BYTES_MAX))
             .route(Method::DELETE, path, Place::Leader, keys, kv::delete);
     }
-    for method in [Method::GET, Method::PUT, Method::POST, Method::DELETE] {
-        routes = routes.route(method, "/v1/session/{*what}", Place::Local, Permission::None, async |_, _| {
-            Err(NO_SESSIONS)
-        });
+    for path in ["/v1/session/info/{id}", "/v1/session/list", "/v1/session/node/{name}"] {
+        routes = routes.route(Method::GET, path, Place::Anywhere, Permission::View, session::list);
     }
     routes.finish()
 }

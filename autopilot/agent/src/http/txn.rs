@@ -18,7 +18,10 @@ use serde_json::Value;
 
 use super::entry::KvEntry;
 use super::service::Service;
-use crate::kv::command::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use super::session;
+use crate::kv::command::{DecodeError, KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::kv::session::{Lock, Sessions};
+use crate::kv::session_command::{LockedOutcome, Locking, SessionCommand, Step};
 use crate::kv::transaction::{Failure, Found, OPERATIONS_MAX};
 use crate::kv::{Command, Operation, TransactionOutcome};
 
@@ -112,44 +115,88 @@ impl<'de> Deserialize<'de> for Wanted {
 
 /// Returns the keys that a request accesses, for authorization.
 pub(super) fn touched(call: &Call) -> Result<Vec<Access>, ApiError> {
-    let touched = parse(&call.body)?.into_iter().map(|operation| match operation {
-        Operation::Set { key, .. }
-        | Operation::Delete { key, .. }
-        | Operation::DeleteTree { prefix: key } => Access::new(true, key),
-        Operation::Get { key, .. }
-        | Operation::GetTree { prefix: key }
-        | Operation::CheckIndex { key, .. }
-        | Operation::CheckNotExists { key } => Access::new(false, key),
+    let touched = parse(&call.body)?.into_iter().map(|step| match step {
+        Step::Plain(
+            Operation::Set { key, .. }
+            | Operation::Delete { key, .. }
+            | Operation::DeleteTree { prefix: key },
+        )
+        | Step::Locking(Locking { key, .. }) => Access::new(true, key),
+        Step::Plain(
+            Operation::Get { key, .. }
+            | Operation::GetTree { prefix: key }
+            | Operation::CheckIndex { key, .. }
+            | Operation::CheckNotExists { key },
+        )
+        | Step::CheckSession { key, .. } => Access::new(false, key),
     });
     Ok(touched.collect())
 }
 
 /// Applies the operations in the body atomically.
 pub(super) async fn run(service: Arc<Service>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let operations = parse(&call.body)?;
-    if operations.iter().any(|operation| matches!(operation, Operation::Set { .. })) {
+    let steps = parse(&call.body)?;
+    let adds = |step: &Step| {
+        matches!(step, Step::Plain(Operation::Set { .. }) | Step::Locking(Locking { acquires: true, .. }))
+    };
+    if steps.iter().any(adds) {
         service.node.check_disk_space()?;
     }
-    let answer = service.propose(&Command::Transaction(operations)).await?;
-    let reply = if answer.len() < PIECE_BYTES {
-        reply(&call, &answer)
+    let is_plain = steps.iter().all(|step| matches!(step, Step::Plain(_)));
+    let sessions = if is_plain { service.store.sessions() } else { session::current(&service).await? };
+    let failures = unknown_sessions(&sessions, &call, &steps)?;
+    if !failures.is_empty() {
+        return reply(&call, Ok(LockedOutcome(TransactionOutcome::RolledBack(failures), Vec::new())));
+    }
+    // Before the first session, a member may run a version that knows only the plain command.
+    let (response, decode): (_, fn(&Bytes) -> _) = if sessions.index == 0 {
+        let plain = steps
+            .into_iter()
+            .filter_map(|step| if let Step::Plain(operation) = step { Some(operation) } else { None });
+        let response = service.propose(&Command::Transaction(plain.collect())).await?;
+        (response, |response| Ok(LockedOutcome(TransactionOutcome::decode(response)?, Vec::new())))
+    } else {
+        (service.propose_session(&SessionCommand::Transaction(steps)).await?, LockedOutcome::decode)
+    };
+    let reply = if response.len() < PIECE_BYTES {
+        reply(&call, decode(&response))
     } else {
         // Encoding tens of thousands of keys would block an async worker thread.
-        let work = move || reply(&call, &answer);
+        let work = move || reply(&call, decode(&response));
         tokio::task::spawn_blocking(work).await.expect("writing JSON does not panic")
     };
     Ok(with_freshness(service.node.raft(), reply?))
 }
 
+/// Returns a failure for each operation whose session does not exist, or an error if it belongs to another token.
+fn unknown_sessions(sessions: &Sessions, call: &Call, steps: &[Step]) -> Result<Vec<Failure>, ApiError> {
+    let mut failures = Vec::new();
+    for (operation, step) in steps.iter().enumerate() {
+        let (key, exists) = match step {
+            Step::Plain(_) => continue,
+            Step::Locking(Locking { key, session, .. }) => {
+                (key, session::owned(sessions, call, session)?.is_some())
+            }
+            // A third party checks a holder's session to fence its writes.
+            Step::CheckSession { key, session } => (key, sessions.exists(session)),
+        };
+        failures
+            .extend((!exists).then(|| Failure { operation, why: format!("key {key:?}: invalid session") }));
+    }
+    Ok(failures)
+}
+
 /// Converts a transaction's outcome to an HTTP response.
-fn reply(call: &Call, answer: &Bytes) -> Result<Reply, ApiError> {
-    let outcome = TransactionOutcome::decode(answer).map_err(|error| {
+fn reply(call: &Call, outcome: Result<LockedOutcome, DecodeError>) -> Result<Reply, ApiError> {
+    let LockedOutcome(outcome, locks) = outcome.map_err(|error| {
         ApiError::OutcomeUnknown(format!("the transaction's response is malformed: {error}"))
     })?;
     let (status, body) = match outcome {
         TransactionOutcome::Done(found) => {
-            let results =
-                found.into_iter().map(|Found { key, entry }| ResultEntry { kv: KvEntry::new(key, &entry) });
+            let results = found
+                .into_iter()
+                .zip(locks.into_iter().chain(std::iter::repeat_with(Lock::default)))
+                .map(|(Found { key, entry }, lock)| ResultEntry { kv: KvEntry::new(key, &entry, lock) });
             (StatusCode::OK, Answer { results: Some(results.collect()), errors: None })
         }
         TransactionOutcome::RolledBack(failures) => {
@@ -172,7 +219,7 @@ fn reply(call: &Call, answer: &Bytes) -> Result<Reply, ApiError> {
     Ok(Reply::json(call, &body).with_status(status).with_header(READ_BY, ReadBy::Log))
 }
 
-fn parse(body: &[u8]) -> Result<Vec<Operation>, ApiError> {
+fn parse(body: &[u8]) -> Result<Vec<Step>, ApiError> {
     let wanted: Wanted = serde_json::from_slice(body)
         .map_err(|error| ApiError::BadRequest(format!("Failed to parse the transaction: {error}")))?;
     if wanted.0.is_empty() {
@@ -187,7 +234,7 @@ fn parse(body: &[u8]) -> Result<Vec<Operation>, ApiError> {
     checked.collect()
 }
 
-fn operation(wanted: WantedOperation) -> Result<Operation, ApiError> {
+fn operation(wanted: WantedOperation) -> Result<Step, ApiError> {
     let bad = |text: String| Err(ApiError::BadRequest(text));
     let only_kv = |found: &str| bad(format!("only KV is supported, not {found}: there is no catalog"));
     if let Some((name, _)) = wanted.others.iter().find(|(_, value)| value.is_object()) {
@@ -201,10 +248,9 @@ fn operation(wanted: WantedOperation) -> Result<Operation, ApiError> {
     {
         return bad(format!("namespaces and partitions are not supported: {space:?}"));
     }
-    if session.is_some_and(|session| !session.is_empty())
-        || matches!(verb.as_str(), "lock" | "unlock" | "check-session")
-    {
-        return bad(format!("{verb} is not supported: sessions are not implemented; use cas"));
+    let session = session.unwrap_or_default();
+    if session.is_empty() && matches!(verb.as_str(), "lock" | "unlock" | "check-session") {
+        return bad(format!("{verb} needs a Session"));
     }
     if key.len() > KEY_BYTES_MAX {
         return bad(format!("the key has {} bytes, the limit is {KEY_BYTES_MAX}", key.len()));
@@ -212,7 +258,17 @@ fn operation(wanted: WantedOperation) -> Result<Operation, ApiError> {
     if key.is_empty() && !matches!(verb.as_str(), "get-tree" | "delete-tree") {
         return bad("Missing key name".to_owned());
     }
-    Ok(match verb.as_str() {
+    Ok(Step::Plain(match verb.as_str() {
+        "lock" | "unlock" => {
+            return Ok(Step::Locking(Locking {
+                acquires: verb == "lock",
+                session,
+                key,
+                value: decoded(value)?,
+                flags,
+            }));
+        }
+        "check-session" => return Ok(Step::CheckSession { key, session }),
         "set" => Operation::Set { key, value: decoded(value)?, flags, cas: None },
         "cas" => Operation::Set { key, value: decoded(value)?, flags, cas: Some(index) },
         "delete" => Operation::Delete { key, cas: None },
@@ -224,7 +280,7 @@ fn operation(wanted: WantedOperation) -> Result<Operation, ApiError> {
         "check-index" => Operation::CheckIndex { key, index },
         "check-not-exists" => Operation::CheckNotExists { key },
         _ => return bad(format!("unknown verb {verb:?}")),
-    })
+    }))
 }
 
 fn decoded(value: Option<String>) -> Result<Bytes, ApiError> {
@@ -268,7 +324,7 @@ mod tests {
             Operation::CheckIndex { key: key(), index: 5 },
             Operation::CheckNotExists { key: key() },
         ];
-        assert_eq!(parse(body), Ok(expected));
+        assert_eq!(parse(body), Ok(expected.into_iter().map(Step::Plain).collect()));
     }
 
     #[test]
@@ -282,7 +338,7 @@ mod tests {
             Operation::Set { key: key(), value: "hello".into(), flags: 0, cas: None },
             Operation::Set { key: key(), value: Bytes::new(), flags: 0, cas: Some(3) },
         ];
-        assert_eq!(parse(body), Ok(expected));
+        assert_eq!(parse(body), Ok(expected.into_iter().map(Step::Plain).collect()));
         let get = r#"{"Verb": "get", "Key": "a"}"#;
         for (operation, said) in [
             (format!(r#"{{"KV": {get}, "kv": {get}}}"#), "duplicate field"),
@@ -311,8 +367,7 @@ mod tests {
             (r#"[{"Node": {"Verb": "get"}}]"#.to_owned(), "operation 0: only KV"),
             (one(r#"{"Key": "a"}"#), "Verb"),
             (one(r#"{"Verb": "gett", "Key": "a"}"#), "operation 1: unknown verb \"gett\""),
-            (one(r#"{"Verb": "lock", "Key": "a"}"#), "operation 1: lock is not supported"),
-            (one(r#"{"Verb": "set", "Key": "a", "Session": "x"}"#), "operation 1: set is not supported"),
+            (one(r#"{"Verb": "lock", "Key": "a"}"#), "operation 1: lock needs a Session"),
             (one(r#"{"Verb": "get", "Key": ""}"#), "operation 1: Missing key name"),
             (one(r#"{"Verb": "set", "Key": "a", "Value": "?"}"#), "operation 1: the value is not base64"),
             (one(r#"{"Verb": "set", "Key": "a", "Index": -1}"#), "-1"),

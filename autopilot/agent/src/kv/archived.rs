@@ -1,6 +1,6 @@
 //! Reads the state in a backup record by record, to inspect it or to restore it into a running cluster.
 //!
-//! A restore replaces the keys and the autopilot configuration. The cluster keeps its own operator overrides,
+//! A restore replaces the keys, the sessions and the autopilot configuration. The cluster keeps its own operator overrides,
 //! tombstones and removal records, because those in the backup describe other machines or an earlier time.
 
 use std::collections::BTreeMap;
@@ -9,6 +9,7 @@ use std::io::{self, Read, Write};
 use autopilot_node::control::codec::DecodeError;
 use autopilot_node::control::{ControlState, StagedBackup, StateError};
 
+use super::session::{RECORD_SESSION, SESSIONS_FORMAT, Sessions};
 use super::snapshot::{Records, invalid, misplaced, read_records, restore_record};
 use super::state::State;
 
@@ -23,8 +24,13 @@ fn only(record: &[u8]) -> io::Result<State> {
 pub(super) fn stage(state: &mut dyn Read, out: &mut dyn Write) -> Result<StagedBackup, StateError> {
     let mut records = Records::begin(out).map_err(StateError::Write)?;
     let (mut control, mut keys, mut last) = (ControlState::default(), 0, None::<String>);
+    let mut format = 0;
     let end = read_records(state, |record| {
         let says = only(record)?;
+        if Sessions::is_record(record[0]) {
+            format = SESSIONS_FORMAT;
+            return records.copy(record).map_err(StateError::Write);
+        }
         let Some((key, _)) = says.entries.iter().next() else {
             return Ok(control.restore_record(record).map_err(invalid)?);
         };
@@ -41,7 +47,8 @@ pub(super) fn stage(state: &mut dyn Read, out: &mut dyn Write) -> Result<StagedB
     Ok(StagedBackup::new(control, move |control| {
         rest.control(control)?;
         Ok((Vec::new(), rest.end(keys, end.kv_index)?))
-    }))
+    })
+    .with_format(format))
 }
 
 /// A record count and the total size in bytes.
@@ -82,6 +89,8 @@ pub(crate) fn count(
                 }
                 "KVS"
             }
+            None if record[0] == RECORD_SESSION => "Session",
+            None if Sessions::is_record(record[0]) => "Lock",
             None if says.control.autopilot.is_some() => "Autopilot",
             None if says.control.policy.is_some() => "AutopilotPolicy",
             None if says.control.ledger.is_some() => "AutopilotLedger",

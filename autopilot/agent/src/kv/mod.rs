@@ -1,12 +1,16 @@
-//! The replicated state: keys and values, the autopilot configuration and the autopilot ledger.
+//! The replicated state: keys and values, sessions, the autopilot configuration and the autopilot ledger.
 //!
 //! [`command`] defines the log entries, `state` applies them to `entries`, and [`transaction`] groups operations.
 //! [`store`] holds the state machine and its read handle, `snapshot` encodes the state, and `archived` reads backups.
+//! `session` holds sessions and locks, `session_command` their log entries, and `locking` applies those.
 
 pub(crate) mod archived;
 pub mod command;
 mod entries;
 mod limits;
+mod locking;
+pub(crate) mod session;
+pub(crate) mod session_command;
 mod snapshot;
 mod state;
 pub mod store;

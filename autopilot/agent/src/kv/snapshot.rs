@@ -10,6 +10,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use super::command::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use super::entries::Entry;
 use super::entries::in_order::InOrder;
+use super::session::Sessions;
 use super::state::State;
 
 /// The first bytes of a snapshot.
@@ -17,7 +18,7 @@ const SNAPSHOT_MAGIC: &[u8; 8] = b"APKVSNP1";
 /// Maximum record size: one key with its value and metadata.
 const RECORD_BYTES_MAX: usize = KEY_BYTES_MAX + VALUE_BYTES_MAX + 256;
 const RECORD_ENTRY: u8 = 1;
-// All other tags are those of `ControlState::records`.
+// All other tags are those of `ControlState::records` and `Sessions::records`.
 const RECORD_END: u8 = 3;
 
 /// The write buffer size, in bytes.
@@ -61,9 +62,9 @@ impl<W: Write> Records<W> {
         self.record(|out| out.put_slice(record))
     }
 
-    fn entry(&mut self, key: &str, entry: &Entry) -> io::Result<()> {
+    fn entry(&mut self, tag: u8, key: &str, entry: &Entry) -> io::Result<()> {
         self.record(|out| {
-            out.put_u8(RECORD_ENTRY);
+            out.put_u8(tag);
             put_bytes(out, key.as_bytes());
             put_bytes(out, &entry.value);
             out.put_u64_le(entry.flags);
@@ -98,8 +99,9 @@ impl<W: Write> Records<W> {
 pub(super) fn write(state: &State, out: &mut dyn Write) -> io::Result<()> {
     let mut records = Records::begin(out)?;
     for (key, entry) in state.entries.iter() {
-        records.entry(key, entry)?;
+        records.entry(RECORD_ENTRY, key, entry)?;
     }
+    state.sessions.records(|tag, key, entry| records.entry(tag, key, entry))?;
     records.control(&state.control)?;
     records.end(state.entries.len() as u64, state.kv_index).map(drop)
 }
@@ -211,6 +213,10 @@ pub(super) fn restore_record(state: &mut State, record: &[u8]) -> Result<(), Dec
         let (key, entry) = read_entry(fields)?;
         state.entries.insert(key, entry);
         return Ok(());
+    }
+    if let Some((&tag, fields)) = record.split_first().filter(|(tag, _)| Sessions::is_record(**tag)) {
+        let (key, entry) = read_entry(fields)?;
+        return state.sessions.restore_record(tag, key, entry);
     }
     state.control.restore_record(record)
 }

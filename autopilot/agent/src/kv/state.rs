@@ -6,6 +6,8 @@ use bytes::Bytes;
 
 use super::command::{Command, Outcome};
 use super::entries::{Entries, Entry};
+use super::session::{Lock, Sessions};
+use super::session_command::{LockedOutcome, Step};
 use super::transaction::{Failure, Found, Operation, RESULT_BYTES_MAX, RESULT_OVERHEAD, TransactionOutcome};
 
 /// Cloning is O(1) in the number of keys.
@@ -13,6 +15,7 @@ use super::transaction::{Failure, Found, Operation, RESULT_BYTES_MAX, RESULT_OVE
 pub(super) struct State {
     pub(super) entries: Entries,
     pub(super) control: ControlState,
+    pub(super) sessions: Sessions,
     /// The index of the last change of any key, deletions included.
     pub(super) kv_index: u64,
     /// An upper bound on the index of the last deletion; snapshots do not store the exact index.
@@ -37,7 +40,8 @@ impl State {
     ) -> Bytes {
         let outcome = match command {
             Command::Transaction(operations) => {
-                let outcome = transaction(self, index, operations, size);
+                let LockedOutcome(outcome, _) =
+                    transaction(self, index, operations.into_iter().map(Step::Plain), size);
                 let answer = outcome.encode();
                 let Some(rest) = room.checked_sub(answer.len()) else { return outcome.shortened().encode() };
                 *room = rest;
@@ -74,9 +78,19 @@ impl State {
             return Outcome::Applied;
         }
         let create_index = known.map_or(index, |entry| entry.create_index);
-        self.entries.insert(key, Entry { value, flags, create_index, modify_index: index });
-        self.kv_index = index;
+        self.insert(key, Entry { value, flags, create_index, modify_index: index });
         Outcome::Applied
+    }
+
+    /// Stores a value, and raises the key's modify index even if the value is the same.
+    pub(super) fn write(&mut self, index: u64, key: &str, value: Bytes, flags: u64) {
+        let create_index = self.entries.get(key).map_or(index, |entry| entry.create_index);
+        self.insert(key, Entry { value, flags, create_index, modify_index: index });
+    }
+
+    fn insert(&mut self, key: &str, entry: Entry) {
+        self.kv_index = entry.modify_index;
+        self.entries.insert(key, entry);
     }
 
     pub(super) fn delete(&mut self, index: u64, key: &str, cas: Option<u64>) -> Outcome {
@@ -87,12 +101,14 @@ impl State {
             return Outcome::Refused;
         }
         self.entries.remove(key);
+        self.sessions.forget(key);
         (self.kv_index, self.deletion_index) = (index, index);
         Outcome::Applied
     }
 
     pub(super) fn delete_prefix(&mut self, index: u64, prefix: &str) -> Outcome {
         if self.entries.remove_prefix(prefix) > 0 {
+            self.sessions.forget_prefix(prefix);
             (self.kv_index, self.deletion_index) = (index, index);
         }
         Outcome::Applied
@@ -112,31 +128,56 @@ struct Transaction<'a> {
     /// The size of its command, in bytes.
     size: usize,
     found: Vec<Found>,
+    /// The lock state of each result.
+    locks: Vec<Lock>,
     /// The remaining result budget, in bytes.
     room: usize,
 }
 
 /// Runs a transaction at an index. The result is the same on all servers.
-fn transaction(state: &mut State, index: u64, operations: Vec<Operation>, size: usize) -> TransactionOutcome {
+pub(super) fn transaction(
+    state: &mut State,
+    index: u64,
+    steps: impl IntoIterator<Item = Step>,
+    size: usize,
+) -> LockedOutcome {
     let before = state.clone();
-    let mut running = Transaction { state, index, size, found: Vec::new(), room: RESULT_BYTES_MAX };
+    let mut running =
+        Transaction { state, index, size, found: Vec::new(), locks: Vec::new(), room: RESULT_BYTES_MAX };
     let mut failures = Vec::new();
     // As in Consul, continue after a failure, so that one response lists all errors.
-    for (operation, wanted) in operations.into_iter().enumerate() {
+    for (operation, wanted) in steps.into_iter().enumerate() {
         if let Err(why) = running.step(wanted) {
             failures.push(Failure { operation, why });
         }
     }
-    let Transaction { state, found, .. } = running;
+    let Transaction { state, found, locks, .. } = running;
     if failures.is_empty() {
-        return TransactionOutcome::Done(found);
+        return LockedOutcome(TransactionOutcome::Done(found), locks);
     }
     *state = before;
-    TransactionOutcome::RolledBack(failures)
+    LockedOutcome(TransactionOutcome::RolledBack(failures), Vec::new())
 }
 
 impl Transaction<'_> {
-    fn step(&mut self, operation: Operation) -> Result<(), String> {
+    fn step(&mut self, step: Step) -> Result<(), String> {
+        match step {
+            Step::Plain(operation) => self.operation(operation),
+            Step::Locking(locking) => {
+                let key = locking.key.clone();
+                self.state
+                    .lock(self.index, locking, self.size)
+                    .map_err(|denied| format!("key {key:?}: {denied}"))?;
+                self.show_without_value(key)
+            }
+            Step::CheckSession { key, session } if self.state.sessions.lock(&key).session == session => {
+                self.show_without_value(key)
+            }
+            Step::CheckSession { key, .. } => Err(format!("key {key:?}: the session does not hold the lock")),
+        }
+    }
+
+    fn operation(&mut self, operation: Operation) -> Result<(), String> {
         let stale = |key: &str| format!("key {key:?}: the index is stale");
         match operation {
             Operation::Set { key, value, flags, cas } => {
@@ -189,6 +230,7 @@ impl Transaction<'_> {
         self.room = self.room.checked_sub(bytes).ok_or_else(|| {
             format!("the results have more than {RESULT_BYTES_MAX} bytes; read less at a time")
         })?;
+        self.locks.push(self.state.sessions.lock(&key));
         self.found.push(Found { key, entry });
         Ok(())
     }

@@ -16,8 +16,10 @@ use parking_lot::RwLock;
 use raft::{SnapshotWriter, StateMachine};
 use tokio::sync::watch;
 
-use super::command::{AutopilotSettings, Command};
+use super::command::{AutopilotSettings, Command, DecodeError};
 pub use super::entries::Entry;
+use super::session::{Lock, SESSIONS_FORMAT, Sessions};
+use super::session_command::SessionCommand;
 use super::snapshot;
 use super::state::State;
 use super::view::View;
@@ -40,16 +42,31 @@ pub struct KvStore {
     shown: Arc<RwLock<State>>,
     restores: Arc<AtomicU64>,
     changed: watch::Receiver<u64>,
+    sessions_changed: watch::Receiver<u64>,
 }
 
 impl KvStore {
     /// Returns one key. The index is its modify index or, if it is absent, the index of the last deletion of any key.
     #[must_use]
     pub fn get(&self, key: &str) -> Reading<Option<Entry>> {
+        self.get_with_lock(key).0
+    }
+
+    pub(crate) fn get_with_lock(&self, key: &str) -> (Reading<Option<Entry>>, Lock) {
         let state = self.shown.read();
         let value = state.entries.get(key).cloned();
         let index = value.as_ref().map_or(state.deletion_index, |entry| entry.modify_index);
-        Reading { value, index: index.max(1) }
+        (Reading { value, index: index.max(1) }, state.sessions.lock(key))
+    }
+
+    /// Returns a point-in-time view of the sessions.
+    pub(crate) fn sessions(&self) -> Sessions {
+        self.shown.read().sessions.clone()
+    }
+
+    /// Watches the index of the last change to any session.
+    pub(crate) fn watch_sessions(&self) -> watch::Receiver<u64> {
+        self.sessions_changed.clone()
     }
 
     /// Returns the blocking-query index of a prefix.
@@ -61,7 +78,10 @@ impl KvStore {
     /// Returns a point-in-time view of a prefix, which can be iterated without a lock.
     pub(crate) fn view(&self, prefix: &str) -> Reading<View> {
         let state = self.shown.read();
-        Reading { value: View::new(state.entries.clone(), prefix), index: state.index_below(prefix) }
+        Reading {
+            value: View::new(state.entries.clone(), state.sessions.clone(), prefix),
+            index: state.index_below(prefix),
+        }
     }
 
     /// All keys with a prefix, in order.
@@ -130,6 +150,10 @@ impl ControlStore for KvStore {
         self.shown.read().control.clone()
     }
 
+    fn format_in_use(&self) -> u32 {
+        if self.shown.read().sessions.index > 0 { SESSIONS_FORMAT } else { 0 }
+    }
+
     fn stage_backup(
         &self,
         snapshot: &mut dyn Read,
@@ -146,6 +170,7 @@ pub struct KvMachine {
     shown: Arc<RwLock<State>>,
     restores: Arc<AtomicU64>,
     changed: watch::Sender<u64>,
+    sessions_changed: watch::Sender<u64>,
 }
 
 impl KvMachine {
@@ -154,9 +179,20 @@ impl KvMachine {
     pub fn new() -> (Self, KvStore) {
         let shown = Arc::new(RwLock::new(State::default()));
         let (sender, changed) = watch::channel(0);
+        let (sessions_sender, sessions_changed) = watch::channel(0);
         let restores = Arc::default();
-        let store = KvStore { shown: Arc::clone(&shown), restores: Arc::clone(&restores), changed };
-        (Self { state: State::default(), shown, restores, changed: sender }, store)
+        let store =
+            KvStore { shown: Arc::clone(&shown), restores: Arc::clone(&restores), changed, sessions_changed };
+        (
+            Self {
+                state: State::default(),
+                shown,
+                restores,
+                changed: sender,
+                sessions_changed: sessions_sender,
+            },
+            store,
+        )
     }
 
     /// Publishes the current state to readers.
@@ -164,12 +200,19 @@ impl KvMachine {
         let before = std::mem::replace(&mut *self.shown.write(), self.state.clone());
         // Drop outside the lock: this may be the last reference to a lot of deleted data.
         drop(before);
-        let index = self.state.kv_index;
-        self.changed.send_if_modified(|known| {
-            let changed = *known != index;
-            *known = index;
-            changed
-        });
+        for (sender, index) in
+            [(&self.changed, self.state.kv_index), (&self.sessions_changed, self.state.sessions.index)]
+        {
+            sender.send_if_modified(|known| std::mem::replace(known, index) != index);
+        }
+    }
+
+    fn apply_one(&mut self, entry: &raft::core::Entry, budget: &mut usize) -> Result<Bytes, DecodeError> {
+        let (data, state) = (&entry.data, &mut self.state);
+        Ok(match SessionCommand::matches(data) {
+            true => state.apply_session(entry.id, SessionCommand::decode(data)?, data.len(), budget),
+            false => state.apply(entry.id.index.0, Command::decode_with_policy(data)?, data.len(), budget),
+        })
     }
 }
 
@@ -180,8 +223,8 @@ impl StateMachine for KvMachine {
         let mut room = ANSWERS_BYTES_MAX;
         let answers = commands
             .iter()
-            .map(|entry| match Command::decode_with_policy(&entry.data) {
-                Ok(command) => self.state.apply(entry.id.index.0, command, entry.data.len(), &mut room),
+            .map(|entry| match self.apply_one(entry, &mut room) {
+                Ok(response) => response,
                 // Skipping the command would make this state diverge permanently, and a snapshot would hide the gap.
                 // The server stops participating until it is upgraded.
                 Err(error) => panic!(
@@ -205,6 +248,7 @@ impl StateMachine for KvMachine {
         self.restores.fetch_add(1, Ordering::Release);
         // Wake blocking queries that wait for a higher index, which would otherwise miss the restore.
         self.changed.send_modify(|_| {});
+        self.sessions_changed.send_modify(|_| {});
         Ok(())
     }
 }

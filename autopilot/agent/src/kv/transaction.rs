@@ -134,41 +134,45 @@ const DONE_WITHOUT_ANSWER: u8 = 5;
 pub(super) fn put_operations(out: &mut BytesMut, operations: &[Operation]) {
     out.put_u32_le(u32::try_from(operations.len()).expect("a transaction is limited"));
     for operation in operations {
-        match operation {
-            Operation::Set { key, value, flags, cas } => {
-                out.put_u8(SET);
-                put_bytes(out, key.as_bytes());
-                put_bytes(out, value);
-                out.put_u64_le(*flags);
-                put_cas(out, *cas);
-            }
-            Operation::Delete { key, cas } => {
-                out.put_u8(DELETE);
-                put_bytes(out, key.as_bytes());
-                put_cas(out, *cas);
-            }
-            Operation::DeleteTree { prefix } => {
-                out.put_u8(DELETE_TREE);
-                put_bytes(out, prefix.as_bytes());
-            }
-            Operation::Get { key, required } => {
-                out.put_u8(GET);
-                put_bytes(out, key.as_bytes());
-                out.put_u8(u8::from(*required));
-            }
-            Operation::GetTree { prefix } => {
-                out.put_u8(GET_TREE);
-                put_bytes(out, prefix.as_bytes());
-            }
-            Operation::CheckIndex { key, index } => {
-                out.put_u8(CHECK_INDEX);
-                put_bytes(out, key.as_bytes());
-                out.put_u64_le(*index);
-            }
-            Operation::CheckNotExists { key } => {
-                out.put_u8(CHECK_NOT_EXISTS);
-                put_bytes(out, key.as_bytes());
-            }
+        put_operation(out, operation);
+    }
+}
+
+pub(super) fn put_operation(out: &mut BytesMut, operation: &Operation) {
+    match operation {
+        Operation::Set { key, value, flags, cas } => {
+            out.put_u8(SET);
+            put_bytes(out, key.as_bytes());
+            put_bytes(out, value);
+            out.put_u64_le(*flags);
+            put_cas(out, *cas);
+        }
+        Operation::Delete { key, cas } => {
+            out.put_u8(DELETE);
+            put_bytes(out, key.as_bytes());
+            put_cas(out, *cas);
+        }
+        Operation::DeleteTree { prefix } => {
+            out.put_u8(DELETE_TREE);
+            put_bytes(out, prefix.as_bytes());
+        }
+        Operation::Get { key, required } => {
+            out.put_u8(GET);
+            put_bytes(out, key.as_bytes());
+            out.put_u8(u8::from(*required));
+        }
+        Operation::GetTree { prefix } => {
+            out.put_u8(GET_TREE);
+            put_bytes(out, prefix.as_bytes());
+        }
+        Operation::CheckIndex { key, index } => {
+            out.put_u8(CHECK_INDEX);
+            put_bytes(out, key.as_bytes());
+            out.put_u64_le(*index);
+        }
+        Operation::CheckNotExists { key } => {
+            out.put_u8(CHECK_NOT_EXISTS);
+            put_bytes(out, key.as_bytes());
         }
     }
 }
@@ -178,7 +182,7 @@ pub(super) fn operations(reader: &mut Reader) -> Result<Vec<Operation>, DecodeEr
     (0..count).map(|_| operation(reader)).collect()
 }
 
-fn operation(reader: &mut Reader) -> Result<Operation, DecodeError> {
+pub(super) fn operation(reader: &mut Reader) -> Result<Operation, DecodeError> {
     let tag = reader.u8()?;
     Ok(match tag {
         SET => Operation::Set {

@@ -1,11 +1,14 @@
 //! Point-in-time views of a prefix, iterated in steps without a lock.
 
 use super::entries::{Entries, Entry};
+use super::session::Sessions;
 
 /// A point-in-time view of the keys with a prefix, and a cursor into it.
 #[derive(Clone, Debug)]
 pub(crate) struct View {
     entries: Entries,
+    /// The locks at the same point in time.
+    pub(crate) sessions: Sessions,
     prefix: String,
     /// The cursor: what was last visited.
     passed: Passed,
@@ -32,8 +35,8 @@ impl Passed {
 }
 
 impl View {
-    pub(super) fn new(entries: Entries, prefix: &str) -> Self {
-        Self { entries, prefix: prefix.to_owned(), passed: Passed::Nothing }
+    pub(super) fn new(entries: Entries, sessions: Sessions, prefix: &str) -> Self {
+        Self { entries, sessions, prefix: prefix.to_owned(), passed: Passed::Nothing }
     }
 
     /// Returns whether no key has the prefix.
@@ -44,7 +47,7 @@ impl View {
     /// Passes entries to `take` in order, resuming at the cursor, until it returns `false`. Returns `false` once there
     /// are no more.
     pub(crate) fn entries(&mut self, mut take: impl FnMut(&str, &Entry) -> bool) -> bool {
-        let Self { entries, prefix, passed } = self;
+        let Self { entries, prefix, passed, .. } = self;
         let rest = entries.after(|key| key < prefix.as_str() || passed.has(key));
         for (key, entry) in rest.take_while(|(key, _)| key.starts_with(prefix.as_str())) {
             if !take(key, entry) {
@@ -61,7 +64,7 @@ impl View {
         let Some(separator) = separator.filter(|separator| !separator.is_empty()) else {
             return self.entries(|key, _| take(key));
         };
-        let Self { entries, prefix, passed } = self;
+        let Self { entries, prefix, passed, .. } = self;
         loop {
             let next = entries.after(|key| key < prefix.as_str() || passed.has(key)).next();
             let Some((key, _)) = next.filter(|(key, _)| key.starts_with(prefix.as_str())) else {

@@ -765,14 +765,13 @@ async fn bad_requests_get_their_status_and_a_reason() {
     check("PUT", "/v1/operator/autopilot/configuration?cas=1", "{}".into(), 200, "false").await;
     check("PUT", "/v1/kv/", "x".into(), 400, "Missing key name").await;
     check("PUT", "/v1/txn", "[".into(), 400, "Failed to parse the transaction").await;
-    check("PUT", "/v1/txn", r#"[{"KV":{"Verb":"lock","Key":"a"}}]"#.into(), 400, "sessions").await;
+    check("PUT", "/v1/txn", r#"[{"KV":{"Verb":"lock","Key":"a"}}]"#.into(), 400, "needs a Session").await;
     check("PUT", "/v1/txn", large((1 << 20) + 1), 413, "1048576").await;
     let escaped = format!(r#"[{{"KV":{{"Verb":"get","Key":"{}"}}}}]"#, r"\\".repeat(700));
     check("PUT", "/v1/txn", escaped.into(), 409, "doesn't exist").await;
-    check("PUT", "/v1/kv/a?acquire=s", "x".into(), 501, "locks are not supported").await;
-    check("PUT", "/v1/kv/a?release=s", "x".into(), 501, "locks are not supported").await;
-    check("PUT", "/v1/session/create", none(), 501, "must not act as the leader").await;
-    check("GET", "/v1/session/list", none(), 501, "locks are not supported").await;
+    check("PUT", "/v1/kv/a?acquire=s", "x".into(), 500, "invalid session").await;
+    check("PUT", "/v1/kv/a?acquire=s&cas=0", "x".into(), 400, "Conflicting flags").await;
+    check("PUT", "/v1/session/renew/s", none(), 404, "not found").await;
     check("PUT", "/v1/kv/a?cas=-1", "x".into(), 400, "cas").await;
     check("PUT", &format!("/v1/kv/{}", "k".repeat(1025)), "x".into(), 400, "1024").await;
     check("DELETE", "/v1/kv/a?recurse&cas=1", none(), 400, "recurse").await;

@@ -1,0 +1,169 @@
+//! Acquires a lock, renews its session, and notices its loss.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use autopilot::{Clock, Time};
+use autopilot_operator::duration::{format, short};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+
+use super::LockArgs;
+use crate::cli::client::{Method, Request, RequestError};
+use crate::cli::failover::{Failover, is_final};
+use crate::cli::kv;
+use crate::dev::interrupt::Interrupt;
+use crate::http::entry::KvEntry;
+
+/// The flags by which Consul's clients recognize a lock.
+const LOCK_FLAGS: u64 = 0x2ddc_cbc0_58a5_0c18;
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// How long a query blocks. Shorter than the request timeout.
+const WAIT: &str = "2s";
+
+/// What the background threads have found.
+struct Lease {
+    /// When the last confirmed renewal was sent.
+    renewed: Time,
+    lost: Option<&'static str>,
+}
+
+pub(super) struct Holder {
+    cluster: Failover,
+    path: String,
+    pub(super) session: String,
+    ttl: Duration,
+    /// Keeps running while the machine is suspended.
+    clock: Clock,
+    lease: Arc<Mutex<Lease>>,
+}
+
+/// Reads a key once its modify index is above `after`, or the query times out.
+fn read(cluster: &mut Failover, path: &str, after: u64) -> Result<Option<KvEntry>, RequestError> {
+    let request =
+        Request::new(Method::Get, path).parameter("index", Some(after)).parameter("wait", Some(WAIT));
+    let response = cluster.send(&request, Some(404))?;
+    if response.status == 404 {
+        Ok(None)
+    } else {
+        Ok(cluster.read::<Vec<KvEntry>>(&request, &response)?.pop())
+    }
+}
+
+impl Holder {
+    /// Creates a session, and renews it until the process exits.
+    pub(super) fn new(mut cluster: Failover, args: &LockArgs) -> Result<Self, RequestError> {
+        let (clock, ttl) = (Clock::system(), args.ttl);
+        let lease = Arc::new(Mutex::new(Lease { renewed: clock.now(), lost: None }));
+        let body = json!({ "Name": args.name, "TTL": format(ttl) }).to_string();
+        let created: Value = cluster.json(&Request::new(Method::Put, "/session/create").body(body))?;
+        let session = created["ID"].as_str().unwrap_or_default().to_owned();
+        let (mut renewer, shared, timer) = (cluster.clone(), Arc::clone(&lease), clock.clone());
+        let request = Request::new(Method::Put, format!("/session/renew/{session}"));
+        std::thread::spawn(move || {
+            loop {
+                std::thread::sleep(RETRY_PAUSE);
+                let sent = timer.now();
+                if sent.since(shared.lock().renewed) < ttl / 3 {
+                    continue;
+                }
+                match renewer.send(&request, Some(404)) {
+                    Ok(response) if response.status == 404 => {
+                        return shared.lock().lost = Some("its session has ended");
+                    }
+                    Ok(_) => {
+                        shared.lock().renewed = sent;
+                        renewer.learn();
+                    }
+                    Err(_) => {}
+                }
+            }
+        });
+        let path = kv::path(&format!("{}/.lock", args.prefix.trim_end_matches('/')));
+        Ok(Self { cluster, path, session, ttl, clock, lease })
+    }
+
+    /// Returns why the lock must be considered lost, if so.
+    pub(super) fn lost(&self) -> Option<String> {
+        let lease = self.lease.lock();
+        let silence = self.clock.now().since(lease.renewed);
+        let expired =
+            (silence > self.ttl * 3 / 2).then(|| format!("no renewal succeeded for {}", short(silence)));
+        lease.lost.map(str::to_owned).or(expired)
+    }
+
+    /// Waits for the lock, then watches its key in the background. Returns the lock index.
+    pub(super) fn acquire(
+        &mut self,
+        timeout: Option<Duration>,
+        interrupt: &Interrupt,
+    ) -> Result<u64, String> {
+        let (began, mut after, mut obstacle) = (Instant::now(), 0, "another session holds it".to_owned());
+        let held = loop {
+            match self.attempt(&mut after) {
+                Ok(Some(held)) => break held,
+                Ok(None) => {}
+                Err(error) if is_final(&error) => return Err(error.to_string()),
+                Err(error) => obstacle = error.to_string(),
+            }
+            let timed_out = timeout
+                .filter(|timeout| began.elapsed() >= *timeout)
+                .map(|_| format!("timed out: {obstacle}"));
+            let interrupted = || interrupt.wait(RETRY_PAUSE).then(|| "interrupted".to_owned());
+            if let Some(why) = timed_out.or_else(|| self.lost()).or_else(interrupted) {
+                return Err(format!("nothing was run, because the lock was not acquired: {why}"));
+            }
+        };
+        let (mut cluster, path, lease, lock_index) =
+            (self.cluster.clone(), self.path.clone(), Arc::clone(&self.lease), held.lock_index);
+        std::thread::spawn(move || {
+            let mut after = held.modify_index;
+            loop {
+                match read(&mut cluster, &path, after) {
+                    Ok(Some(entry)) if (&entry.session, entry.lock_index) == (&held.session, lock_index) => {
+                        after = entry.modify_index;
+                    }
+                    Ok(_) => return lease.lock().lost = Some("its key was released or deleted"),
+                    Err(_) => {
+                        std::thread::sleep(RETRY_PAUSE);
+                        cluster.learn();
+                    }
+                }
+            }
+        });
+        self.lost()
+            .map_or(Ok(lock_index), |why| Err(format!("nothing was run, because the lock was lost: {why}")))
+    }
+
+    /// Returns the key if this session holds it. Otherwise sets `after` to the version to wait on.
+    fn attempt(&mut self, after: &mut u64) -> Result<Option<KvEntry>, RequestError> {
+        let mut entry = read(&mut self.cluster, &self.path, *after)?;
+        if entry.as_ref().is_none_or(|entry| entry.session.is_empty())
+            && self.cluster.json(&self.write("acquire"))?
+        {
+            entry = read(&mut self.cluster, &self.path, 0)?;
+        }
+        // The end of a lock delay changes no key, so a free key is polled.
+        *after =
+            entry.as_ref().filter(|entry| !entry.session.is_empty()).map_or(0, |entry| entry.modify_index);
+        Ok(entry.filter(|entry| entry.session == self.session))
+    }
+
+    fn write(&self, verb: &'static str) -> Request {
+        Request::new(Method::Put, &self.path)
+            .parameter(verb, Some(&self.session))
+            .parameter("flags", Some(LOCK_FLAGS))
+    }
+
+    /// Releases the key, which avoids the lock delay, and destroys the session. Returns a warning if that fails.
+    pub(super) fn release(&mut self) -> Option<String> {
+        let requests =
+            [self.write("release"), Request::new(Method::Put, format!("/session/destroy/{}", self.session))];
+        let mut failure = None;
+        for request in requests {
+            let mut send = || self.cluster.send(&request, None);
+            failure = send().or_else(|_| send()).or_else(|_| send()).err();
+        }
+        failure.map(|error| format!("Warning: the lock stays held until its session expires: {error}"))
+    }
+}

@@ -1,0 +1,51 @@
+//! Reads with a consistency mode that can block until their result changes.
+
+use autopilot_node::read::{self, with_source};
+use autopilot_operator::http::{ApiError, Call, Reply};
+use rand::RngExt;
+use tokio::sync::watch;
+
+use super::service::Service;
+
+/// `look` returns the response and its index. `index_of` returns only that index, and runs whenever `changed` fires.
+pub(super) async fn read(
+    service: &Service,
+    call: &Call,
+    mut changed: watch::Receiver<u64>,
+    look: impl Fn() -> Result<(Reply, u64), ApiError>,
+    index_of: impl Fn() -> Result<u64, ApiError>,
+) -> Result<Reply, ApiError> {
+    let blocking = call.params.blocking()?;
+    let wanted = call.params.consistency()?;
+    changed.borrow_and_update();
+    let restores = service.store.restores();
+    let ((reply, index), by) = read::read(service.node.raft(), wanted, &look).await?;
+    let Some(blocking) = blocking.filter(|blocking| index <= blocking.index) else {
+        return Ok(with_source(reply, wanted, by));
+    };
+    let _place = service.node.operator().blocking_queries().try_acquire().map_err(|_| {
+        ApiError::Busy("too many blocking queries; retry later or use another server".to_owned())
+    })?;
+    // Jitter of up to 1/16, as documented, spreads out clients that started together.
+    let jitter = blocking.wait.mul_f64(rand::rng().random_range(0.0..1.0 / 16.0));
+    let deadline = tokio::time::Instant::now() + blocking.wait + jitter;
+    loop {
+        tokio::select! {
+            change = changed.changed() => {
+                // Anything applied after a fresh read has a higher index than that read.
+                let restored = service.store.restores() != restores;
+                if change.is_err() || restored || index_of()? > blocking.index {
+                    let (reply, _) = look()?;
+                    return Ok(with_source(reply, wanted, by));
+                }
+            }
+            () = tokio::time::sleep_until(deadline) => {
+                let ((reply, _), by) = read::read(service.node.raft(), wanted, &look).await?;
+                return Ok(with_source(reply, wanted, by));
+            }
+            () = service.node.stopping() => {
+                return Err(ApiError::Unavailable("this server is shutting down".to_owned()));
+            }
+        }
+    }
+}

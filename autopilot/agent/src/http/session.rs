@@ -1,0 +1,144 @@
+//! `/v1/session`, and the acquisition and release of keys.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use autopilot_node::read::{self, with_freshness};
+use autopilot_operator::http::params::Consistency;
+use autopilot_operator::http::{ApiError, Call, Reply};
+
+use super::service::Service;
+use super::session_body::{self, SessionEntry};
+use super::{blocking, expiry};
+use crate::kv::Outcome;
+use crate::kv::session::{SESSIONS_MAX, Session, Sessions};
+use crate::kv::session_command::{INVALID_SESSION, Locking, SessionCommand};
+
+/// Returns a random UUID.
+fn new_id() -> String {
+    let hex = format!("{:032x}", rand::random::<u128>());
+    [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
+}
+
+/// Returns the sessions as of now, which only a confirmed leader knows.
+pub(super) async fn current(service: &Service) -> Result<Sessions, ApiError> {
+    Ok(read::read(service.node.raft(), Consistency::Default, || Ok(service.store.sessions())).await?.0)
+}
+
+/// Returns a session if it exists. Every reader of a key sees its id, so only its own token or an operator may use it.
+pub(super) fn owned(sessions: &Sessions, call: &Call, id: &str) -> Result<Option<(Session, u64)>, ApiError> {
+    let Some((session, index)) = sessions.get(id) else { return Ok(None) };
+    let is_owner = if session.owner.is_empty() {
+        call.may_write
+    } else {
+        call.principal.as_ref() == Some(&session.owner)
+    };
+    if !is_owner && !call.may_operate {
+        return Err(ApiError::Forbidden(format!("Permission denied: session {id} belongs to another token")));
+    }
+    Ok(Some((session, index)))
+}
+
+pub(super) async fn create(service: Arc<Service>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    if !call.may_write {
+        return Err(ApiError::Forbidden(
+            "Permission denied: a session needs a token that may write some key".to_owned(),
+        ));
+    }
+    let mut session = session_body::parse(&call.body)?;
+    session.owner = call.principal.clone().unwrap_or_default();
+    if session.node.is_empty() {
+        session.node = service.node.receiver(&call);
+    }
+    service.node.check_disk_space()?;
+    if current(&service).await?.index == 0 {
+        let refusal =
+            |remedy| format!("no session was created: sessions need support on every server; {remedy}");
+        service.node.check_format().await.map_err(|remedy| ApiError::Conflict(refusal(remedy)))?;
+    }
+    let id = new_id();
+    match Outcome::decode(
+        &service.propose_session(&SessionCommand::Create { id: id.clone(), session }).await?,
+    ) {
+        Outcome::Applied => Ok(Reply::json(&call, &serde_json::json!({ "ID": id }))),
+        _ => Err(ApiError::Busy(format!(
+            "no session was created: the limit of {SESSIONS_MAX} sessions is reached; destroy some, or retry later"
+        ))),
+    }
+}
+
+/// Writes no log entry. The timer restarts before leadership is confirmed, so any later leader starts its own timer
+/// after the client sent this request.
+pub(super) async fn renew(service: Arc<Service>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let id = call.path_after("/v1/session/renew/")?;
+    let renew = || {
+        let term = service.node.raft().metrics().borrow().term;
+        let mut timers = expiry::timers(&service, term);
+        let found = owned(&service.store.sessions(), &call, &id)?;
+        Ok(found
+            .filter(|(session, _)| session.ttl.is_zero() || timers.renew(&id, session.ttl, Instant::now())))
+    };
+    let (session, index) = read::read(service.node.raft(), Consistency::Default, renew)
+        .await?
+        .0
+        .ok_or_else(|| ApiError::NotFound(format!("Session id '{id}' not found")))?;
+    Ok(Reply::json(&call, &[SessionEntry::new(&id, session, index)]))
+}
+
+/// Succeeds also if the session does not exist.
+pub(super) async fn destroy(service: Arc<Service>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let id = call.path_after("/v1/session/destroy/")?;
+    if owned(&current(&service).await?, &call, &id)?.is_some() {
+        service.propose_session(&SessionCommand::Destroy { id }).await?;
+    }
+    Ok(Reply::json(&call, &true))
+}
+
+/// Serves `info/:id`, `list` and `node/:name`.
+pub(super) async fn list(service: Arc<Service>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let path = call.path_after("/v1/session/")?;
+    let look = || {
+        let sessions = service.store.sessions();
+        let entries: Vec<_> = match path.split_once('/') {
+            Some(("info", id)) => sessions
+                .get(id)
+                .map(|(session, index)| SessionEntry::new(id, session, index))
+                .into_iter()
+                .collect(),
+            node => {
+                let wanted = sessions
+                    .all()
+                    .filter(|(_, session, _)| node.is_none_or(|(_, name)| session.node == name));
+                wanted.map(|(id, session, index)| SessionEntry::new(id, session, index)).collect()
+            }
+        };
+        let index = sessions.index.max(1);
+        Ok((
+            with_freshness(
+                service.node.raft(),
+                Reply::json(&call, &entries).with_header("x-consul-index", index),
+            ),
+            index,
+        ))
+    };
+    blocking::read(&service, &call, service.store.watch_sessions(), look, || {
+        Ok(service.store.sessions().index)
+    })
+    .await
+}
+
+/// Serves `?acquire=` and `?release=`.
+pub(super) async fn lock(service: &Service, call: &Call, locking: Locking) -> Result<Reply, ApiError> {
+    // Patroni recognizes this status and the first two words.
+    let invalid = ApiError::Failed(format!("invalid session {:?}; nothing was changed", locking.session));
+    if owned(&current(service).await?, call, &locking.session)?.is_none() {
+        return if locking.acquires { Err(invalid) } else { Ok(Reply::json(call, &false)) };
+    }
+    if locking.acquires {
+        service.node.check_disk_space()?;
+    }
+    match service.propose_session(&SessionCommand::Locking(locking)).await? {
+        response if response == INVALID_SESSION => Err(invalid),
+        response => Ok(Reply::json(call, &(Outcome::decode(&response) == Outcome::Applied))),
+    }
+}

@@ -1,0 +1,104 @@
+//! The leader's timers for sessions and lock delays. They are not replicated: each leader starts them anew, so a
+//! failover can only lengthen them.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use crate::kv::session::Sessions;
+
+/// A session lasts this many TTLs. Consul documents only one, but Patroni relies on its two.
+const TTL_FACTOR: u32 = 2;
+
+/// The Raft term, and the number of snapshot restores.
+pub(super) type Epoch = (u64, u64);
+
+#[derive(Debug, Default)]
+pub(super) struct Timers {
+    epoch: Epoch,
+    /// `None` once the session's end has been decided, after which it cannot be renewed.
+    sessions: HashMap<String, Option<Instant>>,
+    /// By key and the log index of the delay's start.
+    delays: HashMap<(String, u64), Instant>,
+}
+
+/// What has run out.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Due {
+    pub(super) sessions: Vec<String>,
+    pub(super) delays: Vec<(String, u64)>,
+}
+
+impl Timers {
+    /// Drops the timers of an earlier epoch.
+    pub(super) fn enter(&mut self, epoch: Epoch) {
+        if epoch > self.epoch {
+            *self = Self { epoch, ..Self::default() };
+        }
+    }
+
+    /// Restarts a session's timer. Returns false if its end has been decided.
+    pub(super) fn renew(&mut self, id: &str, ttl: Duration, now: Instant) -> bool {
+        let deadline = now + ttl * TTL_FACTOR;
+        let timer = self.sessions.entry(id.to_owned()).or_insert(Some(deadline));
+        timer.as_mut().map(|timer| *timer = deadline.max(*timer)).is_some()
+    }
+
+    /// Starts the missing timers, and returns those that have run out, until the state no longer has them.
+    pub(super) fn due(&mut self, state: &Sessions, now: Instant) -> Due {
+        let (mut due, mut timed) = (Due::default(), 0);
+        for (id, ttl) in state.ttls() {
+            timed += 1;
+            match self.sessions.get_mut(id) {
+                None => drop(self.renew(id, ttl, now)),
+                Some(Some(deadline)) if *deadline > now => {}
+                Some(timer) => {
+                    *timer = None;
+                    due.sessions.push(id.to_owned());
+                }
+            }
+        }
+        if self.sessions.len() > timed {
+            self.sessions.retain(|id, _| state.exists(id));
+        }
+        let started = std::mem::take(&mut self.delays);
+        for (key, began, length) in state.delays() {
+            let delay = (key.to_owned(), began);
+            let deadline = started.get(&delay).copied().unwrap_or(now + length);
+            due.delays.extend((deadline <= now).then(|| delay.clone()));
+            self.delays.insert(delay, deadline);
+        }
+        due
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.sessions.is_empty() && self.delays.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::session::Session;
+
+    #[test]
+    fn a_session_lasts_two_ttls_from_its_last_renewal_or_from_a_new_term() {
+        let (ttl, start) = (Duration::from_secs(10), Instant::now());
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let (mut state, mut timers) = (Sessions::default(), Timers::default());
+        state.create(1, "timed", &Session { ttl, ..Session::default() });
+        state.create(2, "unlimited", &Session::default());
+
+        assert_eq!(timers.due(&state, at(0)), Due::default());
+        assert!(timers.renew("timed", ttl, at(19)));
+        assert_eq!(timers.due(&state, at(38)), Due::default());
+        assert_eq!(timers.due(&state, at(39)).sessions, ["timed"]);
+        assert!(!timers.renew("timed", ttl, at(39)), "its end may already be in the log");
+        assert_eq!(timers.due(&state, at(40)).sessions, ["timed"], "a failed proposal is repeated");
+
+        timers.enter((2, 0));
+        assert_eq!((timers.due(&state, at(100)), timers.due(&state, at(119))), Default::default());
+        assert_eq!(timers.due(&state, at(120)).sessions, ["timed"]);
+        timers.due(&Sessions::default(), at(121));
+        assert!(timers.is_empty());
+    }
+}

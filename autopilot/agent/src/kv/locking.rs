@@ -1,0 +1,104 @@
+//! What each [`SessionCommand`] does to the state.
+
+use bytes::Bytes;
+use raft::EntryId;
+
+use super::command::Outcome;
+use super::entries::Entry;
+use super::session::Lock;
+use super::session_command::{INVALID_SESSION, LockedOutcome, Locking, SessionCommand};
+use super::state::{State, kept, transaction};
+
+/// Why a key was not acquired or released.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Denied {
+    #[error("invalid session")]
+    InvalidSession,
+    #[error("another session holds the lock")]
+    Held,
+    #[error("the lock delay of its last holder has not passed")]
+    Delayed,
+    #[error("the session does not hold the lock")]
+    NotHeld,
+}
+
+impl State {
+    /// Like [`State::apply`].
+    pub(super) fn apply_session(
+        &mut self,
+        at: EntryId,
+        command: SessionCommand,
+        size: usize,
+        budget: &mut usize,
+    ) -> Bytes {
+        let index = at.index.0;
+        let applied = match command {
+            SessionCommand::Create { id, session } => self.sessions.create(index, &id, &session),
+            SessionCommand::Destroy { id } => {
+                self.end_session(index, &id);
+                true
+            }
+            SessionCommand::Expire { term, .. } if term != at.term.0 => false,
+            SessionCommand::Expire { sessions, delays, .. } => {
+                for id in sessions {
+                    self.end_session(index, &id);
+                }
+                for (key, began) in delays {
+                    self.sessions.end_delay(&key, began);
+                }
+                true
+            }
+            SessionCommand::Locking(locking) => match self.lock(index, locking, size) {
+                Err(Denied::InvalidSession) => return INVALID_SESSION,
+                done => done.is_ok(),
+            },
+            SessionCommand::Transaction(steps) => {
+                let outcome = transaction(self, index, steps, size);
+                let response = outcome.encode();
+                let Some(rest) = budget.checked_sub(response.len()) else {
+                    return LockedOutcome(outcome.0.shortened(), Vec::new()).encode();
+                };
+                *budget = rest;
+                return response;
+            }
+        };
+        if applied { Outcome::Applied } else { Outcome::Refused }.encode()
+    }
+
+    /// Acquires or releases a key, and writes its value and flags.
+    pub(super) fn lock(&mut self, index: u64, locking: Locking, size: usize) -> Result<(), Denied> {
+        let Locking { acquires, session, key, value, flags } = locking;
+        let (current, value) = (self.sessions.lock(&key), kept(value, size));
+        let holds = !session.is_empty() && current.session == session;
+        let lock = match (acquires, holds) {
+            (true, true) => {
+                self.put(index, &key, value, flags, None);
+                return Ok(());
+            }
+            (true, false) if !self.sessions.exists(&session) => return Err(Denied::InvalidSession),
+            (true, false) if !current.session.is_empty() => return Err(Denied::Held),
+            (true, false) if self.sessions.is_delayed(&key) => return Err(Denied::Delayed),
+            (true, false) => Lock { index: current.index + 1, session },
+            (false, true) => Lock { session: String::new(), ..current },
+            (false, false) => return Err(Denied::NotHeld),
+        };
+        self.sessions.set_lock(&key, &lock);
+        self.write(index, &key, value, flags);
+        Ok(())
+    }
+
+    fn end_session(&mut self, index: u64, id: &str) {
+        let Some((session, keys)) = self.sessions.end(index, id) else { return };
+        for key in keys {
+            if session.deletes {
+                self.delete(index, &key, None);
+            } else if let Some(Entry { value, flags, .. }) = self.entries.get(&key).cloned() {
+                self.write(index, &key, value, flags);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+#[path = "locking_tests.rs"]
+mod tests;

@@ -1,0 +1,226 @@
+//! The commands of sessions and locks. They extend [`Command`](super::Command) and [`Operation`], which are exhaustive.
+//!
+//! Earlier versions stop at them, so none is written before every member supports sessions.
+
+use autopilot_node::control::codec::{DecodeError, Reader, put_bytes};
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use super::session::{Lock, Session, TEXT_BYTES_MAX};
+use super::transaction::{self, OPERATIONS_MAX, Operation, RESULT_BYTES_MAX, TransactionOutcome};
+
+/// The format and the tag that begin each of these commands.
+const HEADER: [u8; 2] = [1, 32];
+/// Maximum sessions or lock delays that one command ends.
+pub(crate) const BATCH_MAX: usize = 256;
+/// The response to a lock command whose session does not exist.
+pub(crate) const INVALID_SESSION: Bytes = Bytes::from_static(&[6]);
+
+const CREATE: u8 = 1;
+const DESTROY: u8 = 2;
+const EXPIRE: u8 = 3;
+const LOCKING: u8 = 4;
+const TRANSACTION: u8 = 5;
+
+const STEP_PLAIN: u8 = 1;
+const STEP_LOCKING: u8 = 2;
+const STEP_CHECK: u8 = 3;
+
+/// A write that acquires or releases a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Locking {
+    pub(crate) acquires: bool,
+    pub(crate) session: String,
+    pub(crate) key: String,
+    pub(crate) value: Bytes,
+    pub(crate) flags: u64,
+}
+
+/// One operation of a transaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    Plain(Operation),
+    Locking(Locking),
+    /// Fails unless this session holds the key.
+    CheckSession {
+        key: String,
+        session: String,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum SessionCommand {
+    Create {
+        id: String,
+        session: Session,
+    },
+    Destroy {
+        id: String,
+    },
+    /// What the timers of the leader of `term` have found. It has no effect in an entry of another term, because
+    /// another leader may have confirmed renewals in between.
+    Expire {
+        term: u64,
+        sessions: Vec<String>,
+        delays: Vec<(String, u64)>,
+    },
+    Locking(Locking),
+    /// Its response is a [`LockedOutcome`].
+    Transaction(Vec<Step>),
+}
+
+fn put_list<T>(out: &mut BytesMut, items: &[T], put: impl Fn(&mut BytesMut, &T)) {
+    out.put_u32_le(u32::try_from(items.len()).expect("lists are limited"));
+    for item in items {
+        put(out, item);
+    }
+}
+
+fn list<T>(
+    reader: &mut Reader,
+    limit: usize,
+    read: impl Fn(&mut Reader) -> Result<T, DecodeError>,
+) -> Result<Vec<T>, DecodeError> {
+    (0..reader.count("items", limit)?).map(|_| read(reader)).collect()
+}
+
+fn id(reader: &mut Reader) -> Result<String, DecodeError> {
+    reader.text("session", TEXT_BYTES_MAX)
+}
+
+fn key(reader: &mut Reader) -> Result<String, DecodeError> {
+    reader.text("key", KEY_BYTES_MAX)
+}
+
+impl Locking {
+    fn put(&self, out: &mut BytesMut) {
+        out.put_u8(self.acquires.into());
+        for field in [self.session.as_bytes(), self.key.as_bytes(), &self.value] {
+            put_bytes(out, field);
+        }
+        out.put_u64_le(self.flags);
+    }
+
+    fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+        let (acquires, session, key) = (reader.flag("direction")?, id(reader)?, key(reader)?);
+        Ok(Self {
+            acquires,
+            session,
+            key,
+            value: reader.bytes("value", VALUE_BYTES_MAX)?,
+            flags: reader.u64()?,
+        })
+    }
+}
+
+impl Step {
+    fn put(out: &mut BytesMut, step: &Self) {
+        match step {
+            Self::Plain(operation) => {
+                out.put_u8(STEP_PLAIN);
+                transaction::put_operation(out, operation);
+            }
+            Self::Locking(locking) => {
+                out.put_u8(STEP_LOCKING);
+                locking.put(out);
+            }
+            Self::CheckSession { key, session } => {
+                out.put_u8(STEP_CHECK);
+                put_bytes(out, key.as_bytes());
+                put_bytes(out, session.as_bytes());
+            }
+        }
+    }
+
+    fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+        Ok(match reader.u8()? {
+            STEP_PLAIN => Self::Plain(transaction::operation(reader)?),
+            STEP_LOCKING => Self::Locking(Locking::read(reader)?),
+            STEP_CHECK => Self::CheckSession { key: key(reader)?, session: id(reader)? },
+            value => return Err(DecodeError::Unknown { what: "operation", value }),
+        })
+    }
+}
+
+impl SessionCommand {
+    /// Returns whether the bytes are one of these commands, and not a [`Command`](super::Command).
+    pub(super) fn matches(bytes: &[u8]) -> bool {
+        bytes.starts_with(&HEADER)
+    }
+
+    pub(crate) fn encode(&self) -> Bytes {
+        let mut out = BytesMut::from(&HEADER[..]);
+        match self {
+            Self::Create { id, session } => {
+                out.put_u8(CREATE);
+                put_bytes(&mut out, id.as_bytes());
+                session.put(&mut out);
+            }
+            Self::Destroy { id } => {
+                out.put_u8(DESTROY);
+                put_bytes(&mut out, id.as_bytes());
+            }
+            Self::Expire { term, sessions, delays } => {
+                out.put_u8(EXPIRE);
+                out.put_u64_le(*term);
+                put_list(&mut out, sessions, |out, id| put_bytes(out, id.as_bytes()));
+                put_list(&mut out, delays, |out, (key, began)| {
+                    put_bytes(out, key.as_bytes());
+                    out.put_u64_le(*began);
+                });
+            }
+            Self::Locking(locking) => {
+                out.put_u8(LOCKING);
+                locking.put(&mut out);
+            }
+            Self::Transaction(steps) => {
+                out.put_u8(TRANSACTION);
+                put_list(&mut out, steps, Step::put);
+            }
+        }
+        // The log and the state retain this buffer, so drop its excess capacity.
+        Bytes::copy_from_slice(&out)
+    }
+
+    pub(crate) fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
+        let reader = &mut Reader::new(bytes.clone());
+        HEADER.into_iter().try_for_each(|byte| reader.expect("header", byte))?;
+        let command = match reader.u8()? {
+            CREATE => Self::Create { id: id(reader)?, session: Session::read(reader)? },
+            DESTROY => Self::Destroy { id: id(reader)? },
+            EXPIRE => Self::Expire {
+                term: reader.u64()?,
+                sessions: list(reader, BATCH_MAX, id)?,
+                delays: list(reader, BATCH_MAX, |reader| Ok((key(reader)?, reader.u64()?)))?,
+            },
+            LOCKING => Self::Locking(Locking::read(reader)?),
+            TRANSACTION => Self::Transaction(list(reader, OPERATIONS_MAX, Step::read)?),
+            value => return Err(DecodeError::Unknown { what: "session command", value }),
+        };
+        reader.finish().map(|()| command)
+    }
+}
+
+/// A transaction's outcome, with the lock state of each result.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct LockedOutcome(pub(crate) TransactionOutcome, pub(crate) Vec<Lock>);
+
+impl LockedOutcome {
+    pub(super) fn encode(&self) -> Bytes {
+        let mut out = BytesMut::new();
+        put_bytes(&mut out, &self.0.encode());
+        put_list(&mut out, &self.1, |out, lock| {
+            out.put_u64_le(lock.index);
+            put_bytes(out, lock.session.as_bytes());
+        });
+        out.freeze()
+    }
+
+    pub(crate) fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
+        let reader = &mut Reader::new(bytes.clone());
+        let outcome = TransactionOutcome::decode(&reader.bytes("outcome", usize::MAX)?)?;
+        let locks =
+            list(reader, RESULT_BYTES_MAX, |reader| Ok(Lock { index: reader.u64()?, session: id(reader)? }))?;
+        reader.finish().map(|()| Self(outcome, locks))
+    }
+}

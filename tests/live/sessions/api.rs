@@ -1,0 +1,185 @@
+//! The session API through a follower, its permissions, backups, and servers without support.
+
+use std::process::Command;
+
+use live_tests::agent::{binary, run};
+use live_tests::{Cluster, wait};
+use serde_json::json;
+
+use super::{acquire, ask, create, entry};
+
+#[test]
+fn locks_work_through_a_follower() {
+    let cluster = Cluster::start(3);
+    let agent = &cluster.agents[cluster.follower()];
+    assert_eq!(ask(agent, "GET", "agent/self", "").json()["Config"]["SessionTTLMin"], 10_000_000_000_u64);
+    let refused = ask(agent, "PUT", "session/create", r#"{"TTL":"1s"}"#);
+    assert!(refused.status == 500 && refused.body.starts_with("Invalid Session TTL"), "{refused:?}");
+
+    let (first, second) = (
+        create(agent, r#"{"Name":"first","TTL":"90s","LockDelay":"60s"}"#),
+        create(agent, r#"{"Behavior":"delete","LockDelay":"1s"}"#),
+    );
+    let renewed = ask(agent, "PUT", &format!("session/renew/{first}"), "").json();
+    assert_eq!(
+        (&renewed[0]["TTL"], &renewed[0]["Node"], &renewed[0]["LockDelay"]),
+        (&json!("1m30s"), &json!(agent.name), &json!(60_000_000_000_u64))
+    );
+    assert_eq!(ask(agent, "GET", &format!("session/info/{first}"), "").json(), renewed);
+    let count = |path: &str| ask(agent, "GET", path, "").json().as_array().map(Vec::len);
+    assert_eq!(
+        [count("session/list"), count(&format!("session/node/{}", agent.name)), count("session/node/other")],
+        [Some(2), Some(2), Some(0)]
+    );
+
+    assert!(
+        acquire(agent, "a/lock", &first)
+            && !acquire(agent, "a/lock", &second)
+            && acquire(agent, "b", &second)
+    );
+    assert_eq!(ask(agent, "GET", "kv/a/?recurse", "").json()[0]["Session"], first);
+    let fenced = json!([{"KV": {"Verb": "check-session", "Key": "a/lock", "Session": first}}, {"KV": {"Verb": "set", "Key": "data"}}]).to_string();
+    assert_eq!(ask(agent, "PUT", "txn", &fenced).json()["Results"][0]["KV"]["LockIndex"], 1);
+
+    // The end of a session wakes queries on its keys and on the sessions.
+    std::thread::scope(|scope| {
+        let blocked = ["kv/a/lock?", "kv/a/?recurse&", "session/list?"].map(|path| {
+            let index = ask(agent, "GET", path, "").index;
+            scope.spawn(move || (index, ask(agent, "GET", &format!("{path}index={index}&wait=5m"), "").index))
+        });
+        assert_eq!(ask(agent, "PUT", &format!("session/destroy/{first}"), "").json(), true);
+        assert!(
+            blocked
+                .map(|query| query.join().expect("a response"))
+                .iter()
+                .all(|(before, after)| after > before)
+        );
+    });
+    assert!(
+        entry(agent, "a/lock")["Session"].is_null() && !acquire(agent, "a/lock", &second),
+        "the lock delay"
+    );
+    assert_eq!(ask(agent, "PUT", "txn", &fenced).status, 409);
+    let late = ask(agent, "PUT", &format!("kv/a/lock?acquire={first}"), "");
+    assert!(late.status == 500 && late.body.starts_with("invalid session"), "{late:?}");
+
+    ask(agent, "PUT", &format!("session/destroy/{second}"), "");
+    assert!(entry(agent, "b").is_null());
+    let third = create(agent, "");
+    wait("the end of the lock delay", || acquire(agent, "b", &third).then_some(()).ok_or_else(String::new));
+    let cli = |flag: &str| {
+        run(Command::new(binary()).args([
+            "kv",
+            "put",
+            "--http-addr",
+            &agent.http,
+            flag,
+            "--session",
+            &third,
+            "c",
+        ]))
+        .status
+        .code()
+    };
+    assert_eq!([cli("--acquire"), cli("--release"), cli("--release")], [Some(0), Some(0), Some(1)]);
+}
+
+#[test]
+fn a_query_that_waits_on_a_frozen_leader_moves_to_the_next() {
+    let cluster = Cluster::start(3);
+    let (leader, agent) = (&cluster.agents[cluster.leader()], &cluster.agents[cluster.follower()]);
+    let session = create(agent, "");
+    let path = format!("/v1/kv/lock?index={}&wait=5m", ask(agent, "GET", "kv/lock", "").index);
+    leader.signal("STOP");
+    let mut query = live_tests::http::begin(&agent.http, &path).expect("sent");
+    assert!(acquire(agent, "lock", &session));
+    let mut status = [0; 12];
+    std::io::Read::read_exact(&mut query, &mut status).expect("a response");
+    assert_eq!(&status, b"HTTP/1.1 200");
+}
+
+#[test]
+fn a_token_uses_only_its_own_sessions_and_keys() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let make = |arguments: &str| {
+        run(Command::new(binary())
+            .current_dir(folder.path())
+            .args(["token", "new"])
+            .args(arguments.split(' ')))
+        .stdout
+    };
+    let entries =
+        ["servers --servers", "one --write one/", "two --write one/ --write two/", "viewer", "ops --operate"]
+            .map(make);
+    let config = folder.path().join("agent.toml");
+    std::fs::write(&config, entries.concat()).expect("written");
+    let token = |name: &str| {
+        std::fs::read_to_string(folder.path().join(format!("{name}.token")))
+            .ok()
+            .map(|it| it.trim().to_owned())
+    };
+    let mut cluster = Cluster::start_placed(3, |_, agent| {
+        agent.flags = vec![format!("--config={}", config.display())];
+        agent.access.token = token("one");
+    });
+    let follower = cluster.follower();
+    let agent = &mut cluster.agents[follower];
+    let session = create(agent, r#"{"TTL":"1h"}"#);
+    assert!(acquire(agent, "one/lock", &session));
+    let txn = |verb: &str| json!([{"KV": {"Verb": verb, "Key": "one/lock", "Session": session}}]).to_string();
+    for (name, path, body, status) in [
+        ("one", format!("kv/two/lock?acquire={session}"), String::new(), 403),
+        ("viewer", "session/create".to_owned(), String::new(), 403),
+        ("two", format!("session/destroy/{session}"), String::new(), 403),
+        ("two", format!("session/renew/{session}"), String::new(), 403),
+        ("two", format!("kv/one/lock?release={session}"), String::new(), 403),
+        ("two", "txn".to_owned(), txn("unlock"), 403),
+        ("two", "txn".to_owned(), txn("check-session"), 200),
+        ("ops", format!("session/destroy/{session}"), String::new(), 200),
+        ("one", format!("session/renew/{session}"), String::new(), 404),
+    ] {
+        agent.access.token = token(name);
+        assert_eq!(ask(agent, "PUT", &path, &body).status, status, "{name}: {path} {body}");
+    }
+}
+
+#[test]
+fn sessions_survive_a_restart_from_a_snapshot_and_come_back_with_a_backup() {
+    let mut cluster = Cluster::start(1);
+    let session = create(&cluster.agents[0], r#"{"LockDelay":"0s"}"#);
+    assert!(acquire(&cluster.agents[0], "lock", &session));
+    let (backup, address) = (cluster.folder().join("backup.snap"), cluster.agents[0].http.clone());
+    let snapshot = |verb: &str| {
+        assert!(
+            run(Command::new(binary()).args(["snapshot", verb, "--http-addr", &address]).arg(&backup))
+                .status
+                .success()
+        );
+    };
+    snapshot("save");
+    ask(&cluster.agents[0], "PUT", &format!("session/destroy/{session}"), "");
+    snapshot("restore");
+    cluster.agents[0].kill();
+    cluster.restart(0);
+    let agent = &cluster.agents[0];
+    assert_eq!(entry(agent, "lock")["Session"], session);
+    ask(agent, "PUT", &format!("session/destroy/{session}"), "");
+    assert!(entry(agent, "lock")["Session"].is_null());
+}
+
+#[test]
+fn the_first_session_waits_until_every_server_is_known_to_support_it() {
+    let mut cluster = Cluster::start(3);
+    let down = cluster.follower();
+    cluster.agents[down].kill();
+    let refused = ask(&cluster.agents[cluster.leader()], "PUT", "session/create", "");
+    assert!(
+        refused.status == 409
+            && refused.body.contains(&format!("start or remove {}", cluster.agents[down].name)),
+        "{refused:?}"
+    );
+    cluster.restart(down);
+    wait("a session", || cluster.agents[down].ask("PUT", "/v1/session/create", b"")?.ok());
+    cluster.agents[down].kill();
+    create(&cluster.agents[cluster.leader()], "");
+}
