@@ -1,6 +1,6 @@
 // Checks a history with porcupine, a linearizability checker that shares no code with this project.
 //
-//	checker HISTORY.json
+//	checker keys|locks HISTORY.json
 //
 // It prints "linearizable", or the first key that is not linearizable or could not be decided. For a key
 // that is not linearizable it writes porcupine's visualization to HISTORY.json.html.
@@ -118,10 +118,11 @@ func check(path string) (string, error) {
 }
 
 func main() {
-	if len(os.Args) != 2 {
-		log.Fatal("usage: checker HISTORY.json")
+	checkers := map[string]func(string) (string, error){"keys": check, "locks": checkLocks}
+	if len(os.Args) != 3 || checkers[os.Args[1]] == nil {
+		log.Fatal("usage: checker keys|locks HISTORY.json")
 	}
-	verdict, err := check(os.Args[1])
+	verdict, err := checkers[os.Args[1]](os.Args[2])
 	if err != nil {
 		log.Fatal(err)
 	}

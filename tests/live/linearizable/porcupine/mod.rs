@@ -1,5 +1,7 @@
 //! A second opinion from porcupine, a linearizability checker that shares no code with this project.
 
+mod locks;
+
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
@@ -39,9 +41,12 @@ fn encode(operation: &Operation) -> Option<Json> {
 
 /// Writes the history to `file` and returns porcupine's verdict.
 fn verdict(history: &[Operation], file: &Path) -> String {
-    let encoded: Json = history.iter().filter_map(encode).collect();
-    std::fs::write(file, encoded.to_string()).expect("the history is written");
-    let output = Command::new(&*CHECKER).arg(file).output().expect("the checker starts");
+    check("keys", &history.iter().filter_map(encode).collect(), file)
+}
+
+fn check(model: &str, history: &Json, file: &Path) -> String {
+    std::fs::write(file, history.to_string()).expect("the history is written");
+    let output = Command::new(&*CHECKER).arg(model).arg(file).output().expect("the checker starts");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8_lossy(&output.stdout).trim().to_owned()
 }

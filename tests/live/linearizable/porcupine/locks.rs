@@ -1,0 +1,169 @@
+//! Clients compete for one lock while servers are killed and frozen. `locks.go` has the model.
+
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use base64::prelude::*;
+use live_tests::http::{Answer, request};
+use live_tests::nemesis::{keep_members, outlast_the_lease, pause_for, seed, victim};
+use live_tests::{Cluster, wait};
+use rand::rngs::Xoshiro256PlusPlus;
+use rand::{RngExt, SeedableRng};
+use serde_json::{Value, json};
+
+use super::{LINEARIZABLE, OUTPUT, check};
+
+const CLIENTS: u64 = 4;
+const FAULTS: usize = 8;
+
+struct Client<'a> {
+    number: u64,
+    servers: &'a [String],
+    began: Instant,
+    random: Xoshiro256PlusPlus,
+    history: Vec<Value>,
+}
+
+impl Client<'_> {
+    fn now(&self) -> u128 {
+        self.began.elapsed().as_nanos()
+    }
+
+    fn send(&mut self, method: &str, path: &str, body: &str) -> Result<Answer, String> {
+        let server = &self.servers[self.random.random_range(0..self.servers.len())];
+        request(method, &format!("{server}{path}"), body.as_bytes())
+    }
+
+    fn record(&mut self, session: u64, kind: &str, result: &str, call: u128) {
+        let operation = json!({ "Client": self.number, "Session": session, "Kind": kind, "Result": result, "Call": call, "Return": self.now() });
+        self.history.push(operation);
+    }
+
+    /// Uses one session for a while, or until an outcome is unknown, and destroys it.
+    fn use_session(&mut self, number: u64) {
+        let created = wait("a session", || {
+            self.send("PUT", "session/create", r#"{"LockDelay":"0s","TTL":"1h"}"#)?.ok()
+        });
+        let id =
+            serde_json::from_str::<Value>(&created).expect("JSON")["ID"].as_str().expect("an id").to_owned();
+        let mut unknown = None;
+        for _ in 0..20 {
+            let (kind, call) = (["acquire", "release", "read"][self.random.random_range(0..3)], self.now());
+            if kind == "read" {
+                self.read(call);
+                continue;
+            }
+            match self.send("PUT", &format!("kv/lock?{kind}={id}"), &format!("{}/{number}", self.number)) {
+                Ok(response) if response.status == 200 => {
+                    self.record(number, kind, response.body.trim(), call);
+                }
+                Ok(response) if response.not_applied => {}
+                response => {
+                    assert!(
+                        response.as_ref().map_or(true, |response| response.outcome_unknown),
+                        "{response:?}"
+                    );
+                    unknown = Some((kind, call));
+                    break;
+                }
+            }
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        let call = self.now();
+        wait("the session's end", || self.send("PUT", &format!("session/destroy/{id}"), "")?.ok());
+        self.record(number, "destroy", "true", call);
+        if let Some((kind, call)) = unknown {
+            self.record(number, kind, "unknown", call);
+        }
+    }
+
+    fn read(&mut self, call: u128) {
+        let path = if self.random.random() { "kv/lock" } else { "kv/lock?consistent" };
+        let Some(response) =
+            self.send("GET", path, "").ok().filter(|response| [200, 404].contains(&response.status))
+        else {
+            return;
+        };
+        let entry = &response.json()[0];
+        // The holder has written its name as the value.
+        let holder = entry["Session"].as_str().and(entry["Value"].as_str()).unwrap_or_default();
+        let holder = String::from_utf8(BASE64_STANDARD.decode(holder).expect("base64")).expect("text");
+        self.record(0, "read", &format!("{holder} {}", entry["LockIndex"].as_u64().unwrap_or(0)), call);
+    }
+}
+
+/// Stops the clients even if the faults panic.
+struct Stop<'a>(&'a AtomicBool);
+
+impl Drop for Stop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+#[test]
+#[ignore = "needs Go"]
+fn accepts_the_locks_of_real_servers_under_kills_and_freezes() {
+    let (seed, stopped, began) = (seed(), AtomicBool::new(false), Instant::now());
+    let mut cluster = Cluster::start_placed(3, |_, agent| keep_members(agent));
+    wait("the first session", || cluster.agents[0].ask("PUT", "/v1/session/create", b"")?.ok());
+    let servers: Vec<String> = cluster.agents.iter().map(|agent| agent.url("/v1/")).collect();
+    let work = |number: u64| {
+        let random = Xoshiro256PlusPlus::seed_from_u64(seed ^ number);
+        let mut client = Client { number, servers: &servers, began, random, history: Vec::new() };
+        (1..)
+            .take_while(|_| !stopped.load(Ordering::Relaxed))
+            .for_each(|session| client.use_session(session));
+        client.history
+    };
+    let history: Vec<Value> = std::thread::scope(|scope| {
+        let (clients, stop) = (
+            (0..CLIENTS).map(|number| scope.spawn(move || work(number))).collect::<Vec<_>>(),
+            Stop(&stopped),
+        );
+        let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
+        for fault in 0..FAULTS {
+            let which = victim(&cluster, &mut random);
+            if fault % 2 == 0 {
+                cluster.agents[which].kill();
+                pause_for(&mut random, 1200);
+                cluster.restart(which);
+            } else {
+                cluster.agents[which].signal("STOP");
+                outlast_the_lease(&mut random);
+                cluster.agents[which].signal("CONT");
+            }
+            std::thread::sleep(Duration::from_millis(500));
+        }
+        drop(stop);
+        clients.into_iter().flat_map(|client| client.join().expect("a client")).collect()
+    });
+    for result in ["true", "false"] {
+        assert!(
+            history.iter().any(|operation| operation["Kind"] == "acquire" && operation["Result"] == result)
+        );
+    }
+    println!("{} operations", history.len());
+    let file = Path::new(OUTPUT).join("locks.json");
+    assert_eq!(check("locks", &history.into(), &file), LINEARIZABLE, "the history is in {}", file.display());
+}
+
+#[test]
+#[ignore = "needs Go"]
+fn rejects_a_second_holder_and_a_lock_that_ends_by_itself() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    for (between, kind, result, legal) in [
+        ("acquire", "acquire", "true", false),
+        ("acquire", "acquire", "false", true),
+        ("acquire", "read", " 1", false),
+        ("release", "acquire", "true", true),
+        ("destroy", "acquire", "false", false),
+        ("destroy", "read", " 1", true),
+    ] {
+        let steps = [(0, "acquire", "true"), (0, between, "true"), (1, kind, result)].into_iter().zip(0..);
+        let history = steps.map(|((client, kind, result), at)| json!({ "Client": client, "Session": 1, "Kind": kind, "Result": result, "Call": 2 * at, "Return": 2 * at + 1 }));
+        let verdict = check("locks", &history.collect(), &folder.path().join("history.json"));
+        assert_eq!(verdict == LINEARIZABLE, legal, "{between}, then {kind}: {result}");
+    }
+}
