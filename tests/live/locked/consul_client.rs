@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use live_tests::Cluster;
 use live_tests::agent::run;
 use tempfile::TempDir;
 
@@ -38,5 +39,18 @@ fn a_client_made_for_consul_works_with_its_token_and_is_refused_without() {
     let mut command = Command::new(python);
     command.env_clear().args([script, port, &keys.file("ca.pem"), &keys.token("ops")]);
     let output = run(&mut command);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+#[test]
+#[ignore = "needs Python and its package index"]
+fn a_client_made_for_consul_acquires_releases_and_watches_a_lock() {
+    let folder = TempDir::new().expect("a temporary folder");
+    let python = python(folder.path()).unwrap_or_else(|why| panic!("cannot install {CLIENT}: {why}"));
+    let cluster = Cluster::start(3);
+    let ports = [cluster.follower(), cluster.leader()]
+        .map(|server| cluster.agents[server].http.rsplit_once(':').expect("an address").1);
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/sessions/py_consul.py");
+    let output = run(Command::new(python).env_clear().arg(script).args(ports));
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }

@@ -1,8 +1,11 @@
 //! Sessions and locks on real servers.
 
 mod api;
+mod clients;
 mod lifetime;
 mod lock_command;
+mod opentofu;
+mod patroni;
 
 use live_tests::http::Answer;
 use live_tests::{Agent, wait};

@@ -1,0 +1,231 @@
+//! Unmodified Patroni with two PostgreSQL servers.
+
+use std::fs::{self, File};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::os::unix::fs::{MetadataExt, chown};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use std::{io, thread};
+
+use live_tests::agent::{free_port, run};
+use live_tests::{Cluster, wait};
+use parking_lot::Mutex;
+use serde_json::json;
+use tempfile::TempDir;
+
+use super::clients::succeeds;
+use super::entry;
+
+const PACKAGES: [&str; 3] = ["patroni[consul]==4.1.5", "py-consul==1.8.0", "psycopg2-binary==2.9.13"];
+/// Patroni's smallest `ttl`.
+const TTL: Duration = Duration::from_secs(20);
+const LEADER_KEY: &str = "service/pg/leader";
+/// The first eight digits of a WAL file's name are its timeline.
+const TIMELINE: &str = "select left(pg_walfile_name(pg_current_wal_lsn()), 8)::int";
+
+/// Forwards each connection to the first server that accepts it, because Patroni takes only one address.
+fn proxy(servers: Arc<Mutex<Vec<String>>>) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let address = listener.local_addr().expect("an address").to_string();
+    thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let server = servers.lock().iter().find_map(|address| TcpStream::connect(address).ok());
+            let Some(server) = server else { continue };
+            let (client, server) = (Arc::new(client), Arc::new(server));
+            for (from, to) in [(Arc::clone(&client), Arc::clone(&server)), (server, client)] {
+                thread::spawn(move || {
+                    let _ = io::copy(&mut &*from, &mut &*to);
+                    let _ = to.shutdown(Shutdown::Both);
+                });
+            }
+        }
+    });
+    address
+}
+
+/// A virtual environment with Patroni, and the user who runs it.
+struct Installation {
+    folder: TempDir,
+    /// PostgreSQL's programs.
+    bin: PathBuf,
+    /// The user and group ids to switch to. PostgreSQL refuses to run as root.
+    user: Option<(u32, u32)>,
+}
+
+impl Installation {
+    fn new() -> Self {
+        let folder = TempDir::new().expect("a temporary folder");
+        let id = |flag| succeeds(Command::new("id").args([flag, "nobody"])).parse().expect("a number");
+        let is_root = folder.path().metadata().expect("a folder").uid() == 0;
+        let user = is_root.then(|| (id("-u"), id("-g")));
+        chown(folder.path(), user.map(|user| user.0), None).expect("a new owner");
+        let bin = succeeds(Command::new("pg_config").arg("--bindir")).into();
+        let installation = Self { folder, bin, user };
+        // The search of the path finds a Python that this user may run.
+        succeeds(installation.command("python3").args(["-m", "venv", "python"]));
+        let mut pip = Command::new(installation.path("python/bin/pip"));
+        let output = pip.args(["install", "--quiet", "--retries", "1"]).args(PACKAGES).output().expect("pip");
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        installation
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    fn command(&self, program: impl AsRef<Path>) -> Command {
+        let mut command = Command::new(program.as_ref());
+        command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+        command.env("HOME", self.folder.path()).current_dir(self.folder.path()).stdin(Stdio::null());
+        if let Some((user, group)) = self.user {
+            command.uid(user).gid(group);
+        }
+        command
+    }
+}
+
+/// One Patroni process and its PostgreSQL server.
+struct Database<'a> {
+    installation: &'a Installation,
+    name: &'a str,
+    port: u16,
+    patroni: Child,
+}
+
+impl<'a> Database<'a> {
+    fn start(installation: &'a Installation, name: &'a str, consul: &str) -> Self {
+        let port = free_port();
+        let (postgres, api) = (format!("127.0.0.1:{port}"), format!("127.0.0.1:{}", free_port()));
+        let configuration = json!({
+            "scope": "pg",
+            "name": name,
+            "consul": {"host": consul},
+            "restapi": {"listen": api, "connect_address": api},
+            "bootstrap": {"dcs": {"ttl": TTL.as_secs(), "loop_wait": 2, "retry_timeout": 9}},
+            "postgresql": {
+                "listen": postgres,
+                "connect_address": postgres,
+                "data_dir": installation.path(name),
+                "bin_dir": installation.bin,
+                "authentication": {
+                    "superuser": {"username": "postgres", "password": "test"},
+                    "replication": {"username": "replicator", "password": "test"},
+                },
+                "pg_hba": ["host all all 127.0.0.1/32 md5", "host replication all 127.0.0.1/32 md5"],
+                "parameters": {"unix_socket_directories": ""},
+            },
+            "watchdog": {"mode": "off"},
+        });
+        // JSON is valid YAML.
+        let file = installation.path(&format!("{name}.yml"));
+        fs::write(&file, configuration.to_string()).expect("written");
+        let log = File::create(file.with_extension("log")).expect("a log file");
+        let mut command = installation.command(installation.path("python/bin/patroni"));
+        command.arg(file).stderr(log.try_clone().expect("a log file")).stdout(log);
+        Self { installation, name, port, patroni: command.spawn().expect("Patroni runs") }
+    }
+
+    fn query(&self, sql: &str) -> Result<String, String> {
+        let url = format!("postgresql://postgres:test@127.0.0.1:{}/postgres", self.port);
+        let output =
+            run(self.installation.command(self.installation.bin.join("psql")).args(["-XAtc", sql, &url]));
+        let text = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
+        if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+    }
+
+    fn returns(&self, sql: &str, expected: &str) {
+        wait(sql, || self.query(sql).and_then(|found| (found == expected).then_some(()).ok_or(found)));
+    }
+
+    /// Kills Patroni first, so that it cannot give up the leader key, and then aborts PostgreSQL.
+    fn kill(&mut self) {
+        let _ = self.patroni.kill();
+        let _ = self.patroni.wait();
+        let mut stop = self.installation.command(self.installation.bin.join("pg_ctl"));
+        let _ = stop.args(["stop", "--mode", "immediate", "--pgdata", self.name]).output();
+    }
+}
+
+impl Drop for Database<'_> {
+    fn drop(&mut self) {
+        self.kill();
+        if thread::panicking() {
+            let log = fs::read_to_string(self.installation.path(&format!("{}.log", self.name)));
+            eprintln!("--- {} ---\n{}", self.name, log.unwrap_or_default());
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs PostgreSQL, Python and its package index"]
+fn the_primary_outlasts_all_servers_and_fails_over_when_it_is_killed() {
+    let installation = Installation::new();
+    let mut cluster = Cluster::start(3);
+    // Patroni talks to the leader, so it loses its connections too when that is killed.
+    let leader = cluster.leader();
+    let originals = [0, 1, 2].map(|offset| (leader + offset) % 3);
+    let servers = Arc::new(Mutex::new(originals.map(|server| cluster.agents[server].http.clone()).to_vec()));
+    let address = proxy(Arc::clone(&servers));
+
+    let mut primary = Database::start(&installation, "p1", &address);
+    wait("a primary", || primary.query("create table marks (mark text)"));
+    let replica = Database::start(&installation, "p2", &address);
+    replica.returns("select status from pg_stat_wal_receiver", "streaming");
+
+    // A demotion restarts PostgreSQL, so even a short one changes the start time.
+    let state = |cluster: &Cluster| {
+        let key = entry(&cluster.agents[cluster.leader()], LEADER_KEY);
+        assert!(key["Session"].is_string(), "{key}");
+        (
+            key["Session"].clone(),
+            key["CreateIndex"].clone(),
+            primary.query("select pg_postmaster_start_time()"),
+        )
+    };
+    let before = state(&cluster);
+    let undisturbed = |cluster: &Cluster, duration: Duration| {
+        let start = Instant::now();
+        while start.elapsed() < duration {
+            assert_eq!(state(cluster), before);
+            assert_eq!(primary.query(TIMELINE).as_deref(), Ok("1"));
+            assert_eq!(replica.query("select pg_is_in_recovery()").as_deref(), Ok("t"));
+            primary.query("insert into marks values ('before')").expect("a writable primary");
+            thread::sleep(Duration::from_millis(500));
+        }
+    };
+
+    // The leader is killed before its replacement starts. The other two leave after theirs has started.
+    cluster.agents[leader].kill();
+    undisturbed(&cluster, TTL + TTL / 4);
+    for old in originals {
+        cluster.add(&format!("n{}", cluster.agents.len() + 1), &[]);
+        if old != leader {
+            cluster.agents[old]
+                .ask("PUT", "/v1/agent/leave", b"")
+                .expect("a response")
+                .ok()
+                .expect("it leaves");
+            assert!(cluster.agents[old].ended().success());
+        }
+        cluster.settle();
+        *servers.lock() =
+            cluster.running().iter().map(|server| cluster.agents[*server].http.clone()).collect();
+        undisturbed(&cluster, TTL / 4);
+    }
+    undisturbed(&cluster, TTL);
+
+    let count = "select count(*) from marks";
+    let rows = primary.query(count).expect("a count");
+    replica.returns(count, &rows);
+    let killed = Instant::now();
+    primary.kill();
+    wait("a failover", || replica.query("insert into marks values ('after')"));
+    println!("the replica accepted a write {:.1?} after the kill", killed.elapsed());
+    assert_eq!(replica.query(TIMELINE).as_deref(), Ok("2"));
+    assert_eq!(replica.query(&format!("{count} where mark = 'before'")), Ok(rows));
+    let key = entry(&cluster.agents[cluster.leader()], LEADER_KEY);
+    assert!(key["Session"].is_string() && key["Session"] != before.0, "{key}");
+}
