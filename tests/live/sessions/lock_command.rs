@@ -34,7 +34,17 @@ impl Holder {
 
     fn stops(&mut self) -> Option<i32> {
         wait("the command to stop", || (!self.is_running()).then_some(()).ok_or_else(String::new));
+        self.exit_code()
+    }
+
+    fn exit_code(&mut self) -> Option<i32> {
         wait("lock to exit", || self.0.try_wait().ok().flatten().ok_or_else(String::new)).code()
+    }
+
+    fn signal(&self, name: &str) {
+        let mut kill = Command::new("sh");
+        kill.args(["-c", r#"kill -s "$0" "$1""#, name, &self.0.id().to_string()]);
+        assert!(kill.status().expect("the shell runs").success());
     }
 }
 
@@ -89,4 +99,54 @@ fn the_command_stops_when_no_renewal_succeeds() {
     let mut holder = Holder::start(&cluster.agents[0].http, cluster.folder());
     cluster.agents[0].signal("STOP");
     assert_eq!(holder.stops(), Some(1));
+}
+
+#[test]
+fn a_waiter_outlasts_an_outage_and_the_loss_of_its_session() {
+    let mut cluster = Cluster::start(1);
+    let (address, folder) = (cluster.agents[0].http.clone(), cluster.folder().to_owned());
+    cluster.agents[0].kill();
+    let mut first = lock(&address, &["--name", "first"], &["touch held; sleep 300"]);
+    let mut first = Holder(first.current_dir(&folder).spawn().expect("the binary runs"), String::new());
+    std::thread::sleep(std::time::Duration::from_millis(500));
+    cluster.restart(0);
+    wait("the first command", || folder.join("held").exists().then_some(()).ok_or_else(String::new));
+
+    let waiter = lock(&address, &["--name", "waiter"], &["exit 7"]).spawn().expect("the binary runs");
+    let mut waiter = Holder(waiter, String::new());
+    let session = wait("the waiter's session", || {
+        let list = ask(&cluster.agents[0], "GET", "session/list", "").body;
+        let sessions: Vec<serde_json::Value> = serde_json::from_str(&list).map_err(|_| list.clone())?;
+        sessions
+            .iter()
+            .find(|it| it["Name"] == "waiter")
+            .and_then(|it| it["ID"].as_str().map(str::to_owned))
+            .ok_or(list)
+    });
+    ask(&cluster.agents[0], "PUT", &format!("session/destroy/{session}"), "");
+    first.signal("TERM");
+    assert_eq!(first.exit_code(), Some(1));
+    assert_eq!(waiter.exit_code(), Some(7));
+}
+
+#[test]
+fn neither_ctrl_z_nor_deleting_the_key_lets_two_commands_overlap() {
+    let cluster = Cluster::start(1);
+    let (agent, folder) = (&cluster.agents[0], cluster.folder());
+    let slow_to_stop = "trap 'sleep 2; rm busy; exit' TERM; touch busy; sleep 300 & wait";
+    let holder = lock(&agent.http, &[], &[slow_to_stop]).current_dir(folder).spawn();
+    let mut holder = Holder(holder.expect("the binary runs"), String::new());
+    wait("the command", || folder.join("busy").exists().then_some(()).ok_or_else(String::new));
+    holder.signal("TSTP");
+    let waiter = lock(&agent.http, &[], &["test ! -e busy"]).current_dir(folder).spawn();
+    let mut waiter = Holder(waiter.expect("the binary runs"), String::new());
+    wait("the waiter's session", || {
+        let list = ask(agent, "GET", "session/list", "").body;
+        if list.matches("\"ID\"").count() == 2 { Ok(()) } else { Err(list) }
+    });
+    // The waiter reads the key right after it has created its session.
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    ask(agent, "DELETE", "kv/job/.lock", "");
+    assert_eq!(waiter.exit_code(), Some(0), "the first command was still running");
+    assert_eq!(holder.exit_code(), Some(1));
 }

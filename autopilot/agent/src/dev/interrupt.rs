@@ -46,6 +46,14 @@ impl Interrupt {
         Ok(interrupt)
     }
 
+    /// Makes this process ignore Ctrl-Z. Its children keep the default action.
+    pub(crate) fn ignore_suspend() -> std::io::Result<()> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+        let _guard = runtime.enter();
+        // tokio never removes a signal handler.
+        signal(SignalKind::from_raw(rustix::process::Signal::TSTP.as_raw())).map(drop)
+    }
+
     /// Records a signal and returns the count so far.
     fn raise(&self) -> u32 {
         let mut times = self.state.0.lock().expect("nobody panics while holding it");

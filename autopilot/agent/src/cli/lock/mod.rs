@@ -1,5 +1,6 @@
 //! `lock`: runs a command while it holds a lock. `holder` acquires and keeps the lock.
 
+mod args;
 mod holder;
 
 use std::io::IsTerminal;
@@ -7,41 +8,13 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use autopilot_operator::duration;
-use clap::Args;
-
+pub(crate) use self::args::LockArgs;
 use self::holder::Holder;
-use super::access::AccessArgs;
 use super::args::http_client;
 use super::child::{self, Child};
 use super::failover::Failover;
 use super::outcome::{Outcome, VerbError};
 use crate::dev::interrupt::Interrupt;
-
-/// Arguments of `lock`.
-#[derive(Debug, Clone, Args)]
-pub(crate) struct LockArgs {
-    /// Session TTL. The command is stopped if no renewal succeeds for 1.5 TTLs, and the lock is free after 2
-    #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = duration::parse)]
-    ttl: Duration,
-    /// Give up if the lock is not acquired in this time [default: wait forever]
-    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
-    timeout: Option<Duration>,
-    /// Name of the session
-    #[arg(long, value_name = "NAME", default_value = "autopilot lock")]
-    name: String,
-    /// The HTTP address of any server, as HOST:PORT or http://HOST:PORT
-    /// [env: AUTOPILOT_HTTP_ADDR, then CONSUL_HTTP_ADDR] [default: http://127.0.0.1:8500]
-    #[arg(long, value_name = "ADDRESS")]
-    http_addr: Option<String>,
-    #[command(flatten)]
-    access: AccessArgs,
-    /// The lock is the key PREFIX/.lock, as with consul lock
-    prefix: String,
-    /// A program and its arguments, or one argument for the shell
-    #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
-    command: Vec<String>,
-}
 
 /// Several attempts fit into the shortest TTL.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
@@ -54,9 +27,11 @@ pub(super) fn run(args: &LockArgs) -> Result<Outcome, VerbError> {
         ));
     }
     let cluster = Failover::new(http_client(args.http_addr.as_deref(), REQUEST_TIMEOUT, &args.access)?);
-    let interrupt =
-        Interrupt::listen().map_err(|error| VerbError::Stopped(format!("nothing was run: {error}")))?;
-    let mut holder = Holder::new(cluster, args)?;
+    // Suspending this process would stop the renewals, but not the command.
+    let interrupt = Interrupt::ignore_suspend()
+        .and_then(|()| Interrupt::listen())
+        .map_err(|error| VerbError::Stopped(format!("nothing was run: {error}")))?;
+    let mut holder = Holder::new(cluster, args);
     let outcome =
         holder.acquire(args.timeout, &interrupt).and_then(|index| execute(args, &holder, index, &interrupt));
     let warning = holder.release();

@@ -1,61 +1,21 @@
 //! `operator autopilot rolling-restart`: the order of the servers, and the report. `step` handles one server.
 
+mod args;
 mod step;
 
 use std::time::Duration;
 
 use autopilot_operator::api::autopilot::{AutopilotState, ServerState};
-use autopilot_operator::duration;
-use clap::Args;
 
-use self::step::Run;
-use crate::cli::access::AccessArgs;
+pub(crate) use self::args::RestartArgs;
+use self::step::{Run, name, state_request};
 use crate::cli::args::http_client;
-use crate::cli::client::{Method, Request};
 use crate::cli::failover::Failover;
 use crate::cli::outcome::{Outcome, VerbError};
 use crate::cli::render::clean;
 
 /// Longer than a server waits for a leader.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// `rolling-restart`.
-#[derive(Debug, Clone, Args)]
-pub(crate) struct RestartArgs {
-    /// Shell command that restarts one server. It gets the variables `AUTOPILOT_SERVER_ID`, `_NAME`, `_HOST` and
-    /// `_ENDPOINT`, and no terminal input
-    #[arg(long, value_name = "COMMAND", value_parser = clap::builder::NonEmptyStringValueParser::new(), required_unless_present = "dry_run")]
-    exec: Option<String>,
-    /// The command restarts nothing, as with etcdctl defrag: wait only until the server is healthy
-    #[arg(long)]
-    no_restart: bool,
-    /// Ids or names of servers to leave out, separated by commas; use it to resume
-    #[arg(long, value_name = "SERVER", value_delimiter = ',')]
-    skip: Vec<String>,
-    /// Show the order of the servers, and run nothing
-    #[arg(long)]
-    dry_run: bool,
-    /// Time limit for each server: for the approval, the command and the recovery together
-    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = duration::parse)]
-    timeout: Duration,
-    /// Name to record in the audit log
-    #[arg(long, value_name = "NAME", default_value = "operator")]
-    by: String,
-    /// The HTTP address of any server, as HOST:PORT or http://HOST:PORT
-    /// [env: AUTOPILOT_HTTP_ADDR, then CONSUL_HTTP_ADDR] [default: http://127.0.0.1:8500]
-    #[arg(long, value_name = "ADDRESS")]
-    http_addr: Option<String>,
-    #[command(flatten)]
-    access: AccessArgs,
-}
-
-fn state_request() -> Request {
-    Request::new(Method::Get, "/operator/autopilot/state")
-}
-
-fn name(server: &ServerState) -> String {
-    clean(if server.name.is_empty() { &server.id } else { &server.name })
-}
 
 /// Sorts the servers: unhealthy ones first, since the others must wait for them, then non-voters, followers and the
 /// leader. Drops those that are no longer members.

@@ -8,7 +8,7 @@ use autopilot_operator::api::Reason;
 use autopilot_operator::api::autopilot::{AutopilotState, Orders, RestartStatus, ServerState, Stop};
 use autopilot_operator::duration::short;
 
-use super::{RestartArgs, name, state_request};
+use super::args::RestartArgs;
 use crate::cli::child::{self, Child};
 use crate::cli::client::{Method, Request, RequestError};
 use crate::cli::failover::{Failover, is_final};
@@ -300,6 +300,14 @@ impl<'a> Run<'a> {
     fn say(&self, text: &str) {
         let _ = writeln!(std::io::stdout(), "{}: {}", self.label, clean(text));
     }
+}
+
+pub(super) fn state_request() -> Request {
+    Request::new(Method::Get, "/operator/autopilot/state")
+}
+
+pub(super) fn name(server: &ServerState) -> String {
+    clean(if server.name.is_empty() { &server.id } else { &server.name })
 }
 
 #[cfg(test)]
