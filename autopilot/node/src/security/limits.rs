@@ -19,9 +19,10 @@ pub(crate) struct LimitsConfig {
 }
 
 impl Default for LimitsConfig {
-    /// More requests than one machine can get from a server, and three quarters of the connection slots.
+    /// No rate limit: behind a load balancer all clients share one address, and the server's bounded queues already
+    /// refuse an overload. Three quarters of the connection slots, so that one address cannot lock out the others.
     fn default() -> Self {
-        Self { requests_per_second: 20_000, connections: 1536 }
+        Self { requests_per_second: 0, connections: 1536 }
     }
 }
 
@@ -139,6 +140,12 @@ mod tests {
         assert!(limits.request(ip("10.0.0.2"), start).is_ok(), "others are not concerned");
         assert_eq!(served(Duration::from_millis(501)), 5);
         assert_eq!(served(Duration::from_secs(3600)), 10, "nothing is saved up");
+    }
+
+    #[test]
+    fn by_default_no_request_rate_is_refused() {
+        let (limits, now) = (Limits::default(), Instant::now());
+        assert!((0..200_000).all(|_| limits.request(ip("10.0.0.1"), now).is_ok()));
     }
 
     #[test]
