@@ -7,6 +7,7 @@ mod docs;
 mod driver;
 mod evidence;
 mod examples;
+mod fast_repair;
 mod hand;
 mod histories;
 mod policy;

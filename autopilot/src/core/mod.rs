@@ -30,6 +30,7 @@ mod probe;
 mod progress;
 mod proposed_changes;
 pub(crate) mod removal;
+mod repair;
 mod replay;
 mod returning;
 mod reuse;

@@ -8,6 +8,7 @@ use raft_types::{LogIndex, ServerId, Term, Time};
 
 use super::inputs::{CoolDown, Inputs, KnownServers, Mode};
 use super::probe::Probe;
+use super::repair::{Latest, Repair};
 use super::stop_holds::Holds;
 use super::{evacuate, progress, returning};
 use crate::model::{
@@ -47,6 +48,10 @@ pub struct Run {
     holds: Holds,
     /// When the demotion of each unhealthy server was charged to the removal budget.
     charged: BTreeMap<ServerId, Time>,
+    /// `None` if fast repair is disabled.
+    repair: Option<Repair>,
+    /// Whether the engine and the configuration of the last round allow swaps.
+    swaps: bool,
 }
 
 /// The inputs gathered for one round, other than those passed to [`Run::heard`].
@@ -83,7 +88,17 @@ impl Run {
             last_probe: now,
             holds: Holds::default(),
             charged: BTreeMap::new(),
+            repair: None,
+            swaps: false,
         }
+    }
+
+    /// Enables or disables fast repair (see [`Builder::fast_repair`](crate::Builder::fast_repair)), before the
+    /// first round. The caller must use [`Run::extra_update`] and [`Run::check_repair`].
+    #[must_use]
+    pub fn with_fast_repair(mut self, enabled: bool) -> Self {
+        self.repair = enabled.then(|| Repair::new(self.known_at, self.update));
+        self
     }
 
     /// The term in which it was started.
@@ -125,6 +140,31 @@ impl Run {
         if evacuate::cause(state).is_some() {
             self.reconcile_soon(state.at);
         }
+    }
+
+    /// Returns when to run an update ahead of schedule, to confirm that a voter is down or to replace it. `state`
+    /// and `plan` are those of the latest round. The time may have passed.
+    #[must_use]
+    pub fn extra_update(&self, state: &State, plan: &Plan, hand: &Hand) -> Option<Time> {
+        let repair = self.repair.as_ref().filter(|_| self.swaps)?;
+        repair.next_update(Latest { state, plan, hand, memory: &self.memory })
+    }
+
+    /// Call this at the start of each update. It makes the update a reconcile if a standby can replace a voter that
+    /// is down.
+    pub fn check_repair(&mut self, state: &State, plan: &Plan, hand: &Hand, now: Time) {
+        let latest = Latest { state, plan, hand, memory: &self.memory };
+        if self.repair.as_mut().is_some_and(|repair| repair.begin_update(latest, now)) {
+            self.reconcile_soon(now);
+        }
+    }
+
+    /// Returns whether a standby has become stable since the ledger was stored. The caller then stores it again,
+    /// so that the next leader can use that standby at once.
+    #[must_use]
+    pub fn has_new_standby(&self, state: &State, stored_at: Time) -> bool {
+        let is_new = |it: &ServerState| !it.is_voter() && it.is_stable(state.at) && it.stable_at > stored_at;
+        self.repair.is_some() && self.swaps && state.servers.values().any(is_new)
     }
 
     /// Returns whether the periodic probe is due, and if so schedules the next one.
@@ -195,6 +235,7 @@ impl Run {
     pub fn inputs(&mut self, asked_at: Time, mode: Mode, gathered: Gathered) -> Inputs {
         self.bridge_no_gap(asked_at);
         let Gathered { view, capabilities, fetched, witnesses, hand, reconciliation_enabled } = gathered;
+        self.swaps = capabilities.atomic && self.config.as_ref().is_some_and(|config| config.removal.swap);
         Inputs {
             now: asked_at,
             term: self.term,

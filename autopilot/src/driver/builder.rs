@@ -70,6 +70,9 @@ pub struct Builder {
     promoter: Arc<dyn Promoter>,
     intervals: Intervals,
     reconciliation: bool,
+    /// Whether the caller chose the reconcile interval.
+    custom_reconcile: bool,
+    fast_repair: Option<bool>,
     clock: Clock,
     /// Shared between runs, because a call that blocks its thread outlives the run that made it.
     slots: Arc<CallSlots>,
@@ -95,6 +98,8 @@ impl Builder {
             promoter: Arc::new(StablePromoter),
             intervals: Intervals::default(),
             reconciliation: true,
+            custom_reconcile: false,
+            fast_repair: None,
             clock: Clock::system(),
             slots: Arc::default(),
             last: Arc::default(),
@@ -118,17 +123,31 @@ impl Builder {
     }
 
     /// Sets how often membership may be changed. Default: 10 s. Clamped between [`Intervals::MIN`] and
-    /// [`Intervals::MAX`].
+    /// [`Intervals::MAX`]. Setting it disables [`Builder::fast_repair`] by default.
     #[must_use]
     pub fn reconcile_interval(mut self, interval: Duration) -> Self {
-        self.intervals.reconcile = interval;
+        (self.intervals.reconcile, self.custom_reconcile) = (interval, true);
         self
     }
 
-    /// Sets all intervals and timeouts.
+    /// Sets all intervals and timeouts. A reconcile interval other than the default disables
+    /// [`Builder::fast_repair`] by default.
     #[must_use]
     pub fn intervals(mut self, intervals: Intervals) -> Self {
+        self.custom_reconcile = intervals.reconcile != Intervals::default().reconcile;
         self.intervals = intervals;
+        self
+    }
+
+    /// Sets whether a stable standby replaces a failed voter without waiting for the reconcile interval. Default:
+    /// true, unless that interval was set.
+    ///
+    /// It applies to a voter that has not responded for 2 s, or for one update interval if that is longer, and whose
+    /// stop was not approved by [`Autopilot::safe_to_stop`]. The engine must support atomic swaps, and
+    /// `removal.swap` must be on. All other steps follow the reconcile interval.
+    #[must_use]
+    pub fn fast_repair(mut self, enabled: bool) -> Self {
+        self.fast_repair = Some(enabled);
         self
     }
 
@@ -187,6 +206,7 @@ impl Builder {
             application: self.application.clone(),
             promoter: self.promoter.clone(),
             intervals: self.intervals.within_bounds(),
+            fast_repair: self.fast_repair.unwrap_or(!self.custom_reconcile),
             slots: self.slots.clone(),
         };
         let started = Autopilot { shared: shared.clone(), by: Actor::REQUESTER };

@@ -137,7 +137,7 @@ impl Task {
         let stored = self.ports.store_ledger(Arc::new(self.export()), timeout).await;
         self.was_busy(begun, timeout);
         match &stored {
-            Ok(()) => self.unstored = false,
+            Ok(()) => (self.unstored, self.stored_at) = (false, begun),
             Err(error) => tracing::warn!(error, "failed to store the ledger"),
         }
         stored

@@ -24,6 +24,7 @@ pub(super) struct Ports {
     /// The policy to use if the application provides none.
     pub(super) promoter: Arc<dyn Promoter>,
     pub(super) intervals: Intervals,
+    pub(super) fast_repair: bool,
     pub(super) slots: Arc<CallSlots>,
 }
 

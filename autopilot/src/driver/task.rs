@@ -34,6 +34,8 @@ const FIRST_CONTACT_WAIT: Duration = Duration::from_millis(400);
 const FIRST_CONTACT_PAUSE: Duration = Duration::from_millis(20);
 /// The poll interval while a server that has returned is awaiting promotion.
 const RETURN_PAUSE: Duration = Duration::from_millis(100);
+/// The shortest pause before an extra update.
+const EXTRA_PAUSE_MIN: Duration = Duration::from_millis(5);
 
 /// The values that the task publishes to handles. Cleared when the task exits, even by a panic.
 #[derive(Debug)]
@@ -110,6 +112,8 @@ pub(super) struct Task {
     pub(super) unread: Option<String>,
     /// Whether there are overrides that the application has not stored yet.
     pub(super) unstored: bool,
+    /// When the ledger was last stored.
+    pub(super) stored_at: Time,
     /// The change that the engine is executing.
     pub(super) in_flight: Option<InFlight>,
     /// Changes with an unknown outcome, which a later observation may resolve.
@@ -127,7 +131,8 @@ impl Task {
         requests: mpsc::Receiver<Request>,
         published: Published,
     ) -> Self {
-        let run = Run::new(shared.term, shared.now(), ports.intervals.update, ports.intervals.reconcile);
+        let run = Run::new(shared.term, shared.now(), ports.intervals.update, ports.intervals.reconcile)
+            .with_fast_repair(ports.fast_repair);
         Self {
             ports,
             shared,
@@ -145,6 +150,7 @@ impl Task {
             caught_up: false,
             unread: Some(String::from("it has not been requested yet")),
             unstored: false,
+            stored_at: Time::ZERO,
             in_flight: None,
             unsettled: Vec::new(),
             notify_pending: false,
@@ -179,19 +185,33 @@ impl Task {
         let mut updates = tokio::time::interval_at(Instant::now() + update, update);
         updates.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            let awaits = self.run.awaits_vote(&self.shared.state.borrow().clone(), self.now());
+            let ((state, plan), now) = (self.latest(), self.now());
+            let awaits = self.run.awaits_vote(&state, now);
+            let extra = self.run.extra_update(&state, &plan, &self.hand);
+            let pause = extra.unwrap_or(now).since(now).max(EXTRA_PAUSE_MIN);
+            // The next round reuses the state's allocations if nothing else refers to it.
+            drop(state);
             tokio::select! {
                 Some(request) = self.requests.recv() => self.handle_request(request).await,
                 _ = updates.tick() => self.update().await,
+                () = tokio::time::sleep(pause), if extra.is_some() => self.update().await,
                 () = Probing::due(self.periodic_probe.as_mut()) => self.poll_periodic_probe().await,
                 () = tokio::time::sleep(RETURN_PAUSE), if awaits => self.reconcile_early().await,
             }
         }
     }
 
+    /// Returns the published state and plan.
+    fn latest(&self) -> (Arc<State>, Arc<Plan>) {
+        (self.shared.state.borrow().clone(), self.shared.plan.borrow().clone())
+    }
+
     /// Runs one update, which also reconciles if that is due.
     async fn update(&mut self) {
-        self.run.check_leader(&self.shared.state.borrow().clone());
+        let (state, plan) = self.latest();
+        self.run.check_leader(&state);
+        self.run.check_repair(&state, &plan, &self.hand, self.now());
+        drop(state);
         let watches = self.run.mode(self.now()) == Mode::Watch;
         let seen = match watches {
             true => self.observe(Mode::Watch).await.is_ok(),
@@ -201,7 +221,7 @@ impl Task {
         if !seen {
             return;
         }
-        if !watches {
+        if !watches || (self.may_write() && self.run.has_new_standby(&self.latest().0, self.stored_at)) {
             self.store_history().await;
         }
         self.finish_joint_change().await;

@@ -71,6 +71,8 @@ impl RaftCore {
         let refusal = self.append_refusal(last_log);
         if self.follow(claim, refusal) {
             self.note_leaders_features(features);
+            self.joint_leader =
+                self.leader.as_ref().filter(|_| features.contains(Features::JOINT)).map(|it| it.id.clone());
             let response = self.append_response(true, last_log);
             self.respond_after_hard_state(reply, response);
         }

@@ -165,11 +165,13 @@ impl RaftCore {
 
     /// Finds a member of the new configuration that has not advertised joint consensus. New servers must
     /// therefore be added as non-voters first. An outgoing member needs no support: it votes and acknowledges
-    /// as before, and sees no configuration in which it would campaign.
+    /// as before, and sees no configuration in which it would campaign. A previous leader that has not responded
+    /// in this term counts with what its heartbeats advertised, so that it can be replaced in one step.
     fn member_without_joint(&self, next: &Configuration) -> Option<ServerId> {
         let RoleState::Leader(leader) = &self.role else { return None };
         let speaks = |id: &ServerId| {
             *id == self.me.id
+                || self.joint_leader.as_ref() == Some(id)
                 || leader.followers.get(id).is_some_and(|p| p.features.contains(Features::JOINT))
         };
         let silent = |server: &&raft_types::Server| !speaks(&server.id);
@@ -179,6 +181,7 @@ impl RaftCore {
     pub(super) fn note_features(&mut self, from: &ServerId, features: Features) {
         if let Some(progress) = self.leader_mut().and_then(|leader| leader.followers.get_mut(from)) {
             progress.features = features;
+            self.joint_leader.take_if(|id| id == from);
         }
     }
 

@@ -124,6 +124,8 @@ pub struct RaftCore {
     writes: Writes,
     known_held: KnownHeld,
     follower_reads: FollowerReads,
+    /// The last leader that this server followed, if it advertised joint consensus.
+    joint_leader: Option<ServerId>,
     freshness: Freshness,
     next_sequence: u64,
     storage_failed: bool,
@@ -191,6 +193,7 @@ impl RaftCore {
             writes: Writes::new(durable),
             known_held: KnownHeld::new(),
             follower_reads: FollowerReads::default(),
+            joint_leader: None,
             freshness: Freshness::default(),
             next_sequence: 1,
             storage_failed: false,

@@ -357,6 +357,19 @@ fn servers_that_have_not_shown_that_they_understand_are_not_changed_together() {
 }
 
 #[test]
+fn a_new_leader_demotes_its_dead_predecessor_and_promotes_a_standby_in_one_step() {
+    let mut net = three_and_two();
+    net.pass(200);
+    net.isolated = vec!["a".into()];
+    net.pass(5000);
+    let leader = net.leader();
+    let changes = vec![voter("d"), ConfigurationChange::DemoteVoter { id: "a".into() }];
+    net.request(&leader, |request| Input::ChangeMembership { request, changes, expected: None });
+    net.pass(200);
+    assert_eq!(voters(&net, &leader), ["b", "c", "d"]);
+}
+
+#[test]
 fn a_leader_that_removes_itself_hands_over() {
     let mut net = Net::new(&["a", "b", "c"], &[]);
     net.pass(200);

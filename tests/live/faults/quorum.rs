@@ -94,6 +94,24 @@ fn an_instance_refresh_in_three_zones_outlasts_the_removal_budget() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn at_default_intervals_a_standby_replaces_a_killed_leader_in_one_step() {
+    let mut cluster = Cluster::start_placed(3, |number, agent| {
+        agent.hurries = false;
+        agent.flags.push(format!("--zone=zone-{}", number % 3));
+    });
+    let settings = r#"{"RedundancyZoneTag": "zone", "ServerStabilizationTime": "2s"}"#;
+    wait("the policy", || operator(&cluster.agents[0], &["set-config", "--json", settings]));
+    let leader = cluster.leader();
+    let zone = format!("--zone=zone-{}", (leader + 1) % 3);
+    let standby = cluster.add_placed("standby", &[&zone], |agent| agent.hurries = false);
+    wait_for_output(&cluster.agents[standby], &["explain", "standby"], "[healthy]");
+    cluster.agents[leader].kill();
+    wait_for_output(&cluster.agents[standby], &["events"], "swapped");
+    wait("a write", || cluster.write(standby, "after", "x"));
+}
+
+#[test]
 #[ignore = "needs network namespaces and nftables"]
 fn followers_take_writes_after_a_firewall_blocks_connections_to_the_leader() {
     let namespaces = Namespaces::create(3).unwrap();

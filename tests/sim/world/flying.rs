@@ -119,7 +119,7 @@ impl World {
         let pilot = Pilot {
             number,
             epoch,
-            run: Run::new(term, local, flight.update, flight.reconcile),
+            run: Run::new(term, local, flight.update, flight.reconcile).with_fast_repair(true),
             state: State::default(),
             plan: Plan::default(),
             stage: Stage::Idle,
@@ -205,6 +205,7 @@ impl World {
         // A refresh after a step does not move the times of the looks.
         if !refresh {
             Mutant::within(self.options.mutant, || pilot.run.check_leader(&pilot.state));
+            pilot.run.check_repair(&pilot.state, &pilot.plan, &pilot.hand, local);
             pilot.look_began = now;
         }
         let mode = if refresh { Mode::Watch } else { pilot.run.mode(local) };
@@ -525,13 +526,15 @@ impl World {
     /// Waits for the time of the next look.
     pub(super) fn idle(&mut self, node: usize, number: u64) {
         let Some(flight) = self.options.autopilot.clone() else { return };
-        let now = self.now;
+        let (now, local) = (self.now, self.servers[node].clock.local(self.now));
         let Some(pilot) = self.fleet.pilots.get_mut(&node) else { return };
         pilot.stage = Stage::Idle;
         let keep = pilot.keep_due && now.since(pilot.kept_at) >= flight.ledger_every;
         pilot.keep_due &= !keep;
         let passed = now.since(pilot.look_began);
-        let after = flight.update.saturating_sub(passed).max(Duration::from_millis(1));
+        let extra = pilot.run.extra_update(&pilot.state, &pilot.plan, &pilot.hand);
+        let extra = extra.map_or(Duration::MAX, |at| at.since(local));
+        let after = flight.update.saturating_sub(passed).min(extra).max(Duration::from_millis(1));
         self.fly_after(after, Flying::Look { node, pilot: number, refresh: false });
         if keep {
             // Not within a step of the core, whose outcome may have led here.

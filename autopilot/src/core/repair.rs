@@ -1,0 +1,102 @@
+//! Fast repair: replaces a failed voter with a standby without waiting for the reconcile interval.
+//!
+//! Only a swap is hurried, because it keeps the number of voters and can be undone. This module decides when a
+//! round runs; the round applies every rule as usual.
+
+use std::time::Duration;
+
+use raft_types::Time;
+
+use crate::model::{Action, Hand, HealthReason, Memory, Plan, Reason, ServerState, State};
+
+/// The shortest silence after which a voter counts as down. A one-second pause stays well below it.
+const SILENCE_MIN: Duration = Duration::from_secs(2);
+
+/// Schedules the extra rounds of one run.
+#[derive(Clone, Debug)]
+pub(super) struct Repair {
+    /// The start of the run, from which the silence of a server that never responded is counted.
+    started: Time,
+    update: Duration,
+    /// When the last update began.
+    checked_at: Time,
+    /// When the last early reconciliation began. Each failure gets one, so a failing swap is not retried faster.
+    hurried_at: Option<Time>,
+}
+
+/// The results of the latest round.
+#[derive(Clone, Copy)]
+pub(super) struct Latest<'a> {
+    pub(super) state: &'a State,
+    pub(super) plan: &'a Plan,
+    pub(super) hand: &'a Hand,
+    pub(super) memory: &'a Memory,
+}
+
+impl Repair {
+    pub(super) const fn new(started: Time, update: Duration) -> Self {
+        Self { started, update, checked_at: started, hurried_at: None }
+    }
+
+    /// Returns when to run an extra update: to confirm that a silent voter is down, or to replace it.
+    pub(super) fn next_update(&self, latest: Latest<'_>) -> Option<Time> {
+        let state = latest.state;
+        if self.is_due(latest) {
+            return Some(state.at);
+        }
+        let servers = || state.servers.values();
+        let has_standby = servers().any(|server| !server.is_voter() && server.is_stable(state.at));
+        let voters = servers().filter(|server| has_standby && server.is_voter());
+        voters.filter_map(|voter| self.confirm_at(latest, voter)).filter(|at| *at > self.checked_at).min()
+    }
+
+    /// Records the start of an update, and returns whether it must reconcile.
+    pub(super) fn begin_update(&mut self, latest: Latest<'_>, now: Time) -> bool {
+        let due = self.is_due(latest);
+        self.checked_at = now;
+        if due {
+            self.hurried_at = Some(now);
+        }
+        due
+    }
+
+    /// Returns whether a swap only awaits the next reconciliation, and every unhealthy voter is down unannounced.
+    fn is_due(&self, Latest { state, plan, hand, memory }: Latest<'_>) -> bool {
+        let mut decisions = plan.decisions.iter();
+        let awaits = decisions.any(|it| it.action == Action::Swap && it.reason == Reason::NextRound);
+        let failed = || state.servers.values().filter(|server| server.is_voter() && !server.health.healthy);
+        let is_down = |voter: &ServerState| {
+            self.silence(voter, state.at) >= self.limit() && hand.leaves_within(&voter.id, state.at).is_none()
+        };
+        awaits
+            && memory.suspended.is_none()
+            && failed().all(is_down)
+            && failed().any(|voter| self.hurried_at.is_none_or(|at| voter.health.stable_since > at))
+    }
+
+    /// Returns the earliest time at which another measurement can show that a silent voter is down.
+    fn confirm_at(&self, Latest { state, memory, .. }: Latest<'_>, voter: &ServerState) -> Option<Time> {
+        let health = &voter.health;
+        let silent = health.reasons.iter().chain(&health.doubts).any(HealthReason::is_silence);
+        let silence = self.silence(voter, state.at);
+        let down_at = state.at + self.limit().saturating_sub(silence);
+        if !health.healthy {
+            return (silent && down_at > state.at).then_some(down_at);
+        }
+        // Samples count separately only if they are half an update interval apart.
+        let apart = self.update / 2;
+        let next_sample = memory.servers.get(&voter.id)?.sampled_at? + apart;
+        (silent && silence < self.limit() + apart).then_some(down_at.max(next_sample))
+    }
+
+    fn silence(&self, server: &ServerState, now: Time) -> Duration {
+        match (server.stats.last_contact, server.stats_at) {
+            (Some(contact), Some(measured)) => contact.saturating_add(now.since(measured)),
+            _ => now.since(self.started),
+        }
+    }
+
+    fn limit(&self) -> Duration {
+        self.update.max(SILENCE_MIN)
+    }
+}

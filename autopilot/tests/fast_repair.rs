@@ -1,0 +1,160 @@
+//! A standby replaces a failed voter within seconds, and nothing else is hurried. Uses the paused clock.
+
+use std::time::Duration;
+
+use autopilot::testing::{FakeApplication, FakeCluster, runtime_clock};
+use autopilot::{
+    Autopilot, Builder, Changes, Config, NodeStatus, Promoter, PromoterInput, Server, StablePromoter, Term,
+};
+use tokio::time::{Instant, sleep};
+
+const TICK: Duration = Duration::from_millis(50);
+
+/// Keeps three healthy voters.
+struct ThreeVoters;
+
+impl Promoter for ThreeVoters {
+    fn name(&self) -> &str {
+        "three voters"
+    }
+
+    fn changes(&self, input: &PromoterInput<'_>) -> Changes {
+        let mut failed = input.state.servers.values().filter(|it| it.is_voter() && !it.health.healthy);
+        let Some(failed) = failed.next() else { return Changes::default() };
+        let mut changes = StablePromoter.changes(input);
+        changes.demote(&failed.id, "unhealthy");
+        changes
+    }
+}
+
+/// Voters n1 to n3 and the standby n4, on an engine with atomic swaps.
+fn cluster() -> (FakeCluster, FakeApplication, Builder) {
+    let mut servers = ["n1", "n2", "n3"].map(|id| Server::voter(id, format!("{id}.test:8300"))).to_vec();
+    servers.push(Server::nonvoter("n4", "n4.test:8300"));
+    let (cluster, application) =
+        (FakeCluster::new(servers), FakeApplication::knowing(&["n1", "n2", "n3", "n4"]));
+    cluster.atomic(true);
+    let builder = Autopilot::builder(cluster.clone(), application.clone());
+    (cluster, application, builder.promoter(ThreeVoters).clock(runtime_clock()))
+}
+
+/// Keeps a server silent for `span`, and returns after how long the membership changed, if it did.
+async fn silence(cluster: &FakeCluster, id: &str, span: Duration) -> Option<Duration> {
+    let (began, before) = (Instant::now(), cluster.performed().len());
+    while began.elapsed() < span {
+        cluster.silent(id, began.elapsed());
+        sleep(TICK).await;
+        if cluster.performed().len() > before {
+            return Some(began.elapsed());
+        }
+    }
+    cluster.in_contact(id);
+    None
+}
+
+fn seconds(seconds: f64) -> Duration {
+    Duration::from_secs_f64(seconds)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_voter_is_replaced_after_two_to_three_seconds_at_any_phase_of_the_timers() {
+    for phase in 0..100 {
+        let (cluster, _, builder) = cluster();
+        let autopilot = builder.start(Term(1)).await;
+        sleep(seconds(20.0 + f64::from(phase) / 10.0)).await;
+        let took = silence(&cluster, "n3", seconds(30.0)).await.expect("a replacement");
+        assert!(took >= seconds(2.0) && took < seconds(3.5), "phase {phase}: {took:?}");
+        assert_eq!(cluster.voters(), ["n1".into(), "n2".into(), "n4".into()]);
+        autopilot.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_leader_uses_a_standby_that_became_stable_after_the_last_reconciliation() {
+    let (cluster, application, builder) = cluster();
+    application.set_config(Some(Config { server_stabilization_time: seconds(16.0), ..Config::default() }));
+    let first = builder.start(Term(1)).await;
+    sleep(seconds(19.0)).await;
+    first.stop().await;
+    cluster.edit(|view| {
+        view.term = Term(2);
+        view.stats.get_mut(&"n3".into()).expect("a member").last_contact = None;
+    });
+    let _second = builder.start(Term(2)).await;
+    sleep(seconds(1.0)).await;
+    assert_eq!(cluster.performed(), [], "the previous leader may only be paused");
+    sleep(seconds(1.0)).await;
+    assert_eq!(cluster.voters(), ["n1".into(), "n2".into(), "n4".into()]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pause_of_one_second_moves_no_vote() {
+    let (cluster, _, builder) = cluster();
+    let _autopilot = builder.start(Term(1)).await;
+    for _ in 0..100 {
+        sleep(seconds(11.1)).await;
+        assert_eq!(silence(&cluster, "n3", seconds(1.0)).await, None);
+    }
+    assert_eq!(cluster.performed(), []);
+}
+
+/// In each case the voter is still replaced, by the reconciliation that is due about 9 s after it fails.
+#[tokio::test(start_paused = true)]
+async fn an_approved_stop_a_chosen_interval_and_the_reference_rules_are_not_hurried() {
+    for case in ["approved stop", "chosen interval", "disabled", "reference", "no atomic swap"] {
+        let (cluster, application, mut builder) = cluster();
+        match case {
+            "chosen interval" => builder = builder.reconcile_interval(seconds(10.0)),
+            "disabled" => builder = builder.fast_repair(false),
+            "reference" => application.set_config(Some(Config::reference())),
+            "no atomic swap" => cluster.atomic(false),
+            _ => {}
+        }
+        let autopilot = builder.start(Term(1)).await;
+        sleep(seconds(20.5)).await;
+        if case == "approved stop" {
+            assert!(autopilot.safe_to_stop("n3").await.expect("a response").safe);
+        }
+        let took = silence(&cluster, "n3", seconds(30.0)).await.expect("a replacement");
+        assert!(took > seconds(8.0), "{case}: {took:?}");
+        autopilot.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_voter_that_still_responds_to_the_leader_is_not_hurried() {
+    let (cluster, application, builder) = cluster();
+    let _autopilot = builder.start(Term(1)).await;
+    sleep(seconds(20.5)).await;
+    application.status("n3", NodeStatus::Failed);
+    sleep(seconds(8.0)).await;
+    assert_eq!(cluster.performed(), []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_flapping_voter_loses_its_vote_once_and_causes_no_further_change() {
+    let (cluster, _, builder) = cluster();
+    let _autopilot = builder.start(Term(1)).await;
+    sleep(seconds(20.0)).await;
+    assert!(silence(&cluster, "n3", seconds(5.0)).await.is_some());
+    for _ in 0..30 {
+        assert_eq!(silence(&cluster, "n3", seconds(5.0)).await, None);
+        sleep(seconds(13.0)).await;
+    }
+    assert_eq!(cluster.voters(), ["n1".into(), "n2".into(), "n4".into()]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_healthy_or_lastingly_degraded_cluster_runs_no_extra_rounds() {
+    let (cluster, application, builder) = cluster();
+    let autopilot = builder.start(Term(1)).await;
+    let rounds_in_a_minute = async || {
+        let before = application.states().len();
+        sleep(seconds(60.0)).await;
+        application.states().len() - before
+    };
+    assert!(rounds_in_a_minute().await <= 30);
+    autopilot.disable_reconciliation();
+    cluster.silent("n3", seconds(60.0));
+    assert!(rounds_in_a_minute().await <= 32);
+}
