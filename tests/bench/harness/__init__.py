@@ -1,0 +1,1 @@
+"""The benchmark harness. Each table is a module with `PROGRAMS` and `run`."""

@@ -1,0 +1,109 @@
+"""Clusters of our agent and of etcd, with default settings."""
+
+import json
+from http.client import HTTPConnection, HTTPException
+from pathlib import Path
+from typing import Any
+
+from .process import Servers, free_address
+
+
+def request(address: str, method: str, path: str, body: str | None = None) -> Any:
+    """Returns the decoded JSON response, or None if the request fails."""
+    connection = HTTPConnection(address, timeout=3)
+    try:
+        connection.request(method, path, body)
+        response = connection.getresponse()
+        return json.load(response) if response.status == 200 else None
+    except (OSError, HTTPException):
+        return None
+    finally:
+        connection.close()
+
+
+class Agents:
+    """Servers 0 to 2 bootstrap the cluster. Later servers join it."""
+
+    kind = "agent"
+
+    def __init__(self, servers: Servers, program: Path, size: int = 3) -> None:
+        self.servers, self.program = servers, program
+        self.addresses = [free_address() for _ in range(size)]
+        self.raft = [free_address() for _ in range(size)]
+        self.gossip = [free_address() for _ in range(size)]
+
+    def start(self, server: int, *options: str) -> None:
+        seeds = [self.gossip[other] for other in range(3) if other != server]
+        command = [
+            self.program,
+            "agent",
+            f"--node-name=n{server}",
+            f"--node-id={server}",
+            f"--data-dir={self.servers.data_dir(server)}",
+            f"--http-addr={self.addresses[server]}",
+            f"--raft-addr={self.raft[server]}",
+            f"--gossip-addr={self.gossip[server]}",
+            f"--join={','.join(seeds)}",
+            "--exit-on-stdin-close",
+            *(["--bootstrap-expect=3"] if server < 3 else []),
+        ]
+        self.servers.start(server, [*command, *options])
+
+    def state(self) -> dict[str, Any]:
+        """Returns the autopilot state, or an empty dictionary if it is unavailable."""
+        address = self.addresses[min(self.servers.running)]
+        return request(address, "GET", "/v1/operator/autopilot/state") or {}
+
+    def wait_until_healthy(self) -> None:
+        def healthy() -> bool:
+            state = self.state()
+            return bool(state.get("Healthy")) and len(state["Servers"]) == len(self.servers.running)
+
+        self.servers.wait_for("a healthy cluster", healthy)
+
+    def leader(self) -> int:
+        return int(self.servers.wait_for("a leader", lambda: self.state().get("Leader") or None))
+
+
+class Etcd:
+    """Three etcd members."""
+
+    kind = "etcd"
+
+    def __init__(self, servers: Servers, program: Path) -> None:
+        self.servers, self.program = servers, program
+        self.addresses = [free_address() for _ in range(3)]
+        self.peers = [f"http://{free_address()}" for _ in range(3)]
+
+    def start(self, server: int) -> None:
+        members = ",".join(f"n{member}={url}" for member, url in enumerate(self.peers))
+        command = [
+            self.program,
+            f"--name=n{server}",
+            f"--data-dir={self.servers.data_dir(server)}",
+            f"--listen-client-urls=http://{self.addresses[server]}",
+            f"--advertise-client-urls=http://{self.addresses[server]}",
+            f"--listen-peer-urls={self.peers[server]}",
+            f"--initial-advertise-peer-urls={self.peers[server]}",
+            f"--initial-cluster={members}",
+            "--logger=zap",
+            "--log-level=error",
+        ]
+        self.servers.start(server, command)
+
+    def wait_until_healthy(self) -> None:
+        self.servers.wait_for("etcd", lambda: all(request(each, "GET", "/health") for each in self.addresses))
+
+    def leader(self) -> int:
+        def is_leader(server: int) -> bool:
+            status = request(self.addresses[server], "POST", "/v3/maintenance/status", "{}")
+            return bool(status) and status.get("leader") == status["header"]["member_id"]
+
+        return self.servers.wait_for("an etcd leader", lambda: next(filter(is_leader, range(3)), None))
+
+
+def bootstrap(cluster: Agents | Etcd) -> None:
+    """Starts three servers and waits until they are healthy."""
+    for server in range(3):
+        cluster.start(server)
+    cluster.wait_until_healthy()

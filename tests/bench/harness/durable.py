@@ -1,0 +1,46 @@
+"""Three processes over TCP: our Raft library against hashicorp/raft with raft-wal."""
+
+from functools import partial
+from pathlib import Path
+
+from .build import Programs
+from .markdown import method, section
+from .process import Servers, free_address
+from .rounds import Result, alternate, errors
+
+PROGRAMS = ["durable", "hashicorp"]
+DEFAULT_SECONDS = 1.0
+CLIENTS = {"on disk": [1, 16, 64, 256, 1024], "in memory": [1, 64]}
+
+
+def measure(program: Path, on_disk: bool, clients: int, seconds: float) -> Result:
+    """Starts a new cluster. Its leader runs the load and prints the result."""
+    members = [free_address() for _ in range(3)]
+    with Servers() as servers:
+        for server, address in enumerate(members):
+            command = [program, "--address", address, "--members", ",".join(members)]
+            storage = ["--data-dir", servers.data_dir(server)] if on_disk else []
+            servers.start(server, [*command, *storage, "--clients", clients, "--seconds", seconds])
+
+        def result() -> str | None:
+            lines = (line for server in range(3) for line in servers.log(server).read_text().splitlines())
+            return next((line for line in lines if line.startswith("{") and line.endswith("}")), None)
+
+        return Result.parse(servers.wait_for("the result", result, timeout=seconds + 60, interval=0.1))
+
+
+def run(programs: Programs, rounds: int, seconds: float | None) -> str:
+    seconds = seconds or DEFAULT_SECONDS
+    rows = []
+    for log, counts in CLIENTS.items():
+        for clients in counts:
+            systems = {name: partial(measure, programs[name], log == "on disk", clients, seconds) for name in PROGRAMS}
+            ours, peer = alternate(rounds, systems).values()
+            throughput = [ours.rate(), peer.rate(), ours.ratio(peer)]
+            rows.append([log, f"{clients:,}", *throughput, ours.p99(), peer.p99(), errors(ours, peer)])
+    caption = (
+        f"Against hashicorp/raft with raft-wal: {method(rounds, seconds)}. Each client proposes "
+        "sequentially in the leader's process, to a no-op state machine. Errors are ours / theirs."
+    )
+    header = ["log", "clients", "commits/s", "hashicorp/raft", "ratio", "p99", "hashicorp/raft p99", "errors"]
+    return section("Three processes over TCP", caption, header, rows)

@@ -1,0 +1,48 @@
+//! A connection to a key-value store: HTTP/1.1 to our agent, gRPC to etcd.
+
+use etcd_client::GetOptions;
+use load::Error;
+
+use crate::http::Connection;
+
+pub enum Store {
+    Agent(Connection),
+    Etcd(Box<etcd_client::KvClient>),
+}
+
+impl Store {
+    pub async fn connect(kind: &str, address: &str) -> Result<Self, Error> {
+        match kind {
+            "agent" => Ok(Self::Agent(Connection::open(address).await?)),
+            "etcd" => {
+                let client = etcd_client::Client::connect([address], None).await?;
+                Ok(Self::Etcd(Box::new(client.kv_client())))
+            }
+            _ => Err(format!("unknown store {kind}").into()),
+        }
+    }
+
+    pub async fn put(&mut self, key: &str, value: &[u8]) -> Result<(), Error> {
+        match self {
+            Self::Agent(connection) => {
+                let response = connection.send("PUT", &format!("/v1/kv/{key}"), value).await?;
+                if response == b"true" { Ok(()) } else { Err("write rejected".into()) }
+            }
+            Self::Etcd(client) => Ok(client.put(key, value, None).await.map(drop)?),
+        }
+    }
+
+    /// Reads a key. A missing key is an error.
+    pub async fn get(&mut self, key: &str, stale: bool) -> Result<(), Error> {
+        match self {
+            Self::Agent(connection) => {
+                let query = if stale { "?stale" } else { "" };
+                connection.send("GET", &format!("/v1/kv/{key}{query}"), b"").await.map(drop)
+            }
+            Self::Etcd(client) => {
+                let response = client.get(key, stale.then(|| GetOptions::new().with_serializable())).await?;
+                if response.kvs().is_empty() { Err("key not found".into()) } else { Ok(()) }
+            }
+        }
+    }
+}
