@@ -443,6 +443,10 @@ impl<S: StateMachine> StateMachine for SessionStateMachine<S> {
         true
     }
 
+    fn never_blocks(&self) -> bool {
+        self.inner.never_blocks()
+    }
+
     fn configuration_committed(&mut self, index: LogIndex, configuration: &Configuration) {
         self.inner.configuration_committed(index, configuration);
     }

@@ -13,7 +13,7 @@ use crate::core::Entry;
 /// The replicated state machine. It must be deterministic: every server applies the same commands in the same
 /// order.
 ///
-/// All calls come from one task, which may block. Calls never overlap, except that a [`SnapshotWriter`] runs
+/// Calls may block, unless [`StateMachine::never_blocks`] returns true. They never overlap, except that a [`SnapshotWriter`] runs
 /// concurrently with later calls of [`StateMachine::apply`].
 ///
 /// # State on disk
@@ -103,6 +103,17 @@ pub trait StateMachine: Send + 'static {
         false
     }
 
+    /// Whether applying a command always takes microseconds: no I/O, no contended lock, no long computation. Called
+    /// once at start. False by default.
+    ///
+    /// If true, the server applies commands on its own task, which saves two thread switches per batch. A slow call
+    /// then delays heartbeats and can cause an election, and `apply_stall_limit` cannot detect it. Snapshots,
+    /// restores, large backlogs and durable state machines still use the apply thread.
+    #[doc(alias = "inline")]
+    fn never_blocks(&self) -> bool {
+        false
+    }
+
     /// A configuration was committed. Does nothing by default.
     fn configuration_committed(&mut self, index: LogIndex, configuration: &Configuration) {
         let _ = (index, configuration);
@@ -136,6 +147,10 @@ impl StateMachine for Box<dyn StateMachine> {
 
     fn needs_restore(&self) -> bool {
         (**self).needs_restore()
+    }
+
+    fn never_blocks(&self) -> bool {
+        (**self).never_blocks()
     }
 
     fn configuration_committed(&mut self, index: LogIndex, configuration: &Configuration) {

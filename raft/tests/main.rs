@@ -21,6 +21,7 @@ mod forged;
 mod full_disk;
 mod group_commit;
 mod handle;
+mod inline_apply;
 mod operations;
 mod other_clusters;
 mod readiness;

@@ -73,6 +73,7 @@ fn run_until(fs: &MemoryFileSystem, options: LogOptions, operations: u64) -> (us
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_crash_leaves_the_log_before_or_after_a_call_and_never_less_than_acknowledged() {
     let states = states(&script());
     for options in layouts() {

@@ -479,6 +479,11 @@ impl Actor {
         self.settle();
         self.feed_disk();
         self.feed_state_machine();
+        if self.apply.is_inline() {
+            self.note_applied();
+            self.settle();
+            self.feed_disk();
+        }
     }
 
     pub(super) fn settle(&mut self) {
@@ -622,7 +627,9 @@ impl Actor {
             let replies = self.pending.take_for(&entries);
             self.apply_busy = true;
             self.applying_since = Some(self.now());
-            self.apply.submit_entries(entries, replies);
+            if let Err(error) = self.apply.submit_entries(entries, replies, self.applicable() > self.handed) {
+                self.on_storage_failed(&error);
+            }
         }
     }
 

@@ -1,4 +1,4 @@
-//! The apply thread: owns the state machine.
+//! The apply thread: runs the state machine. If that never blocks, the actor applies entries itself.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -143,16 +143,17 @@ pub(super) struct Apply {
     work: mpsc::Sender<Work>,
     release: Release,
     reached: Arc<Reached>,
+    /// Set if the state machine never blocks. The lock is uncontended, because one work item runs at a time.
+    inline: Option<Arc<Mutex<ApplyWorker>>>,
 }
 
-/// The state of the apply thread.
+/// The state machine and what its work needs.
 struct ApplyWorker {
     state_machine: Box<dyn StateMachine>,
     persistence: Persistence,
     snapshots: Arc<dyn SnapshotStore>,
     reports: mpsc::Sender<Report>,
     waiting: Waiting,
-    reached: Arc<Reached>,
     jobs: Jobs,
     within: ReentryGuard,
 }
@@ -169,18 +170,26 @@ impl Apply {
         let (work, receiver) = mpsc::channel(1);
         let waiting = Waiting::default();
         let reached = Arc::new(Reached::default());
+        // A test may inject an apply delay.
+        let inline =
+            state_machine.never_blocks() && persistence != Persistence::Checkpointed && !jobs.are_tasks();
         let worker = ApplyWorker {
             state_machine,
             persistence,
             snapshots,
-            reports,
+            reports: reports.clone(),
             waiting: waiting.clone(),
-            reached: Arc::clone(&reached),
             jobs: jobs.clone(),
             within,
         };
-        jobs.start("raft-apply", worker.serve(receiver))?;
-        Ok(Self { work, release: Release(waiting), reached })
+        let worker = Arc::new(Mutex::new(worker));
+        let inline = inline.then(|| Arc::clone(&worker));
+        jobs.start("raft-apply", serve(worker, receiver, Arc::clone(&reached), reports, jobs.clone()))?;
+        Ok(Self { work, release: Release(waiting), reached, inline })
+    }
+
+    pub(super) const fn is_inline(&self) -> bool {
+        self.inline.is_some()
     }
 
     /// Takes the last index of the submitted entries, if they are applied.
@@ -200,10 +209,25 @@ impl Apply {
         let _ = self.work.try_send(work);
     }
 
-    /// Submits entries with their replies.
-    pub(super) fn submit_entries(&self, entries: Vec<Entry>, replies: VecDeque<(usize, ApplyReply)>) {
+    /// Submits entries with their replies, or applies them if it can. `more` says that a backlog follows, which must
+    /// not keep the actor from its messages.
+    pub(super) fn submit_entries(
+        &self,
+        entries: Vec<Entry>,
+        replies: VecDeque<(usize, ApplyReply)>,
+        more: bool,
+    ) -> Result<(), StorageError> {
         self.release.0.replace(replies);
-        self.submit(Work::Entries(entries));
+        let work = Work::Entries(entries);
+        match self.inline.as_ref().filter(|_| !more) {
+            None => self.submit(work),
+            Some(worker) => {
+                if let Done::Entries(through) = run(worker, work)? {
+                    self.reached.note(through);
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Lets the thread finish its work. The remaining replies fail when the returned value is dropped.
@@ -218,42 +242,52 @@ enum Done {
     Other(Report),
 }
 
-impl ApplyWorker {
-    async fn serve(mut self, mut work: mpsc::Receiver<Work>) {
-        let mut streak = 0;
-        let mut saturation = Saturation::new(telemetry::FSM_SATURATION);
-        loop {
-            saturation.idle();
-            let idle = Instant::now();
-            while streak >= STREAK && work.is_empty() && idle.elapsed() < STAY_AWAKE {
-                std::thread::yield_now();
-            }
-            let Some(work) = work.recv().await else { break };
-            let single = matches!(&work, Work::Entries(entries) if entries.len() == 1);
-            let brisk = single && idle.elapsed() < STAY_AWAKE && !self.jobs.are_tasks();
-            streak = if brisk { STREAK.min(streak + 1) } else { 0 };
-            saturation.busy();
-            self.jobs.pause(Operation::Apply).await;
-            let within = self.within;
-            let done =
-                catch_panic("run", "the state machine", || within.run(|| self.perform(work))).flatten();
-            self.jobs.pause(Operation::Applied).await;
-            let failed = done.is_err();
-            if failed {
-                self.waiting.replace(VecDeque::new());
-            }
-            let report = match done {
-                Ok(Done::Entries(through)) if !self.reached.note(through) => continue,
-                Ok(Done::Entries(_)) => Report::Applied,
-                Ok(Done::Other(report)) => report,
-                Err(error) => Report::StorageFailed { error },
-            };
-            if self.reports.send(report).await.is_err() || failed {
-                break;
-            }
+/// The loop of the apply thread.
+async fn serve(
+    worker: Arc<Mutex<ApplyWorker>>,
+    mut work: mpsc::Receiver<Work>,
+    reached: Arc<Reached>,
+    reports: mpsc::Sender<Report>,
+    jobs: Jobs,
+) {
+    let mut streak = 0;
+    let mut saturation = Saturation::new(telemetry::FSM_SATURATION);
+    loop {
+        saturation.idle();
+        let idle = Instant::now();
+        while streak >= STREAK && work.is_empty() && idle.elapsed() < STAY_AWAKE {
+            std::thread::yield_now();
+        }
+        let Some(work) = work.recv().await else { break };
+        let single = matches!(&work, Work::Entries(entries) if entries.len() == 1);
+        let brisk = single && idle.elapsed() < STAY_AWAKE && !jobs.are_tasks();
+        streak = if brisk { STREAK.min(streak + 1) } else { 0 };
+        saturation.busy();
+        jobs.pause(Operation::Apply).await;
+        let done = run(&worker, work);
+        jobs.pause(Operation::Applied).await;
+        let failed = done.is_err();
+        let report = match done {
+            Ok(Done::Entries(through)) if !reached.note(through) => continue,
+            Ok(Done::Entries(_)) => Report::Applied,
+            Ok(Done::Other(report)) => report,
+            Err(error) => Report::StorageFailed { error },
+        };
+        if reports.send(report).await.is_err() || failed {
+            break;
         }
     }
+}
 
+/// Performs one work item. A failure also fails the remaining replies.
+fn run(worker: &Mutex<ApplyWorker>, work: Work) -> Result<Done, StorageError> {
+    let mut worker = worker.lock().unwrap_or_else(PoisonError::into_inner);
+    let within = worker.within;
+    let done = catch_panic("run", "the state machine", || within.run(|| worker.perform(work))).flatten();
+    done.inspect_err(|_| worker.waiting.replace(VecDeque::new()))
+}
+
+impl ApplyWorker {
     fn perform(&mut self, work: Work) -> Result<Done, StorageError> {
         Ok(match work {
             Work::Entries(entries) => {

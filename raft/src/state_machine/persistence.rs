@@ -80,6 +80,7 @@ pub(crate) fn included(applied: EntryId, snapshot: EntryId, after: &[Entry]) -> 
 }
 
 /// Returns the entries that follow the snapshot; none if the snapshot replaces this log.
+#[cfg(feature = "tokio")]
 pub(crate) fn entries_after(snapshot: EntryId, base: EntryId, entries: &[Entry]) -> &[Entry] {
     included(snapshot, base, entries).map_or(&[], |count| &entries[count..])
 }

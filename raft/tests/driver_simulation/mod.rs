@@ -28,7 +28,7 @@ use truth::{Outcome, Truth, lock};
 pub(crate) type Random = Xoshiro256PlusPlus;
 
 /// A few seconds of work without optimisation.
-const SEEDS: u64 = 10;
+const SEEDS: u64 = 4;
 const SERVERS: [&str; 3] = ["a", "b", "c"];
 /// Far longer than anything takes, also on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -1,11 +1,10 @@
 """Three processes over TCP: our Raft library against hashicorp/raft with raft-wal."""
 
 from functools import partial
-from pathlib import Path
 
 from .build import Programs
 from .markdown import method, section
-from .process import Servers, free_address
+from .process import Command, Servers, free_address
 from .rounds import Result, alternate, errors
 
 PROGRAMS = ["durable", "hashicorp"]
@@ -13,12 +12,12 @@ DEFAULT_SECONDS = 1.0
 CLIENTS = {"on disk": [1, 16, 64, 256, 1024], "in memory": [1, 64]}
 
 
-def measure(program: Path, on_disk: bool, clients: int, seconds: float) -> Result:
+def measure(program: Command, on_disk: bool, clients: int, seconds: float) -> Result:
     """Starts a new cluster. Its leader runs the load and prints the result."""
     members = [free_address() for _ in range(3)]
     with Servers() as servers:
         for server, address in enumerate(members):
-            command = [program, "--address", address, "--members", ",".join(members)]
+            command = [*program, "--address", address, "--members", ",".join(members)]
             storage = ["--data-dir", servers.data_dir(server)] if on_disk else []
             servers.start(server, [*command, *storage, "--clients", clients, "--seconds", seconds])
 
@@ -31,16 +30,22 @@ def measure(program: Path, on_disk: bool, clients: int, seconds: float) -> Resul
 
 def run(programs: Programs, rounds: int, seconds: float | None) -> str:
     seconds = seconds or DEFAULT_SECONDS
+    commands: dict[str, Command] = {
+        "default": [programs["durable"]],
+        "hashicorp": [programs["hashicorp"]],
+        "inline": [programs["durable"], "--inline", 1],
+    }
     rows = []
     for log, counts in CLIENTS.items():
         for clients in counts:
-            systems = {name: partial(measure, programs[name], log == "on disk", clients, seconds) for name in PROGRAMS}
-            ours, peer = alternate(rounds, systems).values()
-            throughput = [ours.rate(), peer.rate(), ours.ratio(peer)]
-            rows.append([log, f"{clients:,}", *throughput, ours.p99(), peer.p99(), errors(ours, peer)])
+            on_disk = log == "on disk"
+            systems = {name: partial(measure, command, on_disk, clients, seconds) for name, command in commands.items()}
+            ours, peer, inline = alternate(rounds, systems).values()
+            throughput = [ours.rate(), ours.ratio(peer), inline.rate(), inline.ratio(peer), peer.rate()]
+            rows.append([log, f"{clients:,}", *throughput, ours.p99(), peer.p99(), errors(ours, inline, peer)])
     caption = (
-        f"Against hashicorp/raft with raft-wal: {method(rounds, seconds)}. Each client proposes "
-        "sequentially in the leader's process, to a no-op state machine. Errors are ours / theirs."
+        f"Commits per second against hashicorp/raft 1.7.2 with raft-wal: {method(rounds, seconds)}. Each client "
+        "proposes sequentially in the leader's process, to a no-op state machine. Errors are default / inline / theirs."
     )
-    header = ["log", "clients", "commits/s", "hashicorp/raft", "ratio", "p99", "hashicorp/raft p99", "errors"]
+    header = ["log", "clients", "default", "ratio", "inline", "ratio", "hashicorp/raft", "p99", "their p99", "errors"]
     return section("Three processes over TCP", caption, header, rows)

@@ -1,6 +1,7 @@
 //! One server of our Raft library over TCP. If it becomes the leader, it runs the load and prints the result.
 //!
-//! It takes the same options as the program in `hashicorp/` and runs until it is killed.
+//! It takes the same options as the program in `hashicorp/` and runs until it is killed. With `--inline 1` the state
+//! machine declares that it never blocks.
 
 use std::io::{self, Read};
 
@@ -11,7 +12,9 @@ use raft::storage::{DataDirectory, LogOptions, MemoryLog, MemorySnapshots};
 use raft::transport::{TcpOptions, TcpTransport};
 use raft::{Configuration, Raft, Role, Server, SnapshotWriter, StateMachine};
 
-struct NoOp;
+struct NoOp {
+    inline: bool,
+}
 
 impl StateMachine for NoOp {
     fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
@@ -25,13 +28,18 @@ impl StateMachine for NoOp {
     fn restore(&mut self, _: &mut dyn Read) -> io::Result<()> {
         Ok(())
     }
+
+    fn never_blocks(&self) -> bool {
+        self.inline
+    }
 }
 
 async fn start(options: &Options) -> Result<Raft, Error> {
     // A server's address is also its ID.
     let (address, members): (String, String) = (options.require("address"), options.require("members"));
     let transport = TcpTransport::bind(address.clone(), TcpOptions::default()).await?;
-    let builder = Raft::builder(address.as_str(), NoOp).transport(transport);
+    let inline = options.get("inline").unwrap_or(0) != 0;
+    let builder = Raft::builder(address.as_str(), NoOp { inline }).transport(transport);
     let builder = match options.get::<String>("data-dir") {
         Some(path) => {
             let mut directory = DataDirectory::open(path)?;

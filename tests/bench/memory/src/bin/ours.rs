@@ -1,7 +1,6 @@
 //! Three servers of our Raft library with an in-memory log and network.
 //!
-//! `--batch N` proposes N commands per request. `--tasks 1` runs the log store and the state machine as runtime
-//! tasks instead of on dedicated threads.
+//! `--batch N` proposes N commands per request. With `--inline 1` the state machine declares that it never blocks.
 
 use std::io::{self, Read};
 use std::time::Duration;
@@ -11,9 +10,11 @@ use load::{Error, Options, PAYLOAD};
 use raft::core::Entry;
 use raft::storage::{MemoryLog, MemorySnapshots};
 use raft::transport::MemoryNetwork;
-use raft::{Config, Configuration, Executor, Raft, Role, Server, SnapshotWriter, StateMachine};
+use raft::{Config, Configuration, Raft, Role, Server, SnapshotWriter, StateMachine};
 
-struct NoOp;
+struct NoOp {
+    inline: bool,
+}
 
 impl StateMachine for NoOp {
     fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
@@ -27,19 +28,21 @@ impl StateMachine for NoOp {
     fn restore(&mut self, _: &mut dyn Read) -> io::Result<()> {
         Ok(())
     }
+
+    fn never_blocks(&self) -> bool {
+        self.inline
+    }
 }
 
 /// Starts a cluster. The first server is the leader.
-async fn start(tasks: bool) -> Result<Vec<Raft>, Error> {
+async fn start(inline: bool) -> Result<Vec<Raft>, Error> {
     let network = MemoryNetwork::new();
     let ids = ["n1", "n2", "n3"];
     let mut rafts = Vec::new();
     for id in ids {
         let config = Config { election_timeout: Duration::from_secs(2), ..Config::default() };
-        let executor = if tasks { Executor::tasks(|_| Duration::ZERO) } else { Executor::threads() };
-        let builder = Raft::builder(id, NoOp)
+        let builder = Raft::builder(id, NoOp { inline })
             .config(config)
-            .executor(executor)
             .log_store(MemoryLog::new())
             .snapshots(MemorySnapshots::new(2))
             .transport(network.transport(id));
@@ -54,7 +57,7 @@ async fn start(tasks: bool) -> Result<Vec<Raft>, Error> {
 fn main() -> Result<(), Error> {
     let options = Options::from_args();
     let servers = memory::server_runtime(&options);
-    let rafts = servers.block_on(start(options.get("tasks").unwrap_or(0) != 0))?;
+    let rafts = servers.block_on(start(options.get("inline").unwrap_or(0) != 0))?;
     let (leader, payload) = (rafts[0].clone(), Bytes::from(PAYLOAD.to_vec()));
     let batch: usize = options.get("batch").unwrap_or(1);
     memory::measure(&options, move || {

@@ -1,0 +1,81 @@
+//! A state machine that never blocks is applied on the server's own task.
+
+use std::io::{self, Read};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use raft::core::Entry;
+use raft::storage::{MemoryLog, MemorySnapshots};
+use raft::transport::MemoryNetwork;
+use raft::{Configuration, Raft, Server, SnapshotWriter, StateMachine};
+
+/// Counts commands, and responds with the count and whether it ran on the apply thread.
+#[derive(Clone, Default)]
+struct Counter(Arc<AtomicU64>);
+
+impl StateMachine for Counter {
+    fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
+        let on_thread = std::thread::current().name() == Some("raft-apply");
+        let respond = |command: &Entry| {
+            assert_ne!(command.data, "panic");
+            format!("{} {on_thread}", self.0.fetch_add(1, Ordering::SeqCst) + 1).into()
+        };
+        commands.iter().map(respond).collect()
+    }
+
+    fn snapshot(&self) -> SnapshotWriter {
+        let count = self.0.load(Ordering::SeqCst);
+        Box::new(move |out| out.write_all(&count.to_le_bytes()))
+    }
+
+    fn restore(&mut self, state: &mut dyn Read) -> io::Result<()> {
+        let mut count = [0; 8];
+        state.read_exact(&mut count)?;
+        self.0.store(u64::from_le_bytes(count), Ordering::SeqCst);
+        Ok(())
+    }
+
+    fn never_blocks(&self) -> bool {
+        true
+    }
+}
+
+async fn start(counter: &Counter, log: &MemoryLog, snapshots: &MemorySnapshots) -> Raft {
+    let builder = Raft::builder("a", counter.clone()).log_store(log.clone()).snapshots(snapshots.clone());
+    let raft = builder.transport(MemoryNetwork::new().transport("a:1")).start().await.expect("it starts");
+    // After a restart the server is already bootstrapped.
+    let _ = raft.bootstrap(Configuration::new(vec![Server::voter("a", "a:1")])).await;
+    raft.metrics().wait_for(|metrics| metrics.ready).await.expect("it runs");
+    raft
+}
+
+#[tokio::test]
+async fn commands_are_applied_once_and_in_order_across_snapshots_and_a_restart() {
+    let (counter, log, snapshots) = (Counter::default(), MemoryLog::new(), MemorySnapshots::default());
+    let raft = start(&counter, &log, &snapshots).await;
+    for count in 1..=300 {
+        assert_eq!(raft.propose("x").await.expect("a leader").response, format!("{count} false"));
+        raft.linearizable_read().await.expect("a leader");
+        if count % 120 == 0 {
+            raft.snapshot().await.expect("a snapshot");
+        }
+    }
+    let large = raft.propose_all(vec![Bytes::from(vec![0; 64 << 10]); 200]).await;
+    for (result, count) in large.into_iter().zip(301..) {
+        assert!(result.expect("a leader").response.starts_with(format!("{count} ").as_bytes()));
+    }
+    raft.shutdown().await;
+    assert_eq!(Arc::strong_count(&counter.0), 1, "the shutdown drops the state machine");
+    let raft = start(&Counter::default(), &log, &snapshots).await;
+    assert!(raft.propose("x").await.expect("a leader").response.starts_with(b"501 "));
+}
+
+#[tokio::test]
+async fn a_panic_is_a_storage_failure_and_the_caller_gets_an_error() {
+    let raft = start(&Counter::default(), &MemoryLog::new(), &MemorySnapshots::default()).await;
+    let proposed = tokio::time::timeout(Duration::from_secs(60), raft.propose("panic")).await;
+    assert!(proposed.expect("it returns").expect_err("it fails").may_be_applied());
+    raft.metrics().wait_for(|metrics| metrics.storage_failed).await.expect("the server keeps running");
+}
