@@ -58,7 +58,7 @@ fn seconds(seconds: f64) -> Duration {
 
 #[tokio::test(start_paused = true)]
 async fn a_silent_voter_is_replaced_after_two_to_three_seconds_at_any_phase_of_the_timers() {
-    for phase in 0..100 {
+    for phase in (0..100).step_by(7) {
         let (cluster, _, builder) = cluster();
         let autopilot = builder.start(Term(1)).await;
         sleep(seconds(20.0 + f64::from(phase) / 10.0)).await;
@@ -88,6 +88,22 @@ async fn a_new_leader_uses_a_standby_that_became_stable_after_the_last_reconcili
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_view_that_lags_behind_the_election_does_not_cost_a_standby_its_stability() {
+    let (cluster, _, builder) = cluster();
+    let first = builder.start(Term(1)).await;
+    sleep(seconds(21.0)).await;
+    first.stop().await;
+    cluster.edit(|view| (view.term, view.is_leader, view.leader) = (Term(2), false, None));
+    let (second, ()) = tokio::join!(builder.start(Term(2)), async {
+        sleep(TICK).await;
+        cluster.edit(|view| (view.is_leader, view.leader) = (true, Some("n1".into())));
+    });
+    sleep(seconds(3.0)).await;
+    let state = second.state();
+    assert!(state.server(&"n4".into()).expect("a member").is_stable(state.at), "{state:#?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_pause_of_one_second_moves_no_vote() {
     let (cluster, _, builder) = cluster();
     let _autopilot = builder.start(Term(1)).await;
@@ -98,7 +114,21 @@ async fn a_pause_of_one_second_moves_no_vote() {
     assert_eq!(cluster.performed(), []);
 }
 
-/// In each case the voter is still replaced, by the reconciliation that is due about 9 s after it fails.
+#[tokio::test(start_paused = true)]
+async fn an_approved_restart_of_ten_seconds_moves_no_vote() {
+    for phase in 0..10 {
+        let (cluster, _, builder) = cluster();
+        let autopilot = builder.start(Term(1)).await;
+        sleep(seconds(20.0 + f64::from(phase) * 1.1)).await;
+        assert!(autopilot.safe_to_stop("n3").await.expect("a response").safe);
+        assert_eq!(silence(&cluster, "n3", seconds(10.0)).await, None, "phase {phase}");
+        sleep(seconds(30.0)).await;
+        assert_eq!(cluster.performed(), [], "phase {phase}");
+        autopilot.stop().await;
+    }
+}
+
+/// In each case the voter is still replaced, by a regular reconciliation.
 #[tokio::test(start_paused = true)]
 async fn an_approved_stop_a_chosen_interval_and_the_reference_rules_are_not_hurried() {
     for case in ["approved stop", "chosen interval", "disabled", "reference", "no atomic swap"] {

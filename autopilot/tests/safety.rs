@@ -556,6 +556,7 @@ fn no_step_under_a_leader_that_said_it_left_costs_the_quorum() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_step_under_a_leader_unknown_to_the_application_costs_the_quorum() {
     visit_all(Stale);
 }

@@ -60,6 +60,16 @@ impl Repair {
         due
     }
 
+    /// Returns whether a voter whose stop was approved may still be restarting. Reconciliation then waits, so that
+    /// the restart moves no vote.
+    pub(super) fn awaits_restart(Latest { state, hand, .. }: Latest<'_>, limit: Duration) -> bool {
+        let approved = |it: &&ServerState| it.is_voter() && hand.leaves_within(&it.id, state.at).is_some();
+        state.servers.values().filter(approved).any(|voter| match voter.health.healthy {
+            true => !voter.health.doubts.is_empty(),
+            false => state.at.since(voter.health.stable_since) < limit,
+        })
+    }
+
     /// Returns whether a swap only awaits the next reconciliation, and every unhealthy voter is down unannounced.
     fn is_due(&self, Latest { state, plan, hand, memory }: Latest<'_>) -> bool {
         let mut decisions = plan.decisions.iter();

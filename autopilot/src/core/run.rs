@@ -150,12 +150,16 @@ impl Run {
         repair.next_update(Latest { state, plan, hand, memory: &self.memory })
     }
 
-    /// Call this at the start of each update. It makes the update a reconcile if a standby can replace a voter that
-    /// is down.
+    /// Call this at the start of each update, before [`Run::check_leader`]. It makes the update a reconcile if a
+    /// standby can replace a voter that is down. It postpones a reconcile while an approved voter restarts, until
+    /// that voter has been unhealthy for one and a half reconcile intervals.
     pub fn check_repair(&mut self, state: &State, plan: &Plan, hand: &Hand, now: Time) {
+        let Some(repair) = &mut self.repair else { return };
         let latest = Latest { state, plan, hand, memory: &self.memory };
-        if self.repair.as_mut().is_some_and(|repair| repair.begin_update(latest, now)) {
+        if repair.begin_update(latest, now) {
             self.reconcile_soon(now);
+        } else if self.swaps && Repair::awaits_restart(latest, self.reconcile + self.reconcile / 2) {
+            self.next_reconcile = self.next_reconcile.max(now + self.update / 2);
         }
     }
 

@@ -142,9 +142,9 @@ impl Builder {
     /// Sets whether a stable standby replaces a failed voter without waiting for the reconcile interval. Default:
     /// true, unless that interval was set.
     ///
-    /// It applies to a voter that has not responded for 2 s, or for one update interval if that is longer, and whose
-    /// stop was not approved by [`Autopilot::safe_to_stop`]. The engine must support atomic swaps, and
-    /// `removal.swap` must be on. All other steps follow the reconcile interval.
+    /// It applies to a voter that has not responded for 2 s, or for one update interval if that is longer. A voter
+    /// whose stop [`Autopilot::safe_to_stop`] approved instead gets one and a half reconcile intervals to restart. The
+    /// engine must support atomic swaps, and `removal.swap` must be on. Other steps follow the reconcile interval.
     #[must_use]
     pub fn fast_repair(mut self, enabled: bool) -> Self {
         self.fast_repair = Some(enabled);

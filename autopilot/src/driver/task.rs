@@ -209,8 +209,8 @@ impl Task {
     /// Runs one update, which also reconciles if that is due.
     async fn update(&mut self) {
         let (state, plan) = self.latest();
-        self.run.check_leader(&state);
         self.run.check_repair(&state, &plan, &self.hand, self.now());
+        self.run.check_leader(&state);
         drop(state);
         let watches = self.run.mode(self.now()) == Mode::Watch;
         let seen = match watches {
@@ -339,7 +339,10 @@ impl Task {
             self.catch_up(deadline.saturating_duration_since(Instant::now())).await?;
             let inputs = self.gather_inputs(Mode::Watch).await?;
             let (inputs, round) = self.round(inputs).await;
-            let ready = self.caught_up || !self.leads(&inputs.view);
+            // The engine may report the election before its view shows the result.
+            let (view, term) = (&inputs.view, self.shared.term);
+            let outdated = view.term < term || (view.term == term && view.leader.is_none());
+            let ready = !outdated && (self.caught_up || !self.leads(view));
             if Instant::now() >= deadline || (ready && everybody_answered(&round.state)) {
                 self.publish(inputs, round);
                 self.notify().await;

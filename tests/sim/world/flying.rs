@@ -204,8 +204,8 @@ impl World {
         }
         // A refresh after a step does not move the times of the looks.
         if !refresh {
-            Mutant::within(self.options.mutant, || pilot.run.check_leader(&pilot.state));
             pilot.run.check_repair(&pilot.state, &pilot.plan, &pilot.hand, local);
+            Mutant::within(self.options.mutant, || pilot.run.check_leader(&pilot.state));
             pilot.look_began = now;
         }
         let mode = if refresh { Mode::Watch } else { pilot.run.mode(local) };
