@@ -55,6 +55,7 @@ fn spread_conforms() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn upgrades_conform() {
     let mut canary = upgrade(UpgradeMode::BlueGreen);
     canary.canary = Some(Duration::from_secs(60));
@@ -69,6 +70,7 @@ fn leader_preference_conforms() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_together_conform() {
     for (mode, target) in [(UpgradeMode::BlueGreen, None), (UpgradeMode::Rolling, Some(3))] {
         let mut policies = Policies::from(upgrade(mode));

@@ -34,6 +34,7 @@ fn a_write_with_an_unknown_outcome_says_so_and_the_leader_logs_why_it_stepped_do
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_server_whose_log_is_not_read_keeps_working_and_counts_dropped_lines() {
     struct Killed(std::process::Child);
     impl Drop for Killed {

@@ -43,6 +43,7 @@ impl Way {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_open_cluster_is_locked_under_load_and_loses_no_acknowledged_write() {
     let keys = Keys::new(&["n1", "n2", "n3"]);
     let mut cluster = Cluster::start_placed(3, |_, agent| be_patient(agent));

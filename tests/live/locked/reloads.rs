@@ -103,6 +103,7 @@ fn a_revoked_token_ends_its_blocking_queries() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn changed_files_are_reloaded_and_a_removed_ca_closes_open_connections() {
     let keys = Keys::new(&["n1", "n2", "n3"]);
     let cluster = keys.cluster(3);

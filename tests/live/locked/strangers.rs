@@ -30,6 +30,10 @@ fn a_stranger_gets_no_data_and_changes_nothing_at_any_port() {
             let plain = request(method, &format!("http://{}{path}", agent.http), body).expect("an answer");
             assert_eq!(plain.status, 400, "{method} {path}: {}", plain.body);
             assert!(plain.body.contains("https://"), "{}", plain.body);
+            // Public, as in Consul.
+            if path == "/v1/status/leader" && ["GET", "HEAD"].contains(&method) {
+                continue;
+            }
             for url in [agent.url(path), agent.url(&format!("{path}{query}"))] {
                 let answer = request_with(&trusting, method, &url, body).expect("an answer");
                 let harmless = [403, 405, 501].contains(&answer.status);
