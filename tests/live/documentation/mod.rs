@@ -25,6 +25,8 @@ struct Places<'a> {
 fn run_example(example: &Example, places: &Places<'_>) -> Result<(), String> {
     let command = example.command.replace("${HTTP}", places.http).replace("$HTTP", places.http);
     let command = command.replace("$GOSSIP", places.gossip).replace("$PEER", places.peer);
+    let session = std::fs::read_to_string(places.folder.join("session.id")).unwrap_or_default();
+    let command = command.replace("$(cat session.id)", session.trim());
     // A bare machine need not have curl, which may stand alone or in front of another command.
     let (first, rest) = command.split_once(" | ").unwrap_or((&command, ""));
     let printed = match (curl(first), rest) {
