@@ -2,6 +2,7 @@
 //! leadership is transferred.
 //!
 //! `cargo run -p autopilot-openraft --all-features --example heal`
+#![allow(clippy::disallowed_methods, reason = "an application starts its own tasks")]
 
 mod network;
 
