@@ -24,7 +24,7 @@ impl Cluster for Raft {
 
     async fn view(&self) -> Result<ClusterView, ClusterError> {
         // Use a single snapshot of the metrics, so that the view is consistent.
-        let metrics = self.metrics().borrow().clone();
+        let metrics = self.current_metrics();
         if metrics.storage_failed {
             return Err(ClusterError::Unavailable { reason: "this server's storage has failed".to_owned() });
         }
@@ -150,7 +150,7 @@ impl Cluster for WeakRaft {
 fn explained(raft: &Raft, error: ChangeError) -> ClusterError {
     if let ChangeError::NotCaughtUp { server, .. } = &error
         && let Some(why) =
-            raft.metrics().borrow().peers.get(server).and_then(|peer| peer.last_failure.as_ref())
+            raft.current_metrics().peers.get(server).and_then(|peer| peer.last_failure.as_ref())
     {
         return ClusterError::Refused { reason: format!("{error}; {why}") };
     }

@@ -27,6 +27,7 @@ mod other_clusters;
 mod readiness;
 mod restart;
 mod sessions;
+mod shared_lease;
 mod snapshot_duty;
 mod snapshot_streams;
 mod storage_conformance;

@@ -202,7 +202,7 @@ impl<S> Node<S> {
     /// Returns whether this server leads at the moment.
     #[must_use]
     pub fn is_leader(&self) -> bool {
-        self.raft().metrics().borrow().role == Role::Leader
+        self.raft().current_metrics().role == Role::Leader
     }
 
     /// Checks on the leader that the cluster has disk space for more data. `propose` does this by itself.

@@ -76,7 +76,7 @@ pub fn with_source(reply: Reply, wanted: Consistency, by: ReadBy) -> Reply {
 
 /// Adds headers that say how fresh the response is.
 pub fn with_freshness(raft: &Raft, reply: Reply) -> Reply {
-    let leader = raft.metrics().borrow().leader.is_some();
+    let leader = raft.current_metrics().leader.is_some();
     reply
         .with_header("x-consul-knownleader", leader)
         .with_header("x-consul-lastcontact", staleness(raft).as_millis())
@@ -87,8 +87,7 @@ const AGE_MAX: Duration = Duration::from_nanos(i64::MAX.unsigned_abs());
 
 /// Returns the local state's maximum age: zero on the leader, else the time since it last had all committed entries.
 pub(crate) fn staleness(raft: &Raft) -> Duration {
-    let metrics = raft.metrics();
-    let metrics = metrics.borrow();
+    let metrics = raft.current_metrics();
     match metrics.role {
         Role::Leader => Duration::ZERO,
         Role::Follower | Role::Candidate => {

@@ -4,7 +4,10 @@
 //! The disk and the state machine get one batch at a time; work that arrives meanwhile forms the next.
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use raft_types::{EntryId, LogIndex, Time};
@@ -13,7 +16,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info, warn};
 
-use super::apply::{Apply, ReentryGuard, Work};
+use super::apply::{Apply, ReentryGuard};
 use super::batches::Backlog;
 use super::disk::Disk;
 use super::executor::Jobs;
@@ -24,11 +27,12 @@ use super::observe::observers::{Observation, Observers};
 use super::observe::views::{Membership, Views};
 use super::observe::watchers::Publisher;
 use super::proposals::HeldBack;
-use super::queues::{Command, Report, take_waiting};
+use super::queues::{Command, Report};
 use super::reads::{Reader, Reads};
 use super::requests::pending::Pending;
 use super::requests::waiters::{Client, Waiter};
 use super::restores::Storing;
+use super::shared_lease::LeaseSource;
 use super::snapshots::{Arriving, SnapshotDuty};
 use super::{Lease, LeaseRead};
 use crate::config::{Config, ReloadableConfig};
@@ -45,14 +49,8 @@ use crate::transport::{Incoming, Responder, SendError, Transport};
 
 /// Items taken from a queue per iteration.
 const BATCH: usize = 1024;
-/// Bytes of entries handed to the state machine at a time, beyond the first.
-const APPLY_BYTES: usize = 4 << 20;
 /// How long stopping waits for a thread that is stuck in a system call.
 const STOP_LIMIT: Duration = Duration::from_secs(5);
-/// A follower delays fewer than `APPLY_FEW` committed entries for up to this long, to wake its state machine
-/// less often.
-const APPLY_WAIT: Duration = Duration::from_millis(2);
-const APPLY_FEW: u64 = 64;
 /// Capacity of the report queue.
 const REPORTS: usize = 64;
 
@@ -61,6 +59,7 @@ type LeaseReply = oneshot::Sender<Result<LeaseRead, ReadError>>;
 pub(super) struct Actor {
     pub(super) core: RaftCore,
     pub(super) config: Config,
+    now: Time,
     effects: Vec<Effect>,
     /// A reusable buffer for the next effects.
     spare: Vec<Effect>,
@@ -70,16 +69,16 @@ pub(super) struct Actor {
     disk: Disk,
     disk_busy: bool,
     writes: Vec<Write>,
-    apply: Apply,
-    persistence: Persistence,
+    pub(super) apply: Apply,
+    pub(super) persistence: Persistence,
     pub(super) apply_busy: bool,
     /// When the state machine was given entries or a snapshot request, or when its stall was last handled.
     pub(super) applying_since: Option<Time>,
     /// When delayed entries are passed to the state machine; never if there are none.
-    apply_due: Time,
+    pub(super) apply_due: Time,
     /// The last entry handed to the state machine, or the end of the snapshot it was told to restore.
     pub(super) handed: LogIndex,
-    restore: Option<SnapshotMeta>,
+    pub(super) restore: Option<SnapshotMeta>,
     pub(super) duty: SnapshotDuty,
     pub(super) log_age: LogAge,
     /// Whether this server is or was a member, and when it was removed.
@@ -94,6 +93,7 @@ pub(super) struct Actor {
     pub(super) held_back: HeldBack,
     pub(super) backlog: Backlog,
     pub(super) reads: Reads,
+    lease: LeaseSource,
     reports: mpsc::Receiver<Report>,
     pub(super) report_sender: mpsc::Sender<Report>,
     pub(super) metrics: Publisher,
@@ -131,6 +131,7 @@ impl Actor {
         let (leadership, leadership_receiver) = LeadershipSource::new();
         let (reloadable, reloadable_receiver) = watch::channel(ReloadableConfig::from(&config));
         let actor = Self {
+            now,
             effects: Vec::new(),
             spare: Vec::new(),
             disk: Disk::start(log_store, report_sender.clone(), &jobs)?,
@@ -162,6 +163,7 @@ impl Actor {
             held_back: HeldBack::default(),
             backlog: Backlog::default(),
             reads: Reads::default(),
+            lease: LeaseSource::default(),
             reports,
             report_sender,
             metrics,
@@ -181,6 +183,7 @@ impl Actor {
             leadership: leadership_receiver,
             reloadable: reloadable_receiver,
             observations,
+            lease: actor.lease.subscribe(),
             within,
         };
         Ok((actor, views))
@@ -199,29 +202,37 @@ impl Actor {
         let mut asked = Vec::with_capacity(BATCH);
         let mut reported = Vec::with_capacity(REPORTS);
         let mut saturation = Saturation::new(telemetry::MAIN_SATURATION);
-        let timer = tokio::time::sleep_until(Instant::now());
-        tokio::pin!(timer);
+        let mut timer = pin!(tokio::time::sleep_until(Instant::now()));
+        let mut stopped = pin!(stop.cancelled());
+        let mut timer_due = Time::ZERO;
         loop {
-            let wake = Instant::now() + self.wake().since(self.now());
-            if timer.is_elapsed() || wake < timer.deadline() {
+            let wake = self.wake();
+            if timer.is_elapsed() || wake < timer_due || timer_due <= self.now {
                 // A running timer is never postponed: an early wake-up is cheaper than resetting it each
                 // time.
-                timer.as_mut().reset(wake);
+                timer.as_mut().reset(Instant::now() + wake.since(self.jobs.clock().now()));
+                timer_due = wake;
             }
             saturation.idle();
-            tokio::select! {
-                biased;
-                () = stop.cancelled() => break,
-                _ = self.reports.recv_many(&mut reported, REPORTS) => {}
-                count = inbox.recv_many(&mut arrived, BATCH) => if count == 0 { break },
-                count = commands.recv_many(&mut asked, BATCH) => if count == 0 { break },
-                () = &mut timer => {}
+            let running = poll_fn(|context| {
+                // Drain every queue, whichever one caused the wake-up.
+                let reports = self.reports.poll_recv_many(context, &mut reported, REPORTS);
+                let messages = inbox.poll_recv_many(context, &mut arrived, BATCH);
+                let requests = commands.poll_recv_many(context, &mut asked, BATCH);
+                let closed = messages == Poll::Ready(0) || requests == Poll::Ready(0);
+                if closed || stopped.as_mut().poll(context).is_ready() {
+                    Poll::Ready(false)
+                } else if reports.is_ready() || messages.is_ready() || requests.is_ready() {
+                    Poll::Ready(true)
+                } else {
+                    timer.as_mut().poll(context).map(|()| true)
+                }
+            });
+            if !running.await {
+                break;
             }
             saturation.busy();
-            // Drain every queue, whichever one caused the wake-up.
-            take_waiting(&mut self.reports, &mut reported, REPORTS);
-            take_waiting(&mut inbox, &mut arrived, BATCH);
-            take_waiting(&mut commands, &mut asked, BATCH);
+            self.now = self.jobs.clock().now();
             for report in reported.drain(..) {
                 self.on_report(report);
             }
@@ -245,15 +256,18 @@ impl Actor {
         }
         // Fail queued commands now, so that their clients need not wait for the threads to exit.
         commands.close();
-        while let Ok(command) = commands.try_recv() {
-            command.reject_as_stopped();
-        }
-        drop((commands, inbox, asked, arrived));
+        asked
+            .into_iter()
+            .chain(std::iter::from_fn(|| commands.try_recv().ok()))
+            .for_each(Command::reject_as_stopped);
+        drop((commands, inbox, arrived, reported));
         self.stop().await;
     }
 
-    pub(super) fn now(&self) -> Time {
-        self.jobs.clock().now()
+    /// The start of this iteration. It is later than the sending of every input and earlier than every output,
+    /// which is what leases need.
+    pub(super) const fn now(&self) -> Time {
+        self.now
     }
 
     /// The deadline of the next iteration if no input arrives.
@@ -276,36 +290,12 @@ impl Actor {
     pub(super) fn step(&mut self, input: Input) {
         let now = self.now();
         self.core.step(now, input, &mut self.effects);
+        self.lease.check(&self.core);
     }
 
     pub(super) fn take_id(&mut self) -> u64 {
         self.next_id += 1;
         self.next_id
-    }
-
-    /// The last entry that may be applied. A durable state machine never gets ahead of the local log, so that
-    /// the next start can check its checkpoint against the log.
-    fn applicable(&self) -> LogIndex {
-        match self.persistence {
-            Persistence::Checkpointed => self.core.commit_index().min(self.core.durable_index()),
-            Persistence::Memory | Persistence::Unreported => self.core.commit_index(),
-        }
-    }
-
-    /// Whether work is waiting for the state machine to finish its entries. Otherwise its progress can be
-    /// checked at the next wake-up.
-    fn waits_for_state_machine(&self) -> bool {
-        let more = self.applicable() > self.handed || self.restore.is_some();
-        let asked = !self.reads.is_empty() || self.duty.is_asked_for();
-        self.apply_busy && (more || asked || self.jobs.are_tasks())
-    }
-
-    fn note_applied(&mut self) {
-        if let Some(index) = self.apply.take_reached() {
-            self.apply_busy = false;
-            self.step(Input::Applied { index });
-            self.serve_reads();
-        }
     }
 
     fn on_report(&mut self, report: Report) {
@@ -587,14 +577,16 @@ impl Actor {
         }
     }
 
-    fn serve_reads(&mut self) {
+    pub(super) fn serve_reads(&mut self) {
         self.reads.serve(self.core.applied_index());
     }
 
     /// Serves a confirmed read once the state machine has applied `index`. The wait does not extend its
     /// lease.
     fn serve_at(&mut self, index: LogIndex, lease: Option<Lease>, reply: LeaseReply) {
-        self.reads.wait(index, Reader::Lease(LeaseRead { index, lease }, reply));
+        let read = LeaseRead { index, lease };
+        self.lease.offer(&read, &self.core);
+        self.reads.wait(index, Reader::Lease(read, reply));
         self.serve_reads();
     }
 
@@ -608,61 +600,8 @@ impl Actor {
         }
     }
 
-    fn feed_state_machine(&mut self) {
-        if self.apply_busy || self.core.storage_failed() {
-            return;
-        }
-        if let Some(meta) = self.restore.take() {
-            self.handed = meta.last.index;
-            self.give(Work::Restore(meta));
-        } else if self.snapshot_due() {
-            self.begin_snapshot();
-        } else if self.applicable() > self.handed && !self.may_apply_later() {
-            let entries = self.core.entries(self.handed.next(), self.applicable(), APPLY_BYTES);
-            self.handed = entries.last().map_or(self.handed, |entry| entry.id.index);
-            if let Some(since) = self.pending.oldest(self.handed) {
-                telemetry::took(telemetry::COMMIT_TIME, since);
-            }
-            telemetry::batch_size(telemetry::COMMIT_BATCH, entries.len());
-            let replies = self.pending.take_for(&entries);
-            self.apply_busy = true;
-            self.applying_since = Some(self.now());
-            if let Err(error) = self.apply.submit_entries(entries, replies, self.applicable() > self.handed) {
-                self.on_storage_failed(&error);
-            }
-        }
-    }
-
-    /// Passes delayed entries to the state machine immediately.
-    pub(super) fn apply_now(&mut self) {
-        self.apply_due = Time::ZERO;
-        self.feed_state_machine();
-    }
-
-    /// Whether applying can be delayed: there are few entries, and no local request waits for them.
-    fn may_apply_later(&mut self) -> bool {
-        let few = self.core.commit_index().ahead_of(self.handed) < APPLY_FEW;
-        let follows = self.core.role() == Role::Follower && self.pending.is_empty();
-        let asked = !self.reads.is_empty() || self.duty.is_asked_for() || self.jobs.are_tasks();
-        let now = self.now();
-        if self.apply_due == Time::NEVER {
-            self.apply_due = now + APPLY_WAIT.min(self.config.heartbeat_interval);
-        }
-        let later = few && follows && !asked && now < self.apply_due;
-        if !later {
-            self.apply_due = Time::NEVER;
-        }
-        later
-    }
-
-    pub(super) fn give(&mut self, work: Work) {
-        self.apply_busy = true;
-        // Restores are exempt from the stall limit, because the state may be large.
-        self.applying_since = matches!(work, Work::Snapshot(_)).then(|| self.now());
-        self.apply.submit(work);
-    }
-
     async fn stop(mut self) {
+        drop(self.lease);
         // Stopping may take a while, so report immediately that this server is neither leader nor follower.
         self.leadership.tell(Leadership::Follower { leader: None });
         self.metrics.publish(metrics_of(&self.core, &self.observers).stopped(), true);

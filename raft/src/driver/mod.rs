@@ -7,6 +7,7 @@
 
 mod actor;
 mod apply;
+mod apply_schedule;
 mod batches;
 mod builder;
 mod disk;
@@ -22,6 +23,7 @@ mod reads;
 mod requests;
 mod restores;
 mod resume;
+mod shared_lease;
 mod snapshot_schedule;
 mod snapshots;
 mod stats;
@@ -202,6 +204,11 @@ impl Raft {
         if self.inner.views.within.is_caller() {
             return Err(ReadError::WithinStateMachine);
         }
+        // Without this, a loop of shared reads would never yield.
+        tokio::task::coop::consume_budget().await;
+        if let Some(read) = self.inner.views.lease.get() {
+            return Ok(read);
+        }
         self.ask_now(|reply| Command::LeaseRead { reply }, ReadError::Overloaded, ReadError::Stopped).await
     }
 
@@ -256,6 +263,12 @@ impl Raft {
     #[must_use]
     pub fn metrics(&self) -> watch::Receiver<Arc<Metrics>> {
         self.inner.views.metrics.watch()
+    }
+
+    /// Returns the latest value of [`Raft::metrics`]. This is much cheaper than subscribing to read it once.
+    #[must_use]
+    pub fn current_metrics(&self) -> Arc<Metrics> {
+        self.inner.views.metrics.newest()
     }
 
     /// Returns this server's statistics, under the names used by hashicorp/raft.

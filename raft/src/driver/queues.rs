@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use raft_types::{Configuration, ConfigurationChange, EntryId, LogIndex, ServerAddress, ServerId};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 
 use super::LeaseRead;
 use super::batches::Piece;
@@ -179,13 +179,4 @@ pub(super) enum Discarded {
     Received,
     /// An external snapshot: its request, and the error to return unless the core decides the outcome.
     Restore(RequestId, Option<RestoreError>),
-}
-
-/// Moves queued items into `into`, up to `most` in total.
-pub(super) fn take_waiting<T>(queue: &mut mpsc::Receiver<T>, into: &mut Vec<T>, most: usize) {
-    while into.len() < most
-        && let Ok(item) = queue.try_recv()
-    {
-        into.push(item);
-    }
 }

@@ -72,7 +72,7 @@ pub(super) async fn create(service: Arc<Service>, call: Arc<Call>) -> Result<Rep
 pub(super) async fn renew(service: Arc<Service>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let id = call.path_after("/v1/session/renew/")?;
     let renew = || {
-        let term = service.node.raft().metrics().borrow().term;
+        let term = service.node.raft().current_metrics().term;
         let mut timers = expiry::timers(&service, term);
         let found = owned(&service.store.sessions(), &call, &id)?;
         Ok(found

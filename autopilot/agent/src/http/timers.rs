@@ -1,4 +1,4 @@
-//! The leader's timers for sessions and lock delays. They are not replicated: each leader starts them anew, so a
+//! The leader's timers for sessions and lock delays. They are not replicated: each leader restarts them, so a
 //! failover can only lengthen them.
 
 use std::collections::HashMap;

@@ -78,8 +78,7 @@ async fn save(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiError>
     let last = match raft.snapshot().await {
         Ok(meta) => meta.last,
         Err(SnapshotError::NothingNew) => {
-            let metrics = raft.metrics();
-            let metrics = metrics.borrow();
+            let metrics = raft.current_metrics();
             EntryId { term: metrics.snapshot_term, index: metrics.snapshot_index }
         }
         Err(error) => return Err(failed(&error)),

@@ -26,7 +26,7 @@ async fn watch(guard: &DiskGuard) {
     let mut unkept = false;
     loop {
         let (data_dir, was) = (guard.config.data_dir.clone(), guard.own().is_some());
-        let logged = guard.raft.metrics().borrow().bytes_since_snapshot as u64;
+        let logged = guard.raft.current_metrics().bytes_since_snapshot as u64;
         let looked = tokio::task::spawn_blocking(move || look(&data_dir, logged, was)).await;
         match looked.expect("the disk check does not panic") {
             Ok((look, short, kept)) => {
@@ -64,7 +64,7 @@ async fn tell(guard: &DiskGuard) {
     let id = encode(guard.raft.id().as_str(), "");
     loop {
         tokio::time::sleep(LOOK_INTERVAL).await;
-        let leads = guard.raft.metrics().borrow().role == Role::Leader;
+        let leads = guard.raft.current_metrics().role == Role::Leader;
         if let Some(why) = guard.own().filter(|_| !leads)
             && let Err(error) = guard
                 .leader
@@ -84,7 +84,7 @@ async fn tidy(guard: &DiskGuard) {
         if short.is_empty() {
             continue;
         }
-        if guard.raft.metrics().borrow().role == Role::Leader {
+        if guard.raft.current_metrics().role == Role::Leader {
             // Only a new snapshot evicts old ones, and it needs a new entry.
             let _ = guard.raft.barrier().await;
             if short.contains_key(guard.raft.id()) && guard.refusal().is_none() {
@@ -101,8 +101,7 @@ async fn tidy(guard: &DiskGuard) {
 
 async fn hand_over(guard: &DiskGuard, short: &BTreeMap<ServerId, String>) {
     let heir = {
-        let metrics = guard.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = guard.raft.current_metrics();
         let voters = metrics.configuration.voters().filter(|voter| !short.contains_key(&voter.id));
         let match_of = |id: &ServerId| metrics.peers.get(id).map(|peer| peer.match_id);
         voters.map(|voter| voter.id.clone()).max_by_key(match_of)

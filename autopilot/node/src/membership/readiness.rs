@@ -17,7 +17,7 @@ const STALENESS_MAX: Duration = Duration::from_secs(2);
 /// Returns why this server should get no requests; `None` if it is ready.
 pub(crate) fn not_ready(membership: &Membership) -> Option<&'static str> {
     let raft = &membership.raft;
-    let metrics = raft.metrics().borrow().clone();
+    let metrics = raft.current_metrics();
     let limit = STALENESS_MAX.max(raft.reloadable_config().election_timeout);
     let problems = [
         (metrics.storage_failed, "storage has failed"),

@@ -12,7 +12,7 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// Runs until the server stops.
 pub(crate) async fn watch(membership: Arc<Membership>) {
     while membership.stopping.run_until_cancelled(tokio::time::sleep(LOOK_INTERVAL)).await.is_some() {
-        let metrics = membership.raft.metrics().borrow().clone();
+        let metrics = membership.raft.current_metrics();
         let member = metrics.configuration.server(&membership.id).is_some();
         if member && metrics.leader.is_some() {
             *membership.found.removed.lock() = None;

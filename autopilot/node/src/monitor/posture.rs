@@ -20,7 +20,7 @@ const PATH: &str = "/v1/agent/self";
 pub(crate) async fn run(monitor: Arc<SecurityMonitor>) {
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let leads = monitor.raft.metrics().borrow().role == Role::Leader;
+        let leads = monitor.raft.current_metrics().role == Role::Leader;
         let notes = if leads { notes(&monitor).await } else { Vec::new() };
         *monitor.weaker.lock() = notes;
     }

@@ -104,5 +104,5 @@ pub(crate) fn of_cluster(request: request::Builder, cluster: Option<ClusterId>) 
 
 /// Returns the id of this server's cluster; `None` before it has joined one.
 pub(crate) fn cluster_of(raft: &Raft) -> Option<ClusterId> {
-    raft.metrics().borrow().configuration.cluster()
+    raft.current_metrics().configuration.cluster()
 }

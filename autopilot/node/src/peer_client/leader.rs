@@ -119,8 +119,7 @@ impl LeaderClient {
     }
 
     fn leader(&self) -> Leader {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = self.raft.current_metrics();
         if metrics.role == Role::Leader {
             return Leader::Here;
         }

@@ -136,7 +136,7 @@ impl Host for NodeHost {
 
     fn progress(&self) -> LogProgress {
         let raft = &self.membership.raft;
-        let (metrics, mut progress) = (raft.metrics().borrow().clone(), LogProgress::default());
+        let (metrics, mut progress) = (raft.current_metrics(), LogProgress::default());
         progress.commit_index = metrics.commit_index.0;
         progress.leader_contact = metrics
             .last_leader_contact
@@ -155,7 +155,7 @@ impl Host for NodeHost {
             metrics::describe_gauge!(name, help);
             metrics::gauge!(name).set(value);
         };
-        let raft = self.membership.raft.metrics().borrow().clone();
+        let raft = self.membership.raft.current_metrics();
         set(
             "consul_server_isLeader",
             "1 if this server is the leader, else 0",

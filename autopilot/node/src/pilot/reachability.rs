@@ -3,7 +3,6 @@
 //! The leader opens the Raft connections itself, so replication survives a firewall that drops inbound
 //! traffic. Followers, however, can no longer forward requests.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use autopilot::{Finding, Witnesses};
@@ -56,7 +55,7 @@ impl Reachability {
 
     /// Starts a check if one is due. Returns the latest result if enough consecutive checks have failed.
     pub(crate) fn failure(&self, raft: &Raft, peers: &PeerClient, members: &Members) -> Option<Witnesses> {
-        let metrics = Arc::clone(&raft.metrics().borrow());
+        let metrics = raft.current_metrics();
         let mut checks = self.0.lock();
         if checks.term != metrics.term {
             *checks = Checks { term: metrics.term, ..Checks::default() };

@@ -92,7 +92,7 @@ async fn describe(server: Arc<Server>, call: Arc<Call>) -> Result<Reply, ApiErro
 /// Returns statistics in groups, under the names that hashicorp/raft uses.
 fn stats(server: &Server) -> BTreeMap<&'static str, BTreeMap<&'static str, String>> {
     let membership = &server.membership;
-    let metrics = membership.raft.metrics().borrow().clone();
+    let metrics = membership.raft.current_metrics();
     let leads = metrics.role == raft::core::Role::Leader;
     let contact = match metrics.last_leader_contact {
         _ if leads => "0".to_owned(),

@@ -119,7 +119,7 @@ impl Server {
 
     async fn transfer_leadership(&self) {
         let Membership { raft, config, supervisor, stopping, .. } = &*self.membership;
-        let metrics = raft.metrics().borrow().clone();
+        let metrics = raft.current_metrics();
         if metrics.role != Role::Leader || metrics.configuration.voters_count() < 2 || stopping.is_cancelled()
         {
             return;

@@ -13,6 +13,7 @@ use crate::core::Role;
 use crate::driver::actor::Actor;
 use crate::driver::apply::ReentryGuard;
 use crate::driver::metrics::{Leadership, metrics_of};
+use crate::driver::shared_lease::SharedLease;
 use crate::telemetry;
 
 /// The interval of routine metrics updates.
@@ -24,6 +25,7 @@ pub(in crate::driver) struct Views {
     pub(in crate::driver) leadership: watch::Receiver<Option<Leadership>>,
     pub(in crate::driver) reloadable: watch::Receiver<ReloadableConfig>,
     pub(in crate::driver) observations: Source,
+    pub(in crate::driver) lease: SharedLease,
     pub(in crate::driver) within: ReentryGuard,
 }
 

@@ -23,7 +23,7 @@ pub(super) async fn configuration(membership: Arc<Membership>, call: Arc<Call>) 
     if call.params.consistency()? != Consistency::Stale {
         membership.raft.linearizable_read().await?;
     }
-    let metrics = membership.raft.metrics().borrow().clone();
+    let metrics = membership.raft.current_metrics();
     let leads = metrics.role == Role::Leader;
     let servers = metrics.configuration.servers().iter().map(|server| {
         let member = membership.members.member(server.id.as_str());
@@ -52,8 +52,7 @@ pub(super) async fn configuration(membership: Arc<Membership>, call: Arc<Call>) 
 pub(super) async fn leader(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let address = membership
         .raft
-        .metrics()
-        .borrow()
+        .current_metrics()
         .leader
         .as_ref()
         .map_or_else(String::new, |peer| peer.address.to_string());

@@ -1,0 +1,87 @@
+//! Lease reads that reuse an earlier one, without a round trip through the server's task.
+
+use std::pin::pin;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use raft::storage::{MemoryLog, MemorySnapshots};
+use raft::transport::MemoryNetwork;
+use raft::{Config, Configuration, Executor, LeaseRead, Operation, Raft, ReadError, Server};
+
+use crate::cluster_support::Journal;
+
+const APPLY_TIME: Duration = Duration::from_millis(100);
+
+/// Starts three servers. The first is the leader, and has a read to share.
+async fn cluster() -> Vec<Raft> {
+    let (network, ids) = (MemoryNetwork::new(), ["a", "b", "c"]);
+    let mut servers = Vec::new();
+    for id in ids {
+        // Only the leader's state machine is slow.
+        let delay = move |at| if id == "a" && at == Operation::Apply { APPLY_TIME } else { Duration::ZERO };
+        let builder = Raft::builder(id, Journal::default())
+            .config(Config { lease_reads: true, ..Config::default() })
+            .log_store(MemoryLog::new())
+            .snapshots(MemorySnapshots::default())
+            .transport(network.transport(id))
+            .executor(Executor::tasks(delay));
+        servers.push(builder.start().await.expect("it starts"));
+    }
+    let leader = &servers[0];
+    leader.bootstrap(Configuration::new(vec![Server::voter("a", "a")])).await.expect("a new cluster");
+    leader.metrics().wait_for(|metrics| metrics.ready).await.expect("it runs");
+    for id in &ids[1..] {
+        leader.add_voter((*id).into(), (*id).into(), None).await.expect("a leader");
+    }
+    leader.barrier().await.expect("a leader");
+    assert!(leader.lease_read().await.expect("a leader").is_by_lease());
+    assert!(shared(leader).is_some_and(|read| read.is_valid()));
+    servers
+}
+
+/// Returns a read that completes while no other task runs.
+fn shared(raft: &Raft) -> Option<LeaseRead> {
+    match pin!(raft.lease_read()).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(read) => read.ok(),
+        Poll::Pending => None,
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_includes_a_write_that_a_follower_has_already_shown() {
+    let servers = cluster().await;
+    let write = servers[0].submit("x").await.expect("a leader").id.index;
+    while servers[1].linearizable_read().await.expect("a leader") < write {}
+    assert!(shared(&servers[0]).is_none(), "the leader has not applied the write");
+    let (first, second) = tokio::join!(servers[0].lease_read(), async {
+        tokio::time::sleep(APPLY_TIME / 100).await;
+        shared(&servers[0])
+    });
+    assert!(second.is_none(), "a read that waits for the state machine is not shared");
+    assert_eq!(first.expect("a leader").index, write);
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_read_is_shared_after_a_transfer() {
+    let servers = cluster().await;
+    servers[0].transfer_leadership(None).await.expect("a successor");
+    assert!(shared(&servers[0]).is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_read_is_shared_after_a_shutdown() {
+    let servers = cluster().await;
+    servers[0].shutdown().await;
+    assert!(matches!(servers[0].lease_read().await, Err(ReadError::Stopped)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_is_renewed_before_its_lease_expires() {
+    let servers = cluster().await;
+    let step = Config::default().election_timeout / 10;
+    for _ in 0..30 {
+        let read = servers[0].lease_read().await.expect("a leader");
+        tokio::time::sleep(step).await;
+        assert!(read.is_by_lease() && read.is_valid());
+    }
+}
