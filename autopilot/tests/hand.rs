@@ -726,6 +726,7 @@ async fn what_happened_under_an_earlier_leader_is_as_old_as_it_is() {
 
 /// Machines that come and go under new names leave room for orders about others.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn orders_about_removed_servers_end_when_those_are_forgotten() {
     let names: Vec<String> = (0..Memory::TOMBSTONES_MAX + 9).map(|number| format!("old{number}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();

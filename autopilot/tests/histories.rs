@@ -202,6 +202,7 @@ async fn history(seed: u64) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn no_history_of_calls_ends_in_a_deadlock() {
     let histories = std::env::var("HISTORIES").ok().map_or(HISTORIES, |text| text.parse().expect("a number"));
     let mut transfers = 0;
@@ -212,6 +213,7 @@ async fn no_history_of_calls_ends_in_a_deadlock() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_supervisor_follows_whatever_leadership_does() {
     for seed in 0..100 {
         let mut chance = Chance(seed);

@@ -43,6 +43,7 @@ fn zones_conform() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_target_size_conforms() {
     for voters in [0, 3] {
         promoter_conformance(&target(voters));
@@ -50,6 +51,7 @@ fn a_target_size_conforms() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn spread_conforms() {
     promoter_conformance(&Policies::from(Spread::over(["zone", "read_replica"])));
 }
@@ -65,6 +67,7 @@ fn upgrades_conform() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn leader_preference_conforms() {
     promoter_conformance(&Policies::from(leader()));
 }

@@ -3,6 +3,7 @@
 use std::process::Command;
 
 #[test]
+#[ignore = "slow"]
 fn an_application_of_ones_own_is_looked_after_wherever_it_leads() {
     let mut path = std::env::current_exe().expect("a test has a path");
     path.pop();

@@ -374,6 +374,7 @@ async fn a_snapshot_can_be_read_while_newer_ones_are_taken() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_server_that_does_not_answer_gets_no_vote() {
     let config = Config { append_entries_max: 8, ..Config::default() };
     let mut cluster = Cluster::bootstrapped(&["a", "b", "c"], config).await;

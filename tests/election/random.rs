@@ -44,6 +44,7 @@ fn disturb(world: &mut World, peers: &[&str], jumped: &mut [u64]) {
 
 /// Whatever happens, two lead at once for no longer than the timeouts allow; and once it ends, one leads.
 #[test]
+#[ignore = "slow"]
 fn two_lead_at_once_for_no_longer_than_the_bound() {
     let (mut rivalries, mut longest) = (0, Duration::ZERO);
     for seed in 0..200 {

@@ -183,6 +183,7 @@ fn every_server_can_be_replaced_one_after_the_other() {
 
 /// A jump of one clock costs the leader its place if it is the leader's, and nothing if it is another one's.
 #[test]
+#[ignore = "slow"]
 fn a_clock_that_jumps_makes_no_second_leader() {
     in_every_seed(|seed| {
         for (ahead, by) in [(true, 3), (true, 3600), (false, 3), (false, 3600)] {

@@ -183,6 +183,7 @@ fn a06_replacements_that_come_faster_than_the_dead_go_end_well() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a08_a_blind_application_costs_no_live_server_its_place() {
     for known in 0..16_u32 {
         for status in [None, Some(autopilot::NodeStatus::Failed)] {

@@ -412,7 +412,10 @@ const FLOWN: [&str; 5] = ["autopilot::", "durability::", "orders::", "policies::
 fn spoils(defect: &str, story: &str, silent: bool) -> bool {
     let this = std::env::current_exe().expect("the path of this test");
     let mut told = Command::new(this);
-    told.args(["--exact", story]).env("PLANT", defect).env("RUST_BACKTRACE", "0").env_remove("SILENT");
+    told.args(["--include-ignored", "--exact", story])
+        .env("PLANT", defect)
+        .env("RUST_BACKTRACE", "0")
+        .env_remove("SILENT");
     if silent {
         told.env("SILENT", "1");
     }
@@ -450,7 +453,7 @@ fn every_defect_spoils_the_story_that_retells_it() {
 /// What the stories of the policies say with the defect of this number, which is zero for none.
 fn play(defect: usize) -> String {
     let mut played = Command::new(std::env::var("CARGO").expect("cargo runs the tests"));
-    played.args(["test", "--release", "-p", "promoter-plugins", "--test", "play"]);
+    played.args(["test", "--release", "-p", "promoter-plugins", "--test", "play", "--", "--include-ignored"]);
     let said = played.env("DEFECT", defect.to_string()).env("RUST_BACKTRACE", "0").output();
     String::from_utf8_lossy(&said.expect("it runs").stdout).into_owned()
 }

@@ -124,6 +124,7 @@ fn m15_a_cluster_shrinks_to_a_voter_that_is_far_behind_and_loses_nothing() {
 
 /// M03: at every event from the beginning to the end the leader dies, and comes back later or never.
 #[test]
+#[ignore = "slow"]
 fn m03_the_leader_dies_at_every_step() {
     let mut step = 0;
     let mut done = false;

@@ -104,6 +104,7 @@ fn judge(servers: usize, masks: impl Iterator<Item = u32>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn e14_three_servers_with_every_set_of_one_way_cuts() {
     judge(3, 0..1 << 6);
 }

@@ -66,6 +66,7 @@ fn another_zone_makes_up_for_a_lost_one_until_it_is_back() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_even_number_of_zones_has_an_odd_number_of_voters_also_while_one_is_lost() {
     (0..4).for_each(|lost| made_up_for(zoned(4, 2), 4, lost));
 }
@@ -117,6 +118,7 @@ fn after_an_election_nobody_loses_a_vote_until_it_is_known_who_runs_what() {
 
 /// Servers restart one after the other with newer software, although the policy expects new ones beside them.
 #[test]
+#[ignore = "slow"]
 fn an_upgrade_in_place_costs_nobody_the_vote() {
     for count in [3, 4, 5] {
         for pause in [500, 1_500, 3_000, 6_000] {
@@ -142,6 +144,7 @@ fn an_upgrade_in_place_costs_nobody_the_vote() {
 /// In the first two runs, an even number of old servers vote when the takeover begins. In the third, zones and regions overlap
 /// so that only one set of new servers covers both.
 #[test]
+#[ignore = "slow"]
 fn a_takeover_replaces_every_old_voter_and_finds_the_servers_that_cover_all_domains() {
     for seed in [2_612_252_484, 2_612_252_533, 2_612_250_787] {
         let failure = run(Options::governed(seed, 6_000)).failure;

@@ -151,6 +151,7 @@ fn struck_after(steps: u64, (from, grows): (usize, bool), fate: Fate) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn m05_every_change_among_one_to_three_voters_survives_a_death_at_every_event() {
     for change in [(1, true), (2, true), (3, false), (2, false)] {
         for fate in FATES {

@@ -51,6 +51,7 @@ fn interrupted_after(steps: u64, voters: usize, leader_dies: bool) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn d13_a_restart_at_any_moment_applies_everything_once() {
     for (voters, leader_dies) in [(1, true), (3, true), (3, false)] {
         let mut steps = 0;

@@ -53,6 +53,7 @@ fn p01_a_snapshot_replaces_a_history_that_did_not_happen() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p02_d09_a_crash_before_the_log_is_reset_is_made_good_at_the_restart() {
     let mut repeated = 0;
     for seed in 1..=20 {

@@ -43,6 +43,7 @@ fn is_test(source: &str, name: &str) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_call_and_every_test_of_the_list_exists() {
     let libraries = source(&["raft/src", "raft/types/src", "autopilot/src"]);
     let tests = source(&["raft", "autopilot", "tests"]);

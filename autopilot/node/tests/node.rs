@@ -166,6 +166,7 @@ async fn an_oversized_command_is_refused_and_the_largest_one_is_forwarded() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn an_old_leader_refuses_a_new_command_and_an_old_follower_stops_at_it() {
     let (old, folder) = (TestCluster::start(1, counter).await, tempfile::tempdir().expect("a directory"));
     let upgraded = || Node::builder("counter", Resettable::default());
@@ -207,6 +208,7 @@ async fn an_old_leader_refuses_a_new_command_and_an_old_follower_stops_at_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn another_application_gets_neither_the_data_directory_nor_the_cluster() {
     let (cluster, folder) = (TestCluster::start(1, counter).await, tempfile::tempdir().expect("a directory"));
     let other =

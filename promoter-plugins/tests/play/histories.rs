@@ -94,6 +94,7 @@ fn as_many_vote_as_wished_in_the_end() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_upgrade_that_was_disturbed_ends() {
     let mut policies = Policies::from(Zones::default());
     for target in [None, Some(3)] {

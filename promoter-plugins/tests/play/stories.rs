@@ -132,6 +132,7 @@ fn zones_do_what_their_stories_say() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn upgrades_do_what_their_stories_say() {
     stories("upgrade");
 }

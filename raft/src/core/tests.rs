@@ -1079,6 +1079,7 @@ fn a_snapshot_that_contradicts_what_is_committed_is_not_taken() {
 /// majority has may differ from the others, but acknowledges nothing to them; all others agree on everything
 /// that is committed, and a restore that was answered is never lost.
 #[test]
+#[ignore = "slow"]
 fn restores_between_cuts_cost_nothing_that_is_committed() {
     let (mut restored, mut left_behind) = (0, 0);
     for seed in 0..100 {

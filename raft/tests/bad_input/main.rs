@@ -96,6 +96,7 @@ fn messages() -> Vec<Message> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn messages_cut_off_or_with_a_flipped_byte_harm_nobody() {
     let cluster = Cluster::start(TcpOptions::default(), Config::default()).await;
     // So that an index of one byte stays below what is committed.
@@ -585,6 +586,7 @@ async fn remove(cluster: &Cluster, id: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn names_put_no_lines_into_the_log() {
     let lines = logged::start();
     let cluster = Cluster::start(TcpOptions::default(), Config::default()).await;

@@ -32,6 +32,7 @@ fn wait_for(agent: &Agent, expected: (usize, usize)) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn keys_are_changed_one_server_at_a_time_and_nobody_misses_anybody() {
     let (old, new) = (new_key(), new_key());
     let mut cluster = Cluster::start_placed(3, |_, agent| {

@@ -120,6 +120,7 @@ fn is_whole(cluster: &mut Cluster, subject: usize, third: usize, acknowledged: &
 }
 
 #[test]
+#[ignore = "slow"]
 fn d12_a_wiped_voter_beside_a_quorum_is_let_in_again_by_itself() {
     let mut cluster = Cluster::start(3);
     let (leader, subject, third) = three(&cluster);

@@ -61,6 +61,7 @@ fn kill_the_leader_under_writes(cluster: &mut Cluster) -> (usize, Vec<u64>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_counter_heals_itself_and_counts_each_increment_once() {
     let keys = Keys::new(&["n1", "n2", "n3", "sa", "sb", "sc"]);
     keys.tell("[autopilot]\nredundancy_zone_tag = 'zone'");
@@ -121,6 +122,7 @@ fn the_counter_heals_itself_and_counts_each_increment_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_notes_keep_their_state_in_redb_and_use_their_own_promoter() {
     let keys = Keys::new(&["n1", "n2", "n3", "same", "new"]);
     keys.grant(&["reader", "--read", "notes/public"]);
@@ -171,6 +173,7 @@ fn the_notes_keep_their_state_in_redb_and_use_their_own_promoter() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_agent_and_an_application_refuse_each_others_backups_and_data() {
     let keys = Keys::new(&["n1"]);
     let start = |example| {

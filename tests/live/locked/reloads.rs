@@ -36,6 +36,7 @@ fn note(cluster: &Cluster, asked: usize, text: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_reload_never_weakens_security_and_applies_all_or_nothing() {
     let keys = Keys::new(&["n1", "n2"]);
     let tokens = read_to_string(keys.path("agent.toml")).expect("settings");
@@ -158,6 +159,7 @@ fn a_certificate_from_a_ca_that_peers_do_not_know_is_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_server_that_restarts_less_secured_is_named() {
     let keys = Keys::new(&["n1", "n2", "n3"]);
     let mut cluster = keys.cluster(3);

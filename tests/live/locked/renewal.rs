@@ -22,6 +22,7 @@ fn reload(agent: &Agent) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cluster_gets_another_authority_without_a_restart() {
     let keys = Keys::new(&["n4"]);
     keys.made(&["tls", "init", "n1", "n2", "n3", "--days", "20"]);

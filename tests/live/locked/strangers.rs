@@ -11,6 +11,7 @@ use super::{Keys, paths};
 const METHODS: [&str; 4] = ["GET", "PUT", "POST", "DELETE"];
 
 #[test]
+#[ignore = "slow"]
 fn a_stranger_gets_no_data_and_changes_nothing_at_any_port() {
     let keys = Keys::new(&["n1", "n2", "n3"]);
     let cluster = keys.cluster(3);

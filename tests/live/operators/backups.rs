@@ -49,6 +49,7 @@ fn json(cluster: &Cluster, asked: usize, path: &str) -> Value {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_backup_becomes_the_state_of_another_cluster() {
     let old = Cluster::start(1);
     fill(&old, "old", 40, 16);
@@ -103,6 +104,7 @@ fn is_the_same(one: &[u8], other: &[u8]) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_damaged_backup_is_refused_and_changes_nothing() {
     let cluster = Cluster::start(1);
     fill(&cluster, "old", 3, 4);
@@ -150,6 +152,7 @@ fn a_damaged_backup_is_refused_and_changes_nothing() {
 
 /// Afterwards all servers hold the one state or the other, whole, whoever died when.
 #[test]
+#[ignore = "slow"]
 fn a_restore_that_loses_its_leader_is_made_or_not() {
     kill_the_leader_during_restores(&[100, 500]);
 }

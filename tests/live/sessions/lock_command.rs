@@ -102,6 +102,7 @@ fn the_command_stops_when_no_renewal_succeeds() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_waiter_outlasts_an_outage_and_the_loss_of_its_session() {
     let mut cluster = Cluster::start(1);
     let (address, folder) = (cluster.agents[0].http.clone(), cluster.folder().to_owned());

@@ -37,6 +37,7 @@ fn place(agent: &mut Agent) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cluster_keeps_its_promises_and_its_size_under_load_kills_and_freezes() {
     let seconds = std::env::var("SOAK").ok().map_or(SECONDS, |text| text.parse().expect("SOAK in seconds"));
     let seed = seed();

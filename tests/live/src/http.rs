@@ -67,7 +67,10 @@ pub fn request(method: &str, url: &str, body: &[u8]) -> Result<Answer, String> {
 /// # Errors
 /// As [`request`]; an authority that cannot be read; a certificate that is not from it.
 pub fn request_with(access: &Access, method: &str, url: &str, body: &[u8]) -> Result<Answer, String> {
+    // Without optimization, zeroing the default buffers of each connection dominates the CPU time of a test.
     let config = ureq::Agent::config_builder()
+        .input_buffer_size(16 << 10)
+        .output_buffer_size(16 << 10)
         .timeout_global(Some(Duration::from_secs(10)))
         .http_status_as_error(false)
         .allow_non_standard_methods(true);

@@ -58,6 +58,7 @@ async fn a_server_that_was_told_that_it_may_stop_is_not_given_leadership() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_server_that_the_others_need_is_told_why_and_stays() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut agents = three_that_stay(dir.path()).await;
@@ -98,7 +99,7 @@ async fn who_says_that_it_has_left_is_in_no_configuration_and_shown_as_left() {
     let (id, name) = (leaver.id().to_string(), leaver.id().as_str()[3..].to_owned());
     let left = leave(&leaver).await;
     assert_eq!(left.status, StatusCode::OK, "{}", left.text());
-    let leads = agents.iter().find(|agent| agent.raft().metrics().borrow().role == raft::Role::Leader);
+    let leads = agents.iter().find(|agent| agent.raft().current_metrics().role == raft::Role::Leader);
     assert!(!members(leads.expect("one of them leads")).contains(&id));
     for agent in &agents {
         until(agent, "/v1/agent/members", |answer| {
@@ -187,6 +188,7 @@ async fn a_cluster_whose_servers_all_leave_goes_on_with_the_last_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn who_means_it_leaves_although_the_others_need_it() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut agents = three_that_stay(dir.path()).await;

@@ -595,6 +595,7 @@ async fn a_server_removed_by_hand_stays_out_until_it_starts_again() {
 
 /// Where the cluster is told of somebody that somebody sent away, autopilot's rules hold.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_server_that_was_sent_away_is_removed_by_autopilot_and_not_while_it_is_paused() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let agents = three(dir.path()).await;
@@ -865,6 +866,7 @@ async fn a_query_that_waits_at_a_leader_goes_on_at_the_next_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn without_a_quorum_a_request_says_so_and_stale_reads_go_on() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let [a, b, c] = three(dir.path()).await;

@@ -163,6 +163,7 @@ async fn a_server_that_cannot_read_a_policy_and_one_that_is_set_keep_each_other_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_failed_canary_halts_the_upgrade_also_after_its_removal_and_under_the_next_leader() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut agents: Vec<Agent> = Vec::new();

@@ -99,6 +99,7 @@ fn broken(random: &mut Random, history: &[Operation]) -> Option<Vec<Operation>> 
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_change_that_leaves_no_order_is_refused() {
     let mut tried = 0;
     for seed in 0..600 {

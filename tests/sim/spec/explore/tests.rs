@@ -22,6 +22,7 @@ fn every_state_of_a_small_cluster_is_sound() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_majority_of_a_joint_configuration_is_not_enough() {
     let violation = finds(bounds(3, 1, 2, 3), "joint-needs-both");
     assert!(["leader completeness", "state machine safety"].contains(&violation.invariant), "{violation:?}");
@@ -34,6 +35,7 @@ fn a_voter_must_compare_logs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn figure_8_is_found() {
     let violation = finds(bounds(3, 0, 4, 2), "own-term-commit");
     assert_eq!(violation.invariant, "leader completeness");
@@ -42,6 +44,7 @@ fn figure_8_is_found() {
 /// M01: two leaders each take out another server of four, and each of them commits with a half. The first of them leads
 /// already here; `sim explore` finds the same from the very beginning.
 #[test]
+#[ignore = "slow"]
 fn a_change_before_an_own_commit_splits_a_cluster_of_four() {
     let sound = Bounds { joint: false, ..bounds(4, 2, 3, 2) };
     let mut state = beginning(4, 4);

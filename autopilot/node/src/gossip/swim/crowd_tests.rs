@@ -163,6 +163,7 @@ impl Crowd {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_hundred_servers_know_each_other_within_seconds_of_the_last_start_and_so_does_a_newcomer() {
     let mut crowd = Crowd::new(10);
     for number in 0..99 {

@@ -61,7 +61,7 @@ pub(super) fn run(args: &RestartArgs) -> Result<Outcome, VerbError> {
     }
     let mut run = Run::new(args, Failover::new(client))?;
     let mut finished = 0;
-    // The order is decided anew for each server, because leadership may move.
+    // The order is decided again for each server, because leadership may move.
     while let Some(server) = in_order(&state, &pending).into_iter().next() {
         let label = format!("[{}/{total}] {}", finished + 1, name(&server));
         if let Err(why) = run.restart(&server, label) {
