@@ -44,6 +44,8 @@ pub struct EtcdCluster {
     shown: Mutex<Option<LogIndex>>,
     /// The lock that a watcher must hold to make a change.
     pub(crate) lock: Option<Lock>,
+    /// Set for a watcher that only observes, and must append nothing to the log.
+    pub(crate) read_only: bool,
     processes: Mutex<BTreeMap<ServerId, Process>>,
     /// By member name or id.
     pub(crate) zones: Mutex<BTreeMap<String, String>>,
@@ -65,6 +67,7 @@ impl EtcdCluster {
             surveyor: Surveyor::new(options)?.into(),
             shown: Mutex::default(),
             lock: None,
+            read_only: false,
             processes: Mutex::default(),
             zones: Mutex::default(),
         })
@@ -113,10 +116,20 @@ impl EtcdCluster {
     /// Returns the cached survey if it is recent, or else a new one.
     pub(crate) async fn survey(&self) -> Result<Arc<Survey>, ClusterError> {
         let mut surveyor = self.surveyor.lock().await;
-        match surveyor.recent() {
-            Some(last) => Ok(last),
-            None => surveyor.survey().await,
+        if let Some(last) = surveyor.recent() {
+            return Ok(last);
         }
+        let survey = surveyor.survey().await?;
+        if !self.read_only && survey.has_silent_leader() {
+            // A leader whose database hangs serves no status, but keeps leading until it must sync a log entry.
+            // Only the entry matters, so the response is not awaited for long.
+            let source = survey.source.header.member_id.server();
+            if let Some((_, follower)) = surveyor.gateways(&survey).into_iter().find(|(id, _)| *id == source)
+            {
+                let _ = tokio::time::timeout(MARKER_WAIT, append_entry(&follower)).await;
+            }
+        }
+        Ok(survey)
     }
 
     /// A survey that begins after the call.

@@ -98,6 +98,7 @@ impl Watcher {
     #[must_use]
     pub fn new(mut cluster: EtcdCluster, settings: Settings) -> Self {
         cluster.lock = settings.act_as.clone().map(Lock::new);
+        cluster.read_only = cluster.lock.is_none();
         Self {
             cluster: Arc::new(cluster),
             settings,

@@ -95,6 +95,11 @@ impl Survey {
         self.leader.as_ref().map_err(|why| ClusterError::Unavailable { reason: why.clone() })
     }
 
+    /// Whether the members follow a leader that did not respond in this survey.
+    pub(crate) fn has_silent_leader(&self) -> bool {
+        self.members.iter().any(|member| member.listed.id == self.source.leader && member.error.is_some())
+    }
+
     pub(crate) fn configuration(&self) -> Configuration {
         Configuration::new(self.members.iter().map(Member::server).collect())
     }
