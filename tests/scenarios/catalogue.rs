@@ -216,8 +216,8 @@ fn every_item_of_the_catalogue_has_a_test_and_the_catalogue_says_which() {
     };
     let (stories, defects) =
         (catalogue::ids().map(names).collect(), catalogue::ids().map(planted()).collect());
-    catalogue::check("- stories:", &stories, |present, fact| present == fact);
-    catalogue::check("- planted defects:", &defects, |present, fact| present == fact);
+    catalogue::check("- stories:", &stories);
+    catalogue::check("- planted defects:", &defects);
 }
 
 /// What the catalogue says of an item's planted defects: first those with which one of its stories fails, then

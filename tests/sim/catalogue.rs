@@ -35,8 +35,8 @@ pub fn sentences() -> BTreeMap<String, String> {
 /// Compares the line of each item that begins with `mark` with its fact. `UPDATE_DOCS=1` writes it anew.
 ///
 /// # Panics
-/// If a line differs from its fact by more than `same` allows, or if an item has no such line.
-pub fn check(mark: &str, facts: &BTreeMap<String, String>, same: impl Fn(&str, &str) -> bool) {
+/// If a line differs from its fact, or if an item has no such line.
+pub fn check(mark: &str, facts: &BTreeMap<String, String>) {
     let document = fs::read_to_string(path()).expect("the catalogue");
     let mut without: BTreeSet<&str> = facts.keys().map(String::as_str).collect();
     let (mut id, mut behind, mut written) = ("", Vec::new(), String::new());
@@ -48,7 +48,7 @@ pub fn check(mark: &str, facts: &BTreeMap<String, String>, same: impl Fn(&str, &
         };
         let fact = facts.get(id).unwrap_or_else(|| panic!("{id} is no item of the catalogue"));
         without.remove(id);
-        if !same(present.trim(), fact) {
+        if present.trim() != fact {
             behind.push(id);
         }
         written.push_str(&format!("{mark} {fact}\n"));

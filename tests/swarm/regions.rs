@@ -1,5 +1,5 @@
-//! That random runs enter the regions of the fault catalogue, and the lines of `tests/catalogue.md` that say how often.
-//! `UPDATE_DOCS=1` writes them anew. Their numbers change with every change of the core, so only the rest must agree.
+//! Checks that random runs enter the regions of the fault catalogue, and that `tests/catalogue.md` describes those regions.
+//! `UPDATE_DOCS=1` rewrites the descriptions.
 
 use std::collections::BTreeMap;
 
@@ -99,10 +99,7 @@ fn every_item_of_the_catalogue_is_a_region_or_out_of_reach() {
 
 /// What random runs enter of each item.
 fn entered() -> BTreeMap<String, String> {
-    let entered = REGIONS.iter().map(|(region, what)| {
-        let seeds = FIXED.regions.get(region).copied().unwrap_or(0);
-        (*region, format!("{what} ({seeds} of 400 seeds)"))
-    });
+    let entered = REGIONS.iter().map(|(region, what)| (*region, (*what).to_owned()));
     let others = OUT_OF_REACH.iter().map(|(region, why)| (*region, format!("none: {why}")));
     let flown = AUTOPILOT.iter().map(|(region, what, _)| (*region, format!("with autopilot: {what}")));
     entered.chain(others).chain(flown).map(|(region, says)| (region.to_owned(), says)).collect()
@@ -110,6 +107,5 @@ fn entered() -> BTreeMap<String, String> {
 
 #[test]
 fn the_catalogue_says_which_regions_are_entered() {
-    let words = |text: &str| text.replace(|letter: char| letter.is_ascii_digit(), "");
-    catalogue::check("- random runs:", &entered(), |present, fact| words(present) == words(fact));
+    catalogue::check("- random runs:", &entered());
 }
