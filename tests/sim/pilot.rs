@@ -12,10 +12,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use autopilot::core::{Probe, Run};
+use autopilot::core::{Conditions, Outcome, Probing, Run, Sequence, Trigger};
 use autopilot::{
     Action, ChangePolicy, ClusterView, Config, Hand, HealthPolicy, Inputs, KnownServer, NodeStatus, Plan,
-    PlannedStep, RemovalPolicy, ServerId, State, Step,
+    RemovalPolicy, ServerId, State, Step,
 };
 use raft::Time;
 use raft::core::RequestId;
@@ -230,8 +230,8 @@ pub enum Stage {
     Idle,
     /// The application's answers.
     Asking,
-    /// The application, to take the new state, before the step is performed.
-    Telling,
+    /// The next operation of the update in progress.
+    Updating,
     /// A probe that a step or an answer depends on.
     Probing,
     /// The outcome of a change.
@@ -241,30 +241,6 @@ pub enum Stage {
         /// Its step; `None` for a server that the application adds.
         step: Option<Step>,
     },
-}
-
-/// Why a probe runs.
-#[derive(Debug)]
-pub enum Purpose {
-    /// To detect a hung disk in an idle cluster.
-    Periodic,
-    /// To confirm this step.
-    Step(Box<PlannedStep>),
-    /// To confirm that this server is safe to stop, as the round with these inputs found.
-    Stop(ServerId, Box<Inputs>),
-}
-
-/// A probe in flight.
-#[derive(Debug)]
-pub struct Probing {
-    /// What it has observed.
-    pub probe: Probe,
-    /// Why it runs.
-    pub purpose: Purpose,
-    /// The pause after the next poll.
-    pub pause: Duration,
-    /// How long it waits at most.
-    pub timeout: Duration,
 }
 
 /// A run of autopilot on one server.
@@ -284,12 +260,20 @@ pub struct Pilot {
     pub stage: Stage,
     /// The probe in flight.
     pub probing: Option<Probing>,
+    /// The inputs of the round on which a pending request is decided.
+    pub request: Option<Inputs>,
+    /// The update in progress.
+    pub sequence: Option<Sequence>,
+    /// The alarms and slow disks.
+    pub conditions: Conditions,
     /// How many looks were published.
     pub looks: u64,
     /// Until when the first look waits for answers, by its server's clock.
     pub first_deadline: Time,
-    /// When the look under way began.
-    pub look_began: Time,
+    /// When the update interval next ends, in true time.
+    pub next_tick: Time,
+    /// Identifies the pending timer; earlier ones are void.
+    pub timer: u64,
     /// What was refused in the last round, so that a refusal is counted once.
     pub refused: BTreeSet<(ServerId, Action, &'static str)>,
     /// Whom it asked the engine to add last.
@@ -453,14 +437,23 @@ pub enum Flying {
         /// Of which incarnation.
         epoch: u64,
     },
-    /// A look begins.
-    Look {
+    /// The first round begins, or is repeated.
+    FirstRound {
         /// On which server.
         node: usize,
         /// Of which run.
         pilot: u64,
-        /// Whether it only looks, whatever is due.
-        refresh: bool,
+    },
+    /// An update is due.
+    Update {
+        /// On which server.
+        node: usize,
+        /// Of which run.
+        pilot: u64,
+        /// Identifies the timer.
+        timer: u64,
+        /// Why it is due.
+        trigger: Trigger,
     },
     /// The answers are there.
     Decide {
@@ -471,14 +464,14 @@ pub enum Flying {
         /// What was asked for.
         asked: Box<Questions>,
     },
-    /// The application has taken the state; the step is performed.
-    Act {
+    /// An operation of the update has ended.
+    Continue {
         /// On which server.
         node: usize,
         /// Of which run.
         pilot: u64,
-        /// The step.
-        planned: Box<PlannedStep>,
+        /// Its outcome.
+        outcome: Box<Outcome>,
     },
     /// A probe polls the engine.
     Poll {
@@ -559,10 +552,11 @@ impl Flying {
     pub const fn node(&self) -> Option<usize> {
         match self {
             Self::Supervise { node, .. }
-            | Self::Look { node, .. }
+            | Self::FirstRound { node, .. }
+            | Self::Update { node, .. }
             | Self::Decide { node, .. }
             | Self::Poll { node, .. }
-            | Self::Act { node, .. }
+            | Self::Continue { node, .. }
             | Self::Deadline { node, .. }
             | Self::Keep { node, .. }
             | Self::Gossip { node, .. } => Some(*node),

@@ -5,10 +5,8 @@
 //! most one step) → the reason why each non-voter is not promoted → events. This module reads no clock and does no
 //! I/O.
 //!
-//! [`Run`] carries state between rounds. Before the driver performs a step, it checks [`Conditions`] for alarms and
-//! confirms the step with a [`Probe`].
-//!
-//! The driver gathers the inputs and performs the step.
+//! [`Run`] carries state between rounds. A [`Sequence`] orders the operations of an update: before a step, it checks
+//! [`Conditions`] for alarms and confirms the step with a [`Probe`]. The driver carries those operations out.
 
 mod add;
 mod conditions;
@@ -27,6 +25,7 @@ mod limits;
 mod plan;
 mod policy;
 mod probe;
+mod probing;
 mod progress;
 mod proposed_changes;
 pub(crate) mod removal;
@@ -37,6 +36,7 @@ mod reuse;
 mod run;
 mod safe_to_stop;
 mod safety;
+mod sequence;
 mod shortfall;
 mod state;
 mod stop_holds;
@@ -53,10 +53,12 @@ pub use inputs::{CoolDown, Inputs, KnownServers, Mode, News, Round, SilentPromot
 pub use leave::{Leave, leave};
 pub use ledger::Takeover;
 pub use probe::Probe;
+pub use probing::{Probing, Purpose};
 pub use replay::{Record, RecordedRound, Replay, ReplayedRound, replay};
 pub use reuse::Spare;
-pub use run::{Gathered, Run, everybody_answered, expected};
+pub use run::{Gathered, Run, Trigger, everybody_answered, expected};
 pub use safe_to_stop::safe_to_stop;
+pub use sequence::{Operation, Outcome, Published, Sequence};
 
 use self::plan::Considered;
 use self::policy::Policy;

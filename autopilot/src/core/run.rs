@@ -25,6 +25,24 @@ const COOL_DOWNS_MAX: usize = 64;
 /// The bounds of the time between two periodic probes, which otherwise is the reconcile interval.
 const PROBE_INTERVAL_MIN: Duration = Duration::from_secs(5);
 const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(10);
+/// How long a new leader waits for the first responses from the other servers.
+const FIRST_CONTACT_WAIT: Duration = Duration::from_millis(400);
+/// The poll interval while a server that has returned is awaiting promotion.
+const RETURN_PAUSE: Duration = Duration::from_millis(100);
+/// The shortest pause before an extra update.
+const EXTRA_PAUSE_MIN: Duration = Duration::from_millis(5);
+
+/// Why an update runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Trigger {
+    /// The update interval has passed.
+    Interval,
+    /// A voter may be down, and a standby could replace it.
+    Repair,
+    /// A server that has returned is awaiting promotion.
+    Return,
+}
 
 /// The state that one autopilot run carries between rounds.
 ///
@@ -52,6 +70,9 @@ pub struct Run {
     repair: Option<Repair>,
     /// Whether the engine and the configuration of the last round allow swaps.
     swaps: bool,
+    /// Whether the last round allows this run to write to the log without a request.
+    may_write: bool,
+    stored_at: Time,
 }
 
 /// The inputs gathered for one round, other than those passed to [`Run::heard`].
@@ -72,6 +93,9 @@ pub struct Gathered {
 }
 
 impl Run {
+    /// The pause before the first round is repeated.
+    pub const FIRST_ROUND_PAUSE: Duration = Duration::from_millis(20);
+
     /// Starts a run in `term` that polls every `update` and reconciles every `reconcile`.
     #[must_use]
     pub fn new(term: Term, now: Time, update: Duration, reconcile: Duration) -> Self {
@@ -90,6 +114,8 @@ impl Run {
             charged: BTreeMap::new(),
             repair: None,
             swaps: false,
+            may_write: false,
+            stored_at: Time::ZERO,
         }
     }
 
@@ -111,6 +137,46 @@ impl Run {
     #[must_use]
     pub const fn age_max(&self) -> Duration {
         self.update.saturating_mul(ROUNDS_OLD_MAX)
+    }
+
+    pub(super) const fn update_interval(&self) -> Duration {
+        self.update
+    }
+
+    pub(super) const fn may_write(&self) -> bool {
+        self.may_write
+    }
+
+    /// Returns for how long the first round is repeated until [`Run::is_first_round_complete`].
+    #[must_use]
+    pub fn first_round_wait(&self) -> Duration {
+        FIRST_CONTACT_WAIT.min(self.update / 2)
+    }
+
+    /// Returns whether a first round can be published. A newly elected leader has had no responses yet, so it waits
+    /// for the other servers before it reports them as unhealthy, and for its own state machine to catch up.
+    #[must_use]
+    pub fn is_first_round_complete(&self, view: &ClusterView, state: &State, caught_up: bool) -> bool {
+        // The engine may report the election before its view shows the result.
+        let outdated = view.term < self.term || (view.term == self.term && view.leader.is_none());
+        let leads = view.is_leader && view.term == self.term;
+        !outdated && (caught_up || !leads) && everybody_answered(state)
+    }
+
+    /// Returns the pause before the next update that is ahead of the update interval, if one is needed.
+    #[must_use]
+    pub fn early_update(
+        &self,
+        state: &State,
+        plan: &Plan,
+        hand: &Hand,
+        now: Time,
+    ) -> Option<(Duration, Trigger)> {
+        let repair = self
+            .extra_update(state, plan, hand)
+            .map(|at| (at.since(now).max(EXTRA_PAUSE_MIN), Trigger::Repair));
+        let returned = self.awaits_vote(state, now).then_some((RETURN_PAUSE, Trigger::Return));
+        repair.into_iter().chain(returned).min_by_key(|(pause, _)| *pause)
     }
 
     /// Returns the mode of the next round.
@@ -169,6 +235,15 @@ impl Run {
     pub fn has_new_standby(&self, state: &State, stored_at: Time) -> bool {
         let is_new = |it: &ServerState| !it.is_voter() && it.is_stable(state.at) && it.stable_at > stored_at;
         self.repair.is_some() && self.swaps && state.servers.values().any(is_new)
+    }
+
+    /// Records that the application stored a ledger that was exported at this time.
+    pub const fn stored(&mut self, at: Time) {
+        self.stored_at = at;
+    }
+
+    pub(super) fn has_unstored_standby(&self, state: &State) -> bool {
+        self.may_write && self.has_new_standby(state, self.stored_at)
     }
 
     /// Returns whether the periodic probe is due, and if so schedules the next one.
@@ -240,6 +315,8 @@ impl Run {
         self.bridge_no_gap(asked_at);
         let Gathered { view, capabilities, fetched, witnesses, hand, reconciliation_enabled } = gathered;
         self.swaps = capabilities.atomic && self.config.as_ref().is_some_and(|config| config.removal.swap);
+        self.may_write =
+            view.is_leader && view.term == self.term && reconciliation_enabled && self.config.is_some();
         Inputs {
             now: asked_at,
             term: self.term,

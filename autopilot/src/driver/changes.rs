@@ -9,11 +9,8 @@ use tokio::time::Instant;
 use super::command::Reply;
 use super::error::RequestError;
 use super::task::Task;
-use crate::core::Mode;
-use crate::model::{
-    Actor, ClusterError, ClusterView, Event, EventKind, InputsHash, Performed, Plan, PlannedStep, Reason,
-    Step,
-};
+
+use crate::model::{Actor, ClusterError, ClusterView, Event, EventKind, InputsHash, Performed, Reason, Step};
 
 /// The state that a change is based on.
 #[derive(Clone, Copy, Debug)]
@@ -304,86 +301,6 @@ impl Task {
             }
             tokio::time::sleep(NEW_LEADER_POLL).await;
         }
-    }
-
-    /// Executes the step of the latest plan against the configuration it was based on, and waits for the
-    /// outcome. The step is deferred, with the reason, unless [`Task::check_step`] allows it.
-    ///
-    /// # Errors
-    /// Why the step was deferred or failed. It may still take effect if the engine's outcome is unknown.
-    pub(super) async fn execute(
-        &mut self,
-        plan: &Plan,
-        planned: PlannedStep,
-        by: &Actor,
-    ) -> Result<Option<LogIndex>, Reason> {
-        let PlannedStep { step, reason } = planned;
-        if let Err(refusal) = self.check_step(plan, &step, by).await {
-            tracing::warn!(%step, reason = %refusal, "step deferred");
-            self.defer_step(&refusal);
-            return Err(refusal);
-        }
-        if matches!(reason, Reason::LeaderUnhealthy { .. }) {
-            // The next leader must know that this server failed, or a policy may move leadership straight back.
-            self.store_history().await;
-        }
-        let inputs = self.records.newest().map(|record| record.inputs.hash_of_all());
-        let basis = Basis { index: plan.configuration_index, inputs };
-        let made =
-            self.change(ChangeRequest { change: Change::Step(step), reason, by: by.clone(), basis }).await;
-        made.map_err(|error| Reason::EngineRefused { error: error.to_string() })
-    }
-
-    /// Makes the last checks before a step: there is no alarm, the plan is recent, and a probe confirms it.
-    async fn check_step(&mut self, plan: &Plan, step: &Step, by: &Actor) -> Result<(), Reason> {
-        self.check_plan(plan)?;
-        let state = self.shared.state.borrow().clone();
-        if let Err(refusal) = self.confirm(&state, step).await {
-            self.emit(self.event(EventKind::Refused, step.id().clone(), refusal.clone()));
-            // Another standby may be able to take over.
-            if state.healthy_voters_count() < state.voters.len() {
-                self.reconcile_soon();
-            }
-            return Err(refusal);
-        }
-        if !self.run.is_outdated(plan, self.now()) {
-            return Ok(());
-        }
-        // A slow disk held the probe up, so a new round must choose the same step.
-        let mode = self.records.newest().map_or(Mode::Watch, |record| record.inputs.mode);
-        let again = match mode == Mode::Reconcile && *by != Actor::AUTOPILOT {
-            true => self.approved_round().await.map(|round| round.plan.into()),
-            false => self.plan_round(mode).await,
-        };
-        let again = again.map_err(|error| Reason::EngineRefused { error: error.to_string() })?;
-        let index = again.configuration_index;
-        if index != plan.configuration_index || again.step.as_ref().is_none_or(|it| it.step != *step) {
-            return Err(Reason::Overtaken { index });
-        }
-        self.check_plan(&again)
-    }
-
-    fn check_plan(&self, plan: &Plan) -> Result<(), Reason> {
-        let now = self.now();
-        if self.run.is_outdated(plan, now) {
-            return Err(Reason::Outdated { age: now.since(plan.at) });
-        }
-        self.conditions.alarm().map_or(Ok(()), Err)
-    }
-
-    /// Asks the engine to leave a committed joint configuration that has lasted since the previous update.
-    pub(super) async fn finish_joint_change(&mut self) {
-        let state = self.shared.state.borrow().clone();
-        let abandoned = self.conditions.joint_for(state.at) > self.ports.intervals.update / 2;
-        if !abandoned || !state.configuration_committed || !self.may_write() {
-            return;
-        }
-        let (begun, index) = (self.now(), state.configuration_index);
-        tracing::info!(%index, "finishing an abandoned joint configuration");
-        if let Err(error) = self.ports.finish_joint_change().await {
-            tracing::warn!(%index, %error, "failed to finish the joint configuration");
-        }
-        self.was_busy(begun, self.ports.intervals.change);
     }
 }
 

@@ -137,7 +137,10 @@ impl Task {
         let stored = self.ports.store_ledger(Arc::new(self.export()), timeout).await;
         self.was_busy(begun, timeout);
         match &stored {
-            Ok(()) => (self.unstored, self.stored_at) = (false, begun),
+            Ok(()) => {
+                self.unstored = false;
+                self.run.stored(begun);
+            }
             Err(error) => tracing::warn!(error, "failed to store the ledger"),
         }
         stored

@@ -21,6 +21,7 @@ mod ports;
 mod probing;
 mod propose;
 mod request;
+mod sequence;
 mod supervise;
 mod task;
 mod timeline;

@@ -10,7 +10,7 @@ use super::command::Command;
 use super::error::{OrderError, RequestError};
 use super::handle::Autopilot;
 use super::task::Task;
-use crate::core::{Mode, Probe, safe_to_stop};
+use crate::core::{Mode, Probe, Purpose, safe_to_stop};
 use crate::model::{
     Actor, ClusterError, Event, EventKind, Hand, Instruction, Ledger, Reason, State, StopAnswer, Tombstone,
 };
@@ -209,21 +209,15 @@ impl Task {
 
     /// Decides from the latest round, and confirms a positive result with a probe.
     async fn check_stop(&mut self, server: &ServerId) -> Result<StopAnswer, RequestError> {
-        let (shared, hand) = (self.shared.clone(), self.hand.clone());
+        let shared = self.shared.clone();
         let state = shared.state.borrow().clone();
-        let mut answer = safe_to_stop(&state, &hand, server, self.now());
+        let mut answer = safe_to_stop(&state, &self.hand, server, self.now());
         let Some(member) = state.server(server) else { return Ok(answer) };
-        // The result includes the remaining tolerance, so voters beyond the quorum get time to respond too.
-        let enough = |probe: &Probe| {
-            let waited = shared.now().since(probe.began()) > Probe::SLOW;
-            let all = state.voters.iter().all(|id| probe.has_persisted(id));
-            all || (waited && probe.safe_to_stop(&state, &hand, server, shared.now()).safe)
-        };
         // In a joint configuration, a non-voter may still be one of the outgoing voters.
         let joint = self.records.newest().is_some_and(|record| record.inputs.view.configuration.is_joint());
         if answer.safe
             && (member.is_voter() || joint)
-            && let Some(probe) = self.probe(enough).await
+            && let Some(probe) = self.probe(Purpose::Stop(server.clone())).await
         {
             if self.now().since(state.at) > Probe::SLOW {
                 self.observe(Mode::Watch).await?;

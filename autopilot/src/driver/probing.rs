@@ -4,40 +4,32 @@
 //! The autopilot task polls the engine itself. Engines without compare-and-set check a change against the last
 //! view that they returned, so no other task may request a view between a decision and its step.
 
-use std::time::Duration;
-
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::task::Task;
-use crate::core::Probe;
+use crate::core::{Probe, Probing, Purpose};
 use crate::model::{ClusterError, Reason, State, Step};
 
-/// The pause between two polls doubles from the first value to the second.
-const POLL_MIN: Duration = Duration::from_millis(5);
-const POLL_MAX: Duration = Duration::from_millis(160);
-
-/// A probe in flight.
-pub(super) struct Probing {
-    probe: Probe,
+/// A probe with its write and its timer.
+pub(super) struct RunningProbe {
+    probing: Probing,
     /// The write of the no-op, until it has returned.
     write: Option<AbortOnDropHandle<Result<(), ClusterError>>>,
-    pause: Duration,
     next_poll: Instant,
-    deadline: Instant,
 }
 
-impl Probing {
+impl RunningProbe {
     /// Waits until the next poll is due, or forever without a probe. Cancel safe.
-    pub(super) async fn due(probing: Option<&mut Self>) {
-        let Some(probing) = probing else { return std::future::pending().await };
-        let Some(write) = &mut probing.write else {
-            return tokio::time::sleep_until(probing.next_poll).await;
+    pub(super) async fn due(running: Option<&mut Self>) {
+        let Some(running) = running else { return std::future::pending().await };
+        let Some(write) = &mut running.write else {
+            return tokio::time::sleep_until(running.next_poll).await;
         };
-        let Ok(written) = tokio::time::timeout_at(probing.next_poll, write).await else { return };
-        probing.write = None;
+        let Ok(written) = tokio::time::timeout_at(running.next_poll, write).await else { return };
+        running.write = None;
         match written {
-            Ok(Err(ClusterError::Unsupported { .. })) => probing.probe.without_noop(),
+            Ok(Err(ClusterError::Unsupported { .. })) => running.probing.probe.without_noop(),
             // Any other new entry serves as well.
             Ok(Err(error)) => tracing::debug!(%error, "failed to write the no-op of a probe"),
             Ok(Ok(())) | Err(_) => {}
@@ -47,34 +39,33 @@ impl Probing {
 
 impl Task {
     /// Begins a probe. Returns `None` if the configuration disables probes.
-    async fn begin_probe(&mut self) -> Option<Probing> {
-        let timeout = self.config.stall_timeout()?;
-        let probe = match self.ports.view().await {
-            Ok(view) => Probe::begin(self.now(), &view),
-            Err(_) => Probe::begin(self.now(), &self.records.newest()?.inputs.view),
-        };
+    async fn begin_probe(&mut self, purpose: Purpose) -> Option<RunningProbe> {
+        self.config.stall_timeout()?;
+        let view = self.ports.view().await.ok();
+        let view = view.as_ref().or(self.records.newest().map(|record| &record.inputs.view))?;
+        let mut probing = Probing::begin(self.now(), view, &self.config, purpose)?;
         self.periodic_probe = None;
-        let write = Some(AbortOnDropHandle::new(tokio::spawn(self.ports.write_noop(timeout))));
-        let now = Instant::now();
-        Some(Probing { probe, write, pause: POLL_MIN, next_poll: now + POLL_MIN, deadline: now + timeout })
+        let write = Some(AbortOnDropHandle::new(tokio::spawn(self.ports.write_noop(probing.timeout))));
+        Some(RunningProbe { next_poll: Instant::now() + probing.next_pause(), probing, write })
     }
 
     /// Polls the engine once, and returns whether the probe is over.
-    async fn poll(&mut self, probing: &mut Probing, enough: impl Fn(&Probe) -> bool) -> bool {
+    async fn poll(&mut self, RunningProbe { probing, next_poll, .. }: &mut RunningProbe) -> bool {
         let state = self.shared.state.borrow().clone();
-        let over = |probe: &Probe| enough(probe) || probe.is_complete(&state);
         let asked_at = self.now();
         if let Ok(mut view) = self.ports.view().await {
             probing.probe.observe(asked_at, &view);
             let measures = self.records.newest().is_some_and(|record| record.inputs.fetched.is_some());
-            if measures && !over(&probing.probe) {
+            if measures && !probing.is_over(&state, &self.hand, asked_at) {
                 view.stats.extend(self.ports.fetch(self.run.known()).await.unwrap_or_default());
                 probing.probe.observe(asked_at, &view);
             }
         }
-        probing.next_poll = Instant::now() + probing.pause;
-        probing.pause = (probing.pause * 2).min(POLL_MAX);
-        let over = over(&probing.probe) || Instant::now() >= probing.deadline;
+        // The return of the write causes an extra poll.
+        if Instant::now() >= *next_poll {
+            *next_poll = Instant::now() + probing.next_pause();
+        }
+        let over = probing.is_over(&state, &self.hand, self.now());
         if over {
             self.run.probed(&probing.probe);
             self.conditions.probed(&probing.probe, &state);
@@ -82,44 +73,38 @@ impl Task {
         over
     }
 
-    /// Probes until `enough` holds, the probe is complete, or the stall timeout expires. Returns `None` if the
-    /// configuration disables probes.
-    pub(super) async fn probe(&mut self, enough: impl Fn(&Probe) -> bool + Copy) -> Option<Probe> {
-        let mut probing = self.begin_probe().await?;
-        let limit = probing.deadline.saturating_duration_since(Instant::now()) + self.ports.intervals.query;
+    /// Runs a probe to its end. Returns `None` if the configuration disables probes.
+    pub(super) async fn probe(&mut self, purpose: Purpose) -> Option<Probe> {
+        let mut running = self.begin_probe(purpose).await?;
         loop {
-            Probing::due(Some(&mut probing)).await;
-            if self.poll(&mut probing, enough).await {
-                self.was_busy(probing.probe.began(), limit);
-                return Some(probing.probe);
+            RunningProbe::due(Some(&mut running)).await;
+            if self.poll(&mut running).await {
+                let Probing { probe, timeout, .. } = running.probing;
+                self.was_busy(probe.began(), timeout + self.ports.intervals.query);
+                return Some(probe);
             }
         }
     }
 
     /// Checks that the servers on which the step depends can persist an entry.
     pub(super) async fn confirm(&mut self, state: &State, step: &Step) -> Result<(), Reason> {
-        if !Probe::is_required(step) {
-            return Ok(());
-        }
-        let hand = self.hand.clone();
-        let confirm = |probe: &Probe| probe.confirm_step(state, &hand, step);
-        let probe = self.probe(|probe| !matches!(confirm(probe), Err(Reason::Unproven { .. }))).await;
-        probe.as_ref().map_or(Ok(()), confirm)
+        let probe = self.probe(Purpose::Step(step.clone())).await;
+        probe.map_or(Ok(()), |probe| probe.confirm_step(state, &self.hand, step))
     }
 
     /// Begins the periodic probe if it is due.
     pub(super) async fn begin_periodic_probe(&mut self) {
-        let due = self.periodic_probe.is_none() && self.may_write() && self.run.probe_due(self.now());
+        let due = self.periodic_probe.is_none() && self.run.probe_due(self.now());
         if due && !self.ports.noop_is_disruptive().await {
-            self.periodic_probe = self.begin_probe().await;
+            self.periodic_probe = self.begin_probe(Purpose::Periodic).await;
         }
     }
 
     pub(super) async fn poll_periodic_probe(&mut self) {
-        if let Some(mut probing) = self.periodic_probe.take()
-            && !self.poll(&mut probing, |_| false).await
+        if let Some(mut running) = self.periodic_probe.take()
+            && !self.poll(&mut running).await
         {
-            self.periodic_probe = Some(probing);
+            self.periodic_probe = Some(running);
         }
     }
 }

@@ -127,7 +127,7 @@ impl Task {
                 break;
             };
             let step = planned.step.clone();
-            match self.execute(&round.plan, planned, by).await {
+            match self.execute(planned, Mode::Reconcile, by).await {
                 Ok(index) => {
                     expected = index.unwrap_or(expected);
                     report.performed.push(AppliedStep { step, index });

@@ -293,7 +293,7 @@ impl Task {
                     return Ok(report);
                 }
             };
-            match self.execute(&plan, planned, by).await {
+            match self.execute(planned, Mode::Prune, by).await {
                 Ok(index) => {
                     let index = index.unwrap_or(plan.configuration_index);
                     report.removed.push(RemovedServer { id, class, index });

@@ -14,29 +14,17 @@ use super::command::Request;
 use super::handle::{Shared, Status};
 use super::isolate::CallError;
 use super::ports::Ports;
-use super::probing::Probing;
+use super::probing::RunningProbe;
 use super::propose::Records;
 use super::timeline::Timeline;
-use crate::core::{
-    Conditions, Gathered, Inputs, Mode, News, Round, Run, SilentPromoter, Spare, everybody_answered,
-};
+use crate::core::{Conditions, Gathered, Inputs, Mode, News, Round, Run, SilentPromoter, Spare, Trigger};
 use crate::model::{
-    Actor, ClusterError, ClusterView, Config, EventKind, Finding, Hand, KnownServer, Plan, Reason, State,
-    Verdict,
+    ClusterError, ClusterView, Config, EventKind, Finding, Hand, KnownServer, Plan, Reason, State, Verdict,
 };
 use crate::promoter::{Promoter, StablePromoter};
 
 /// How long `start` waits for the first state.
 const FIRST_STATE_WAIT: Duration = Duration::from_secs(1);
-/// How much of that time a new leader waits for the first responses from the other voters.
-const FIRST_CONTACT_WAIT: Duration = Duration::from_millis(400);
-/// The poll interval during that wait.
-const FIRST_CONTACT_PAUSE: Duration = Duration::from_millis(20);
-/// The poll interval while a server that has returned is awaiting promotion.
-const RETURN_PAUSE: Duration = Duration::from_millis(100);
-/// The shortest pause before an extra update.
-const EXTRA_PAUSE_MIN: Duration = Duration::from_millis(5);
-
 /// The values that the task publishes to handles. Cleared when the task exits, even by a panic.
 #[derive(Debug)]
 pub(super) struct Published {
@@ -97,7 +85,7 @@ pub(super) struct Task {
     pub(super) run: Run,
     pub(super) hand: Hand,
     pub(super) conditions: Conditions,
-    pub(super) periodic_probe: Option<Probing>,
+    pub(super) periodic_probe: Option<RunningProbe>,
     pub(super) timeline: Timeline,
     /// The configuration used in the last round.
     pub(super) config: Config,
@@ -112,8 +100,7 @@ pub(super) struct Task {
     pub(super) unread: Option<String>,
     /// Whether there are overrides that the application has not stored yet.
     pub(super) unstored: bool,
-    /// When the ledger was last stored.
-    pub(super) stored_at: Time,
+
     /// The change that the engine is executing.
     pub(super) in_flight: Option<InFlight>,
     /// Changes with an unknown outcome, which a later observation may resolve.
@@ -150,7 +137,7 @@ impl Task {
             caught_up: false,
             unread: Some(String::from("it has not been requested yet")),
             unstored: false,
-            stored_at: Time::ZERO,
+
             in_flight: None,
             unsettled: Vec::new(),
             notify_pending: false,
@@ -185,70 +172,23 @@ impl Task {
         let mut updates = tokio::time::interval_at(Instant::now() + update, update);
         updates.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            let ((state, plan), now) = (self.latest(), self.now());
-            let awaits = self.run.awaits_vote(&state, now);
-            let extra = self.run.extra_update(&state, &plan, &self.hand);
-            let pause = extra.unwrap_or(now).since(now).max(EXTRA_PAUSE_MIN);
+            let (state, plan) = self.latest();
+            let early = self.run.early_update(&state, &plan, &self.hand, self.now());
+            let (pause, trigger) = early.unwrap_or((update, Trigger::Interval));
             // The next round reuses the state's allocations if nothing else refers to it.
             drop(state);
             tokio::select! {
                 Some(request) = self.requests.recv() => self.handle_request(request).await,
-                _ = updates.tick() => self.update().await,
-                () = tokio::time::sleep(pause), if extra.is_some() => self.update().await,
-                () = Probing::due(self.periodic_probe.as_mut()) => self.poll_periodic_probe().await,
-                () = tokio::time::sleep(RETURN_PAUSE), if awaits => self.reconcile_early().await,
+                _ = updates.tick() => self.update(Trigger::Interval).await,
+                () = tokio::time::sleep(pause), if early.is_some() => self.update(trigger).await,
+                () = RunningProbe::due(self.periodic_probe.as_mut()) => self.poll_periodic_probe().await,
             }
         }
     }
 
     /// Returns the published state and plan.
-    fn latest(&self) -> (Arc<State>, Arc<Plan>) {
+    pub(super) fn latest(&self) -> (Arc<State>, Arc<Plan>) {
         (self.shared.state.borrow().clone(), self.shared.plan.borrow().clone())
-    }
-
-    /// Runs one update, which also reconciles if that is due.
-    async fn update(&mut self) {
-        let (state, plan) = self.latest();
-        self.run.check_repair(&state, &plan, &self.hand, self.now());
-        self.run.check_leader(&state);
-        drop(state);
-        let watches = self.run.mode(self.now()) == Mode::Watch;
-        let seen = match watches {
-            true => self.observe(Mode::Watch).await.is_ok(),
-            false => self.reconcile().await.is_ok(),
-        };
-        // The failure is already logged.
-        if !seen {
-            return;
-        }
-        if !watches || (self.may_write() && self.run.has_new_standby(&self.latest().0, self.stored_at)) {
-            self.store_history().await;
-        }
-        self.finish_joint_change().await;
-        self.begin_periodic_probe().await;
-    }
-
-    /// Reconciles ahead of schedule, because a server that has returned is awaiting promotion.
-    async fn reconcile_early(&mut self) {
-        if self.reconcile().await == Ok(true) {
-            self.store_history().await;
-        }
-    }
-
-    /// Runs a round and executes its step. Returns whether a step was executed.
-    async fn reconcile(&mut self) -> Result<bool, ClusterError> {
-        let plan = self.plan_round(Mode::Reconcile).await?;
-        self.run.reconciled(self.now());
-        let taken = match plan.step.clone() {
-            Some(planned) => self.execute(&plan, planned, &Actor::AUTOPILOT).await.is_ok(),
-            None => false,
-        };
-        self.notify().await;
-        if taken {
-            self.reconcile_soon();
-            self.refresh().await;
-        }
-        Ok(taken)
     }
 
     /// Makes the next update a reconcile, so that a follow-up step need not wait for the full interval.
@@ -330,26 +270,21 @@ impl Task {
         self.ports.call_promoter(self.policy.clone()?, question).await
     }
 
-    /// Runs the first round. A newly elected leader has had no responses yet, so it waits briefly for the other
-    /// servers before it reports them as unhealthy, and for its own state machine to catch up.
+    /// Runs the first round, and repeats it briefly until it is complete.
     async fn first_round(&mut self) -> Result<(), ClusterError> {
-        let timeout = FIRST_CONTACT_WAIT.min(self.ports.intervals.update / 2);
-        let deadline = Instant::now() + timeout;
+        let deadline = Instant::now() + self.run.first_round_wait();
         loop {
             self.catch_up(deadline.saturating_duration_since(Instant::now())).await?;
             let inputs = self.gather_inputs(Mode::Watch).await?;
             let (inputs, round) = self.round(inputs).await;
-            // The engine may report the election before its view shows the result.
-            let (view, term) = (&inputs.view, self.shared.term);
-            let outdated = view.term < term || (view.term == term && view.leader.is_none());
-            let ready = !outdated && (self.caught_up || !self.leads(view));
-            if Instant::now() >= deadline || (ready && everybody_answered(&round.state)) {
+            let complete = self.run.is_first_round_complete(&inputs.view, &round.state, self.caught_up);
+            if complete || Instant::now() >= deadline {
                 self.publish(inputs, round);
                 self.notify().await;
                 return Ok(());
             }
             self.run.memory = inputs.memory;
-            let pause = tokio::time::sleep(FIRST_CONTACT_PAUSE);
+            let pause = tokio::time::sleep(Run::FIRST_ROUND_PAUSE);
             let _ = tokio::time::timeout_at(deadline, pause).await;
         }
     }
@@ -427,12 +362,6 @@ impl Task {
                 tracing::warn!(code = finding.code, "{finding}");
             }
         }
-    }
-
-    /// Returns whether the latest round allows this run to write to the log without a request.
-    pub(super) fn may_write(&self) -> bool {
-        let Some(inputs) = self.records.newest().map(|record| &record.inputs) else { return false };
-        self.leads(&inputs.view) && inputs.reconciliation_enabled && inputs.config.is_some()
     }
 
     /// Marks the step of the published plan as deferred, with the reason.

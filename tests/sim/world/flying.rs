@@ -1,10 +1,13 @@
-//! The rounds of autopilot on whichever server leads: what the driver over tokio does with tasks and deadlines, as events.
+//! Runs autopilot on the leader. The library orders the operations, and this module carries them out as events.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use autopilot::core::{AddPlan, Gathered, Mode, Probe, Run, everybody_answered, expected, plan_add};
+use autopilot::core::{
+    self as library, AddPlan, Conditions, Gathered, Mode, Operation, Published, Run, Sequence, Trigger,
+    expected, plan_add,
+};
 use autopilot::{
     Actor, Capabilities, ClusterError, ClusterView, Hand, Inputs, Performed, Plan, PlannedStep, Reason,
     Round, ServerId, ServerStats, State, Step, Verdict as Decided,
@@ -17,13 +20,10 @@ use crate::check::autopilot::accepted::Engine;
 use crate::check::autopilot::policies::Seen;
 use crate::check::autopilot::{Watch, decision, limits};
 use crate::mutant::Mutant;
-use crate::pilot::{Flying, Pilot, Purpose, Questions, Stage};
+use crate::pilot::{Flying, Pilot, Questions, Stage};
 use crate::random::{between, chance, fold_number};
 use crate::workload::Asked;
 
-/// How long a first look waits for the voters' first answers, and how often it looks for them, as the driver does.
-const FIRST_CONTACT_WAIT: Duration = Duration::from_millis(400);
-const FIRST_CONTACT_PAUSE: Duration = Duration::from_millis(20);
 /// By how much an update is postponed while a request is being answered.
 const BUSY_PAUSE: Duration = Duration::from_millis(20);
 /// What the engine can do: everything.
@@ -36,9 +36,10 @@ impl World {
     pub(super) fn fly(&mut self, flying: Flying) {
         match flying {
             Flying::Supervise { node, epoch } => self.supervise(node, epoch),
-            Flying::Look { node, pilot, refresh } => self.look(node, pilot, refresh),
+            Flying::FirstRound { node, pilot } => self.gather(node, pilot, Mode::Watch),
+            Flying::Update { node, pilot, timer, trigger } => self.begin_update(node, pilot, timer, trigger),
             Flying::Decide { node, pilot, asked } => self.decide(node, pilot, *asked),
-            Flying::Act { node, pilot, planned } => self.act(node, pilot, &planned),
+            Flying::Continue { node, pilot, outcome } => self.continue_update(node, pilot, &outcome),
             Flying::Deadline { node, pilot, request } => self.change_takes_too_long(node, pilot, request),
             Flying::Poll { node, pilot, began } => self.poll_probe(node, pilot, began),
             Flying::Gossip { node, epoch } => self.exchange_gossip(node, epoch),
@@ -116,17 +117,22 @@ impl World {
         let local = self.servers[node].clock.local(self.now);
         self.fleet.next_pilot += 1;
         let number = self.fleet.next_pilot;
+        let run = Run::new(term, local, flight.update, flight.reconcile).with_fast_repair(true);
         let pilot = Pilot {
             number,
             epoch,
-            run: Run::new(term, local, flight.update, flight.reconcile).with_fast_repair(true),
+            first_deadline: local + run.first_round_wait(),
+            run,
             state: State::default(),
             plan: Plan::default(),
             stage: Stage::Idle,
             probing: None,
+            request: None,
+            sequence: None,
+            conditions: Conditions::default(),
             looks: 0,
-            first_deadline: local + FIRST_CONTACT_WAIT.min(flight.update / 2),
-            look_began: self.now,
+            next_tick: self.now + flight.update,
+            timer: 0,
             refused: BTreeSet::new(),
             admitting: None,
             hand: Hand::default(),
@@ -136,7 +142,7 @@ impl World {
             watch: Watch::default(),
         };
         self.fleet.pilots.insert(node, pilot);
-        self.fly_after(Duration::ZERO, Flying::Look { node, pilot: number, refresh: true });
+        self.fly_after(Duration::ZERO, Flying::FirstRound { node, pilot: number });
     }
 
     /// Whether everything that earlier leaders stored can be read on this leader, as the agent waits for with a barrier.
@@ -186,32 +192,85 @@ impl World {
         })
     }
 
-    fn look(&mut self, node: usize, number: u64, refresh: bool) {
-        if !self.has_pilot(node, number) {
+    fn begin_update(&mut self, node: usize, number: u64, timer: u64, trigger: Trigger) {
+        let (Some(flight), true) = (self.options.autopilot.clone(), self.has_pilot(node, number)) else {
             return;
-        }
-        let Some(flight) = self.options.autopilot.clone() else { return };
-        let local = self.servers[node].clock.local(self.now);
-        let Some(view) = self.view(node) else {
-            return self.fly_after(flight.update, Flying::Look { node, pilot: number, refresh });
         };
-        let config = self.given_config(node);
-        let known = self.known_servers(node);
-        let now = self.now;
+        let local = self.servers[node].clock.local(self.now);
+        let Some(pilot) = self.fleet.pilots.get_mut(&node).filter(|pilot| pilot.timer == timer) else {
+            return;
+        };
+        if pilot.stage != Stage::Idle {
+            return self.fly_after(BUSY_PAUSE, Flying::Update { node, pilot: number, timer, trigger });
+        }
+        if trigger == Trigger::Interval {
+            pilot.next_tick = self.now + flight.update;
+        }
+        let latest = Published::new(local, &pilot.state, &pilot.plan, &pilot.hand, &pilot.conditions);
+        pilot.sequence =
+            Some(Mutant::within(self.options.mutant, || Sequence::update(&mut pilot.run, trigger, latest)));
+        self.continue_update(node, number, &library::Outcome::Done);
+    }
+
+    /// Carries out the next operation of the update in progress.
+    pub(super) fn continue_update(&mut self, node: usize, number: u64, outcome: &library::Outcome) {
+        let (local, exists) = (self.servers[node].clock.local(self.now), self.has_pilot(node, number));
+        let Some(pilot) = self.fleet.pilots.get_mut(&node).filter(|_| exists) else { return };
+        pilot.stage = Stage::Updating;
+        let latest = Published::new(local, &pilot.state, &pilot.plan, &pilot.hand, &pilot.conditions);
+        let next = |sequence: &mut Sequence| sequence.next(&mut pilot.run, latest, outcome);
+        let Some(operation) = Mutant::within(self.options.mutant, || pilot.sequence.as_mut().and_then(next))
+        else {
+            pilot.sequence = None;
+            return self.admit(node, number);
+        };
+        match operation {
+            Operation::Round(mode) => return self.gather(node, number, mode),
+            Operation::Perform(planned) => return self.perform_step(node, number, &planned),
+            Operation::Probe(purpose) => {
+                if self.begin_probe(node, purpose) {
+                    return;
+                }
+            }
+            Operation::Defer { refused: true, .. } => {
+                self.cover("autopilot: steps that a probe did not confirm")
+            }
+            Operation::Defer { .. } => self.cover("autopilot: decisions that were too old"),
+            Operation::StoreLedger => {
+                pilot.run.stored(local);
+                // This application skips some ledgers, but never the one before a transfer.
+                match pilot.plan.step.as_ref().map(|planned| &planned.step) {
+                    Some(Step::Transfer { .. }) => self.keep_ledger(node),
+                    _ => pilot.keep_due = true,
+                }
+            }
+            Operation::BeginPeriodicProbe => self.begin_periodic_probe(node),
+            // The engine finishes a joint change by itself.
+            Operation::Notify | Operation::FinishJointChange => {}
+            other => panic!("the simulator does not support {other:?}"),
+        }
+        self.continue_update(node, number, &library::Outcome::Done);
+    }
+
+    /// Continues the update in a later event, because a step of the core may be in progress.
+    fn continue_after(&mut self, after: Duration, node: usize, number: u64, outcome: library::Outcome) {
+        self.fly_after(after, Flying::Continue { node, pilot: number, outcome: Box::new(outcome) });
+    }
+
+    /// Queries the engine and the application for a round.
+    fn gather(&mut self, node: usize, number: u64, mode: Mode) {
+        let (Some(flight), true) = (self.options.autopilot.clone(), self.has_pilot(node, number)) else {
+            return;
+        };
+        let at = self.servers[node].clock.local(self.now);
+        let Some(view) = self.view(node) else {
+            return self.continue_update(node, number, &library::Outcome::Failed(Reason::NoState));
+        };
+        let (config, known) = (self.given_config(node), self.known_servers(node));
         let Some(pilot) = self.fleet.pilots.get_mut(&node) else { return };
-        if pilot.stage == Stage::Probing {
-            return self.fly_after(BUSY_PAUSE, Flying::Look { node, pilot: number, refresh });
-        }
-        // A refresh after a step does not move the times of the looks.
-        if !refresh {
-            pilot.run.check_repair(&pilot.state, &pilot.plan, &pilot.hand, local);
-            Mutant::within(self.options.mutant, || pilot.run.check_leader(&pilot.state));
-            pilot.look_began = now;
-        }
-        let mode = if refresh { Mode::Watch } else { pilot.run.mode(local) };
         pilot.stage = Stage::Asking;
         let takes = between(&mut self.fleet.random, Duration::ZERO, flight.query);
-        let asked = Box::new(Questions { at: local, mode, view, config, known });
+        let asked = Box::new(Questions { at, mode, view, config, known });
         self.fly_after(takes, Flying::Decide { node, pilot: number, asked });
     }
 
@@ -228,6 +287,7 @@ impl World {
         let pilot = self.fleet.pilots.get_mut(&node)?;
         pilot.watch.answered = known.is_ok();
         pilot.hand.expire(at);
+        pilot.conditions.observe(at, &view, Vec::new());
         let (hand, takes_over) = (pilot.hand.clone(), !pilot.took_over);
         let mut inputs = Mutant::within(mutant, || {
             pilot.run.heard(at, Some(config), known);
@@ -242,17 +302,16 @@ impl World {
         let round = Mutant::within(mutant, || Round::run(&inputs, &*promoter));
         let pilot = self.fleet.pilots.get_mut(&node)?;
         let number = pilot.number;
-        if pilot.looks == 0 && local < pilot.first_deadline && !everybody_answered(&round.state) {
+        if pilot.looks == 0
+            && local < pilot.first_deadline
+            && !pilot.run.is_first_round_complete(&inputs.view, &round.state, true)
+        {
             pilot.run.memory = inputs.memory;
-            self.fly_after(FIRST_CONTACT_PAUSE, Flying::Look { node, pilot: number, refresh: true });
+            self.fly_after(Run::FIRST_ROUND_PAUSE, Flying::FirstRound { node, pilot: number });
             return None;
         }
         pilot.looks += 1;
         pilot.run.memory = round.memory.clone();
-        if mode != Mode::Watch {
-            pilot.run.reconciled(local);
-            pilot.keep_due = true;
-        }
         (pilot.state, pilot.plan) = (round.state.clone(), round.plan.clone());
         self.settle_ledgers();
         self.judge_round(node, &inputs, &round);
@@ -262,14 +321,10 @@ impl World {
 
     /// A look that somebody's question takes, between those that are due.
     pub(super) fn glance(&mut self, node: usize) -> Option<(Inputs, Round)> {
-        self.round_now(node, Mode::Watch)
-    }
-
-    pub(super) fn round_now(&mut self, node: usize, mode: Mode) -> Option<(Inputs, Round)> {
         let at = self.servers[node].clock.local(self.now);
         let view = self.view(node)?;
         let (config, known) = (self.given_config(node), self.known_servers(node));
-        self.round(node, Questions { at, mode, view, config, known })
+        self.round(node, Questions { at, mode: Mode::Watch, view, config, known })
     }
 
     fn decide(&mut self, node: usize, number: u64, asked: Questions) {
@@ -280,12 +335,11 @@ impl World {
         let Some((_, round)) = self.round(node, asked) else { return };
         self.hash = fold_number(self.hash, round.state.failure_tolerance as u64);
         let Some(planned) = round.plan.step else {
-            self.begin_periodic_probe(node);
-            return self.admit(node, number);
+            return self.continue_update(node, number, &library::Outcome::Done);
         };
         self.trace(|| format!("{} decides: {}: {}", self.servers[node].id(), planned.step, planned.reason));
         let Some(pilot) = self.fleet.pilots.get_mut(&node) else { return };
-        pilot.stage = Stage::Telling;
+        pilot.stage = Stage::Updating;
         let takes = between(&mut self.fleet.random, Duration::ZERO, flight.query);
         if std::mem::take(&mut self.fleet.rival_next) {
             self.overtake_by_hand(node, &planned.step);
@@ -294,7 +348,7 @@ impl World {
             self.cover("autopilot: leaders that stood still over a decision");
             self.servers[node].paused_until = self.now + lasts;
         }
-        self.fly_after(takes, Flying::Act { node, pilot: number, planned: Box::new(planned) });
+        self.continue_after(takes, node, number, library::Outcome::Done);
     }
 
     fn judge_round(&mut self, node: usize, inputs: &Inputs, round: &Round) {
@@ -345,32 +399,10 @@ impl World {
         }
     }
 
-    /// Probes for a step that was decided, if it is not too late.
-    fn act(&mut self, node: usize, number: u64, planned: &PlannedStep) {
-        if !self.has_pilot(node, number) {
-            return;
-        }
-        let mutant = self.options.mutant;
-        let local = self.servers[node].clock.local(self.now);
-        let Some(pilot) = self.fleet.pilots.get(&node) else { return };
-        let outdated = Mutant::within(mutant, || pilot.run.is_outdated(&pilot.plan, local));
-        if outdated {
-            self.cover("autopilot: decisions that were too old");
-            return self.idle(node, number);
-        }
-        let required = Mutant::within(mutant, || Probe::is_required(&planned.step));
-        if !(required && self.begin_probe(node, Purpose::Step(Box::new(planned.clone())))) {
-            self.perform_step(node, number, planned);
-        }
-    }
-
-    pub(super) fn perform_step(&mut self, node: usize, number: u64, planned: &PlannedStep) {
+    fn perform_step(&mut self, node: usize, number: u64, planned: &PlannedStep) {
         let Some(flight) = self.options.autopilot.clone() else { return };
         let (local, mutant) = (self.servers[node].clock.local(self.now), self.options.mutant);
         let Some(plan) = self.fleet.pilots.get(&node).map(|pilot| pilot.plan.clone()) else { return };
-        if matches!(planned.reason, Reason::LeaderUnhealthy { .. }) {
-            self.keep_ledger(node);
-        }
         let decided_on = plan.configuration_index;
         let expected = Mutant::within(mutant, || expected(decided_on, CAPABILITIES));
         let step = planned.step.clone();
@@ -443,14 +475,12 @@ impl World {
         self.trace(|| format!("{}: {step:?} ends: {outcome:?}", self.servers[node].id()));
         let Some(pilot) = self.fleet.pilots.get_mut(&node) else { return };
         let number = pilot.number;
-        pilot.stage = Stage::Idle;
-        if failure.is_none() {
-            pilot.run.reconcile_soon(local);
-        }
+        pilot.stage = Stage::Updating;
         let life = step.and_then(Step::loser).and_then(|id| pilot.run.known().servers.get(id));
         let incarnation = life.and_then(|server| server.incarnation);
         let Some(step) = step else {
             if let (None, Some(id)) = (&failure, pilot.admitting.take()) {
+                pilot.run.reconcile_soon(local);
                 self.welcome(node, &id);
             }
             self.cover(if failure.is_none() {
@@ -458,7 +488,10 @@ impl World {
             } else {
                 "autopilot: additions that failed"
             });
-            return self.refresh_or_idle(node, number, failure.is_none());
+            return match failure {
+                None => self.gather(node, number, Mode::Watch),
+                Some(_) => self.idle(node, number),
+            };
         };
         match (&failure, pilot.plan.step.as_ref().map(|planned| &planned.reason)) {
             (Some(error), _) => Mutant::within(mutant, || pilot.run.failed(local, step, error)),
@@ -493,7 +526,10 @@ impl World {
         {
             self.forget_in_gossip(node, id);
         }
-        self.refresh_or_idle(node, number, failure.is_none());
+        let failed = |error: ClusterError| {
+            library::Outcome::Failed(Reason::EngineRefused { error: error.to_string() })
+        };
+        self.continue_after(Duration::ZERO, node, number, failure.map_or(library::Outcome::Done, failed));
     }
 
     fn count_step(&mut self, failure: Option<&ClusterError>, step: &Step) {
@@ -515,14 +551,6 @@ impl World {
         });
     }
 
-    fn refresh_or_idle(&mut self, node: usize, number: u64, refresh: bool) {
-        if refresh {
-            self.fly_after(Duration::ZERO, Flying::Look { node, pilot: number, refresh: true });
-        } else {
-            self.idle(node, number);
-        }
-    }
-
     /// Waits for the time of the next look.
     pub(super) fn idle(&mut self, node: usize, number: u64) {
         let Some(flight) = self.options.autopilot.clone() else { return };
@@ -531,11 +559,12 @@ impl World {
         pilot.stage = Stage::Idle;
         let keep = pilot.keep_due && now.since(pilot.kept_at) >= flight.ledger_every;
         pilot.keep_due &= !keep;
-        let passed = now.since(pilot.look_began);
-        let extra = pilot.run.extra_update(&pilot.state, &pilot.plan, &pilot.hand);
-        let extra = extra.map_or(Duration::MAX, |at| at.since(local));
-        let after = flight.update.saturating_sub(passed).min(extra).max(Duration::from_millis(1));
-        self.fly_after(after, Flying::Look { node, pilot: number, refresh: false });
+        let tick = (pilot.next_tick.since(now).max(Duration::from_millis(1)), Trigger::Interval);
+        let early = pilot.run.early_update(&pilot.state, &pilot.plan, &pilot.hand, local);
+        let (after, trigger) = early.filter(|(pause, _)| *pause < tick.0).unwrap_or(tick);
+        pilot.timer += 1;
+        let update = Flying::Update { node, pilot: number, timer: pilot.timer, trigger };
+        self.fly_after(after, update);
         if keep {
             // Not within a step of the core, whose outcome may have led here.
             self.fly_after(Duration::ZERO, Flying::Keep { node, pilot: number });

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use autopilot::core::Probe;
+use autopilot::core::{Probe, Purpose};
 use autopilot::{
     Actor, Config, Hand, Inputs, Instruction, Ledger, NodeStatus, ServerId, Step, Takeover, Witnesses,
     safe_to_stop,
@@ -18,7 +18,7 @@ use crate::check::autopilot::{decision, orders};
 use crate::check::liveness;
 use crate::mutant::Mutant;
 use crate::pilot::people::{Kept, Lie, Promise, Promised, SKEW, Word};
-use crate::pilot::{Flying, Purpose, Stage};
+use crate::pilot::{Flying, Stage};
 use crate::random::{between, chance};
 
 /// How long people wait before they try a leader again that was busy, or was none.
@@ -292,8 +292,9 @@ impl World {
             Mutant::within(self.options.mutant, || safe_to_stop(&round.state, hand, &server, inputs.now));
         let configuration = &inputs.view.configuration;
         let needs_probe = answer.safe && (configuration.is_voter(&server) || configuration.is_joint());
-        if !(needs_probe && self.begin_probe(leader, Purpose::Stop(server.clone(), Box::new(inputs.clone()))))
-        {
+        if needs_probe && self.begin_probe(leader, Purpose::Stop(server.clone())) {
+            self.fleet.pilots.get_mut(&leader)?.request = Some(inputs);
+        } else {
             self.answer_stop(leader, &server, &inputs, None);
         }
         Some(leader)

@@ -1,0 +1,78 @@
+//! Runs a write probe to its end: when to poll the engine, and when the result is known.
+
+use std::time::Duration;
+
+use raft_types::{ServerId, Time};
+
+use super::probe::Probe;
+use crate::model::{ClusterView, Config, Hand, Reason, State, Step};
+
+/// The pause between two polls doubles from the first value to the second.
+const POLL_MIN: Duration = Duration::from_millis(5);
+const POLL_MAX: Duration = Duration::from_millis(160);
+
+/// The question that a probe answers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Purpose {
+    /// Which servers of an idle cluster can still persist an entry.
+    Periodic,
+    /// Whether this step may be taken.
+    Step(Step),
+    /// Whether this server is safe to stop.
+    Stop(ServerId),
+}
+
+/// A probe in flight.
+///
+/// The caller writes a no-op, and then repeats until [`Probing::is_over`]: wait for [`Probing::next_pause`], and
+/// pass a view to [`Probe::observe`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Probing {
+    /// The observations so far.
+    pub probe: Probe,
+    /// Why it runs.
+    pub purpose: Purpose,
+    /// How long it waits at most.
+    pub timeout: Duration,
+    /// The current pause, and the sum of the earlier ones. The sum ends the probe even if the clock stands still.
+    pause: Duration,
+    paused: Duration,
+}
+
+impl Probing {
+    /// Begins a probe from a view that was taken before the no-op is written. Returns `None` if the configuration
+    /// disables probes.
+    #[must_use]
+    pub fn begin(now: Time, view: &ClusterView, config: &Config, purpose: Purpose) -> Option<Self> {
+        let (probe, timeout) = (Probe::begin(now, view), config.stall_timeout()?);
+        Some(Self { probe, purpose, timeout, pause: Duration::ZERO, paused: Duration::ZERO })
+    }
+
+    /// Returns how long to wait before the next poll.
+    pub fn next_pause(&mut self) -> Duration {
+        self.paused += self.pause;
+        self.pause = (self.pause * 2).clamp(POLL_MIN, POLL_MAX);
+        self.pause
+    }
+
+    /// Returns whether the question is answered, waiting longer is pointless, or the timeout has expired.
+    #[must_use]
+    pub fn is_over(&self, state: &State, hand: &Hand, now: Time) -> bool {
+        let probe = &self.probe;
+        let waited = now.since(probe.began()).max(self.paused);
+        let answered = match &self.purpose {
+            Purpose::Periodic => false,
+            Purpose::Step(step) => {
+                !matches!(probe.confirm_step(state, hand, step), Err(Reason::Unproven { .. }))
+            }
+            // The result includes the remaining tolerance, so voters beyond the quorum get time to respond too.
+            Purpose::Stop(server) => {
+                state.voters.iter().all(|id| probe.has_persisted(id))
+                    || (waited > Probe::SLOW && probe.safe_to_stop(state, hand, server, now).safe)
+            }
+        };
+        answered || probe.is_complete(state) || waited >= self.timeout
+    }
+}
