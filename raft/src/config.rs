@@ -20,13 +20,14 @@ pub struct Config {
     /// How often the leader sends heartbeats. Default 50 ms; at least 1 ms. Lower values cost messages;
     /// higher values delay failure detection. Keep it well below `election_timeout`.
     pub heartbeat_interval: Duration,
-    /// A follower starts an election after this long without contact, times a random factor of 1 to 2; a
-    /// leader steps down after this long without contact to a quorum. Default 400 ms; at least three
-    /// heartbeat intervals. Lower values speed up failover but mistake pauses for failures.
+    /// A follower starts an election after this long without contact, times a random factor of 1 to 2 (up to 8
+    /// after failed elections); a leader steps down after this long without contact to a quorum. Default 400 ms;
+    /// at least three heartbeat intervals. Lower values speed up failover but mistake pauses for failures. It must
+    /// exceed the round trip between voters, and need not allow for slow disks.
     pub election_timeout: Duration,
     /// A leader steps down after this long without contact to a quorum; `None`, the default, means the
-    /// election timeout. At least two heartbeat intervals, at most the election timeout. Leases do not depend
-    /// on it. (`LeaderLeaseTimeout` of hashicorp/raft.)
+    /// election timeout plus the measured round trip. At least two heartbeat intervals, at most the election
+    /// timeout. Leases do not depend on it. (`LeaderLeaseTimeout` of hashicorp/raft.)
     pub leader_lease_timeout: Option<Duration>,
     /// Run a pre-vote before starting an election (Raft dissertation, section 9.6). Default true.
     pub pre_vote: bool,

@@ -12,6 +12,7 @@ mod elections;
 mod follower_reads;
 mod identity;
 mod joint;
+mod latency;
 mod leases;
 mod membership;
 mod orders;

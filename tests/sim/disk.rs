@@ -131,6 +131,8 @@ pub struct Disk {
     pub slow_until: Time,
     /// Added to the time of every write.
     pub sync_delay: std::time::Duration,
+    /// When the last scheduled sync of a lastingly slow disk begins.
+    pub sync_begins: Time,
     /// The device has failed and completes nothing any more.
     pub failed: bool,
     /// The real stores; without them this model is the disk.

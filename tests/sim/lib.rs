@@ -14,6 +14,7 @@
 pub mod catalogue;
 pub mod check;
 pub mod clock;
+pub mod conditions;
 pub mod coverage;
 pub mod defects;
 pub mod disk;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::conditions::Conditions;
 use crate::options::Options;
 use crate::random::{Random, between, chance, stream};
 
@@ -23,6 +24,7 @@ pub struct Network {
     duplicates: u32,
     late: u32,
     delay: (Duration, Duration),
+    conditions: Conditions,
 }
 
 impl Network {
@@ -39,6 +41,7 @@ impl Network {
             duplicates: options.duplicates,
             late: options.late,
             delay: options.delay,
+            conditions: options.conditions,
         }
     }
 
@@ -50,7 +53,8 @@ impl Network {
             return Vec::new();
         }
         let slow = self.slow.get(&(from, to)).copied();
-        (0..copies).map(|_| slow.unwrap_or_else(|| self.delay())).collect()
+        let distance = self.conditions.round_trip_between(from, to) / 2;
+        (0..copies).map(|_| slow.unwrap_or_else(|| distance + self.delay())).collect()
     }
 
     fn delay(&mut self) -> Duration {

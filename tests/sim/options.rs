@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 
+use crate::conditions::Conditions;
 use crate::mutant::Mutant;
 use crate::pilot::{Flight, Policy, ReadyMade};
 use crate::random::{between, chance, stream};
@@ -40,6 +41,8 @@ pub struct Options {
     pub request_timeout: Duration,
     /// How long a write takes.
     pub disk: (Duration, Duration),
+    /// The lasting sync times and round trips.
+    pub conditions: Conditions,
     /// Finished writes in a thousand of which the core hears late, twice, or only with a later one.
     pub loose_reports: u32,
     /// How long applying a batch takes at most.
@@ -138,6 +141,7 @@ impl Options {
             delay: (Duration::from_micros(100), between(r, ms(1), if slow { ms(60) } else { ms(10) })),
             request_timeout: between(r, ms(100), ms(1000)),
             disk: (Duration::from_micros(20), between(r, ms(1), if slow { ms(80) } else { ms(8) })),
+            conditions: Conditions::default(),
             loose_reports: [0, 100, 600][stream(seed, "loose reports").random_range(0..3)],
             apply: between(r, ms(0), ms(10)),
             snapshot_every: [5, 20, 60, 200][r.random_range(0..4)],
@@ -230,7 +234,8 @@ impl Options {
             config: raft::Config { trailing_logs: 50, ..raft::Config::default() },
             delay: (Duration::from_micros(100), between(r, ms(1), ms(10))),
             disk: (Duration::from_micros(100), between(r, ms(1), ms(8))),
-            request_timeout: ms(2000),
+            request_timeout: ms(4000),
+            conditions: Conditions::from_seed(seed),
             snapshot_every: 100,
             files: false,
             autopilot: Some(flight),
@@ -284,6 +289,7 @@ impl Options {
             delay: (ms, ms),
             request_timeout: Duration::from_millis(200),
             disk: (write, write),
+            conditions: Conditions::default(),
             loose_reports: 0,
             apply: Duration::ZERO,
             snapshot_every: u64::MAX,

@@ -498,7 +498,7 @@ impl World {
         if request == Request::ReadIndex {
             self.checks.contact.read_index(reply, self.now);
         }
-        self.refuse_without_id(node, &received);
+        self.report_cluster_id(node, &received);
         self.servers[node].received.insert(reply, received);
         self.step(node, Input::Request { from, request, reply, regard });
         if let Some(last) = stored {
@@ -535,7 +535,7 @@ impl World {
         if !self.is_current(node, epoch) {
             return self.cover("answers to an earlier life");
         }
-        self.checks.contact.answered(node, epoch, sequence);
+        self.checks.contact.answered(node, epoch, sequence, self.servers[node].clock.local(self.now));
         if self.servers[node].sent.remove(&sequence).is_none() {
             self.cover("answers after the sender gave up");
         }
@@ -613,7 +613,8 @@ impl World {
     /// Judges what a server has to have done by the time at which it looks at its timers.
     fn judge_timers(&mut self, node: usize, local: Time) {
         let (Some(core), config) = (&self.servers[node].core, &self.options.config) else { return };
-        let verdict = self.checks.transfers.ticked(node, core, local, config.election_timeout);
+        let step = self.checks.contact.slowest_response(node);
+        let verdict = self.checks.transfers.ticked(node, core, local, config.election_timeout, step);
         self.judge("transfer", verdict);
     }
 
@@ -629,7 +630,7 @@ impl World {
                 let hands_over = self.checks.transfers.hands_over(node);
                 self.checks.lease_void.stepped(&step, local, hands_over, config)
             }),
-            ("contact", self.checks.contact.stepped(&step, local, bound)),
+            ("contact", self.checks.contact.stepped(&step, local, bound, config.election_timeout)),
         ];
         verdicts.into_iter().for_each(|(check, verdict)| self.judge(check, verdict));
     }

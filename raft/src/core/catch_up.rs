@@ -2,7 +2,8 @@
 //! every commit.
 //!
 //! A new server is first added as a non-voter. Replication is then measured in rounds, each up to the last
-//! index at the start of the round. The server is promoted after a round shorter than an election timeout.
+//! index at the start of the round. The server is promoted after a round shorter than an election timeout
+//! plus its response time for two requests, so that a slow disk or link is not mistaken for a backlog.
 //! Promotion fails after ten rounds, or after ten election timeouts without progress, and the server remains
 //! a non-voter.
 //!
@@ -124,10 +125,10 @@ impl RaftCore {
         if progress.matched > catch_up.matched || comes {
             (catch_up.matched, catch_up.moved) = (progress.matched, now);
         }
-        let answers = progress.incarnation.is_some() && now.since(progress.contact) <= timeout;
+        let answers = progress.incarnation.is_some() && now.since(progress.heard_at(timeout)) <= timeout;
         catch_up.done |= answers && !catch_up.checked;
         while !catch_up.done && heard(progress) && progress.matched >= catch_up.round_end {
-            catch_up.done = now.since(catch_up.round_began) <= timeout;
+            catch_up.done = now.since(catch_up.round_began) <= timeout + progress.replication_time();
             if !catch_up.done && catch_up.rounds >= ROUNDS_MAX {
                 return self.give_up_catching_up();
             }

@@ -3,6 +3,12 @@
 //! Votes depend only on term and log, not on the local configuration, because a voter may not know yet that
 //! it is one (Raft dissertation, section 4.1). Pre-vote and leader stickiness (a server in contact with a
 //! leader grants no votes) keep removed servers from disrupting the cluster.
+//!
+//! An election may take longer than its timeout, because every vote is synced. These rules let it finish:
+//! * a server that is persisting a vote neither campaigns nor grants a pre-vote;
+//! * a vote counts as long as its term lasts, even if the candidate has begun another pre-vote;
+//! * of two simultaneous pre-votes, one is abandoned;
+//! * the range of the timeout widens after each election without a leader.
 
 use std::time::Duration;
 
@@ -16,10 +22,14 @@ use super::quorum;
 use super::role::{Candidate, Leader, Reader, RoleState};
 use super::{Input, RaftCore};
 
+/// The longest election timeout doubles at most this often, to eight times the configured one.
+const BACKOFF_MAX: u32 = 2;
+
 impl RaftCore {
     pub(super) fn reset_election_deadline(&mut self) {
         let base = u64::try_from(self.config.election_timeout.as_nanos()).unwrap_or(u64::MAX / 2);
-        let extra = self.rng.random_range(0..=base);
+        let factor = (2 << self.failed_elections.min(BACKOFF_MAX)) - 1;
+        let extra = self.rng.random_range(0..=base.saturating_mul(factor));
         self.election_deadline = self.now + Duration::from_nanos(base.saturating_add(extra));
     }
 
@@ -49,7 +59,7 @@ impl RaftCore {
         self.reset_election_deadline();
         self.set_leader(None);
         self.leader_contact = None;
-        if !self.may_campaign() {
+        if !self.may_campaign() || self.is_persisting_vote() {
             return;
         }
         if self.config.pre_vote {
@@ -72,6 +82,10 @@ impl RaftCore {
     /// because it does not know what that one promised.
     pub(super) fn votes_in(&self, configuration: &Configuration) -> bool {
         configuration.is_voter_as(&self.me.id, self.hard_state.incarnation)
+    }
+
+    pub(super) fn is_persisting_vote(&self) -> bool {
+        self.hard_state.voted_for.is_some() && !self.writes.hard_state_durable()
     }
 
     /// Whether the oldest unfinished write is older than the limit.
@@ -111,6 +125,15 @@ impl RaftCore {
             candidate.granted.insert(self.me.id.clone(), self.hard_state.incarnation);
         }
         let was = self.role.role();
+        if let RoleState::Candidate(earlier) = &mut self.role
+            && pre_vote
+        {
+            candidate.election = if earlier.pre_vote {
+                earlier.election.take()
+            } else {
+                Some(Box::new(std::mem::take(earlier)))
+            };
+        }
         self.role = RoleState::Candidate(candidate);
         if was != self.role.role() || !pre_vote {
             self.notify_role();
@@ -266,6 +289,9 @@ impl RaftCore {
     /// Queues a write of the new term and vote. Responses held back in the old term become rejections.
     fn enter_term(&mut self, term: Term, voted_for: Option<ServerId>) {
         debug_assert!(term > self.hard_state.term);
+        if self.led_term < self.hard_state.term && self.hard_state.voted_for.is_some() {
+            self.failed_elections = self.failed_elections.saturating_add(1);
+        }
         self.hard_state.term = term;
         self.save_vote(voted_for);
         self.leader_contact = None;
@@ -302,6 +328,9 @@ impl RaftCore {
     }
 
     pub(super) fn set_leader(&mut self, leader: Option<Peer>) {
+        if leader.is_some() {
+            (self.led_term, self.failed_elections) = (self.hard_state.term, 0);
+        }
         if self.leader != leader {
             self.leader.clone_from(&leader);
             self.forget_asked_leader();
@@ -334,7 +363,17 @@ impl RaftCore {
         let granted = eligible
             && term >= self.hard_state.term
             && last >= self.vote_floor()
-            && !self.bound_to_another_leader(&from.id);
+            && !self.bound_to_another_leader(&from.id)
+            && !self.is_persisting_vote();
+        // The server with the longer log, or else the lower id, continues.
+        let outranked = (last, &self.me.id) > (self.log.last(), &from.id);
+        if let RoleState::Candidate(candidate) = &mut self.role
+            && candidate.pre_vote
+            && granted
+            && outranked
+        {
+            candidate.asked.clear();
+        }
         let incarnation = self.hard_state.incarnation;
         let response = Response::PreVote { term: self.hard_state.term, granted, incarnation };
         self.respond_after_hard_state(reply, response);
@@ -403,6 +442,12 @@ impl RaftCore {
         granted: bool,
         incarnation: Incarnation,
     ) {
+        if let RoleState::Candidate(candidate) = &mut self.role
+            && let Some(election) =
+                candidate.election.take_if(|it| granted && it.asked.contains_key(&sequence))
+        {
+            *candidate = *election;
+        }
         if granted {
             self.count_grant(from, sequence, false, incarnation);
         }
@@ -416,21 +461,26 @@ impl RaftCore {
         }
     }
 
-    /// Steps down if no quorum has responded to a request sent within the leader lease timeout
-    /// (check-quorum), or if the disk is stalled.
+    /// Steps down if no quorum has responded in time (check-quorum), or if the disk is stalled. The limit is the
+    /// leader lease timeout or, if that is not set, the election timeout plus each follower's round trip.
     pub(super) fn check_quorum(&mut self) {
         let RoleState::Leader(leader) = &self.role else { return };
         let now = self.now;
-        let heard = |server: &Server| {
-            if server.id == self.me.id {
-                return now;
-            }
-            leader.counted(server).map_or(Time::ZERO, |progress| progress.contact)
+        let (limit, distance) = match self.config.leader_lease_timeout {
+            Some(limit) => (limit, Duration::ZERO),
+            None => (self.config.election_timeout, self.config.election_timeout),
         };
-        let contact = quorum::reached_by_quorum(self.configuration(), heard);
-        let lost = contact.is_none_or(|contact| {
-            now.since(contact) > self.config.leader_lease_timeout.unwrap_or(self.config.election_timeout)
-        });
+        let quorum_contact = |distance| {
+            let heard = |server: &Server| {
+                if server.id == self.me.id {
+                    return now;
+                }
+                leader.counted(server).map_or(Time::ZERO, |progress| progress.heard_at(distance))
+            };
+            quorum::reached_by_quorum(self.configuration(), heard)
+        };
+        let lost = quorum_contact(distance).is_none_or(|heard| now.since(heard) > limit);
+        let contact = quorum_contact(Duration::ZERO);
         if lost || self.disk_stalled() {
             self.become_follower(self.hard_state.term, None);
         } else if let Some(contact) = contact.filter(|_| self.is_ready()) {

@@ -223,9 +223,10 @@ impl RaftCore {
             && !leader.followers.get(id).is_some_and(answers)
     }
 
-    /// Whether the follower has responded to a request sent within the election timeout.
+    /// Whether the follower has responded within the election timeout.
     pub(super) fn is_responsive(&self, progress: &Progress) -> bool {
-        self.now.since(progress.contact) <= self.config.election_timeout
+        let timeout = self.config.election_timeout;
+        self.now.since(progress.heard_at(timeout)) <= timeout
     }
 
     /// Demotes a voter whose incarnation changed, or promotes a non-voter that awaits readmission. Runs only

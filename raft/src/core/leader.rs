@@ -237,9 +237,13 @@ impl RaftCore {
         success: bool,
         last_log: LogIndex,
     ) {
+        let now = self.now;
         let Some(leader) = self.leader_mut() else { return };
         let first = leader.first;
         let Some(progress) = leader.followers.get_mut(from) else { return };
+        if success {
+            progress.measure(sequence, now);
+        }
         match progress.answered(sequence) {
             Some(Sent::Append { last, .. }) if success => {
                 if last >= first {

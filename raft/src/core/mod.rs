@@ -23,6 +23,7 @@ mod follower;
 mod follower_read;
 mod incarnation;
 mod io;
+mod latency;
 mod leader;
 mod lease;
 mod log;
@@ -104,9 +105,13 @@ pub struct RaftCore {
     leader: Option<Peer>,
     /// The time of the last contact with the current leader.
     leader_contact: Option<Time>,
-    /// The cluster id that a member reported when it refused this server for having none.
+    /// The cluster id that a member reported when it refused this server.
     reported_cluster: Option<raft_types::ClusterId>,
     election_deadline: Time,
+    /// The last term in which a leader was known.
+    led_term: Term,
+    /// The number of elections since then that this server voted in and that ended without a leader.
+    failed_elections: u32,
     lease: Lease,
     log: Log,
     commit: LogIndex,
@@ -174,6 +179,8 @@ impl RaftCore {
             config: config.clone(),
             rng: Xoshiro256PlusPlus::seed_from_u64(seed),
             now,
+            led_term: hard_state.term,
+            failed_elections: 0,
             hard_state,
             role: RoleState::Follower,
             leader: None,
@@ -374,8 +381,13 @@ impl RaftCore {
     }
 
     fn on_persisted(&mut self, through: WriteId) {
-        let released = self.writes.persisted(through);
+        let voting = self.is_persisting_vote();
+        let released = self.writes.persisted(through, self.now);
         self.out.extend(released);
+        if voting && !self.is_persisting_vote() {
+            // The vote or the vote requests leave only now.
+            self.reset_election_deadline();
+        }
         self.count_own_vote();
         self.advance_commit();
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use raft_types::{EntryId, Incarnation, LogIndex, Time};
 
 use super::io::{Peer, Sequence};
+use super::latency::Latency;
 use super::message::Features;
 
 /// The maximum number of unanswered heartbeats per follower.
@@ -72,13 +73,17 @@ pub(super) struct Progress {
     pub(super) contact: Time,
     /// The newest answered request.
     pub(super) acknowledged: Sequence,
+    /// The response time of heartbeats, which do not touch the disk.
+    pub(super) round_trip: Latency,
+    /// The response time of requests with new entries: a round trip and a sync.
+    pub(super) append_latency: Latency,
     outstanding: BTreeMap<Sequence, (Time, Sent)>,
     /// The last log index and the time at the start of the current [`Progress::keeps_up`] round.
     round: Option<(LogIndex, Time)>,
 }
 
 impl Progress {
-    pub(super) const fn new(peer: Peer, next: LogIndex, now: Time) -> Self {
+    pub(super) fn new(peer: Peer, next: LogIndex, now: Time) -> Self {
         Self {
             peer,
             incarnation: None,
@@ -92,6 +97,8 @@ impl Progress {
             features: Features(0),
             contact: now,
             acknowledged: Sequence(0),
+            round_trip: Latency::default(),
+            append_latency: Latency::default(),
             outstanding: BTreeMap::new(),
             round: None,
         }
@@ -104,6 +111,28 @@ impl Progress {
     /// Whether this request is still outstanding.
     pub(super) fn awaits(&self, sequence: Sequence) -> bool {
         self.outstanding.contains_key(&sequence)
+    }
+
+    /// Measures the response time of a request that succeeded. Call it before [`Progress::answered`].
+    pub(super) fn measure(&mut self, sequence: Sequence, now: Time) {
+        match self.outstanding.get(&sequence) {
+            Some(&(sent, Sent::Heartbeat)) => self.round_trip.record(sent, now),
+            Some(&(sent, Sent::Append { prev, last, .. })) if last > prev.max(self.matched) => {
+                self.append_latency.record(sent, now);
+            }
+            _ => {}
+        }
+    }
+
+    /// The time of the last contact, moved forward by the round trip, but by at most `limit`. Distance then does not
+    /// count as silence. Leases must use `contact` itself.
+    pub(super) fn heard_at(&self, limit: Duration) -> Time {
+        self.contact + self.round_trip.get().unwrap_or_default().min(limit)
+    }
+
+    /// How long a follower without a backlog may need for an entry, which may wait for the request before it.
+    pub(super) fn replication_time(&self) -> Duration {
+        self.append_latency.get().unwrap_or_default() * 2
     }
 
     /// Records a response. Returns `None` if the request is no longer outstanding.
@@ -140,7 +169,7 @@ impl Progress {
         self.outstanding.values().filter(|(_, what)| *what == Sent::Heartbeat).count() < HEARTBEATS_MAX
     }
 
-    /// Whether the follower reached, within `limit`, the index that was last when the round began. Entries
+    /// Whether the follower reached, within `limit` and its replication time, the index that was last when the round began. Entries
     /// appended since do not count. A round spans several calls.
     pub(super) fn keeps_up(&mut self, last: LogIndex, now: Time, limit: Duration) -> bool {
         let (end, began) = *self.round.get_or_insert((last, now));
@@ -148,7 +177,7 @@ impl Progress {
         if ended {
             self.round = None;
         }
-        ended && now.since(began) <= limit
+        ended && now.since(began) <= limit + self.replication_time()
     }
 
     /// Restarts probing at `next`. Responses to earlier appends and snapshots are ignored.

@@ -26,8 +26,7 @@ impl RoleState {
     }
 }
 
-/// One round of vote requests. Each round starts with a new value, so responses to earlier rounds are
-/// ignored.
+/// One round of vote or pre-vote requests. Responses count only for the round that sent the request.
 #[derive(Debug, Default)]
 pub(super) struct Candidate {
     /// Whether this is a pre-vote round.
@@ -35,6 +34,8 @@ pub(super) struct Candidate {
     /// The servers that granted their vote, with their incarnations.
     pub(super) granted: BTreeMap<ServerId, Incarnation>,
     pub(super) asked: BTreeMap<Sequence, ServerId>,
+    /// For a pre-vote round: the election of the current term, whose votes still count.
+    pub(super) election: Option<Box<Self>>,
 }
 
 #[derive(Debug)]

@@ -1,6 +1,7 @@
 //! Read-only accessors, for applications that drive the core themselves.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use raft_types::{Configuration, EntryId, Incarnation, LogIndex, ServerId, Term, Time};
 
@@ -65,6 +66,10 @@ pub struct FollowerView {
     pub requests_in_flight: usize,
     /// The total size of the entries in flight.
     pub bytes_in_flight: usize,
+    /// The shortest recent response time of a heartbeat; `None` before the first.
+    pub round_trip: Option<Duration>,
+    /// How much longer than that it recently needed to acknowledge new entries; `None` until both are measured.
+    pub sync_time: Option<Duration>,
 }
 
 impl RaftCore {
@@ -132,6 +137,12 @@ impl RaftCore {
     #[must_use]
     pub const fn durable_index(&self) -> LogIndex {
         self.writes.durable()
+    }
+
+    /// The shortest recent time for a write to become durable here; `None` before the first.
+    #[must_use]
+    pub fn sync_time(&self) -> Option<Duration> {
+        self.writes.latency.get()
     }
 
     /// The last entry known to be committed.
@@ -238,6 +249,7 @@ impl RaftCore {
     fn view(&self, progress: &Progress) -> FollowerView {
         let term = self.log.term_at(progress.matched).unwrap_or_default();
         let (requests_in_flight, bytes_in_flight) = progress.in_flight();
+        let round_trip = progress.round_trip.get();
         FollowerView {
             matched: EntryId { term, index: progress.matched },
             next: progress.next,
@@ -252,6 +264,12 @@ impl RaftCore {
                 .is_some_and(|server| progress.incarnation == Some(server.incarnation)),
             requests_in_flight,
             bytes_in_flight,
+            round_trip,
+            sync_time: progress
+                .append_latency
+                .get()
+                .zip(round_trip)
+                .map(|(both, link)| both.saturating_sub(link)),
         }
     }
 }

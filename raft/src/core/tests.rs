@@ -750,28 +750,32 @@ fn m06_a_server_that_never_answers_gets_no_vote_and_costs_nothing() {
 #[test]
 fn a_server_that_is_too_slow_gets_no_vote_after_ten_rounds() {
     let mut net = Net::new(&["a"], &["b"]);
+    let one_at_a_time = Config { append_entries_max: 1, inflight_max: 1, ..Config::default() };
+    net.cores.get_mut(&"a".into()).expect("a server").reload(&one_at_a_time);
     net.pass(100);
+    for _ in 0..10 {
+        net.propose("a");
+    }
     net.stalled.push("b".into());
     let request = add_voter(&mut net, "b");
     let mut rounds = 0;
     while !net.outcomes.contains_key(&request) {
-        // What comes in one round is durable there only in the next, and each is longer than an election
-        // timeout.
+        // It persists entries only as fast as they arrive, so its backlog of a second never shrinks.
         let writes = std::mem::take(&mut net.writes);
         net.propose("a");
-        net.pass(500);
+        net.pass(100);
         for (id, through) in writes {
             net.queue.push_back((id, Input::Persisted { through }));
         }
         net.run();
         rounds += 1;
-        assert!(rounds < 30, "it is given up");
+        assert!(rounds < 600, "it is given up");
     }
-    assert!(
+assert!(
         matches!(&net.outcomes[&request], Outcome::Refused(Refusal::NotCaughtUp { .. })),
         "{rounds} rounds"
     );
-    assert!(rounds >= 10, "{rounds} rounds");
+    assert!(rounds >= 100, "{rounds} rounds");
 }
 
 #[test]

@@ -1,11 +1,13 @@
 //! Leadership transfer (Raft dissertation, section 3.10).
 
+use std::time::Duration;
+
 use raft_types::{ServerId, Term};
 
 use super::RaftCore;
 use super::io::{Effect, Outcome, Peer, Refusal, ReplyToken, RequestId, Sequence};
 use super::message::{Request, Response};
-use super::progress::Sent;
+use super::progress::{Progress, Sent};
 use super::role::{RoleState, Transfer};
 
 impl RaftCore {
@@ -43,7 +45,7 @@ impl RaftCore {
 
     /// Starts a transfer. `target` must be another voter, and no transfer may be in progress.
     pub(super) fn begin_transfer(&mut self, request: Option<RequestId>, target: &ServerId) {
-        let deadline = self.now + self.config.election_timeout;
+        let deadline = self.now + self.config.election_timeout + self.transfer_phase(target);
         if let Some(leader) = self.leader_mut() {
             leader.transfer = Some(Transfer {
                 request,
@@ -57,6 +59,14 @@ impl RaftCore {
         self.continue_transfer(target);
     }
 
+    /// The time that slow disks and links add to each phase of a transfer: the target catches up, and then persists
+    /// its vote. Writes wait meanwhile, so it is bounded.
+    fn transfer_phase(&self, target: &ServerId) -> Duration {
+        let RoleState::Leader(leader) = &self.role else { return Duration::ZERO };
+        let theirs = leader.followers.get(target).map_or(Duration::ZERO, Progress::replication_time);
+        theirs.min(self.config.disk_stall_limit)
+    }
+
     /// Sends `TimeoutNow` once the target has the whole log. Nothing is appended during a transfer, so it can
     /// catch up.
     pub(super) fn continue_transfer(&mut self, from: &ServerId) {
@@ -67,9 +77,11 @@ impl RaftCore {
         // After the deadline this leader resumes appending entries, which the target would lack.
         let in_time = now < transfer.deadline;
         if transfer.target == *from && transfer.timeout_now.is_none() && caught_up && in_time {
-            let sequence = self.send_timeout_now(from);
+            let (sequence, phase) = (self.send_timeout_now(from), self.transfer_phase(from));
             if let Some(transfer) = self.leader_mut().and_then(|leader| leader.transfer.as_mut()) {
                 transfer.timeout_now = Some(sequence);
+                // An entry appended before the vote request arrives would cost the target the election.
+                transfer.deadline = transfer.deadline.max(now + phase);
             }
         }
     }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use raft_types::{LogIndex, Time};
 
 use super::io::{Effect, Write, WriteId};
+use super::latency::Latency;
 
 #[derive(Debug)]
 struct InFlight {
@@ -27,10 +28,11 @@ pub(super) struct Writes {
     held: BTreeMap<WriteId, Vec<Effect>>,
     /// The commit index that the newest write carries.
     commit: LogIndex,
+    pub(super) latency: Latency,
 }
 
 impl Writes {
-    pub(super) const fn new(durable: LogIndex) -> Self {
+    pub(super) fn new(durable: LogIndex) -> Self {
         Self {
             next: WriteId(1),
             pending: None,
@@ -41,6 +43,7 @@ impl Writes {
             entries: WriteId(0),
             held: BTreeMap::new(),
             commit: LogIndex::ZERO,
+            latency: Latency::default(),
         }
     }
 
@@ -87,12 +90,13 @@ impl Writes {
     }
 
     /// Marks writes up to `through` as durable. Returns the effects that waited for them, in order.
-    pub(super) fn persisted(&mut self, through: WriteId) -> Vec<Effect> {
+    pub(super) fn persisted(&mut self, through: WriteId, now: Time) -> Vec<Effect> {
         while let Some(write) = self.in_flight.front()
             && write.id <= through
         {
             self.durable = write.last.max(self.durable);
             self.done = write.id;
+            self.latency.record(write.since, now);
             self.in_flight.pop_front();
         }
         let later = self.held.split_off(&WriteId(self.done.0 + 1));
@@ -156,9 +160,9 @@ mod tests {
         writes.pending();
         writes.mark_entries(LogIndex(11));
         writes.flush(Time::ZERO, LogIndex(11), LogIndex::ZERO);
-        writes.persisted(WriteId(1));
+        writes.persisted(WriteId(1), Time::ZERO);
         assert_eq!(writes.durable(), LogIndex(10));
-        writes.persisted(WriteId(2));
+        writes.persisted(WriteId(2), Time::ZERO);
         assert_eq!(writes.durable(), LogIndex(11));
     }
 
@@ -173,9 +177,9 @@ mod tests {
         writes.mark_entries(LogIndex(1));
         assert!(writes.after_entries(LogIndex(1), probe(2)).is_none());
         writes.flush(Time::ZERO, LogIndex(1), LogIndex::ZERO);
-        assert_eq!(writes.persisted(WriteId(1)).len(), 1);
+        assert_eq!(writes.persisted(WriteId(1), Time::ZERO).len(), 1);
         assert!(writes.after_hard_state(probe(3)).is_some());
-        assert_eq!(writes.persisted(WriteId(2)).len(), 1);
+        assert_eq!(writes.persisted(WriteId(2), Time::ZERO).len(), 1);
         assert!(writes.after_entries(LogIndex(1), probe(4)).is_some());
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
 use raft_types::{Configuration, EntryId, Incarnation, LogIndex, ServerId, Term, Time};
 use tokio::sync::watch;
@@ -25,6 +26,8 @@ pub struct Metrics {
     pub last: EntryId,
     /// The last entry that is durable on its own disk.
     pub durable_index: LogIndex,
+    /// The shortest recent time for a write to become durable; `None` before the first.
+    pub sync_time: Option<Duration>,
     /// Bytes of the entries that it keeps in memory, which is the log since the last compaction.
     pub log_bytes: usize,
     /// Bytes of the applied entries that are in no snapshot yet.
@@ -90,6 +93,10 @@ pub struct PeerMetrics {
     /// Why the latest request to it failed, in human-readable form: for example, connection refused or
     /// another server at its address. `None` while it responds, and before the first request.
     pub last_failure: Option<String>,
+    /// The shortest recent response time of a heartbeat; `None` before the first.
+    pub round_trip: Option<Duration>,
+    /// How much longer than that it recently needed to acknowledge new entries; `None` until both are measured.
+    pub sync_time: Option<Duration>,
 }
 
 /// The leadership state from this server's point of view.
@@ -175,6 +182,8 @@ pub(super) fn metrics_of(core: &RaftCore, observers: &Observers) -> Metrics {
                 snapshotting: view.snapshotting,
                 incarnation: view.incarnation,
                 counted: view.counted,
+                round_trip: view.round_trip,
+                sync_time: view.sync_time,
                 last_failure: observers.last_failure(&server.id).map(str::to_owned),
             };
             Some((server.id.clone(), peer))
@@ -187,6 +196,7 @@ pub(super) fn metrics_of(core: &RaftCore, observers: &Observers) -> Metrics {
         ready: core.is_ready(),
         last: core.last(),
         durable_index: core.durable_index(),
+        sync_time: core.sync_time(),
         log_bytes: core.log_bytes(),
         bytes_since_snapshot: core.bytes_since_snapshot(),
         commit_index: core.commit_index(),

@@ -18,6 +18,8 @@ pub struct Contact {
     asked: BTreeMap<(usize, u64, Sequence), (usize, Sent)>,
     /// For each leader and follower, when the newest answered request left.
     heard: BTreeMap<(usize, usize), Sent>,
+    /// For each sender and receiver, the longest response time, by the sender's clock.
+    slowest: BTreeMap<(usize, usize), Duration>,
     /// When each read came to the server that is asked.
     reads: BTreeMap<RequestId, Time>,
     /// When a follower's request for a read index came to its leader.
@@ -149,18 +151,27 @@ impl Contact {
     }
 
     /// An answer arrives.
-    pub fn answered(&mut self, node: usize, epoch: u64, sequence: Sequence) {
+    pub fn answered(&mut self, node: usize, epoch: u64, sequence: Sequence, shown: Time) {
         if let Some((to, sent)) = self.asked.remove(&(node, epoch, sequence)) {
             let newest = self.heard.entry((node, to)).or_insert(sent);
             *newest = sent.max(*newest);
+            let slowest = self.slowest.entry((node, to)).or_default();
+            *slowest = shown.since(sent.shown).max(*slowest);
         }
     }
 
-    /// Judges one step by the clock of its server; `bound` is how long a leader may go without a quorum.
+    /// The longest time in which any other server responded to this one.
+    #[must_use]
+    pub fn slowest_response(&self, node: usize) -> Duration {
+        self.slowest.range((node, 0)..=(node, usize::MAX)).map(|(_, time)| *time).max().unwrap_or_default()
+    }
+
+    /// Judges one step by the clock of its server; `bound` is how long a leader may go without a quorum, apart from one round
+    /// trip of at most `distance`.
     ///
     /// # Errors
     /// It leads on its own.
-    pub fn stepped(&mut self, step: &Step<'_>, shown: Time, bound: Duration) -> Verdict {
+    pub fn stepped(&mut self, step: &Step<'_>, shown: Time, bound: Duration, distance: Duration) -> Verdict {
         let (core, node, now) = (step.core(), step.node, shown);
         if core.role() != Role::Leader {
             self.since.remove(&node);
@@ -175,7 +186,10 @@ impl Contact {
         let recent = |id: &ServerId| {
             let other = step.servers.iter().position(|server| server.peer.id == *id);
             let heard = other.and_then(|other| self.heard.get(&(node, other))).map(|sent| sent.shown);
-            *id == core.me().id || now.since(heard.unwrap_or(began).max(began)) <= bound
+            let round_trip =
+                other.and_then(|other| self.slowest.get(&(node, other))).copied().unwrap_or_default();
+            *id == core.me().id
+                || now.since(heard.unwrap_or(began).max(began)) <= bound + round_trip.min(distance)
         };
         if is_quorum(core.configuration(), recent) {
             return Ok(());

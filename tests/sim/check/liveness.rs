@@ -7,6 +7,7 @@ use std::time::Duration;
 use raft::core::Role;
 
 use super::Verdict;
+use super::truth::ELECTION_STEPS;
 use crate::options::Options;
 use crate::server::SimServer;
 
@@ -30,7 +31,9 @@ pub fn patience(options: &Options, servers: &[SimServer]) -> Duration {
     let backlog = trip * 4 * u32::try_from(requests).unwrap_or(u32::MAX);
     let slow = options.delay.1 + options.disk.1 > SLOW;
     let timeouts = if slow { PATIENCE_IF_SLOW } else { PATIENCE };
-    options.config.election_timeout * 2 * timeouts + backlog
+    options.config.election_timeout * 2 * timeouts
+        + backlog
+        + options.conditions.slowest_step() * ELECTION_STEPS
 }
 
 /// How far the term may grow, how often the leader may change and how many snapshots a server may be sent in a hundred

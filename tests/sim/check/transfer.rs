@@ -42,9 +42,17 @@ impl Transfers {
     /// has looked at them again.
     ///
     /// # Errors
-    /// Somebody has waited for the end of a transfer for more than one and a half election timeouts.
-    pub fn ticked(&self, node: usize, core: &RaftCore, shown: Time, election_timeout: Duration) -> Verdict {
-        let bound = election_timeout * 3 / 2;
+    /// A caller has waited for the end of a transfer for more than one and a half election timeouts and four times `step`, the
+    /// longest sync and round trip.
+    pub fn ticked(
+        &self,
+        node: usize,
+        core: &RaftCore,
+        shown: Time,
+        election_timeout: Duration,
+        step: Duration,
+    ) -> Verdict {
+        let bound = election_timeout * 3 / 2 + step * 4;
         let late = |(at, asked): &&(usize, Time)| *at == node && shown.since(*asked) > bound;
         self.under_way.values().find(late).map_or(Ok(()), |(_, asked)| {
             let waited = shown.since(*asked);

@@ -8,13 +8,23 @@ use std::time::Duration;
 use raft::{Configuration, ServerId, Time};
 
 use super::Verdict;
+use crate::conditions::Conditions;
 
-/// The longest time without a committed write after a single failure: five of the longest election timeouts.
-pub const ELECTION: Duration = Duration::from_secs(4);
+/// The longest time without a committed write after a single failure, on fast disks and links: five of the longest
+/// election timeouts.
+const ELECTION: Duration = Duration::from_secs(4);
+/// The syncs and round trips that add to it: two for each of a pending write, two rounds of voting, and the first commits.
+pub const ELECTION_STEPS: u32 = 8;
 /// The time in which autopilot must notice a failure while clients write.
 pub const DETECTION: Duration = Duration::from_secs(10);
 /// The time in which a cluster must regain its best failure tolerance. Failures are at least this far apart.
 pub const RECOVERY: Duration = Duration::from_secs(60);
+
+/// The longest time without a committed write after a single failure.
+#[must_use]
+pub fn election(conditions: &Conditions) -> Duration {
+    ELECTION + conditions.slowest_step() * ELECTION_STEPS
+}
 
 /// How many more voters can fail; `None` if the working voters are not a quorum.
 #[must_use]
@@ -42,8 +52,8 @@ impl Streak {
 ///
 /// # Errors
 /// The outage is longer.
-pub fn writes_continue(outage: Duration, needs_detection: bool) -> Verdict {
-    let bound = if needs_detection { DETECTION + ELECTION } else { ELECTION };
+pub fn writes_continue(outage: Duration, needs_detection: bool, conditions: &Conditions) -> Verdict {
+    let bound = election(conditions) + if needs_detection { DETECTION } else { Duration::ZERO };
     if outage > bound { Err(format!("no write has committed for {outage:?}")) } else { Ok(()) }
 }
 

@@ -8,7 +8,7 @@ use raft::{ServerId, Time};
 use super::Operator;
 use super::faults::Fault;
 use crate::check::liveness::ready_leader;
-use crate::check::truth::{self, DETECTION, ELECTION, RECOVERY, Streak};
+use crate::check::truth::{self, DETECTION, RECOVERY, Streak};
 
 /// How often the client writes and the invariants are checked.
 const TICK: Duration = Duration::from_millis(500);
@@ -26,6 +26,10 @@ pub(super) struct Observer {
 }
 
 impl Operator {
+    fn election(&self) -> Duration {
+        truth::election(&self.world.options.conditions)
+    }
+
     pub(super) fn set_writing(&mut self, writing: bool) {
         if self.observer.writing != writing {
             self.observer = Observer { writing, ..Observer::default() };
@@ -58,7 +62,7 @@ impl Operator {
         self.observer.outage.record(self.world.now, true);
         if let Some(leader) = ready_leader(&self.world.servers) {
             if matches!(self.fault, Some((node, Fault::HungDisk | Fault::Undialable)) if node == leader) {
-                self.observer.detecting_until = self.world.now + ELECTION;
+                self.observer.detecting_until = self.world.now + self.election();
             }
             if self.world.network.undialable != Some(leader) {
                 self.observer.pending.push(self.world.propose(leader));
@@ -77,7 +81,7 @@ impl Operator {
             false => "routines: ms without writes, at most",
         };
         self.world.record_max(name, outage);
-        self.check("truth_writes", truth::writes_continue(outage, detecting));
+        self.check("truth_writes", truth::writes_continue(outage, detecting, &self.world.options.conditions));
     }
 
     fn check_report(&mut self) {
@@ -105,7 +109,7 @@ impl Operator {
         let writing = self.observer.writing;
         self.observer =
             Observer { writing: true, overstated: self.observer.overstated, ..Observer::default() };
-        if !self.wait_until(ELECTION, |operator| operator.observer.acknowledged > 0) {
+        if !self.wait_until(self.election(), |operator| operator.observer.acknowledged > 0) {
             self.check("truth_safe_to_stop", Err(format!("s{node} was safe to stop, but no write commits")));
         }
         self.set_writing(writing);
@@ -135,7 +139,7 @@ impl Operator {
         self.world.record_max("routines: ms until the best tolerance, at most", took);
         self.wait(RECOVERY.saturating_sub(took));
         // The policy may be transferring leadership just now.
-        self.wait_until(ELECTION, |this| ready_leader(&this.world.servers).is_some());
+        self.wait_until(self.election(), |this| ready_leader(&this.world.servers).is_some());
         if !recovered(self) {
             let actual = self.tolerance();
             self.check("truth_recovery", Err(format!("tolerance is {actual:?}, but {best} is possible")));

@@ -64,7 +64,15 @@ impl World {
         server.unfinished.push_back((through, server.clock.local(now)));
         // Writes are done in order, as in any log; those that wait behind one another share a sync. `report_durable` says in which
         // order the core hears of them.
-        let done = server.disk.busy_until.max(now + takes + server.disk.sync_delay);
+        let mut done = server.disk.busy_until.max(now + takes + server.disk.sync_delay);
+        let sync = self.options.conditions.sync(node);
+        if !sync.is_zero() {
+            // A write cannot join a sync that has begun.
+            if server.disk.sync_begins <= now {
+                server.disk.sync_begins = server.disk.busy_until.max(now);
+            }
+            done = done.max(server.disk.sync_begins + sync);
+        }
         server.disk.busy_until = done;
         self.schedule_at(done, Event::DiskDone { node, epoch, through, told: true });
     }

@@ -366,7 +366,11 @@ impl Answers<'_> {
                     Some(end) => return end,
                 }
             };
-            let limit = self.context.options.allowance(self.limit, oldest.bytes);
+            let options = &self.context.options;
+            // A vote is synced before it is sent, like an entry.
+            let synced =
+                if oldest.call == Call::RequestVote { options.append_timeout } else { Duration::ZERO };
+            let limit = options.allowance(self.limit.max(synced), oldest.bytes);
             let answer = match timeout(limit, next_answer(&mut from, &mut frames, oldest.call)).await {
                 Ok(Ok(answer)) => answer,
                 Ok(Err(AnswerError::Io(error))) => return End::Broken(error),

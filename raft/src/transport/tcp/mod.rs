@@ -48,12 +48,12 @@ pub struct TcpOptions {
     /// Timeout for dialling, including any TLS handshake. Default 1 s, which is when the operating system
     /// would retransmit; a shorter timeout reconnects sooner after a partition heals.
     pub connect_timeout: Duration,
-    /// Timeout for the response to a heartbeat, vote or TimeoutNow, after which the connections to the peer
+    /// Timeout for the response to a heartbeat, pre-vote or TimeoutNow, after which the connections to the peer
     /// are reopened. Default 2 s. A higher value delays recovery from a network fault; a lower one drops
     /// connections to peers with slow disks.
     pub control_timeout: Duration,
-    /// Timeout for the response to an append request, measured from the previous response. Default 10 s. Keep
-    /// it above the duration of a slow disk write.
+    /// Timeout for the response to an append or vote request, measured from the previous response. Default
+    /// 10 s. Keep it above the duration of a slow disk write.
     pub append_timeout: Duration,
     /// Timeout for a write, or for reading the rest of a message, extended by its size divided by `rate_min`.
     /// Also the timeout for an inbound connection's handshake, and then for its first request. Default 10 s.

@@ -1,0 +1,52 @@
+//! Estimates of round trips and sync times, by which timeouts grow.
+
+use std::time::Duration;
+
+use raft_types::Time;
+
+/// An estimate covers one to two windows.
+const WINDOW: Duration = Duration::from_secs(1);
+
+/// The shortest recent sample. Queueing and pauses only lengthen a sample, so the minimum shows the lasting latency.
+/// It stays in force until the next sample.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Latency {
+    current: Option<Duration>,
+    previous: Option<Duration>,
+    window_began: Time,
+}
+
+impl Latency {
+    /// Records an operation that began at `began` and ends `now`.
+    pub(super) fn record(&mut self, began: Time, now: Time) {
+        let (sample, age) = (now.since(began), now.since(self.window_began));
+        if age >= WINDOW {
+            self.previous = self.current.take().filter(|_| age < WINDOW * 2);
+            self.window_began = now;
+        }
+        self.current = Some(self.current.map_or(sample, |current| current.min(sample)));
+    }
+
+    /// The estimate; `None` before the first sample.
+    pub(super) fn get(&self) -> Option<Duration> {
+        self.current.into_iter().chain(self.previous).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn follows_lasting_changes_and_ignores_spikes() {
+        let mut latency = Latency::default();
+        let mut record = |at, took| {
+            latency.record(Time::from_millis(at - took), Time::from_millis(at));
+            latency.get().map(|estimate| estimate.as_millis())
+        };
+        assert_eq!([record(5_000, 2), record(5_500, 400), record(6_100, 400)], [Some(2); 3]);
+        assert_eq!(record(7_200, 300), Some(300));
+        assert_eq!(record(7_300, 3), Some(3));
+        assert_eq!(record(17_000, 600), Some(600), "an idle cluster has few samples");
+    }
+}
