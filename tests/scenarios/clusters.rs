@@ -343,3 +343,18 @@ fn m16_founders_that_each_drew_an_id_become_one_cluster() {
     }
     world.settles();
 }
+
+/// Each bootstrap member generated its own cluster id. One is down until a server that joined later leads.
+#[test]
+fn m16_a_late_bootstrap_member_follows_a_leader_that_it_does_not_know() {
+    let mut world = World::new(Options { own_ids: true, ..Options::calm(3, 1) });
+    world.run_for(std::time::Duration::from_millis(10));
+    world.crash(1);
+    let first = world.leader();
+    let promotion = world.add_voter(first, 3);
+    world.wait("the new server votes", |world| changed(world, promotion));
+    world.transfer(first, Some(3));
+    world.wait("the new server leads", |world| world.leads(3));
+    world.start(1);
+    world.settles();
+}

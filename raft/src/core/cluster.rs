@@ -7,7 +7,8 @@
 //!
 //! Members of one cluster may temporarily have different ids and still accept each other:
 //! * Servers that were bootstrapped separately each generated an id. The first leader's wins: until an entry
-//!   is committed, a bootstrap member replaces its log with the leader's.
+//!   is committed, a bootstrap member replaces its log with the leader's. If the leader joined later, a
+//!   member with only the first entry accepts it once another member has reported the same id.
 //! * A cluster created by an older version has no id. The leader assigns one once every member supports ids
 //!   and has the leader's log. A member that is down during that commit learns the id from another member,
 //!   and a joining server from the leader. If the leader joined in the meantime, the member accepts it once
@@ -59,7 +60,9 @@ impl RaftCore {
         let joins = self.configurations.never_had(&self.me.id);
         let unnamed = own.epoch() == 0 && theirs.is_given();
         let reported = self.reported_cluster == Some(theirs);
-        (member && (founding || unlearned)) || (unnamed && (member || joins || reported))
+        (member && (founding || unlearned))
+            || (unnamed && (member || joins || reported))
+            || (founding && reported && self.log.last() == BOOTSTRAP_ENTRY)
     }
 
     /// Like [`RaftCore::hears`], but also checks the sender's address where its id is not enough.
@@ -95,16 +98,16 @@ impl RaftCore {
     /// A server that got its state from a leader that stores no id adopts the member's id. It may be the only
     /// server left with the newest entries, in which case no other can be elected.
     ///
-    /// A candidate that missed the entry that assigned the id only starts to accept requests with that id,
-    /// because it may not know the current leader as a member. It takes the id itself from the log: if the
+    /// A candidate that missed the entry that assigned the id, or the first leader, only starts to accept requests
+    /// with that id, because it may not know the current leader as a member. It takes the id itself from the log: if the
     /// rejection came from another cluster at a wrong address, using its id would merge the two clusters.
     pub fn learn_from_refusal(&mut self, member: &ServerId, theirs: Option<ClusterId>) -> bool {
         let own = self.configuration();
-        let missed_it = own.epoch() == 0 && own.server(member).is_some();
-        if missed_it
-            && matches!(self.role, RoleState::Candidate(_))
-            && theirs.is_some_and(ClusterId::is_given)
-        {
+        let missed_it = theirs.is_some_and(|theirs| match own.epoch() {
+            0 => theirs.is_given(),
+            _ => theirs.is_founded() && self.commit == LogIndex::ZERO && self.log.last() == BOOTSTRAP_ENTRY,
+        });
+        if missed_it && own.server(member).is_some() && matches!(self.role, RoleState::Candidate(_)) {
             self.reported_cluster = theirs;
             return true;
         }

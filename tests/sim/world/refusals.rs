@@ -1,18 +1,19 @@
 //! Requests that are refused because their sender has no cluster id.
 
 use raft::ClusterId;
-use raft::core::Sequence;
+use raft::core::{Request, Sequence};
 
 use super::{Event, World};
 use crate::server::Received;
 
 impl World {
-    /// Reports the cluster id to a sender that is ignored for having none, as the driver does. Other refusals change nothing in the
-    /// sender's core, so they are left to time out.
-    pub(super) fn refuse_without_id(&mut self, node: usize, received: &Received) {
+    /// Reports the cluster id to a sender that is ignored for having none or that campaigns, as the driver does. Other refusals
+    /// change nothing in the sender's core, so they are left to time out.
+    pub(super) fn report_cluster_id(&mut self, node: usize, received: &Received) {
         let Received { from, epoch, sequence, regard, .. } = *received;
         let Some(core) = &self.servers[node].core else { return };
-        let refuses = regard.is_some_and(|regard| regard.epoch == 0)
+        let campaigns = matches!(received.request, Request::PreVote { .. } | Request::Vote { .. });
+        let refuses = regard.is_some_and(|regard| regard.epoch == 0 || campaigns)
             && !core.hears_peer(&self.servers[from].peer, regard);
         let Some(cluster) = core.cluster().filter(|_| refuses) else { return };
         for delay in self.network.route(node, from) {
