@@ -1,5 +1,6 @@
 //! [`Cluster`] for `raft::Raft`, and its leadership as a [`LeadershipSource`].
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use raft::{ChangeError, Metrics, Raft, ReadError, TransferError, WeakRaft};
 use raft_types::{ConfigurationChange, LogIndex, ServerAddress, ServerId, Time};
 
 use crate::driver::{Leadership, LeadershipSource};
-use crate::model::{Capabilities, ClusterError, ClusterView, ServerStats};
+use crate::model::{Capabilities, ClusterError, ClusterView, Latency, ServerStats};
 use crate::ports::Cluster;
 
 #[async_trait]
@@ -29,6 +30,15 @@ impl Cluster for Raft {
             return Err(ClusterError::Unavailable { reason: "this server's storage has failed".to_owned() });
         }
         Ok(view(self.id(), &metrics, Self::now(self)))
+    }
+
+    async fn latencies(&self) -> BTreeMap<ServerId, Latency> {
+        let metrics = self.current_metrics();
+        let peers = metrics
+            .peers
+            .iter()
+            .map(|(id, peer)| (id.clone(), Latency::new(peer.sync_time, peer.round_trip)));
+        peers.chain([(self.id().clone(), Latency::new(metrics.sync_time, Some(Duration::ZERO)))]).collect()
     }
 
     async fn caught_up(&self) -> Result<(), ClusterError> {
@@ -93,6 +103,13 @@ impl Cluster for WeakRaft {
 
     async fn view(&self) -> Result<ClusterView, ClusterError> {
         running(self)?.view().await
+    }
+
+    async fn latencies(&self) -> BTreeMap<ServerId, Latency> {
+        match self.upgrade() {
+            Some(raft) => raft.latencies().await,
+            None => BTreeMap::new(),
+        }
     }
 
     async fn caught_up(&self) -> Result<(), ClusterError> {
@@ -164,7 +181,7 @@ fn running(raft: &WeakRaft) -> Result<Raft, ClusterError> {
 fn view(id: &ServerId, metrics: &Metrics, now: Time) -> ClusterView {
     let leader = metrics.leader.as_ref().map(|peer| peer.id.clone());
     let is_leader = matches!(metrics.role, raft::core::Role::Leader);
-    let mut stats: std::collections::BTreeMap<ServerId, ServerStats> = metrics
+    let mut stats: BTreeMap<ServerId, ServerStats> = metrics
         .peers
         .iter()
         .map(|(peer, seen)| {

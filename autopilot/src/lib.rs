@@ -154,10 +154,11 @@ pub use model::{
     Action, Actor, AddServerOutcome, AppliedStep, ApplyReport, BlockedBy, Capabilities, ChangePolicy,
     ClusterError, ClusterView, Config, ConfigError, CopyOnWrite, DeadClass, Decision, DomainState,
     DomainTolerance, Event, EventKind, Finding, Hand, HandError, HealthPolicy, HealthReason, InputsHash,
-    Instruction, KeptServer, KnownServer, LeaveAnswer, Ledger, LedgerError, Memory, Metadata, NodeStatus,
-    NodeType, Order, Pause, Performed, Plan, PlannedStep, PruneReport, RaftState, Reason, Refusal,
-    RemovalPolicy, RemovedServer, ServerHealth, ServerMemory, ServerState, ServerStats, Severity, State,
-    Step, StopAnswer, Suspension, SuspensionCause, Tombstone, Verdict, Window, Witnesses, server_order,
+    Instruction, KeptServer, KnownServer, Latency, LeaveAnswer, Ledger, LedgerError, Links, Memory, Metadata,
+    NodeStatus, NodeType, Order, Pause, Performed, Plan, PlannedStep, PruneReport, RaftState, Reason,
+    Refusal, RemovalPolicy, RemovedServer, ServerHealth, ServerMemory, ServerState, ServerStats, Severity,
+    State, Step, StopAnswer, Suspension, SuspensionCause, Tombstone, Verdict, Window, Witnesses,
+    server_order,
 };
 pub use ports::{ApplicationError, ApplicationIntegration, Cluster, StoredLedger};
 pub use promoter::{Changes, DeadServers, Description, Promoter, PromoterInput, StablePromoter, Wish};

@@ -11,8 +11,8 @@ use async_trait::async_trait;
 use raft_types::{ConfigurationChange, LogIndex, ServerAddress, ServerId};
 
 use crate::model::{
-    Capabilities, ClusterError, ClusterView, Config, Event, Finding, KnownServer, Ledger, ServerStats, State,
-    Witnesses,
+    Capabilities, ClusterError, ClusterView, Config, Event, Finding, KnownServer, Latency, Ledger, Links,
+    ServerStats, State, Witnesses,
 };
 use crate::promoter::Promoter;
 
@@ -74,6 +74,12 @@ pub trait Cluster: Send + Sync + 'static {
     /// An error counts like one of [`Cluster::view`]. A retry is safe.
     async fn alarms(&self) -> Result<Vec<Finding>, ClusterError> {
         Ok(Vec::new())
+    }
+
+    /// Returns the members' sync times and round trips. Called in each round, right after [`Cluster::view`]. Default:
+    /// none, and autopilot uses the time that each member needs for a write probe.
+    async fn latencies(&self) -> BTreeMap<ServerId, Latency> {
+        BTreeMap::new()
     }
 
     /// Leaves the current joint configuration, if any. Called when a committed joint configuration lasts from
@@ -206,6 +212,13 @@ pub trait ApplicationIntegration: Send + Sync + 'static {
         None
     }
 
+    /// Returns the round trips that each voter, including this one, has recently measured to the other members. Only
+    /// these show whether another leader would be better connected. Called in each round, so measure in the
+    /// background. Default: none.
+    async fn links(&self) -> Links {
+        Links::new()
+    }
+
     /// Loads the last ledger that any leader saved with [`ApplicationIntegration::store_ledger`].
     ///
     /// Called when a run starts on the leader, after [`Cluster::caught_up`] has succeeded, so the application
@@ -233,8 +246,11 @@ pub trait ApplicationIntegration: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Returns the application's own server statistics, which replace the engine's. Default: `None`, which
-    /// keeps the engine's.
+    /// Returns the application's own server statistics. Their `last_contact` replaces the engine's. Their log position
+    /// is used only for servers that the engine has not measured, so it may be an applied index. For an omitted server,
+    /// or if the call times out, the engine's statistics apply. Default: `None`, which keeps the engine's.
+    ///
+    /// Under [`Config::reference`] they replace the engine's entirely.
     async fn fetch_server_stats(&self, servers: &[KnownServer]) -> Option<BTreeMap<ServerId, ServerStats>> {
         let _ = servers;
         None
@@ -283,6 +299,10 @@ impl<T: Cluster + ?Sized> Cluster for Arc<T> {
 
     async fn alarms(&self) -> Result<Vec<Finding>, ClusterError> {
         (**self).alarms().await
+    }
+
+    async fn latencies(&self) -> BTreeMap<ServerId, Latency> {
+        (**self).latencies().await
     }
 
     async fn finish_joint_change(&self) -> Result<(), ClusterError> {
@@ -364,6 +384,10 @@ impl<T: ApplicationIntegration + ?Sized> ApplicationIntegration for Arc<T> {
 
     async fn leader_reachability(&self) -> Option<Witnesses> {
         (**self).leader_reachability().await
+    }
+
+    async fn links(&self) -> Links {
+        (**self).links().await
     }
 
     async fn load_ledger(&self) -> Result<Option<StoredLedger>, ApplicationError> {

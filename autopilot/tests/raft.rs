@@ -39,7 +39,7 @@ struct Node {
     supervisor: Supervisor,
 }
 
-async fn server(network: &MemoryNetwork, id: &str, machine: impl StateMachine) -> Raft {
+pub(crate) async fn server(network: &MemoryNetwork, id: &str, machine: impl StateMachine) -> Raft {
     // Long, so that a pause of this process deposes nobody.
     let config = raft::Config { election_timeout: Duration::from_secs(5), ..raft::Config::default() };
     let builder = Raft::builder(id, machine)

@@ -567,7 +567,7 @@ fn with_an_odd_number_of_voters_one_that_is_back_waits_and_two_vote_at_once() {
 }
 
 #[test]
-fn a_voter_that_comes_and_goes_does_not_get_its_vote_again_and_again() {
+fn a_flapping_voter_does_not_skip_probation_on_return() {
     let mut situation = shrinking();
     for _ in 0..2 {
         lose(&mut situation, "n5");
@@ -578,7 +578,7 @@ fn a_voter_that_comes_and_goes_does_not_get_its_vote_again_and_again() {
     come_back(&mut situation, "n5");
     let round = run(&situation);
     let blocked = round.state.servers[&id("n5")].blocked_by.as_ref().map(autopilot::BlockedBy::code);
-    assert_eq!((round.plan.step, blocked), (None, Some("flapping")));
+    assert_eq!((round.plan.step, blocked), (None, Some("probation")));
 }
 
 #[test]

@@ -105,7 +105,10 @@ fn a_low_tolerance_is_reported_with_cause_and_remedy() {
     for (situation, remedy) in [
         (paused, "resume autopilot"),
         (three().failed("n3").nonvoter("n4").cordoned("n4"), "uncordon it"),
-        (four.clone().status("n4", NodeStatus::Alive), "repair, drain or stop it"),
+        (
+            four.clone().status("n4", NodeStatus::Alive).with(|inputs| inputs.capabilities.demotion = false),
+            "repair, drain or stop it",
+        ),
         (four, "set min_quorum"),
     ] {
         let text = findings(&situation);

@@ -16,6 +16,7 @@ mod latency;
 mod leases;
 mod membership;
 mod orders;
+mod outliers;
 mod partial;
 mod policies;
 mod promises;

@@ -61,6 +61,13 @@ impl Conditions {
         if self.regions[a % SERVERS] == self.regions[b % SERVERS] { Duration::ZERO } else { self.round_trip }
     }
 
+    /// Whether only some disks need more than a second for two syncs. Safe-to-stop then refuses to depend on them.
+    #[must_use]
+    pub fn has_slow_minority(&self) -> bool {
+        let slow = |sync: &Duration| *sync * 2 + self.round_trip > Duration::from_secs(1);
+        self.syncs.iter().any(slow) && !self.syncs.iter().all(slow)
+    }
+
     /// The longest sync plus the longest round trip: the time of one replication step.
     #[must_use]
     pub fn slowest_step(&self) -> Duration {

@@ -2,13 +2,13 @@
 //!
 //! Unlike the [nemesis](crate::nemesis), the operator causes one failure at a time, so the cluster has to stay available
 //! throughout. `observer` lets time pass and checks the [ground truth](crate::check::truth), `procedures` replaces and
-//! upgrades servers, and `faults` breaks disks and links.
+//! upgrades servers, `faults` breaks disks and links, and `mistakes` makes wrong requests.
 
 mod faults;
+mod mistakes;
 mod observer;
 mod procedures;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use raft::Time;
@@ -18,17 +18,12 @@ use crate::check::truth::RECOVERY;
 use crate::random::{Random, chance, stream};
 use crate::world::{Report, World};
 
-/// The least time between two disruptions of one server. A server that fails more often is flapping and gets no vote.
-const REST: Duration = Duration::from_secs(300);
-
 struct Operator {
     world: World,
     random: Random,
     observer: observer::Observer,
     /// The server whose disk or link is broken now.
     fault: Option<(usize, faults::Fault)>,
-    /// When the last fault or restart of each server ended.
-    disrupted: BTreeMap<usize, Time>,
     /// The version of new servers.
     version: u32,
 }
@@ -44,7 +39,7 @@ pub fn run(mut world: World, length: Duration) -> Report {
         world,
         observer: observer::Observer::default(),
         fault: None,
-        disrupted: BTreeMap::new(),
+
         version: 1,
     };
     operator.wait(RECOVERY);
@@ -57,7 +52,7 @@ pub fn run(mut world: World, length: Duration) -> Report {
 
 impl Operator {
     fn next_routine(&mut self) {
-        let (name, routine): (_, fn(&mut Self)) = match self.random.random_range(0..20) {
+        let (name, routine): (_, fn(&mut Self)) = match self.random.random_range(0..24) {
             0..=1 => ("routines: instance refreshes", Self::refresh),
             2..=3 => ("routines: spot reclaims", Self::reclaim),
             4 => ("routines: upgrades one by one", Self::upgrade),
@@ -65,6 +60,9 @@ impl Operator {
             6 => ("routines: rollbacks", Self::roll_back),
             7..=8 => ("routines: resizes", Self::resize),
             9..=10 => ("routines: faults of a joining server", Self::break_newcomer),
+            11..=12 => ("routines: mistaken removals", Self::remove_the_wrong_voter),
+            13 => ("routines: false departures", Self::report_a_false_departure),
+            14 => ("routines: crash loops", Self::crash_loop),
             _ => ("routines: faults of a member", Self::break_member),
         };
         self.note(name);
@@ -93,10 +91,5 @@ impl Operator {
         let flight = self.world.options.autopilot.as_ref();
         let replica = |node: usize| flight.is_some_and(|f| f.policy.is_replica(self.world.fleet.slot(node)));
         self.machines().into_iter().filter(|node| !replica(*node)).collect()
-    }
-
-    /// How long the operator has to leave this server alone.
-    fn rest_left(&self, node: usize) -> Duration {
-        self.disrupted.get(&node).map_or(Duration::ZERO, |at| (*at + REST).since(self.world.now))
     }
 }

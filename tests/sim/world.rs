@@ -5,6 +5,7 @@ mod aftermath;
 mod departures;
 mod directed;
 mod ending;
+mod engine;
 mod event;
 mod fleet;
 mod flying;

@@ -84,7 +84,17 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         path: "tests/sim",
-        crates: &["raft", "autopilot", "promoter_plugins", "bytes", "rand", "serde", "simulation", "toml"],
+        crates: &[
+            "raft",
+            "autopilot",
+            "promoter_plugins",
+            "bytes",
+            "humantime",
+            "rand",
+            "serde",
+            "simulation",
+            "toml",
+        ],
         modules: &["*"],
     },
 ];

@@ -92,7 +92,7 @@ pub fn may_evict(
         let refused = |reason| (id.clone(), reason);
         let Some(server) = state.server(id) else { continue };
         let last_contact = silent_for(inputs, server);
-        if unasked && last_contact <= config.last_contact_threshold {
+        if unasked && last_contact <= config.contact_limit(server.latency()) {
             return Err(refused(Reason::StillAnswers { last_contact }));
         }
         safety.eviction(server).map_err(refused)?;

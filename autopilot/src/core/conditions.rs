@@ -9,7 +9,7 @@ use raft_types::{LogIndex, ServerId, Time};
 use super::probe::Probe;
 use super::shortfall;
 use crate::model::duration_text::short;
-use crate::model::{ClusterView, Config, Finding, Plan, Reason, Severity, State};
+use crate::model::{ClusterView, Config, Finding, HealthReason, Plan, Reason, ServerState, Severity, State};
 
 /// The alarms and slow disks that one run knows of. The driver updates it in each round and after each probe.
 #[derive(Clone, Debug, Default)]
@@ -73,7 +73,8 @@ impl Conditions {
         }
     }
 
-    /// Returns the alarms, or else the causes of a low failure tolerance, followed by the slow disks.
+    /// Returns the alarms, or else the causes of a low failure tolerance, followed by the slow disks and distant
+    /// servers.
     #[must_use]
     pub fn findings(&self, state: &State, plan: &Plan) -> Vec<Finding> {
         let mut findings = match self.alarms.is_empty() {
@@ -87,6 +88,24 @@ impl Conditions {
                 format!("{name} is slow: it took more than {limit} to persist an entry; check its disk");
             findings.push(Finding::new("slow-disk", text).about(server.id.clone()));
         }
+        findings.extend(state.servers.values().filter_map(too_distant));
         findings
     }
+}
+
+/// Reports a server that responds steadily, but whose round trip does not fit `last_contact_threshold`.
+fn too_distant(server: &ServerState) -> Option<Finding> {
+    let (last_contact, limit) = server.health.reasons.iter().find_map(|reason| match reason {
+        HealthReason::LastContact { last_contact, limit } => Some((*last_contact, *limit)),
+        _ => None,
+    })?;
+    let margin = Config::default().last_contact_threshold;
+    let round_trip =
+        server.latency().round_trip.filter(|time| *time > limit / 2 && last_contact <= *time + margin)?;
+    let (name, needed) = (server.label(), short(round_trip * 2 + margin));
+    let text = format!(
+        "{name} responds, but counts as unhealthy because its round trip is {}; set last_contact_threshold to {needed} or more",
+        short(round_trip)
+    );
+    Some(Finding::new("distant-server", text).about(server.id.clone()))
 }

@@ -5,7 +5,7 @@ use raft_types::ServerId;
 use super::inputs::Inputs;
 use super::plan::Candidate;
 use super::safety::Safety;
-use crate::model::{Action, Order, Reason, ServerState, State, Step, server_order};
+use crate::model::{Action, Order, Reason, ServerState, State, Step, preference};
 
 /// Returns whether the drain is complete: the server is neither a voter nor the leader.
 pub(super) fn is_drained(state: &State, server: &ServerId) -> bool {
@@ -56,5 +56,5 @@ pub fn successor(inputs: &Inputs, state: &State) -> Option<ServerId> {
 fn best_successor(inputs: &Inputs, state: &State, safety: &Safety<'_>) -> Option<ServerId> {
     let free = |server: &ServerState| !inputs.hand.holds_back(&server.id, inputs.now);
     let fit = |server: &&ServerState| safety.transfer(server).is_ok() && free(server);
-    state.servers.values().filter(fit).min_by(|a, b| server_order(a, b)).map(|server| server.id.clone())
+    state.servers.values().filter(fit).min_by(|a, b| preference(a, b)).map(|server| server.id.clone())
 }

@@ -185,6 +185,7 @@ fn replacement(state: &State, plan: &Plan, decision: &Decision) -> Option<String
     }
     let old = state.server(out)?;
     let condition = match old.node_status {
+        _ if old.health.healthy && old.is_outlier() => "slow",
         _ if old.health.healthy => "drained",
         _ if !old.known => "stale",
         NodeStatus::Failed => "failed",

@@ -3,13 +3,15 @@
 use std::fmt;
 use std::time::Duration;
 
-use raft_types::{LogIndex, Term, Time};
+use raft_types::{LogIndex, ServerId, Term, Time};
 use serde::{Deserialize, Serialize};
 
 use super::inputs::{Inputs, Mode, Round};
-use super::progress;
-use crate::model::{Actor, Performed, PlannedStep, ServerStats, State, Step, duration_text};
-use crate::promoter::Promoter;
+use super::{measurements, progress};
+use crate::model::{
+    Actor, ClusterView, HealthReason, Performed, PlannedStep, ServerStats, State, Step, duration_text,
+};
+use crate::promoter::{Promoter, StablePromoter};
 
 /// A dry-run plan: the steps that autopilot would take if no server's condition changed.
 #[doc(alias = "plan", alias = "dry run")]
@@ -65,6 +67,38 @@ impl Preview {
         let (proposal, state) = Proposal::simulate(inputs, promoter, true);
         Self { proposal, state }
     }
+
+    /// Prepares the inputs of a preview of other health thresholds, under which the recorded samples mean nothing. Each
+    /// server gets the upper quartile of its contact and lag in `views`, and a history in which every sample was alike.
+    pub fn settle_health(inputs: &mut Inputs, views: &[ClusterView]) {
+        let last = inputs.view.last.index;
+        for (id, stats) in &mut inputs.view.stats {
+            let samples = || views.iter().filter_map(|view| Some((view, view.stats.get(id)?)));
+            stats.last_contact =
+                upper_quartile(samples().filter_map(|(_, it)| it.last_contact)).or(stats.last_contact);
+            if let Some(lag) =
+                upper_quartile(samples().map(|(view, it)| view.last.index.ahead_of(it.last_index)))
+            {
+                stats.last_index = LogIndex(last.0.saturating_sub(lag));
+            }
+        }
+        inputs.memory.servers.values_mut().for_each(|seen| seen.samples = 0);
+        let exceeds = |it: &HealthReason| {
+            matches!(it, HealthReason::LastContact { .. } | HealthReason::TrailingLogs { .. })
+        };
+        for (id, server) in Round::run(inputs, &StablePromoter).state.servers {
+            let fails = server.health.reasons.iter().chain(&server.health.doubts).any(exceeds);
+            if let Some(seen) = inputs.memory.servers.get_mut(&id).filter(|_| fails) {
+                seen.samples = u32::MAX;
+            }
+        }
+    }
+}
+
+fn upper_quartile<T: Copy + Ord>(values: impl Iterator<Item = T>) -> Option<T> {
+    let mut values: Vec<T> = values.collect();
+    values.sort_unstable();
+    values.get(values.len() * 3 / 4).copied()
 }
 
 impl Proposal {
@@ -139,12 +173,15 @@ impl Proposal {
 
 /// Advances the simulated clock. Unresponsive servers stay unresponsive, and the others keep responding.
 fn pass_time(simulated: &mut Inputs, wake: Time) {
-    let limit = simulated.config.as_ref().map_or(Duration::ZERO, |config| config.last_contact_threshold);
+    let config = simulated.config.clone().unwrap_or_default();
     let passed = wake.since(simulated.now);
     simulated.now = wake;
-    let measured = simulated.fetched.iter_mut().flat_map(|fetched| fetched.values_mut());
-    let contacts = simulated.view.stats.values_mut().chain(measured).filter_map(|s| s.last_contact.as_mut());
-    contacts.filter(|contact| **contact > limit).for_each(|c| *c = c.saturating_add(passed));
+    let limit = |id: &ServerId| config.contact_limit(measurements::of(&simulated.known, id).latency);
+    for (id, stats) in simulated.view.stats.iter_mut().chain(simulated.fetched.iter_mut().flatten()) {
+        if let Some(contact) = stats.last_contact.as_mut().filter(|contact| **contact > limit(id)) {
+            *contact = contact.saturating_add(passed);
+        }
+    }
 }
 
 /// Applies a step to the simulated cluster. Returns false if the simulation ends with it.

@@ -11,7 +11,8 @@ use raft_types::{EntryId, LogIndex, ServerId, Term, Time};
 use super::flaps;
 use super::inputs::Inputs;
 use crate::model::{
-    Config, HealthPolicy, HealthReason, NodeStatus, ServerHealth, ServerMemory, ServerStats, Witnesses,
+    Config, HealthPolicy, HealthReason, Measured, NodeStatus, ServerHealth, ServerMemory, ServerStats,
+    Witnesses,
 };
 
 /// The newest measurement of a server, with its time.
@@ -19,6 +20,8 @@ use crate::model::{
 pub(super) struct Sample {
     pub(super) stats: ServerStats,
     pub(super) at: Option<Time>,
+    /// By how much the server's latency widens its limits.
+    allowance: Limits,
 }
 
 /// The thresholds for all servers, computed once per round.
@@ -37,13 +40,20 @@ pub(super) struct Thresholds<'a> {
 }
 
 /// How far a server may lag behind the leader.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 struct Limits {
     last_contact: Duration,
     behind: u64,
 }
 
 impl Limits {
+    fn widened_by(self, allowance: Self) -> Self {
+        Self {
+            last_contact: self.last_contact.saturating_add(allowance.last_contact),
+            behind: self.behind.saturating_add(allowance.behind),
+        }
+    }
+
     /// Returns the given percentage of the configured limits.
     fn of(config: &Config, percent: u32) -> Self {
         let behind = u128::from(config.max_trailing_logs) * u128::from(percent) / 100;
@@ -83,27 +93,44 @@ fn leader_log(inputs: &Inputs) -> Option<EntryId> {
     (last.term != Term(0) && last.index != LogIndex::ZERO).then_some(last)
 }
 
+/// Combines the engine's statistics of a server with the application's. The engine knows what is durable, whereas an
+/// application may report applied entries, or nothing in time.
+pub(super) fn combined(
+    config: &Config,
+    engine: Option<&ServerStats>,
+    fetched: Option<&ServerStats>,
+) -> Option<ServerStats> {
+    let engine = engine.filter(|stats| stats.last_contact.is_some() && !config.has_reference_health());
+    match (engine, fetched) {
+        (Some(engine), Some(fetched)) => Some(ServerStats { last_contact: fetched.last_contact, ..*engine }),
+        _ => engine.or(fetched).copied(),
+    }
+}
+
 /// Returns this round's measurement, or else the latest stored one. The leader uses its own log.
 pub(super) fn sample(
     inputs: &Inputs,
+    config: &Config,
     is_me: bool,
-    measured: Option<&ServerStats>,
+    stats: Option<ServerStats>,
+    measured: &Measured,
     before: Option<&ServerMemory>,
 ) -> Sample {
     let view = &inputs.view;
-    if view.is_leader && is_me {
-        let stats = ServerStats {
-            last_contact: Some(Duration::ZERO),
-            last_term: view.last.term,
-            last_index: view.last.index,
-        };
-        return Sample { stats, at: Some(inputs.now) };
-    }
-    if let Some(stats) = measured {
-        return Sample { stats: *stats, at: Some(inputs.now) };
-    }
-    let (stats, at) = before.map_or((ServerStats::default(), None), |before| (before.stats, before.stats_at));
-    Sample { stats, at }
+    let own = ServerStats {
+        last_contact: Some(Duration::ZERO),
+        last_term: view.last.term,
+        last_index: view.last.index,
+    };
+    let (stats, at) = match (view.is_leader && is_me).then_some(own).or(stats) {
+        Some(stats) => (stats, Some(inputs.now)),
+        None => before.map_or((ServerStats::default(), None), |before| (before.stats, before.stats_at)),
+    };
+    let allowance = Limits {
+        last_contact: config.contact_allowance(measured.latency),
+        behind: config.trailing_allowance(measured.in_flight),
+    };
+    Sample { stats, at, allowance }
 }
 
 /// Evaluates one server into `health` and updates its history, `seen`. `before` is whether it had any history.
@@ -127,7 +154,7 @@ pub(super) fn judge(
         None
     } else {
         let limits = if was_healthy == Some(false) { by.recovery } else { by.limits };
-        measured(by.leader, limits, &sample.stats, doubts);
+        measured(by.leader, limits.widened_by(sample.allowance), &sample.stats, doubts);
         note_sample(by, seen, !doubts.is_empty());
         sampled_verdict(seen, policy, was_healthy, doubts.is_empty())
     };

@@ -106,6 +106,16 @@ pub struct CoolDown {
     pub error: String,
 }
 
+impl CoolDown {
+    /// The error of a removal that the gate refused because the server replicates. It lasts while the server responds.
+    pub(super) const STILL_ANSWERS: &str = "still-answers";
+
+    /// Returns the server that was found alive, if that is the cause.
+    pub(super) fn found_alive(&self) -> Option<&ServerId> {
+        self.step.loser().filter(|_| self.error == Self::STILL_ANSWERS)
+    }
+}
+
 /// The result of a round.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Round {

@@ -4,7 +4,7 @@ use raft_types::{ServerAddress, ServerId};
 
 use super::inputs::Inputs;
 use super::safety::Safety;
-use crate::model::{NodeStatus, Reason, ServerState, State, server_order};
+use crate::model::{NodeStatus, Reason, ServerState, State, preference};
 
 /// The next action for a server that wants to leave.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub fn leave(inputs: &Inputs, state: &State, server: &ServerId) -> Leave {
     let safety = Safety::new(inputs, &config, state);
     let others = || state.servers.values().filter(|other| other.id != *server);
     let fit = |other: &&ServerState| may_vote(inputs, other) && safety.replacement(other).is_ok();
-    let standby = others().filter(fit).min_by(|a, b| server_order(a, b));
+    let standby = others().filter(fit).min_by(|a, b| preference(a, b));
     let replace =
         standby.map(|standby| Leave::Replace { id: standby.id.clone(), address: standby.address.clone() });
     let Err(reason) = safety.parting(leaver) else {
@@ -74,7 +74,7 @@ fn may_vote(inputs: &Inputs, server: &ServerState) -> bool {
     let never = server.blocked_by.as_ref().is_some_and(|blocked| {
         let reason = &blocked.reason;
         matches!(reason, Reason::NeverVotes { .. } | Reason::NotWanted { .. } | Reason::PromoterFault { .. })
-            || matches!(reason, Reason::IsStaging | Reason::Flapping { .. })
+            || matches!(reason, Reason::IsStaging)
     });
     !server.is_voter() && !never && !inputs.hand.holds_back(&server.id, inputs.now)
 }

@@ -1,9 +1,9 @@
 //! The pure decision logic: each round maps [`Inputs`] to a [`Round`].
 //!
-//! Stages of a round: health → state → returning (rejoined voters) → suspension (whether the leader's observations
-//! are reliable) → proposed changes, drain, removal and swap (candidate steps, checked by safety and limits) → plan (at
-//! most one step) → the reason why each non-voter is not promoted → events. This module reads no clock and does no
-//! I/O.
+//! Stages of a round: health → state → returning (rejoined voters) → last resort (flapping standbys) → suspension
+//! (whether the leader's observations are reliable) → proposed changes, drain, removal, swap and impaired (candidate
+//! steps, checked by safety and limits) → plan (at most one step) → the reason why each non-voter is not promoted →
+//! events. This module reads no clock and does no I/O.
 //!
 //! [`Run`] carries state between rounds. A [`Sequence`] orders the operations of an update: before a step, it checks
 //! [`Conditions`] for alarms and confirms the step with a [`Probe`]. The driver carries those operations out.
@@ -16,12 +16,16 @@ mod events;
 mod explain;
 mod flaps;
 mod forecast;
+mod gate;
 mod hash;
 mod health;
+mod impaired;
 mod inputs;
+mod last_resort;
 mod leave;
 mod ledger;
 mod limits;
+mod measurements;
 mod plan;
 mod policy;
 mod probe;
@@ -43,23 +47,26 @@ mod stop_holds;
 mod suspension;
 mod swap;
 mod tolerance;
+mod what_if;
 
 pub use add::{AddPlan, AddRefusal, may_evict, plan_add};
 pub use conditions::Conditions;
 pub use drain::successor;
 pub use explain::{Explanation, Fact, Topic, explain};
 pub use forecast::{Preview, Proposal, ProposedStep};
+pub use gate::Purpose;
 pub use inputs::{CoolDown, Inputs, KnownServers, Mode, News, Round, SilentPromoter};
 pub use leave::{Leave, leave};
 pub use ledger::Takeover;
 pub use probe::Probe;
-pub use probing::{Probing, Purpose};
+pub use probing::Probing;
 pub use replay::{Record, RecordedRound, Replay, ReplayedRound, replay};
 pub use reuse::Spare;
 pub use run::{Gathered, Run, Trigger, everybody_answered, expected};
 pub use safe_to_stop::safe_to_stop;
 pub use sequence::{Operation, Outcome, Published, Sequence};
 
+use self::impaired::Impaired;
 use self::plan::Considered;
 use self::policy::Policy;
 use self::safety::Safety;
@@ -85,6 +92,7 @@ impl Round {
         let config = inputs.config.clone().unwrap_or_default();
         let (mut state, servers) = state::state(inputs, &config, &mut policy, spare);
         let mut memory = state::memory(inputs, &state, servers);
+        last_resort::lift_damping(inputs, &config, &memory, &mut state, &mut policy);
         memory.suspended = suspension::judge(inputs, &config, &state);
         let suspended = suspension::reason(memory.suspended, inputs.now);
         let safety = Safety::new(inputs, &config, &state);
@@ -114,6 +122,8 @@ fn consider(
     let swap = swap::swap(inputs, input.config, state, safety, &wanted, &removals);
     let mut wishes: Vec<_> = evacuate::transfer(inputs, state).into_iter().chain(swap).collect();
     wishes.extend(drain::drains(inputs, state, safety));
+    let impaired = Impaired { inputs, input, safety, policy }.candidates(&wanted);
     wishes.extend(wanted);
+    wishes.extend(impaired);
     Considered { wishes, removals: removals.into_iter().map(|removal| removal.candidate).collect() }
 }

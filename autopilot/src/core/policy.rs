@@ -79,6 +79,19 @@ impl<'a> Policy<'a> {
         self.ask(|promoter| promoter.keep_failed(input, dead))
     }
 
+    /// Returns the promoter's veto against taking this voter's vote. A promoter that fails might have vetoed.
+    pub(super) fn keep_voter(
+        &mut self,
+        input: &PromoterInput<'_>,
+        voter: &ServerState,
+    ) -> Result<(), Reason> {
+        match self.ask(|promoter| promoter.keep_voter(input, voter)) {
+            Some(None) => Ok(()),
+            Some(Some(text)) => Err(Reason::KeptByPolicy { promoter: self.name.clone(), text }),
+            None => Err(self.wrong("keep_voter returned no result")),
+        }
+    }
+
     pub(super) fn optimistic_failure_tolerance(&mut self, state: &State) -> Option<usize> {
         self.ask(|promoter| promoter.optimistic_failure_tolerance(state)).flatten()
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use raft_types::{LogIndex, ServerId, Term, Time};
 
 use super::safe_to_stop::safe_to_stop;
-use crate::model::{ClusterView, Hand, HealthReason, Reason, ServerState, State, Step, StopAnswer};
+use crate::model::{ClusterView, Hand, Reason, ServerState, ServerStats, State, Step, StopAnswer};
 
 /// Records which servers persist an entry that was appended after the probe began.
 ///
@@ -29,6 +29,10 @@ pub struct Probe {
     persisted: BTreeMap<ServerId, Time>,
     /// The servers that still lacked it after [`Probe::SLOW`].
     late: BTreeSet<ServerId>,
+    /// Each server's durable index when the probe began, and its latest statistics.
+    seen: BTreeMap<ServerId, (LogIndex, ServerStats)>,
+    /// The servers that were receiving a snapshot at the last view.
+    installing: BTreeSet<ServerId>,
     configuration_index: LogIndex,
     joint: bool,
     deposed: bool,
@@ -49,6 +53,8 @@ impl Probe {
             appended_at: None,
             persisted: BTreeMap::new(),
             late: BTreeSet::new(),
+            seen: view.stats.iter().map(|(id, stats)| (id.clone(), (stats.last_index, *stats))).collect(),
+            installing: BTreeSet::new(),
             configuration_index: view.configuration_index,
             joint: view.configuration.is_joint(),
             deposed: !view.is_leader,
@@ -64,6 +70,10 @@ impl Probe {
     pub fn observe(&mut self, now: Time, view: &ClusterView) {
         (self.configuration_index, self.joint) = (view.configuration_index, view.configuration.is_joint());
         self.deposed |= !view.is_leader || view.term != self.term;
+        for (id, stats) in &view.stats {
+            self.seen.entry(id.clone()).or_insert((stats.last_index, *stats)).1 = *stats;
+        }
+        self.installing.clone_from(&view.installing);
         if self.deposed || view.last.index < self.target {
             return;
         }
@@ -91,18 +101,50 @@ impl Probe {
         self.persisted.contains_key(id)
     }
 
+    /// Returns whether the engine writes no-ops. Otherwise a dead server may hold the whole log too.
+    pub(super) fn is_written(&self) -> bool {
+        self.target > self.last
+    }
+
+    pub(super) const fn is_deposed(&self) -> bool {
+        self.deposed
+    }
+
+    /// Returns whether a server has responded so recently that it may still be running.
+    pub(super) fn is_in_contact(stats: &ServerStats) -> bool {
+        stats.last_contact.is_some_and(|contact| contact <= Self::SLOW)
+    }
+
+    /// Returns the time since the server's last response, if it is in contact.
+    pub(super) fn contact(&self, id: &ServerId) -> Option<Duration> {
+        self.seen.get(id).filter(|(_, stats)| Self::is_in_contact(stats))?.1.last_contact
+    }
+
+    /// Returns whether the server has received entries or part of a snapshot during the probe.
+    pub(super) fn replicates(&self, id: &ServerId) -> bool {
+        let advanced = self.seen.get(id).is_some_and(|(first, stats)| stats.last_index > *first);
+        let installs = self.installing.contains(id) && self.contact(id).is_some();
+        self.is_written() && (self.has_persisted(id) || advanced || installs)
+    }
+
+    /// Returns at most how long each server needed to persist the no-op.
+    pub(super) fn durations(&self) -> impl Iterator<Item = (&ServerId, Duration)> {
+        let appended_at = self.appended_at.filter(|_| self.is_written());
+        self.persisted.iter().filter_map(move |(id, at)| Some((id, at.since(appended_at?))))
+    }
+
     /// Returns whether waiting longer is pointless: every server that responds to the leader and is not known
     /// to be stalled has persisted the entry, or leadership is lost.
     #[must_use]
     pub fn is_complete(&self, state: &State) -> bool {
         let awaited = |server: &&ServerState| {
             let mut problems = server.health.reasons.iter();
-            !problems.any(|problem| problem.is_silence() || matches!(problem, HealthReason::Stalled { .. }))
+            !problems.any(|problem| problem.is_silence() || problem.is_stall())
         };
         self.deposed || state.servers.values().filter(awaited).all(|server| self.has_persisted(&server.id))
     }
 
-    /// Returns whether the step needs a probe. Only the removal of a non-voter does not.
+    /// Returns whether the step depends on a quorum that persists the entry. Only the removal of a non-voter does not.
     #[must_use]
     pub const fn is_required(step: &Step) -> bool {
         !matches!(step, Step::Remove { class, .. } if !class.is_voter())

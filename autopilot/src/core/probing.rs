@@ -2,26 +2,15 @@
 
 use std::time::Duration;
 
-use raft_types::{ServerId, Time};
+use raft_types::Time;
 
+use super::gate::Purpose;
 use super::probe::Probe;
-use crate::model::{ClusterView, Config, Hand, Reason, State, Step};
+use crate::model::{ClusterView, Config, Hand, Reason, State};
 
 /// The pause between two polls doubles from the first value to the second.
 const POLL_MIN: Duration = Duration::from_millis(5);
 const POLL_MAX: Duration = Duration::from_millis(160);
-
-/// The question that a probe answers.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Purpose {
-    /// Which servers of an idle cluster can still persist an entry.
-    Periodic,
-    /// Whether this step may be taken.
-    Step(Step),
-    /// Whether this server is safe to stop.
-    Stop(ServerId),
-}
 
 /// A probe in flight.
 ///
@@ -64,8 +53,9 @@ impl Probing {
         let waited = now.since(probe.began()).max(self.paused);
         let answered = match &self.purpose {
             Purpose::Periodic => false,
-            Purpose::Step(step) => {
-                !matches!(probe.confirm_step(state, hand, step), Err(Reason::Unproven { .. }))
+            Purpose::Step(_) | Purpose::Removal(_) | Purpose::Move(_) => {
+                let verdict = self.purpose.check(state, hand, Some(probe), now);
+                !matches!(verdict, Err(Reason::Unproven { .. } | Reason::QuorumAfter { .. }))
             }
             // The result includes the remaining tolerance, so voters beyond the quorum get time to respond too.
             Purpose::Stop(server) => {
@@ -73,6 +63,10 @@ impl Probing {
                     || (waited > Probe::SLOW && probe.safe_to_stop(state, hand, server, now).safe)
             }
         };
-        answered || probe.is_complete(state) || waited >= self.timeout
+        // A server that was in contact a moment ago either replicates or falls silent.
+        let undecided = self.purpose.presumed_gone(state).is_some_and(|id| {
+            probe.is_written() && !probe.is_deposed() && probe.contact(id).is_some() && !probe.replicates(id)
+        });
+        (!undecided && (answered || probe.is_complete(state))) || waited >= self.timeout
     }
 }

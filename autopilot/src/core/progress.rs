@@ -4,6 +4,8 @@
 //! [`ServerMemory::progress_at`] is the timer: it starts when a round finds the server behind, restarts when
 //! its durable index moves, and stops when it has caught up.
 
+use std::time::Duration;
+
 use raft_types::{EntryId, LogIndex, ServerId, Time};
 
 use super::inputs::Inputs;
@@ -19,7 +21,7 @@ pub(super) struct Progress {
 impl Progress {
     pub(super) fn measure(
         inputs: &Inputs,
-        config: &Config,
+        contact_limit: Duration,
         leader: Option<EntryId>,
         id: &ServerId,
         stats: &ServerStats,
@@ -28,7 +30,7 @@ impl Progress {
         // The leader's sample holds the end of its log, which may not be on its disk yet.
         let own = (view.is_leader && view.id == *id).then(|| view.stats.get(id)).flatten();
         let durable = own.unwrap_or(stats).last_index;
-        let responds = stats.last_contact.is_some_and(|contact| contact <= config.last_contact_threshold);
+        let responds = stats.last_contact.is_some_and(|contact| contact <= contact_limit);
         Self {
             durable,
             behind: leader.map_or(0, |leader| leader.index.ahead_of(durable)),

@@ -34,7 +34,8 @@ pub(super) fn candidates(
         safety.promotion(server)?;
         Ok(Step::Promote { id: server.id.clone(), address: server.address.clone() })
     });
-    let promotions = promotions.into_iter().map(|candidate| explained(inputs, input, candidate));
+    let promotions: Vec<_> =
+        promotions.into_iter().map(|candidate| explained(inputs, input, candidate)).collect();
     let mut demotions = judge(input.state, policy, Action::Demote, demotions, |_, server| {
         match inputs.hand.maintenance(Some(&server.id), inputs.now) {
             Some(reason) => return Err(reason),
@@ -43,6 +44,7 @@ pub(super) fn candidates(
         removal::vote_lost(inputs, input, server)?;
         Ok(Step::Demote { id: server.id.clone() })
     });
+    hold_paired_demotions(inputs, input, &promotions, &mut demotions);
     let transfer = judge(input.state, policy, Action::Transfer, leader.as_slice(), |_, server| {
         check_overrides(inputs, server)?;
         safety.transfer(server)?;
@@ -70,6 +72,32 @@ pub(super) fn candidates(
     ordered.extend(demotions);
     ordered.extend(transfer);
     ordered
+}
+
+/// Holds one demotion back for each promotion that cannot be made now, so that the voters never become fewer than the
+/// promoter intends. The promoter's last demotions wait first.
+fn hold_paired_demotions(
+    inputs: &Inputs,
+    input: &PromoterInput<'_>,
+    promotions: &[Candidate],
+    demotions: &mut [Candidate],
+) {
+    let state = input.state;
+    let cooling =
+        |step: &Step| inputs.cool_downs.iter().any(|cool| cool.step == *step && cool.until > inputs.now);
+    let mut proposed = BTreeSet::new();
+    let blocked = promotions.iter().filter(|promotion| {
+        let is_new = proposed.insert(&promotion.server) && !state.voters.contains(&promotion.server);
+        is_new && promotion.judged.as_ref().map_or(true, |(step, _)| cooling(step))
+    });
+    // Demoting an unhealthy voter need not wait if it lowers the quorum. Without swaps it comes first anyway.
+    let helps = !input.config.removal.swap || state.voters.len().is_multiple_of(2);
+    let shrinks = |it: &&mut Candidate| {
+        it.judged.is_ok() && state.server(&it.server).is_some_and(|voter| voter.health.healthy || !helps)
+    };
+    for (demotion, promotion) in demotions.iter_mut().rev().filter(shrinks).zip(blocked) {
+        demotion.judged = Err(Reason::AwaitsPromotion { server: promotion.server.clone() });
+    }
 }
 
 /// Replaces the reason for the promotion of a returning server, to explain why it is early.

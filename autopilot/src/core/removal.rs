@@ -88,9 +88,9 @@ fn judge(
     class: DeadClass,
 ) -> Removal {
     let asked = inputs.mode == Mode::Prune;
-    // A requested removal or a graceful leave needs no confirmation.
+    // A requested removal or a graceful leave needs no grace period. The gate checks that the server is gone.
     let trusted = asked || left_on_purpose(server);
-    let may_go = may_go(inputs, general, server, policy);
+    let may_go = may_go(inputs, general, server, policy).and_then(|()| not_found_alive(inputs, server));
     let numbers = safety.removal(server).and_then(|()| match trusted || !server.is_voter() {
         true => Ok(()),
         false => limits::may_shrink(input.config, input.state),
@@ -166,6 +166,14 @@ fn may_go(
     inputs.hand.maintenance(Some(&server.id), inputs.now).map_or(Ok(()), Err)
 }
 
+/// Checks that no probe has shown the server to replicate.
+fn not_found_alive(inputs: &Inputs, server: &ServerState) -> Result<(), Reason> {
+    match inputs.cool_downs.iter().any(|cool| cool.found_alive() == Some(&server.id)) {
+        true => Err(Reason::StillAnswers { last_contact: silent_for(inputs, server) }),
+        false => Ok(()),
+    }
+}
+
 fn joining(inputs: &Inputs, server: &ServerState) -> Result<(), Reason> {
     server.joining_for(inputs.now).map_or(Ok(()), |left| Err(Reason::Joining { left }))
 }
@@ -198,7 +206,7 @@ fn grace(
     };
     let required = after.unwrap_or_else(|| input.stabilization());
     let silent_for = silent_for(inputs, server);
-    if silent_for <= input.config.last_contact_threshold {
+    if silent_for <= input.config.contact_limit(server.latency()) {
         return Err(Reason::StillAnswers { last_contact: silent_for });
     }
     let before = inputs.memory.servers.get(&server.id).filter(|seen| !seen.healthy);

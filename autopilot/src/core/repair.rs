@@ -45,7 +45,10 @@ impl Repair {
             return Some(state.at);
         }
         let servers = || state.servers.values();
-        let has_standby = servers().any(|server| !server.is_voter() && server.is_stable(state.at));
+        // A flapping standby becomes stable once a voter is down.
+        let stands_by =
+            |it: &ServerState| it.is_stable(state.at) || (it.health.healthy && it.flapping_until.is_some());
+        let has_standby = servers().any(|server| !server.is_voter() && stands_by(server));
         let voters = servers().filter(|server| has_standby && server.is_voter());
         voters.filter_map(|voter| self.confirm_at(latest, voter)).filter(|at| *at > self.checked_at).min()
     }

@@ -7,13 +7,14 @@ use std::time::Duration;
 use raft_types::{LogIndex, ServerId, Term, Time};
 
 use super::inputs::{CoolDown, Inputs, KnownServers, Mode};
+use super::measurements::Measurements;
 use super::probe::Probe;
 use super::repair::{Latest, Repair};
 use super::stop_holds::Holds;
 use super::{evacuate, progress, returning};
 use crate::model::{
-    Capabilities, ClusterError, ClusterView, Config, Hand, HealthReason, KnownServer, Memory, NodeStatus,
-    Performed, Plan, ServerState, ServerStats, State, Step, Witnesses,
+    Capabilities, ClusterError, ClusterView, Config, Hand, HealthReason, KnownServer, Latency, Links, Memory,
+    NodeStatus, Performed, Plan, ServerState, ServerStats, State, Step, Witnesses,
 };
 
 /// The maximum age of a measurement or an application response, in update intervals.
@@ -73,6 +74,7 @@ pub struct Run {
     /// Whether the last round allows this run to write to the log without a request.
     may_write: bool,
     stored_at: Time,
+    measurements: Measurements,
 }
 
 /// The inputs gathered for one round, other than those passed to [`Run::heard`].
@@ -116,6 +118,7 @@ impl Run {
             swaps: false,
             may_write: false,
             stored_at: Time::ZERO,
+            measurements: Measurements::default(),
         }
     }
 
@@ -259,6 +262,7 @@ impl Run {
 
     /// Records a finished probe: the time for which it waited for a server counts towards that server's stall.
     pub fn probed(&mut self, probe: &Probe) {
+        self.measurements.probed(probe);
         for (id, seen) in self.memory.servers.iter_mut().filter(|(_, seen)| seen.healthy) {
             seen.progress_at = seen.progress_at.or(probe.lacking_since(id));
         }
@@ -294,6 +298,30 @@ impl Run {
         }
     }
 
+    /// Records the engine's latencies and the application's links for the next round.
+    pub fn measured(&mut self, latencies: BTreeMap<ServerId, Latency>, links: Links) {
+        (self.measurements.reported, self.measurements.links) = (latencies, links);
+    }
+
+    /// Call this with the inputs into which the previous leader's ledger was imported.
+    pub fn imported(&mut self, inputs: &Inputs) {
+        self.measurements.imported(&inputs.memory, inputs.now);
+    }
+
+    /// Records that the step would have removed a server that still replicates, so that rounds choose other steps.
+    pub(super) fn found_alive(&mut self, step: &Step) {
+        if self.cool_downs.len() >= COOL_DOWNS_MAX {
+            self.cool_downs.remove(0);
+        }
+        let error = CoolDown::STILL_ANSWERS.to_owned();
+        self.cool_downs.push(CoolDown { step: step.clone(), until: Time::NEVER, error });
+    }
+
+    /// Forgets which servers were found alive, so that each is checked again.
+    pub fn recheck_dead_servers(&mut self) {
+        self.cool_downs.retain(|cool| cool.found_alive().is_none());
+    }
+
     /// Returns the latest configuration from the application, if any.
     #[must_use]
     pub const fn config(&self) -> Option<&Config> {
@@ -317,13 +345,17 @@ impl Run {
         self.swaps = capabilities.atomic && self.config.as_ref().is_some_and(|config| config.removal.swap);
         self.may_write =
             view.is_leader && view.term == self.term && reconciliation_enabled && self.config.is_some();
+        let mut known = self.known.clone();
+        self.measurements.annotate(asked_at, &view, &mut known);
+        let responds = |id: &ServerId| view.stats.get(id).is_some_and(Probe::is_in_contact);
+        self.cool_downs.retain(|cool| cool.found_alive().is_none_or(responds));
         Inputs {
             now: asked_at,
             term: self.term,
             config: self.config.clone(),
             capabilities,
             view,
-            known: self.known.clone(),
+            known,
             fetched,
             stats_age_max: self.age_max(),
             mode,

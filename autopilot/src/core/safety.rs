@@ -130,7 +130,9 @@ impl<'a> Safety<'a> {
 
     /// Returns the remaining wait before the healthy server can be promoted.
     pub(super) fn probation(&self, server: &ServerState) -> Reason {
-        if let Some(until) = server.flapping_until.filter(|until| *until > self.now) {
+        if let Some(until) =
+            server.flapping_until.filter(|until| *until > self.now && server.stable_at >= *until)
+        {
             return Reason::Flapping { left: until.since(self.now), count: server.flaps };
         }
         Reason::Probation {

@@ -3,9 +3,10 @@
 //! The tokio driver and the simulator only carry the operations out, so both run the same logic.
 
 use super::conditions::Conditions;
+use super::gate::Purpose;
 use super::inputs::Mode;
+use super::measurements::Measurements;
 use super::probe::Probe;
-use super::probing::Purpose;
 use super::run::{Run, Trigger};
 use crate::model::{Hand, Plan, PlannedStep, Reason, State};
 use raft_types::{LogIndex, Time};
@@ -199,8 +200,8 @@ impl Sequence {
         if let Err(reason) = check_plan(run, latest) {
             return self.defer(planned, reason, false);
         }
-        let probe =
-            Probe::is_required(&planned.step).then(|| Operation::Probe(Purpose::Step(planned.step.clone())));
+        let purpose = Purpose::Step(planned.step.clone());
+        let probe = purpose.needs_probe(latest.state).then_some(Operation::Probe(purpose));
         (Stage::Confirm(planned), probe)
     }
 
@@ -213,8 +214,11 @@ impl Sequence {
     ) -> Transition {
         let Published { now, state, plan, hand, .. } = latest;
         if let Outcome::Probed(probe) = outcome
-            && let Err(reason) = probe.confirm_step(state, hand, &planned.step)
+            && let Err(reason) = Purpose::Step(planned.step.clone()).check(state, hand, Some(probe), now)
         {
+            if matches!(reason, Reason::StillAnswers { .. }) {
+                run.found_alive(&planned.step);
+            }
             // Another standby may be able to take over.
             if state.healthy_voters_count() < state.voters.len() {
                 run.reconcile_soon(now);
@@ -225,14 +229,14 @@ impl Sequence {
             // A slow disk held the probe up, so a new round must choose the same step.
             return (Stage::Compare(planned, plan.configuration_index), Some(Operation::Round(self.mode)));
         }
-        cleared(planned)
+        cleared(planned, run)
     }
 
     fn compare(
         &mut self,
         planned: PlannedStep,
         confirmed_on: LogIndex,
-        run: &Run,
+        run: &mut Run,
         latest: Published<'_>,
         outcome: &Outcome,
     ) -> Transition {
@@ -241,7 +245,7 @@ impl Sequence {
         let overtaken = (!same).then_some(Reason::Overtaken { index });
         match failure(outcome).or(overtaken).or_else(|| check_plan(run, latest).err()) {
             Some(reason) => self.defer(planned, reason, false),
-            None => cleared(planned),
+            None => cleared(planned, run),
         }
     }
 
@@ -255,9 +259,12 @@ impl Sequence {
 type Transition = (Stage, Option<Operation>);
 
 /// Continues with a step that has passed every check.
-fn cleared(planned: PlannedStep) -> Transition {
+fn cleared(planned: PlannedStep, run: &mut Run) -> Transition {
+    if let Reason::Outlier { leader, .. } = &planned.reason {
+        Measurements::abdicate(&mut run.memory, leader);
+    }
     // The next leader must know that this server failed, or a policy may move leadership straight back.
-    let store = matches!(planned.reason, Reason::LeaderUnhealthy { .. });
+    let store = matches!(planned.reason, Reason::LeaderUnhealthy { .. } | Reason::Outlier { .. });
     (Stage::Perform(planned), store.then_some(Operation::StoreLedger))
 }
 

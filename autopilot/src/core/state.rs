@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::mem::take;
+use std::sync::Arc;
 
 use raft_types::{Server, ServerId, Suffrage, Time};
 
@@ -12,7 +13,7 @@ use super::progress::Progress;
 use super::reuse::{self, Spare, Walk, share};
 use super::{flaps, limits, returning, tolerance};
 use crate::model::{
-    BlockedBy, Config, CopyOnWrite, KnownServer, Memory, NodeStatus, NodeType, RaftState, Reason,
+    BlockedBy, Config, CopyOnWrite, KnownServer, Measured, Memory, NodeStatus, NodeType, RaftState, Reason,
     ServerMemory, ServerState, ServerStats, Severity, State, server_order,
 };
 use crate::promoter::Description;
@@ -32,7 +33,8 @@ pub(super) fn state(
         first_state_at: inputs.memory.first_state_at.unwrap_or(inputs.now),
         thresholds: Thresholds::new(inputs, config),
         known: Walk::new(&inputs.known.servers),
-        measured: Walk::new(inputs.fetched.as_ref().unwrap_or(&view.stats)),
+        engine: Walk::new(&view.stats),
+        fetched: inputs.fetched.as_ref().map(Walk::new),
         before: Walk::new(&inputs.memory.servers),
     };
     let mut servers = reuse::refill(&mut spare.state.servers, &members, reuse::blank);
@@ -40,10 +42,7 @@ pub(super) fn state(
     for ((member, server), seen) in members.iter().zip(servers.values_mut()).zip(remembered.values_mut()) {
         evaluate_member(member, &mut sources, server, seen);
     }
-    // Hide the previous round's details from the promoter.
-    let said = servers.values_mut().map(|server| take(&mut server.details));
-    let mut said: Vec<Description> =
-        said.map(|details| Description { details, ..Description::default() }).collect();
+    let mut said = reset_details(inputs, &mut servers);
     let mut state = State {
         at: inputs.now,
         first_state_at: sources.first_state_at,
@@ -71,6 +70,20 @@ pub(super) fn state(
     (state, remembered)
 }
 
+/// Leaves only this round's measurements in the details, and returns the promoter's earlier details for reuse.
+fn reset_details(inputs: &Inputs, servers: &mut BTreeMap<ServerId, ServerState>) -> Vec<Description> {
+    let mut known = Walk::new(&inputs.known.servers);
+    let reset = |server: &mut ServerState| {
+        let mut details = take(&mut server.details);
+        details.retain(|key, _| !Measured::is_key(key));
+        if let Some(known) = known.find(&server.id) {
+            server.details.extend(Measured::entries(&known.meta));
+        }
+        Description { details, ..Description::default() }
+    };
+    servers.values_mut().map(reset).collect()
+}
+
 /// Shows the promoter which servers `may_vote` or an override rules out, so that a policy wrapped in another one
 /// can choose among the rest. Returns how many servers may vote.
 fn mark_blocked(inputs: &Inputs, state: &mut State, policy: &mut Policy<'_>) -> usize {
@@ -94,7 +107,8 @@ struct Sources<'a> {
     first_state_at: Time,
     thresholds: Thresholds<'a>,
     known: Walk<'a, KnownServer>,
-    measured: Walk<'a, ServerStats>,
+    engine: Walk<'a, ServerStats>,
+    fetched: Option<Walk<'a, ServerStats>>,
     before: Walk<'a, ServerMemory>,
 }
 
@@ -106,7 +120,12 @@ fn evaluate_member(
     seen: &mut ServerMemory,
 ) {
     let id = &member.id;
-    let (known, measured) = (sources.known.find(id), sources.measured.find(id));
+    let (known, engine) = (sources.known.find(id), sources.engine.find(id));
+    let stats = match &mut sources.fetched {
+        Some(fetched) => health::combined(sources.config, engine, fetched.find(id)),
+        None => engine.copied(),
+    };
+    let measured = known.map(|known| Measured::read(&known.meta)).unwrap_or_default();
     let before = sources.before.find(id);
     let Sources { inputs, config, first_state_at, thresholds, .. } = sources;
     let (view, policy) = (&inputs.view, &config.health);
@@ -116,8 +135,14 @@ fn evaluate_member(
     }
     // A member that the application does not know counts as left.
     let node_status = known.map_or(NodeStatus::Left, |server| server.node_status);
-    let sample = health::sample(inputs, view.id == *id, measured, before);
-    let progress = Progress::measure(inputs, config, thresholds.leader, id, &sample.stats);
+    let sample = health::sample(inputs, config, view.id == *id, stats, &measured, before);
+    let progress = Progress::measure(
+        inputs,
+        config.contact_limit(measured.latency),
+        thresholds.leader,
+        id,
+        &sample.stats,
+    );
     let fault =
         progress.stall(config, sample.at, seen).or_else(|| health::unreachable(inputs, id, node_status));
     health::judge(thresholds, node_status, &sample, fault, seen, before.is_some(), &mut server.health);
@@ -126,7 +151,12 @@ fn evaluate_member(
         // If the application forgets a member, keep its name for operators and its metadata for the promoter.
         share(&mut seen.name, &known.name);
         share(&mut seen.version, &known.version);
-        share(&mut seen.meta, &known.meta);
+        let own = known.meta.iter().filter(|(key, _)| !Measured::is_key(key));
+        if measured == Measured::default() {
+            share(&mut seen.meta, &known.meta);
+        } else if !own.clone().eq(seen.meta.iter()) {
+            seen.meta = Arc::new(own.map(|(key, value)| (key.clone(), value.clone())).collect());
+        }
     }
     share(&mut server.name, &seen.name);
     share(&mut server.version, &seen.version);
@@ -152,7 +182,7 @@ fn evaluate_member(
     (server.node_type, server.blocked_by) = (NodeType::VOTER, None);
 }
 
-fn summarise(state: &mut State) {
+pub(super) fn summarise(state: &mut State) {
     let mut voters = Vec::with_capacity(state.servers.len());
     voters.extend(state.servers.values().filter(|server| server.is_voter()));
     voters.sort_unstable_by(|a, b| server_order(a, b));
@@ -174,7 +204,9 @@ fn summarise(state: &mut State) {
 fn describe(inputs: &Inputs, state: &mut State, policy: &mut Policy<'_>, said: &mut [Description]) {
     policy.describe(state, said);
     for (server, said) in state.servers.values_mut().zip(said) {
-        (server.node_type, server.details) = (take(&mut said.node_type), take(&mut said.details));
+        let measurements = std::mem::replace(&mut server.details, take(&mut said.details));
+        server.details.extend(measurements);
+        server.node_type = take(&mut said.node_type);
     }
     let min_quorum = inputs.config.as_ref().map(|config| config.min_quorum).filter(|min| *min > 0);
     state.details.extend(min_quorum.map(|min| (State::MIN_QUORUM.to_owned(), min.to_string())));

@@ -44,7 +44,7 @@ fn cut_off(inputs: &Inputs, config: &Config, state: &State) -> bool {
 
 /// Returns whether the leader has recent contact with the server.
 fn in_contact(inputs: &Inputs, config: &Config, server: &ServerState) -> bool {
-    server.stats.last_contact.is_some_and(|contact| contact <= config.last_contact_threshold)
+    server.stats.last_contact.is_some_and(|contact| contact <= config.contact_limit(server.latency()))
         && server.stats_at.is_some_and(|at| inputs.now.since(at) <= inputs.stats_age_max)
 }
 

@@ -71,6 +71,7 @@ fn unfit<'a>(
                 // The demotion was refused only because it would leave one voter fewer.
                 Err(
                     Reason::MinQuorum { .. }
+                    | Reason::AwaitsPromotion { .. }
                     | Reason::QuorumAfter { .. }
                     | Reason::RemovalBudget { .. }
                     | Reason::RemovalCoolDown { .. },

@@ -209,7 +209,7 @@ impl Builder {
             fast_repair: self.fast_repair.unwrap_or(!self.custom_reconcile),
             slots: self.slots.clone(),
         };
-        let started = Autopilot { shared: shared.clone(), by: Actor::REQUESTER };
+        let started = Autopilot { shared: shared.clone(), by: Actor::REQUESTER, forced: false };
         *last = Some(started.clone());
         Task::new(ports, shared, received, published).launch().await;
         started

@@ -42,6 +42,7 @@ impl std::fmt::Debug for Candidate {
 #[derive(Debug)]
 pub(super) struct Request {
     pub(super) by: Actor,
+    pub(super) forced: bool,
     pub(super) command: Command,
 }
 
@@ -50,6 +51,7 @@ pub(super) struct Request {
 pub(super) enum Command {
     AddServer { join: Join, reply: Reply<AddServerOutcome, AddServerError> },
     RemoveServer { id: ServerId, reply: Reply<raft_types::LogIndex, RemoveServerError> },
+    CheckRemoval { id: ServerId, reply: Reply<(), RemoveServerError> },
     Transfer { to: Option<ServerId>, reply: Reply<ServerId, RequestError> },
     RemoveDead { reply: Reply<PruneReport, PruneError> },
     Order { instruction: Instruction, reply: Reply<Arc<Hand>, OrderError> },

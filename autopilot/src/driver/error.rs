@@ -1,6 +1,6 @@
 //! Errors returned by requests to a running autopilot.
 
-use raft_types::{LogIndex, ServerId, Term};
+use raft_types::{LogIndex, ServerAddress, ServerId, Term};
 use thiserror::Error;
 
 use crate::model::{ClusterError, HandError, Reason, Tombstone};
@@ -76,6 +76,17 @@ pub enum AddServerError {
         /// Why that member cannot be removed.
         reason: Reason,
     },
+    /// The server is a member that still responds, so its address stays. Nothing was changed; a retry succeeds once it
+    /// has stopped at the old address, and [`Autopilot::force`](crate::Autopilot::force) overrides the refusal.
+    #[error("server {id} keeps the address {address}: {reason}")]
+    StillAtAddress {
+        /// The member.
+        id: ServerId,
+        /// Its current address.
+        address: ServerAddress,
+        /// The evidence.
+        reason: Reason,
+    },
     /// A removed server tried to rejoin by itself. Nothing was changed; retries fail until the server is added
     /// explicitly or restarts with a higher incarnation.
     #[error("server {} was removed by {}: {}", .tombstone.id, .tombstone.by, .tombstone.why)]
@@ -124,6 +135,15 @@ pub enum RemoveServerError {
     NotMember {
         /// The server to remove.
         id: ServerId,
+    },
+    /// The remaining voters would not be a working quorum. Nothing was changed; a retry may succeed once more voters
+    /// work, and [`Autopilot::force`](crate::Autopilot::force) overrides the refusal.
+    #[error("server {id} was not removed: {reason}")]
+    Refused {
+        /// The server to remove.
+        id: ServerId,
+        /// Why it is needed.
+        reason: Reason,
     },
 }
 

@@ -33,6 +33,7 @@ pub enum Status {
 pub struct Autopilot {
     pub(super) shared: Arc<Shared>,
     pub(super) by: Actor,
+    pub(super) forced: bool,
 }
 
 /// The start time of every run on its own clock. It is late enough that all times in an inherited ledger,
@@ -162,9 +163,16 @@ impl Autopilot {
         self.shared.reconciliation.load(Ordering::Relaxed)
     }
 
+    /// Returns a handle whose requests skip the gate, the last check of every change. They can remove a server that the
+    /// quorum needs or that still replicates, and move a member that still responds. The engine's own checks remain.
+    #[must_use]
+    pub fn force(&self) -> Self {
+        Self { forced: true, ..self.clone() }
+    }
+
     /// Adds a server as a non-voter; the promoter decides when to promote it. An existing member keeps its
-    /// suffrage and gets the new address. Other members with the same address are removed first, if quorum
-    /// allows.
+    /// suffrage and gets the new address, once it no longer responds at the old one. Other members with the same
+    /// address are removed first, if quorum allows.
     ///
     /// # Errors
     /// See [`AddServerError`]. Dropping the future does not undo anything.
@@ -193,15 +201,24 @@ impl Autopilot {
         self.call(|reply| Command::AddServer { join, reply }).await
     }
 
-    /// Removes a member on request. Only the engine's own checks apply. Returns the log index of the new
-    /// configuration. If autopilot has already removed the server as dead, it stops counting the server as
-    /// missing.
+    /// Removes a member on request, if the other voters are a working quorum without it; see [`Autopilot::force`].
+    /// Returns the log index of the new configuration. If autopilot has already removed the server as dead, it stops
+    /// counting the server as missing.
     ///
     /// # Errors
     /// See [`RemoveServerError`]. Dropping the future does not undo anything.
     pub async fn remove_server(&self, id: impl Into<ServerId>) -> Result<LogIndex, RemoveServerError> {
         let id = id.into();
         self.call(|reply| Command::RemoveServer { id, reply }).await
+    }
+
+    /// Checks whether [`Autopilot::remove_server`] would be refused now, without removing the member.
+    ///
+    /// # Errors
+    /// See [`RemoveServerError`]. Cancel safe.
+    pub async fn check_removal(&self, id: impl Into<ServerId>) -> Result<(), RemoveServerError> {
+        let id = id.into();
+        self.call(|reply| Command::CheckRemoval { id, reply }).await
     }
 
     /// Transfers leadership to `to`, or else to the most suitable healthy voter that no operator override
@@ -216,7 +233,8 @@ impl Autopilot {
     }
 
     /// Removes all eligible dead servers now, one at a time, even if automatic removal or reconciliation is
-    /// disabled. All safety rules apply. Reports the removed servers, and why the others were kept.
+    /// disabled. All safety rules apply, and a server that still replicates is kept. Reports the removed servers, and
+    /// why the others were kept.
     ///
     /// # Errors
     /// See [`PruneError`]. Dropping the future does not undo anything.
@@ -339,7 +357,7 @@ impl Autopilot {
             return Err(RequestError::NotRunning.into());
         }
         let (reply, answer) = oneshot::channel();
-        let request = Request { by: self.by.clone(), command: command(reply) };
+        let request = Request { by: self.by.clone(), forced: self.forced, command: command(reply) };
         self.shared.requests.try_send(request).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => RequestError::Overloaded,
             mpsc::error::TrySendError::Closed(_) => RequestError::NotRunning,

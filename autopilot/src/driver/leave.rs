@@ -7,7 +7,7 @@ use super::error::RequestError;
 use super::handle::Autopilot;
 use super::task::Task;
 use super::{command::Command, request::Decided};
-use crate::core::{Leave, leave};
+use crate::core::{Leave, Purpose, leave};
 use crate::model::{Actor, ClusterError, LeaveAnswer, Reason, Step};
 
 /// More steps than one leave takes: up to three promotions, then the removal.
@@ -51,7 +51,7 @@ impl Task {
                 _ => None,
             };
             if let Some(step) = change
-                && let Err(reason) = self.confirm(&decided.state, &step).await
+                && let Err(reason) = self.confirm(&decided.state, Purpose::Step(step)).await
             {
                 self.leading_view().await?;
                 return Ok(LeaveAnswer::Needed { reason, soon: true });

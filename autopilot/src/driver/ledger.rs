@@ -55,6 +55,7 @@ impl Task {
         let refused = match read.and_then(|read| read.import_between(inputs, stored.age_min, stored.age)) {
             Ok(Takeover { memory, hand, refused }) => {
                 (inputs.memory, inputs.hand) = (memory, hand.clone());
+                self.run.imported(inputs);
                 self.hand = hand;
                 self.publish_overrides();
                 refused

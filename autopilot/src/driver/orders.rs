@@ -20,7 +20,7 @@ impl Autopilot {
     /// [`Actor::REQUESTER`]. The name is not verified; authentication is up to the caller.
     #[must_use]
     pub fn acting_as(&self, by: Actor) -> Self {
-        Self { shared: self.shared.clone(), by }
+        Self { by, ..self.clone() }
     }
 
     /// Applies an operator override. It lasts until it is lifted or expires, and survives failover if the

@@ -11,8 +11,8 @@ use super::changes::Change;
 use super::isolate::{CallError, CallSlot};
 use crate::core::{Gathered, KnownServers, Run, expected};
 use crate::model::{
-    Capabilities, ClusterError, ClusterView, Config, Event, Finding, Hand, KnownServer, Ledger, NodeStatus,
-    ServerStats, State, Step, Witnesses,
+    Capabilities, ClusterError, ClusterView, Config, Event, Finding, Hand, KnownServer, Latency, Ledger,
+    Links, NodeStatus, ServerStats, State, Step, Witnesses,
 };
 use crate::ports::{ApplicationIntegration, Cluster, StoredLedger};
 use crate::promoter::Promoter;
@@ -36,6 +36,7 @@ pub(super) struct CallSlots {
     change: CallSlot,
     noop: CallSlot,
     reachability: CallSlot,
+    links: CallSlot,
     config: CallSlot,
     policy: CallSlot,
     known: CallSlot,
@@ -49,6 +50,14 @@ pub(super) struct CallSlots {
     promoter: CallSlot,
 }
 
+/// What the engine reports for a round.
+struct EngineReport {
+    view: ClusterView,
+    capabilities: Capabilities,
+    alarms: Vec<Finding>,
+    latencies: BTreeMap<ServerId, Latency>,
+}
+
 impl Ports {
     pub(super) async fn view(&self) -> Result<ClusterView, ClusterError> {
         let cluster = self.cluster.clone();
@@ -56,11 +65,17 @@ impl Ports {
         answer.await.unwrap_or_else(|error| Err(ClusterError::Unavailable { reason: error.to_string() }))
     }
 
-    /// Returns the engine's view, capabilities and alarms.
-    async fn engine(&self) -> Result<(ClusterView, Capabilities, Vec<Finding>), ClusterError> {
+    async fn engine(&self) -> Result<EngineReport, ClusterError> {
         let cluster = self.cluster.clone();
-        let shown =
-            async move { Ok((cluster.view().await?, cluster.capabilities(), cluster.alarms().await?)) };
+        let shown = async move {
+            let (view, alarms) = (cluster.view().await?, cluster.alarms().await?);
+            Ok(EngineReport {
+                view,
+                alarms,
+                capabilities: cluster.capabilities(),
+                latencies: cluster.latencies().await,
+            })
+        };
         let answer = self.slots.view.call(self.intervals.query, shown);
         answer.await.unwrap_or_else(|error| Err(ClusterError::Unavailable { reason: error.to_string() }))
     }
@@ -94,6 +109,15 @@ impl Ports {
         self.slots.reachability.call(self.intervals.query, asked).await.ok().flatten()
     }
 
+    async fn links(&self) -> Links {
+        let application = self.application.clone();
+        self.slots
+            .links
+            .call(self.intervals.query, async move { application.links().await })
+            .await
+            .unwrap_or_default()
+    }
+
     pub(super) async fn caught_up(&self, timeout: Duration) -> Result<(), ClusterError> {
         let cluster = self.cluster.clone();
         let answer = self.slots.catch_up.call(timeout, async move { cluster.caught_up().await });
@@ -107,9 +131,15 @@ impl Ports {
         now: Time,
         run: &mut Run,
     ) -> Result<(Gathered, Vec<Finding>), ClusterError> {
-        let (engine, config, known, reachability) =
-            tokio::join!(self.engine(), self.config(), self.known(), self.leader_reachability());
-        let (view, capabilities, alarms) = engine?;
+        let (engine, config, known, reachability, links) = tokio::join!(
+            self.engine(),
+            self.config(),
+            self.known(),
+            self.leader_reachability(),
+            self.links()
+        );
+        let EngineReport { view, capabilities, alarms, latencies } = engine?;
+        run.measured(latencies, links);
         if let Err(error) = &known {
             tracing::warn!(%error, "failed to get the known servers from the application");
         }
@@ -199,7 +229,7 @@ impl Ports {
         answer.await.unwrap_or_else(|error| Err(error.to_string()))
     }
 
-    /// Fetches the application's server statistics. A failure yields an empty map, so the previous ones age.
+    /// Fetches the application's server statistics. A failure yields an empty map.
     pub(super) async fn fetch(&self, known: &KnownServers) -> Option<BTreeMap<ServerId, ServerStats>> {
         let there = |server: &&KnownServer| server.node_status != NodeStatus::Left;
         let servers: Vec<KnownServer> = known.servers.values().filter(there).cloned().collect();

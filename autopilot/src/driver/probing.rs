@@ -9,7 +9,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::task::Task;
 use crate::core::{Probe, Probing, Purpose};
-use crate::model::{ClusterError, Reason, State, Step};
+use crate::model::{ClusterError, Reason, State};
 
 /// A probe with its write and its timer.
 pub(super) struct RunningProbe {
@@ -55,9 +55,13 @@ impl Task {
         let asked_at = self.now();
         if let Ok(mut view) = self.ports.view().await {
             probing.probe.observe(asked_at, &view);
-            let measures = self.records.newest().is_some_and(|record| record.inputs.fetched.is_some());
-            if measures && !probing.is_over(&state, &self.hand, asked_at) {
-                view.stats.extend(self.ports.fetch(self.run.known()).await.unwrap_or_default());
+            let fetches = self.records.newest().is_some_and(|record| record.inputs.fetched.is_some());
+            let mut unmeasured =
+                state.servers.keys().filter(|id| **id != view.id && !view.stats.contains_key(*id));
+            if fetches && unmeasured.next().is_some() && !probing.is_over(&state, &self.hand, asked_at) {
+                for (id, stats) in self.ports.fetch(self.run.known()).await.unwrap_or_default() {
+                    view.stats.entry(id).or_insert(stats);
+                }
                 probing.probe.observe(asked_at, &view);
             }
         }
@@ -86,10 +90,13 @@ impl Task {
         }
     }
 
-    /// Checks that the servers on which the step depends can persist an entry.
-    pub(super) async fn confirm(&mut self, state: &State, step: &Step) -> Result<(), Reason> {
-        let probe = self.probe(Purpose::Step(step.clone())).await;
-        probe.map_or(Ok(()), |probe| probe.confirm_step(state, &self.hand, step))
+    /// Passes a requested change through the gate, unless the request is forced.
+    pub(super) async fn confirm(&mut self, state: &State, purpose: Purpose) -> Result<(), Reason> {
+        if self.forced {
+            return Ok(());
+        }
+        let probe = if purpose.needs_probe(state) { self.probe(purpose.clone()).await } else { None };
+        purpose.check(state, &self.hand, probe.as_ref(), self.now())
     }
 
     /// Begins the periodic probe if it is due.

@@ -2,13 +2,23 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::command::Candidate;
 use super::error::{ApplyError, RequestError};
 use super::task::Task;
 use crate::core::{Inputs, Mode, Preview, Proposal, Record, RecordedRound, Round};
-use crate::model::{Actor, AppliedStep, ApplyReport, ClusterError, CopyOnWrite, Memory, PlannedStep, Reason};
+use crate::model::{
+    Actor, AppliedStep, ApplyReport, ClusterError, ClusterView, Config, CopyOnWrite, Memory, PlannedStep,
+    Reason,
+};
 use crate::promoter::Promoter;
+
+/// How long and how often a preview of health thresholds samples the cluster.
+const SAMPLING: Duration = Duration::from_millis(300);
+const SAMPLE_PAUSE: Duration = Duration::from_millis(7);
 
 /// The latest rounds, for replay. Bounded by count (about half an hour) and by size.
 #[derive(Debug, Default)]
@@ -81,13 +91,32 @@ impl Task {
         self.ready().await?;
         let mut inputs = self.inputs(Mode::Reconcile).await?;
         self.run.memory = inputs.memory.clone();
-        inputs.config = Some(candidate.config);
+        let current = inputs.config.replace(candidate.config.clone()).unwrap_or_default();
+        let thresholds = |it: &Config| (it.last_contact_threshold, it.max_trailing_logs, it.health.clone());
+        let same_health = thresholds(&current) == thresholds(&candidate.config);
+        if !same_health {
+            Preview::settle_health(&mut inputs, &self.sample_views().await);
+        }
         let compute = move |promoter: &dyn Promoter| Preview::compute(&inputs, promoter);
         let preview = match candidate.promoter {
             Some(promoter) => self.ports.call_promoter(promoter, compute).await,
             None => self.call_promoter(compute).await,
         };
-        preview.map_err(|error| RequestError::Promoter { fault: error.to_string() })
+        let mut preview = preview.map_err(|error| RequestError::Promoter { fault: error.to_string() })?;
+        if !same_health {
+            preview.proposal.failure_tolerance = self.shared.state.borrow().failure_tolerance;
+        }
+        Ok(preview)
+    }
+
+    /// Polls the engine across several heartbeats, since the last contact depends on the moment of the poll.
+    async fn sample_views(&self) -> Vec<ClusterView> {
+        let (mut views, deadline) = (Vec::new(), Instant::now() + SAMPLING.min(self.ports.intervals.query));
+        while Instant::now() < deadline {
+            views.extend(self.ports.view().await);
+            tokio::time::sleep(SAMPLE_PAUSE).await;
+        }
+        views
     }
 
     /// Executes the steps that are due, each only if a fresh round chooses the same step.

@@ -1,5 +1,6 @@
 //! Handles requests. Each is decided on a fresh observation of the cluster, not on the last published state.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raft_types::{LogIndex, ServerAddress, ServerId};
@@ -8,7 +9,7 @@ use super::changes::{Basis, Change, ChangeRequest};
 use super::command::{Command, Join, Reply, Request};
 use super::error::{AddServerError, PruneError, RemoveServerError, RequestError};
 use super::task::Task;
-use crate::core::{AddPlan, AddRefusal, Mode, Record, may_evict, plan_add, successor};
+use crate::core::{AddPlan, AddRefusal, Mode, Purpose, Record, may_evict, plan_add, successor};
 use crate::model::{
     Action, Actor, AddServerOutcome, ClusterError, ClusterView, Event, EventKind, InputsHash, KeptServer,
     Plan, PruneReport, Reason, RemovedServer, State, Step, Verdict,
@@ -17,7 +18,13 @@ use crate::model::{
 impl Task {
     /// Handles one request to completion, even if the caller has gone.
     pub(super) async fn handle_request(&mut self, request: Request) {
-        let Request { by, command } = request;
+        let Request { by, forced, command } = request;
+        self.forced = forced;
+        self.dispatch(command, by).await;
+        self.forced = false;
+    }
+
+    async fn dispatch(&mut self, command: Command, by: Actor) {
         match command {
             Command::AddServer { join, reply } => {
                 let _ = reply.send(self.add_server(join, &by).await);
@@ -25,6 +32,7 @@ impl Task {
             Command::RemoveServer { id, reply } => {
                 let _ = reply.send(self.remove_server(id, &by).await);
             }
+            Command::CheckRemoval { id, reply } => drop(reply.send(self.check_removal(&id).await)),
             Command::Transfer { to, reply } => self.transfer_leadership(to, &by, reply).await,
             Command::RemoveDead { reply } => {
                 let _ = reply.send(self.remove_dead(&by).await);
@@ -127,11 +135,12 @@ impl Task {
             return Ok(AddServerOutcome::Unchanged);
         }
         let decided = self.decide().await?;
-        let (removals, as_voter, member) = match planned(&decided, &id, &address, wanted.is_err())? {
+        let (removals, as_voter, member) = match planned(&decided, &id, &address)? {
             AddPlan::Unchanged => return Ok(AddServerOutcome::Unchanged),
             AddPlan::Change { removals, as_voter, member } => (removals, as_voter, member),
         };
         let mut basis = decided.basis()?;
+        self.confirm_add(&decided, &id, &removals, wanted.is_err()).await?;
         let mut removed = Vec::new();
         for other in removals {
             let change = Change::Remove { id: other.clone(), voted: view.configuration.is_voter(&other) };
@@ -158,6 +167,31 @@ impl Task {
         })
     }
 
+    /// Checks the removals that an addition needs, and the change of a member's address.
+    async fn confirm_add(
+        &mut self,
+        decided: &Decided,
+        id: &ServerId,
+        removals: &[ServerId],
+        unasked: bool,
+    ) -> Result<(), AddServerError> {
+        let taken = |(server, reason)| AddServerError::AddressTaken { id: id.clone(), server, reason };
+        if !self.forced {
+            may_evict(&decided.record.inputs, &decided.state, removals, unasked).map_err(taken)?;
+        }
+        for other in removals {
+            let confirmed = self.confirm(&decided.state, Purpose::Removal(other.clone())).await;
+            confirmed.map_err(|reason| taken((other.clone(), reason)))?;
+        }
+        let Some(member) = decided.state.server(id) else { return Ok(()) };
+        self.confirm(&decided.state, Purpose::Move(id.clone())).await.map_err(|reason| match reason {
+            Reason::NotLeader => ClusterError::NotLeader { leader: None }.into(),
+            reason => {
+                AddServerError::StillAtAddress { id: id.clone(), address: member.address.clone(), reason }
+            }
+        })
+    }
+
     /// Builds the error for a failed add. Stores the tombstones of any servers already removed for it, so that
     /// they do not rejoin after a failover.
     async fn partly_done(&mut self, removed: Vec<ServerId>, source: ClusterError) -> AddServerError {
@@ -181,7 +215,26 @@ impl Task {
         if configuration.server(&id).is_none() {
             return self.dismiss(id, &decided, by).await;
         }
+        decided.basis()?;
+        self.confirm_removal(&decided, &id).await?;
         Ok(self.remove_member(id, &decided, by).await?)
+    }
+
+    async fn check_removal(&mut self, id: &ServerId) -> Result<(), RemoveServerError> {
+        let decided = self.decide().await?;
+        decided.state.server(id).ok_or_else(|| RemoveServerError::NotMember { id: id.clone() })?;
+        self.confirm_removal(&decided, id).await
+    }
+
+    async fn confirm_removal(&mut self, decided: &Decided, id: &ServerId) -> Result<(), RemoveServerError> {
+        match self.confirm(&decided.state, Purpose::Removal(id.clone())).await {
+            Ok(()) => Ok(()),
+            Err(Reason::NotLeader) => Err(ClusterError::NotLeader { leader: None }.into()),
+            Err(reason) => {
+                self.emit(self.event(EventKind::Refused, id.clone(), reason.clone()));
+                Err(RemoveServerError::Refused { id: id.clone(), reason })
+            }
+        }
     }
 
     /// Records an explicit removal of a server that autopilot had already removed as dead.
@@ -249,7 +302,7 @@ impl Task {
             if !decided.state.voters.contains(&id) {
                 break id;
             }
-            match self.confirm(&decided.state, &Step::Transfer { id: id.clone() }).await {
+            match self.confirm(&decided.state, Purpose::Step(Step::Transfer { id: id.clone() })).await {
                 Ok(()) => break id,
                 Err(Reason::Unproven { servers }) if to.is_none() && servers == [id.clone()] => {
                     candidates.voters.retain(|voter| *voter != id);
@@ -276,7 +329,8 @@ impl Task {
     }
 
     async fn remove_each_dead(&mut self, by: &Actor) -> Result<PruneReport, PruneError> {
-        let mut report = PruneReport::default();
+        let (mut report, mut alive) = (PruneReport::default(), BTreeSet::new());
+        self.run.recheck_dead_servers();
         loop {
             let plan = self.plan_round(Mode::Prune).await?;
             let Some(planned) = plan.step.clone() else {
@@ -298,6 +352,8 @@ impl Task {
                     let index = index.unwrap_or(plan.configuration_index);
                     report.removed.push(RemovedServer { id, class, index });
                 }
+                // The next round reports it as kept, and considers the others.
+                Err(Reason::StillAnswers { .. }) if alive.insert(id.clone()) => {}
                 Err(reason) => {
                     // Stop here: after a failure, no change is made without a new observation.
                     report.kept = kept(&plan);
@@ -333,28 +389,15 @@ impl Decided {
     }
 }
 
-/// Returns the changes needed to add the server, if they are allowed.
-fn planned(
-    decided: &Decided,
-    id: &ServerId,
-    address: &ServerAddress,
-    unasked: bool,
-) -> Result<AddPlan, AddServerError> {
+/// Returns the changes needed to add the server.
+fn planned(decided: &Decided, id: &ServerId, address: &ServerAddress) -> Result<AddPlan, AddServerError> {
     let view = &decided.record.inputs.view;
-    let plan = match plan_add(&view.configuration, view.leader.as_ref(), id, address) {
-        Ok(plan) => plan,
-        Err(AddRefusal::TooManyRemovals { would_remove, allowed }) => {
-            return Err(AddServerError::TooManyRemovals { id: id.clone(), would_remove, allowed });
+    plan_add(&view.configuration, view.leader.as_ref(), id, address).map_err(|refusal| match refusal {
+        AddRefusal::TooManyRemovals { would_remove, allowed } => {
+            AddServerError::TooManyRemovals { id: id.clone(), would_remove, allowed }
         }
-        Err(AddRefusal::AddressOfLeader { leader }) => {
-            return Err(AddServerError::AddressOfLeader { id: id.clone(), leader });
-        }
-    };
-    if let AddPlan::Change { removals, .. } = &plan {
-        may_evict(&decided.record.inputs, &decided.state, removals, unasked)
-            .map_err(|(server, reason)| AddServerError::AddressTaken { id: id.clone(), server, reason })?;
-    }
-    Ok(plan)
+        AddRefusal::AddressOfLeader { leader } => AddServerError::AddressOfLeader { id: id.clone(), leader },
+    })
 }
 
 fn kept(plan: &Plan) -> Vec<KeptServer> {

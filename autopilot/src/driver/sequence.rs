@@ -47,6 +47,7 @@ impl Task {
                 Operation::Round(_) if approved => outcome = outcome_of(self.approved_round().await),
                 Operation::Round(mode) => outcome = outcome_of(self.plan_round(mode).await),
                 Operation::Notify => self.notify().await,
+                Operation::Probe(_) if self.forced => {}
                 Operation::Probe(purpose) => {
                     outcome = self.probe(purpose).await.map_or(outcome, Outcome::Probed)
                 }

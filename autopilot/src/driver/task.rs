@@ -100,6 +100,8 @@ pub(super) struct Task {
     pub(super) unread: Option<String>,
     /// Whether there are overrides that the application has not stored yet.
     pub(super) unstored: bool,
+    /// Whether the request in progress skips the gate.
+    pub(super) forced: bool,
 
     /// The change that the engine is executing.
     pub(super) in_flight: Option<InFlight>,
@@ -137,6 +139,7 @@ impl Task {
             caught_up: false,
             unread: Some(String::from("it has not been requested yet")),
             unstored: false,
+            forced: false,
 
             in_flight: None,
             unsettled: Vec::new(),

@@ -110,6 +110,10 @@ impl HealthReason {
     pub(crate) const fn is_silence(&self) -> bool {
         matches!(self, Self::NoStats { .. } | Self::NoContact | Self::LastContact { .. })
     }
+
+    pub(crate) const fn is_stall(&self) -> bool {
+        matches!(self, Self::Stalled { .. })
+    }
 }
 
 impl fmt::Display for HealthReason {

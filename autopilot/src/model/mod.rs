@@ -15,6 +15,7 @@ mod copy_on_write;
 mod decision;
 mod finding;
 mod health;
+mod latency;
 mod ledger;
 mod memory;
 mod orders;
@@ -32,6 +33,8 @@ pub use copy_on_write::CopyOnWrite;
 pub use decision::{Action, DeadClass, Decision, Plan, PlannedStep, Step, Verdict};
 pub use finding::Finding;
 pub use health::{HealthReason, ServerHealth, Severity};
+pub(crate) use latency::Measured;
+pub use latency::{Latency, Links};
 pub use ledger::{Ledger, LedgerError};
 pub use memory::{Memory, Performed, Refusal, ServerMemory, Suspension};
 pub use orders::{Actor, Hand, HandError, Instruction, LeaveAnswer, Order, Pause, StopAnswer, Window};
@@ -41,6 +44,7 @@ pub use report::{
     RemovedServer,
 };
 pub use server::{KnownServer, Metadata, NodeStatus, NodeType, RaftState, ServerStats, Witnesses};
+pub(crate) use state::preference;
 pub use state::{ServerState, State, server_order};
 pub use tolerance::{DomainState, DomainTolerance};
 pub use tombstone::Tombstone;

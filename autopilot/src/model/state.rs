@@ -9,8 +9,8 @@ use raft_types::{EntryId, LogIndex, ServerAddress, ServerId, Suffrage, Term, Tim
 use serde::{Deserialize, Serialize};
 
 use super::{
-    BlockedBy, DomainTolerance, Metadata, NodeStatus, NodeType, RaftState, ServerHealth, ServerStats,
-    Severity,
+    BlockedBy, DomainTolerance, Latency, Measured, Metadata, NodeStatus, NodeType, RaftState, ServerHealth,
+    ServerStats, Severity,
 };
 
 /// The cluster state computed by one round. The default, empty and unhealthy, is the state of a stopped autopilot.
@@ -135,7 +135,7 @@ pub struct ServerState {
     pub health: ServerHealth,
     /// When it becomes stable if it stays healthy; [`Time::NEVER`] while it is unhealthy.
     pub stable_at: Time,
-    /// Until when it counts as flapping and is not promoted.
+    /// Until when it counts as flapping, and is promoted only if its vote is needed.
     #[serde(default)]
     pub flapping_until: Option<Time>,
     /// Its decaying count of transitions to unhealthy, in thousandths.
@@ -144,7 +144,7 @@ pub struct ServerState {
     /// Why it is not a voter yet; `None` for a voter. During a round the promoter sees only whether `may_vote` or
     /// an operator override rules the server out, and sees that for voters too.
     pub blocked_by: Option<BlockedBy>,
-    /// Server details from the promoter.
+    /// Server details from the promoter, and the measurements behind [`ServerState::latency`].
     #[serde(default)]
     pub details: BTreeMap<String, String>,
 }
@@ -191,6 +191,23 @@ impl ServerState {
         self.health.healthy && now >= self.stable_at
     }
 
+    /// Returns its measured sync time and round trip.
+    #[must_use]
+    pub fn latency(&self) -> Latency {
+        self.measured().latency
+    }
+
+    /// Returns whether it is much slower than most voters, or cannot reach a member that another voter reaches. Prefer
+    /// other servers as voters and as the leader.
+    #[must_use]
+    pub fn is_outlier(&self) -> bool {
+        self.measured().outlier_for.is_some()
+    }
+
+    pub(crate) fn measured(&self) -> Measured {
+        Measured::read(&self.details)
+    }
+
     /// Returns how much longer it counts as joining, if it does.
     #[must_use]
     pub fn joining_for(&self, now: Time) -> Option<Duration> {
@@ -229,4 +246,10 @@ impl ServerState {
 #[must_use]
 pub fn server_order(a: &ServerState, b: &ServerState) -> Ordering {
     a.rank().cmp(&b.rank()).then_with(|| a.id.cmp(&b.id))
+}
+
+/// Sorts candidates for a vote or for leadership: outliers and flapping servers last, otherwise in [`server_order`].
+pub(crate) fn preference(a: &ServerState, b: &ServerState) -> Ordering {
+    let drawbacks = |server: &ServerState| (server.flapping_until.is_some(), server.is_outlier());
+    drawbacks(a).cmp(&drawbacks(b)).then_with(|| server_order(a, b))
 }

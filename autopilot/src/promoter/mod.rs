@@ -43,6 +43,13 @@ pub trait Promoter: Send + Sync + 'static {
         BTreeMap::new()
     }
 
+    /// Returns a reason to leave this voter's vote alone, although it is hung or an
+    /// [outlier](ServerState::is_outlier). Default: `None`, and autopilot may demote or replace it.
+    fn keep_voter(&self, input: &PromoterInput<'_>, voter: &ServerState) -> Option<String> {
+        let _ = (input, voter);
+        None
+    }
+
     /// Returns how many servers can fail one after another, given time to replace each. Default (`None`): the
     /// failure tolerance plus the number of healthy non-voters that may be promoted.
     fn optimistic_failure_tolerance(&self, state: &State) -> Option<usize> {

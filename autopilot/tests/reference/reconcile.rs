@@ -97,7 +97,10 @@ fn wanted(decision: &Decision) -> Option<Call> {
     };
     let by_safety = matches!(
         decision.reason,
-        Reason::NoQuorum { .. } | Reason::QuorumAfter { .. } | Reason::MinQuorum { .. }
+        Reason::NoQuorum { .. }
+            | Reason::QuorumAfter { .. }
+            | Reason::MinQuorum { .. }
+            | Reason::AwaitsPromotion { .. }
     );
     (decision.verdict != Verdict::Refused || by_safety).then(|| (op, decision.server.to_string()))
 }

@@ -771,7 +771,7 @@ fn a_server_that_is_too_slow_gets_no_vote_after_ten_rounds() {
         rounds += 1;
         assert!(rounds < 600, "it is given up");
     }
-assert!(
+    assert!(
         matches!(&net.outcomes[&request], Outcome::Refused(Refusal::NotCaughtUp { .. })),
         "{rounds} rounds"
     );

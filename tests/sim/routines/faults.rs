@@ -6,7 +6,7 @@ use rand::seq::IndexedRandom;
 
 use super::Operator;
 use crate::check::liveness::ready_leader;
-use crate::check::truth::DETECTION;
+use crate::check::truth::{DETECTION, RECOVERY};
 use crate::random::{between, chance};
 
 /// How long a slow disk takes for a sync.
@@ -37,8 +37,8 @@ const FAULTS: [(Fault, &str); 6] = [
 
 impl Operator {
     pub(super) fn break_member(&mut self) {
-        let leader = ready_leader(&self.world.servers).filter(|node| self.rest_left(*node).is_zero());
-        if let Some(node) = leader.filter(|_| chance(&mut self.random, 300)).or_else(|| self.pick_rested()) {
+        let leader = ready_leader(&self.world.servers);
+        if let Some(node) = leader.filter(|_| chance(&mut self.random, 300)).or_else(|| self.pick_working()) {
             self.run_fault(node);
         }
         self.recover();
@@ -56,16 +56,34 @@ impl Operator {
         self.recover();
     }
 
-    /// A random server that works and has not been disrupted recently.
-    fn pick_rested(&mut self) -> Option<usize> {
+    /// A server restarts until it counts as flapping. Then another voter is lost, and replaced only afterwards.
+    pub(super) fn crash_loop(&mut self) {
+        let standby = self.eligible().into_iter().find(|node| !self.world.votes(*node));
+        let Some(node) = standby.or_else(|| self.followers().pop()) else { return };
+        for _ in 0..4 {
+            self.world.crash(node);
+            self.wait(DETECTION);
+            self.world.start(node);
+            self.wait(DETECTION);
+        }
+        self.recover();
+        let Some(lost) = self.followers().into_iter().find(|other| *other != node) else { return };
+        self.terminate(lost);
+        self.recover();
+        self.launch(self.world.fleet.slot(lost));
+        self.recover();
+    }
+
+    /// A random server that works.
+    fn pick_working(&mut self) -> Option<usize> {
         let mut nodes = self.machines();
-        nodes.retain(|node| self.rest_left(*node).is_zero() && self.fault.is_none_or(|(n, _)| n != *node));
+        nodes.retain(|node| self.fault.is_none_or(|(n, _)| n != *node));
         nodes.choose(&mut self.random).copied()
     }
 
     fn run_fault(&mut self, node: usize) {
         let Some(&(fault, name)) = FAULTS.choose(&mut self.random) else { return };
-        let lasts = between(&mut self.random, Duration::from_secs(30), Duration::from_secs(90));
+        let lasts = between(&mut self.random, Duration::from_secs(30), Duration::from_secs(120));
         let ends = self.world.now + lasts;
         self.note(name);
         self.inject(node, fault, lasts);
@@ -74,10 +92,10 @@ impl Operator {
         let latest = if chance(&mut self.random, 400) { earliest } else { DETECTION * 2 };
         let delay = between(&mut self.random, earliest, latest);
         self.wait(delay);
-        if let Some(other) = self.pick_rested().filter(|_| chance(&mut self.random, 700))
-            && self.ask_safe_to_stop(other)
-        {
-            self.restart_approved(other);
+        match self.pick_working().filter(|_| chance(&mut self.random, 700)) {
+            Some(other) if self.ask_safe_to_stop(other) => self.restart_approved(other),
+            _ if fault == Fault::HungDisk && ends.since(self.world.now) > RECOVERY => self.recover(),
+            _ => {}
         }
         self.wait(ends.since(self.world.now));
         self.world.trace(|| format!("routines: s{node} works again"));
@@ -85,7 +103,7 @@ impl Operator {
         self.world.servers[node].disk.sync_delay = Duration::ZERO;
         // The operator readmits the server if autopilot has removed it.
         self.world.fleet.people.wanted_back.insert(node);
-        self.disrupted.insert(node, self.world.now);
+
         self.fault = None;
     }
 

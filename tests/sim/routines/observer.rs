@@ -120,7 +120,9 @@ impl Operator {
         let eligible = self.eligible();
         let slots = eligible.iter().map(|node| self.world.fleet.slot(*node));
         let wanted = self.world.options.autopilot.as_ref().and_then(|flight| flight.policy.voters(slots));
-        wanted.unwrap_or(usize::MAX).min(eligible.len()).saturating_sub(1) / 2
+        let working =
+            eligible.iter().filter(|node| self.fault.is_none_or(|(broken, _)| broken != **node)).count();
+        wanted.unwrap_or(usize::MAX).min(working).saturating_sub(1) / 2
     }
 
     /// A terminated voter that the floor keeps, because there is no standby to replace it.

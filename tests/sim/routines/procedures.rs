@@ -119,7 +119,6 @@ impl Operator {
 
     /// Restarts a server of a calm cluster on the current version, as soon as that is safe.
     fn restart(&mut self, node: usize) {
-        self.wait(self.rest_left(node));
         let approved = self.wait_until(RECOVERY, |this| {
             if this.world.leads(node) {
                 this.world.transfer(node, None);
@@ -128,7 +127,7 @@ impl Operator {
         });
         if approved {
             self.restart_approved(node);
-        } else {
+        } else if !self.world.options.conditions.has_slow_minority() {
             self.check("truth_recovery", Err(format!("s{node} never becomes safe to stop")));
         }
     }
@@ -139,7 +138,6 @@ impl Operator {
         self.wait(downtime);
         self.world.fleet.versions.insert(node, self.version);
         self.world.start(node);
-        self.disrupted.insert(node, self.world.now);
     }
 
     pub(super) fn ask_safe_to_stop(&mut self, node: usize) -> bool {
@@ -164,7 +162,7 @@ impl Operator {
         self.terminate(node);
     }
 
-    fn terminate(&mut self, node: usize) {
+    pub(super) fn terminate(&mut self, node: usize) {
         self.world.fleet.people.wanted_back.remove(&node);
         self.world.retire(node);
     }

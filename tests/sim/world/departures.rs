@@ -1,10 +1,11 @@
-//! A request to leave, handled as `Autopilot::leave` handles it. Servers only leave calm clusters, so there is no probe.
+//! Requests to leave or to remove a member. Servers only leave calm clusters, so a leave has no probe.
 
-use autopilot::core::{Leave, leave};
-use autopilot::{Actor, Hand, Inputs, Performed, Reason};
+use autopilot::core::{Leave, Probe, Purpose, leave};
+use autopilot::{Actor, Hand, Inputs, Performed, Reason, ServerId};
 use raft::ConfigurationChange;
 
 use super::World;
+use crate::mutant::Mutant;
 
 impl World {
     /// Takes the next step for a server that wants to leave. Returns true once it is no longer a member.
@@ -28,15 +29,44 @@ impl World {
                 self.keep_ledger(leader);
                 self.transfer(leader, None);
             }
-            Leave::Free => self.remove_on_request(leader, node, &inputs),
+            Leave::Free => self.remove_on_request(leader, &id, &inputs),
         }
         false
     }
 
-    fn remove_on_request(&mut self, leader: usize, node: usize, inputs: &Inputs) {
+    /// Asks the leader to remove a member, whatever the consequences. Returns false if no leader takes the request.
+    pub fn request_removal(&mut self, node: usize) -> bool {
+        let Some(leader) = self.listener() else { return false };
+        let Some((inputs, round)) = self.glance(leader) else { return false };
         let id = self.servers[node].id().clone();
+        let purpose = Purpose::Removal(id.clone());
+        if purpose.needs_probe(&round.state) && self.begin_probe(leader, purpose) {
+            self.fleet.pilots.entry(leader).and_modify(|pilot| pilot.request = Some(inputs));
+        } else {
+            self.answer_removal(leader, &id, &inputs, None);
+        }
+        true
+    }
+
+    pub(super) fn answer_removal(
+        &mut self,
+        leader: usize,
+        id: &ServerId,
+        inputs: &Inputs,
+        probe: Option<&Probe>,
+    ) {
+        let Some(pilot) = self.fleet.pilots.get(&leader) else { return };
+        let check = || Purpose::Removal(id.clone()).check(&pilot.state, &pilot.hand, probe, inputs.now);
+        match Mutant::within(self.options.mutant, check) {
+            Ok(()) => self.remove_on_request(leader, id, inputs),
+            Err(_) => self.cover("autopilot: requested removals that were refused"),
+        }
+    }
+
+    fn remove_on_request(&mut self, leader: usize, id: &ServerId, inputs: &Inputs) {
         self.change(leader, ConfigurationChange::RemoveServer { id: id.clone() });
-        let accepted = self.member(node).is_none();
+        let accepted =
+            self.servers[leader].core.as_ref().is_some_and(|core| core.configuration().server(id).is_none());
         let Some(pilot) = self.fleet.pilots.get_mut(&leader).filter(|_| accepted) else { return };
         let how = Performed {
             at: inputs.now,
@@ -44,10 +74,10 @@ impl World {
             by: &Actor::named("operator"),
             why: &Reason::Requested,
             index: None,
-            incarnation: inputs.known.servers.get(&id).and_then(|known| known.incarnation),
+            incarnation: inputs.known.servers.get(id).and_then(|known| known.incarnation),
         };
         pilot.run.reconcile_soon(inputs.now);
-        pilot.run.removed(&id, inputs.view.configuration.is_voter(&id), &how);
+        pilot.run.removed(id, inputs.view.configuration.is_voter(id), &how);
         pilot.keep_due = true;
     }
 }

@@ -204,6 +204,10 @@ impl World {
             self.cover(if out { "machines: left once they were out" } else { "machines: left too early" });
             return self.retire(node);
         }
+        // Autopilot keeps a server that still replicates, so one that dare not stop asks for its removal.
+        if self.now >= patience && !self.has_faults() {
+            self.request_removal(node);
+        }
         self.schedule(DEPARTURE_LOOK, Event::Flying(Box::new(Flying::Depart { node, patience })));
     }
 

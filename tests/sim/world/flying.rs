@@ -9,12 +9,13 @@ use autopilot::core::{
     expected, plan_add,
 };
 use autopilot::{
-    Actor, Capabilities, ClusterError, ClusterView, Hand, Inputs, Performed, Plan, PlannedStep, Reason,
-    Round, ServerId, ServerStats, State, Step, Verdict as Decided,
+    Actor, Capabilities, ClusterError, Hand, Inputs, Performed, Plan, PlannedStep, Reason, Round, ServerId,
+    ServerStats, State, Step, Verdict as Decided,
 };
 use raft::core::{Outcome, RaftCore, Refusal, RequestId, Role};
 use raft::{ConfigurationChange, LogIndex, Time};
 
+use super::engine::failure;
 use super::{Event, World};
 use crate::check::autopilot::accepted::Engine;
 use crate::check::autopilot::policies::Seen;
@@ -151,47 +152,6 @@ impl World {
         server.core.as_ref().is_some_and(|c| c.is_ready() && server.machine.last.term == c.term())
     }
 
-    /// What the engine of this server shows, as the adapter for `raft::Raft` shows it.
-    pub(super) fn view(&self, node: usize) -> Option<ClusterView> {
-        let server = &self.servers[node];
-        let core = server.core.as_ref().filter(|core| !core.storage_failed())?;
-        let local = server.clock.local(self.now);
-        let own = ServerStats {
-            last_contact: Some(Duration::ZERO),
-            last_term: core.last().term,
-            last_index: core.durable_index(),
-        };
-        let is_leader = core.role() == Role::Leader;
-        let others = core.configuration().everyone().filter_map(|member| {
-            let seen = core.follower(&member.id)?;
-            let stats = ServerStats {
-                last_contact: seen.heard.then(|| local.since(seen.contact)),
-                last_term: seen.matched.term,
-                last_index: seen.matched.index,
-            };
-            Some((member.id.clone(), stats))
-        });
-        let own = is_leader.then(|| (server.peer.id.clone(), own));
-        Some(ClusterView {
-            id: server.peer.id.clone(),
-            term: core.term(),
-            leader: core.leader().map(|peer| peer.id.clone()),
-            is_leader,
-            ready: core.is_ready(),
-            configuration: core.configuration().clone(),
-            configuration_index: core.configuration_index(),
-            configuration_committed: core.configuration_index() <= core.commit_index(),
-            last: core.last(),
-            stats: others.chain(own).collect(),
-            installing: core
-                .configuration()
-                .everyone()
-                .filter(|member| core.follower(&member.id).is_some_and(|seen| seen.snapshotting))
-                .map(|member| member.id.clone())
-                .collect(),
-        })
-    }
-
     fn begin_update(&mut self, node: usize, number: u64, timer: u64, trigger: Trigger) {
         let (Some(flight), true) = (self.options.autopilot.clone(), self.has_pilot(node, number)) else {
             return;
@@ -284,6 +244,7 @@ impl World {
         let promoter = flight.policy.promoter();
         let Questions { at, mode, view, config, known } = asked;
         let witnesses = config.clone().map(|config| self.hear_witnesses(node, &config)).unwrap_or_default();
+        let (latencies, links) = (self.latencies(node), self.links(node));
         let pilot = self.fleet.pilots.get_mut(&node)?;
         pilot.watch.answered = known.is_ok();
         pilot.hand.expire(at);
@@ -291,6 +252,7 @@ impl World {
         let (hand, takes_over) = (pilot.hand.clone(), !pilot.took_over);
         let mut inputs = Mutant::within(mutant, || {
             pilot.run.heard(at, Some(config), known);
+            pilot.run.measured(latencies, links);
             let capabilities = CAPABILITIES;
             let gathered =
                 Gathered { view, capabilities, fetched, witnesses, hand, reconciliation_enabled: enabled };
@@ -642,25 +604,6 @@ impl World {
             self.cover("autopilot: votes taken from servers that were up");
         }
     }
-}
-
-/// What an engine's answer means, as the adapter for `raft::Raft` has it; `None` for success.
-fn failure(outcome: &Outcome) -> Option<ClusterError> {
-    let Outcome::Refused(refusal) = outcome else { return None };
-    Some(match refusal {
-        Refusal::NotLeader { leader } => {
-            ClusterError::NotLeader { leader: leader.as_ref().map(|peer| peer.id.clone()) }
-        }
-        Refusal::NotReady | Refusal::TransferInProgress => ClusterError::NotReady,
-        Refusal::ChangeInProgress { index } => ClusterError::ChangeInProgress { index: *index },
-        Refusal::ConfigurationMoved { index } => ClusterError::ConfigurationMoved { index: *index },
-        Refusal::Invalid(error) => ClusterError::Invalid(error.clone()),
-        Refusal::LeadershipLost | Refusal::TransferFailed => {
-            ClusterError::OutcomeUnknown { reason: refusal.to_string() }
-        }
-        Refusal::NotSpoken { .. } => ClusterError::Unsupported { what: "change several members at once" },
-        other => ClusterError::Refused { reason: other.to_string() },
-    })
 }
 
 /// The counter of refusals for this reason. There are as many as there are codes.

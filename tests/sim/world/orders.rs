@@ -262,6 +262,7 @@ impl World {
             Ok(Takeover { memory, hand, refused }) => {
                 (inputs.memory, inputs.hand) = (memory, hand.clone());
                 pilot.hand = hand;
+                pilot.run.imported(inputs);
                 refused.map_or("ledgers: taken over", |_| "ledgers: taken over without history")
             }
             Err(_) => "ledgers: refused",

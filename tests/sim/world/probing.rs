@@ -70,8 +70,10 @@ impl World {
         pilot.stage = Stage::Idle;
         let stale = local.since(inputs.now) > Probe::SLOW;
         let inputs = if stale { self.glance(node).map(|(inputs, _)| inputs) } else { Some(inputs) };
-        if let (Some(inputs), Purpose::Stop(server)) = (inputs, purpose) {
-            self.answer_stop(node, &server, &inputs, Some(&probe));
+        match (inputs, purpose) {
+            (Some(inputs), Purpose::Stop(id)) => self.answer_stop(node, &id, &inputs, Some(&probe)),
+            (Some(inputs), Purpose::Removal(id)) => self.answer_removal(node, &id, &inputs, Some(&probe)),
+            _ => {}
         }
     }
 }

@@ -11,9 +11,13 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::duration_text;
+use super::{Latency, duration_text};
 
 pub use policies::{ChangePolicy, HealthPolicy, RemovalPolicy};
+
+/// The default thresholds, which adapt to each server's latency.
+const LAST_CONTACT_THRESHOLD: Duration = Duration::from_millis(200);
+const MAX_TRAILING_LOGS: u64 = 250;
 
 /// Autopilot configuration. The names and defaults match Consul's.
 ///
@@ -26,13 +30,15 @@ pub struct Config {
     /// A server that the leader has not heard from for longer is unhealthy. Default: 200 ms; at least 1 ms.
     ///
     /// Below twice the heartbeat interval, healthy servers occasionally look unhealthy, which restarts their
-    /// stabilization time. A much higher value delays failure detection.
+    /// stabilization time. A much higher value delays failure detection. The default grows by each server's round trip,
+    /// up to 400 ms; any other value is used exactly.
     #[serde(with = "duration_text")]
     pub last_contact_threshold: Duration,
     /// A server whose log is further behind the leader's, in entries, is unhealthy. Default: 250.
     ///
     /// If this is below the number of entries in flight under load, healthy servers look unhealthy. If it is much
-    /// higher, a server is promoted long before it can help to commit entries.
+    /// higher, a server is promoted long before it can help to commit entries. The default grows by the entries in
+    /// flight to each server; any other value is used exactly.
     pub max_trailing_logs: u64,
     /// Autopilot never reduces the number of voters below this. Default: 0 (unset), in which case the largest
     /// stable size observed is the floor for removals; see [`RemovalPolicy::floor_from_size`].
@@ -58,8 +64,8 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             cleanup_dead_servers: true,
-            last_contact_threshold: Duration::from_millis(200),
-            max_trailing_logs: 250,
+            last_contact_threshold: LAST_CONTACT_THRESHOLD,
+            max_trailing_logs: MAX_TRAILING_LOGS,
             min_quorum: 0,
             server_stabilization_time: Duration::from_secs(10),
             health: HealthPolicy::default(),
@@ -73,6 +79,9 @@ impl Config {
     /// The shortest `last_contact_threshold`.
     pub const LAST_CONTACT_THRESHOLD_MIN: Duration = Duration::from_millis(1);
 
+    /// The longest round trip by which the default `last_contact_threshold` grows.
+    pub(crate) const ROUND_TRIP_MAX: Duration = Duration::from_millis(400);
+
     /// The shortest [`Config::stall_timeout`]. It allows for two consecutive syncs of 1.5 s.
     pub const STALL_TIMEOUT_MIN: Duration = Duration::from_millis(3_500);
 
@@ -82,9 +91,34 @@ impl Config {
     /// Returns `None` under [`HealthPolicy::reference`], which has neither stall detection nor probes.
     #[must_use]
     pub fn stall_timeout(&self) -> Option<Duration> {
-        let reference = HealthPolicy { witnesses: self.health.witnesses, ..HealthPolicy::reference() };
         let timeout = self.last_contact_threshold.clamp(Self::STALL_TIMEOUT_MIN, Duration::from_secs(60));
-        (self.health != reference).then_some(timeout)
+        (!self.has_reference_health()).then_some(timeout)
+    }
+
+    /// Returns whether health follows hashicorp/raft-autopilot exactly.
+    pub(crate) fn has_reference_health(&self) -> bool {
+        self.health == HealthPolicy { witnesses: self.health.witnesses, ..HealthPolicy::reference() }
+    }
+
+    /// Returns what a server's distance adds to `last_contact_threshold`.
+    pub(crate) fn contact_allowance(&self, latency: Latency) -> Duration {
+        let adapts = || self.last_contact_threshold == LAST_CONTACT_THRESHOLD && !self.has_reference_health();
+        let round_trip = latency.round_trip.or(latency.sync_time).filter(|_| adapts());
+        round_trip.unwrap_or_default().min(Self::ROUND_TRIP_MAX)
+    }
+
+    /// Returns the time without contact after which a server with this latency is silent.
+    pub(crate) fn contact_limit(&self, latency: Latency) -> Duration {
+        self.last_contact_threshold.saturating_add(self.contact_allowance(latency))
+    }
+
+    /// Returns what the entries in flight to a server add to `max_trailing_logs`.
+    pub(crate) fn trailing_allowance(&self, in_flight: u64) -> u64 {
+        if self.max_trailing_logs == MAX_TRAILING_LOGS && !self.has_reference_health() {
+            in_flight
+        } else {
+            0
+        }
     }
 
     /// Returns the rules of hashicorp/raft-autopilot: one sample decides health, a voter is removed after being

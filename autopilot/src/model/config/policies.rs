@@ -27,8 +27,8 @@ pub struct HealthPolicy {
     /// With 100, a server at the limit can flap. If the reduced `last_contact_threshold` is below the heartbeat
     /// interval, no server recovers.
     pub recovery_percent: u32,
-    /// A server that becomes unhealthy this many times is flapping, and is not promoted until the count has decayed
-    /// to half of this. Default: 3; from 0 (disabled) to 1,000.
+    /// A server that becomes unhealthy this many times is flapping until the count has decayed to half of this, and is
+    /// promoted only if its vote is needed. Default: 3; from 0 (disabled) to 1,000.
     pub flap_limit: u32,
     /// The half-life of the flap count. Default: 5 min; from 1 s to a day.
     #[serde(with = "duration_text")]
@@ -101,8 +101,7 @@ impl Default for HealthPolicy {
     }
 }
 
-/// Limits on automatic removals. Operator requests may exceed them, but cannot break the quorum or go below
-/// `min_quorum`.
+/// Limits on automatic removals. Requests may exceed them, but cannot break the quorum unless they are forced.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RemovalPolicy {

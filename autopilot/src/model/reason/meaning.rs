@@ -29,13 +29,13 @@ meanings! { Reason {
     Self::Requested => "requested", "an operator or the application requested the change";
     Self::Healthy => "healthy", "all health checks pass";
     Self::Probation { .. } => "probation", "the server is healthy, but has not yet been continuously healthy for `server_stabilization_time`";
-    Self::Grace { .. } => "grace", "the server has been dead for less than `server_stabilization_time`, and its removal was not requested";
+    Self::Grace { .. } => "grace", "the server has been dead for less than its grace period, and its removal was not requested";
     Self::NextRound => "next-round", "the change is allowed and waits for a later reconciliation round";
     Self::OneStepAtATime { .. } => "one-step-at-a-time", "another change comes first; autopilot makes one at a time";
     Self::CoolDown { .. } => "cool-down", "the same step failed recently and is retried after a delay";
     Self::NotWanted { .. } => "not-wanted", "the promoter did not select the server as a voter";
     Self::NeverVotes { .. } => "never-votes", "the promoter never allows the server to vote, as with a read replica";
-    Self::KeptByPolicy { .. } => "kept-by-policy", "the promoter vetoed the removal of the dead server";
+    Self::KeptByPolicy { .. } => "kept-by-policy", "the promoter vetoed the removal of a dead server, or a change to a hung or slow one";
     Self::PromoterFault { .. } => "promoter-fault", "the promoter panicked, timed out or proposed an invalid change; that part of its result is ignored";
     Self::NotLeader => "not-leader", "this server is not the leader, or not in the term in which autopilot was started";
     Self::LeaderNotMember { .. } => "leader-not-member", "the leader is not in the Raft configuration, as while it removes itself, so no server is removed";
@@ -91,6 +91,9 @@ meanings! { Reason {
     Self::StopHold { .. } => "stop-hold", "another voter was approved to stop and has not restarted yet";
     Self::Alarm { .. } => "alarm", "the engine reports that the cluster cannot take writes, or a joint configuration is unfinished";
     Self::LeaderUnhealthy { .. } => "leader-unhealthy", "leadership is transferred because the leader is `stalled` or `unreachable`";
+    Self::AwaitsPromotion { .. } => "awaits-promotion", "the promoter proposed the demotion together with a promotion that cannot be made yet";
+    Self::Hung { .. } => "hung", "the voter is running but has stalled or stopped responding, and the failure tolerance is higher without its vote";
+    Self::Outlier { .. } => "outlier", "leadership is transferred because the leader has been much slower than most voters, or cannot reach a member that they reach";
 } Self::Health(reason) => reason.row() }
 
 meanings! { HealthReason {

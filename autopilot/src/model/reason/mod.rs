@@ -36,7 +36,7 @@ pub enum Reason {
         #[serde(with = "duration_text")]
         required: Duration,
     },
-    /// The server has been dead for less than `server_stabilization_time`, and its removal was not requested.
+    /// The server has been dead for less than its grace period, and its removal was not requested.
     Grace {
         #[serde(with = "duration_text")]
         left: Duration,
@@ -65,7 +65,7 @@ pub enum Reason {
         /// The node type that the promoter assigned.
         node_type: NodeType,
     },
-    /// The promoter vetoed the removal of the dead server.
+    /// The promoter vetoed the removal of a dead server, or a change to a hung or slow one.
     KeptByPolicy { promoter: Arc<str>, text: String },
     /// The promoter panicked, timed out or proposed an invalid change; that part of its result is ignored.
     PromoterFault {
@@ -295,6 +295,21 @@ pub enum Reason {
     Alarm { alarm: String, text: String },
     /// Leadership is transferred because the leader is `stalled` or `unreachable`.
     LeaderUnhealthy { leader: ServerId, why: String },
+    /// The promoter proposed the demotion together with a promotion that cannot be made yet.
+    AwaitsPromotion {
+        /// The server to be promoted.
+        server: ServerId,
+    },
+    /// The voter is running but has stalled or stopped responding, and the failure tolerance is higher without its vote.
+    Hung {
+        /// The failure tolerance with its vote.
+        before: usize,
+        /// The failure tolerance without the votes of all hung voters.
+        after: usize,
+    },
+    /// Leadership is transferred because the leader has been much slower than most voters, or cannot reach a member
+    /// that they reach.
+    Outlier { leader: ServerId, why: String },
     /// A health check fails.
     #[serde(untagged)]
     Health(HealthReason),

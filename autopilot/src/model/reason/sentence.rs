@@ -183,6 +183,11 @@ fn evidence(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         ),
         Reason::Alarm { text, .. } => f.write_str(text),
         Reason::LeaderUnhealthy { leader, why } => write!(f, "leader {leader} is unhealthy{}", aside(why)),
+        Reason::AwaitsPromotion { server } => write!(f, "waiting for the promotion of {server}"),
+        Reason::Hung { before, after } => {
+            write!(f, "hung, and failure tolerance rises from {before} to {after} without it")
+        }
+        Reason::Outlier { leader, why } => write!(f, "leader {leader} is an outlier{}", aside(why)),
         other => f.write_str(other.code()),
     }
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use autopilot::core::{Mode, Proposal};
 use autopilot::{
-    Actor, Config, Configuration, Inputs, NodeStatus, PlannedStep, Promoter, Reason, Round, Server, ServerId,
-    State, Step, Suffrage,
+    Actor, Config, Configuration, Inputs, KnownServer, NodeStatus, PlannedStep, Promoter, Reason, Round,
+    Server, ServerId, State, Step, Suffrage,
 };
 use raft::Time;
 
@@ -171,7 +171,7 @@ impl Case<'_> {
         let wrong = leads
             || match self.step() {
                 Step::Remove { .. } | Step::Swap { class: Some(_), .. } => healthy,
-                Step::Demote { .. } => !by_policy || !votes,
+                Step::Demote { id } => !(by_policy || self.is_hung(id)) || !votes,
                 Step::Transfer { .. } => !healthy || !votes || !(by_policy || self.evacuates()),
                 _ => false,
             };
@@ -182,12 +182,29 @@ impl Case<'_> {
         }
     }
 
-    /// Whether the leader gives up leadership as unhealthy, and its disk is in fact behind or followers cannot reach it.
+    /// Whether the voter is demoted as hung, and is in fact running but behind or silent.
+    fn is_hung(&self, id: &ServerId) -> bool {
+        let view = &self.inputs.view;
+        let behind = view.stats.get(id).is_some_and(|stats| stats.last_index < view.last.index);
+        let runs =
+            self.inputs.known.servers.get(id).is_some_and(|known| known.node_status == NodeStatus::Alive);
+        matches!(self.planned.reason, Reason::Hung { .. })
+            && runs
+            && (behind || !self.watch.observed.is_healthy(id))
+    }
+
+    /// Whether the leader gives up leadership as unhealthy, and its disk is in fact behind or followers cannot reach it; or
+    /// as a measured outlier.
     fn evacuates(&self) -> bool {
         let view = &self.inputs.view;
         let behind = view.stats.get(&view.id).is_some_and(|own| own.last_index < view.last.index);
         let unreachable = self.inputs.witnesses.get(&view.id).is_some_and(|count| count.dead > count.alive);
-        matches!(self.planned.reason, Reason::LeaderUnhealthy { .. }) && (behind || unreachable)
+        let marked = |known: &KnownServer| known.meta.contains_key("autopilot.latency.outlier-for");
+        match self.planned.reason {
+            Reason::LeaderUnhealthy { .. } => behind || unreachable,
+            Reason::Outlier { .. } => self.inputs.known.servers.get(&view.id).is_some_and(marked),
+            _ => false,
+        }
     }
 
     /// Whether it is back after autopilot took it out, and more may fail once it votes, with others like it.

@@ -1,4 +1,4 @@
-//! The limits on what autopilot does without being asked: flapping servers get no vote, dead voters stay down to the floor,
+//! The limits on what autopilot does without being asked: flapping servers get only needed votes, dead voters stay down to the floor,
 //! nothing is taken away by a leader that was ill itself or that other servers contradict.
 
 use std::collections::BTreeMap;
@@ -9,6 +9,7 @@ use autopilot::{Config, HealthReason, Inputs, NodeStatus, Round, ServerId, State
 use raft::Time;
 
 use super::Watch;
+use super::observed::limits_of;
 use crate::check::Verdict;
 use crate::check::autopilot::decision::Found;
 
@@ -30,7 +31,7 @@ pub fn suspend(watch: &mut Watch, inputs: &Inputs, before: Option<Time>) {
         let sample = watch.observed.members.get(id).and_then(|member| member.sample);
         sample.is_some_and(|(stats, at)| {
             let fresh = inputs.now.since(at) <= inputs.stats_age_max;
-            fresh && stats.last_contact.is_some_and(|contact| contact <= config.last_contact_threshold)
+            fresh && stats.last_contact.is_some_and(|contact| contact <= limits_of(inputs, id).0)
         })
     };
     let configuration = &inputs.view.configuration;
@@ -88,18 +89,28 @@ pub fn decided(watch: &Watch, inputs: &Inputs, round: &Round) -> Found {
     let named = |name, verdict: Verdict| verdict.map_err(|sentence| (name, sentence));
     let default = Config::default();
     let config = inputs.config.as_ref().unwrap_or(&default);
-    named("a_flaps", calm(watch, inputs, config, step))?;
+    named("a_flaps", calm(watch, inputs, config, &round.state, step))?;
     named("a_floor", replaced(watch, inputs, config, &round.state, step))?;
     named("a_suspension", sound(watch, inputs, config, step))?;
     named("a_witnesses", corroborated(watch, inputs, config, step))
 }
 
-fn calm(watch: &Watch, inputs: &Inputs, config: &Config, step: &Step) -> Verdict {
+/// Whether a voter is unhealthy or missing, the number of voters is even, or one domain has two votes more than another.
+fn needs_a_vote(state: &State) -> bool {
+    let voters = state.voters.len();
+    let healthy = state.servers.values().filter(|server| server.is_healthy_voter()).count();
+    let votes =
+        || state.domain_tolerance.iter().flat_map(|it| it.domains.values()).map(|domain| domain.voters);
+    let uneven = votes().max().zip(votes().min()).is_some_and(|(most, fewest)| most >= fewest + 2);
+    healthy < voters.max(state.stable_size.unwrap_or(0)) || voters.is_multiple_of(2) || uneven
+}
+
+fn calm(watch: &Watch, inputs: &Inputs, config: &Config, state: &State, step: &Step) -> Verdict {
     let (Step::Promote { id, .. } | Step::Swap { id, .. }) = step else { return Ok(()) };
     let flaps = watch.flaps.get(id).copied().unwrap_or_default();
     let left = decayed(flaps, config.health.flap_half_life, inputs.now);
     let limit = f64::from(config.health.flap_limit);
-    if limit > 0.0 && flaps.flapping && left > limit / 2.0 + 0.05 {
+    if limit > 0.0 && flaps.flapping && left > limit / 2.0 + 0.05 && !needs_a_vote(state) {
         return Err(format!("{step}, though {id} turned unhealthy {left:.2} times lately"));
     }
     Ok(())

@@ -2,6 +2,7 @@
 //! since when somebody answers nobody.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use autopilot::{Config, Configuration, EntryId, Inputs, NodeStatus, ServerId, ServerStats};
 use raft::Time;
@@ -35,6 +36,8 @@ pub struct Observed {
     pub members: BTreeMap<ServerId, Member>,
     /// Since which look the leader was in contact with a quorum in every one.
     pub quorum_since: Option<Time>,
+    /// How long the run has waited for probes since the last look.
+    busy: Duration,
 }
 
 impl Observed {
@@ -46,9 +49,13 @@ impl Observed {
             self.quorum_since = None;
         }
         self.looked_at = Some(inputs.now);
-        let before = std::mem::take(&mut self.members);
+        let (before, busy) = (std::mem::take(&mut self.members), std::mem::take(&mut self.busy));
         for server in inputs.view.configuration.everyone() {
-            let member = look_at(inputs, before.get(&server.id), &server.id);
+            let mut member = look_at(inputs, before.get(&server.id), &server.id);
+            // It may have been unhealthy throughout the probe.
+            if member.unhealthy_since == Some(inputs.now) && !gap {
+                member.unhealthy_since = Some(before_by(inputs.now, busy));
+            }
             self.members.insert(server.id.clone(), member);
         }
         let in_contact = |id: &ServerId| {
@@ -60,8 +67,9 @@ impl Observed {
     }
 
     /// Records time that the run spent waiting for its own probe, which is not a gap between rounds.
-    pub fn was_busy(&mut self, busy: std::time::Duration) {
+    pub fn was_busy(&mut self, busy: Duration) {
         self.looked_at = self.looked_at.map(|at| at + busy);
+        self.busy += busy;
     }
 
     /// Takes these members for healthy from now on, by the word of an earlier leader, until a look shows something else.
@@ -100,13 +108,12 @@ impl Observed {
 
 fn look_at(inputs: &Inputs, before: Option<&Member>, id: &ServerId) -> Member {
     let own = inputs.view.is_leader && inputs.view.id == *id;
-    let measured = inputs.fetched.as_ref().unwrap_or(&inputs.view.stats).get(id).copied();
-    let sample = match measured {
+    let sample = match measurement(inputs, id) {
         _ if own => Some((of_the_leader(inputs), inputs.now)),
         Some(stats) => Some((stats, inputs.now)),
         None => before.and_then(|before| before.sample),
     };
-    let (broken, judged_at) = note(inputs, before, sample);
+    let (broken, judged_at) = note(inputs, before, breaks(inputs, id, sample));
     let since = |holds: bool, since: Option<Time>| holds.then(|| since.unwrap_or(inputs.now));
     let healthy = is_healthy(inputs, id, sample, broken);
     let contact = inputs.view.stats.get(id).and_then(|stats| stats.last_contact);
@@ -122,18 +129,50 @@ fn look_at(inputs: &Inputs, before: Option<&Member>, id: &ServerId) -> Member {
     }
 }
 
-fn before_by(now: Time, age: std::time::Duration) -> Time {
+/// Whether the settings are those of hashicorp/raft-autopilot, under which no threshold adapts.
+fn is_reference(inputs: &Inputs) -> bool {
+    inputs.config.as_ref().is_some_and(|config| config.stall_timeout().is_none())
+}
+
+/// The application's last contact with the engine's log position, or whichever of the two statistics exists.
+fn measurement(inputs: &Inputs, id: &ServerId) -> Option<ServerStats> {
+    let engine = inputs.view.stats.get(id).copied();
+    let Some(fetched) = &inputs.fetched else { return engine };
+    let fetched = fetched.get(id).copied();
+    let Some(engine) = engine.filter(|stats| stats.last_contact.is_some() && !is_reference(inputs)) else {
+        return fetched;
+    };
+    Some(ServerStats { last_contact: fetched.unwrap_or(engine).last_contact, ..engine })
+}
+
+/// The limits of last contact and trailing entries. The defaults grow by the server's measured latency.
+#[must_use]
+pub fn limits_of(inputs: &Inputs, id: &ServerId) -> (Duration, u64) {
+    let default = Config::default();
+    let config = inputs.config.as_ref().unwrap_or(&default);
+    let meta = inputs.known.servers.get(id).map(|known| &known.meta).filter(|_| !is_reference(inputs));
+    let measured = |key: &str| meta?.get(&format!("autopilot.latency.{key}"));
+    let round_trip = measured("round-trip").and_then(|text| humantime::parse_duration(text).ok());
+    let round_trip = round_trip.filter(|_| config.last_contact_threshold == default.last_contact_threshold);
+    let in_flight = measured("in-flight").and_then(|text| text.parse().ok());
+    let in_flight = in_flight.filter(|_| config.max_trailing_logs == default.max_trailing_logs);
+    (
+        config.last_contact_threshold + round_trip.unwrap_or_default().min(Duration::from_millis(400)),
+        config.max_trailing_logs + in_flight.unwrap_or(0),
+    )
+}
+
+fn before_by(now: Time, age: Duration) -> Time {
     Time::from_nanos(now.as_nanos().saturating_sub(u64::try_from(age.as_nanos()).unwrap_or(u64::MAX)))
 }
 
 fn of_the_leader(inputs: &Inputs) -> ServerStats {
     let EntryId { term, index } = inputs.view.last;
-    ServerStats { last_contact: Some(std::time::Duration::ZERO), last_term: term, last_index: index }
+    ServerStats { last_contact: Some(Duration::ZERO), last_term: term, last_index: index }
 }
 
 /// Takes a measurement in.
-fn note(inputs: &Inputs, before: Option<&Member>, sample: Option<(ServerStats, Time)>) -> ([bool; 2], Time) {
-    let now = breaks(inputs, sample);
+fn note(inputs: &Inputs, before: Option<&Member>, now: bool) -> ([bool; 2], Time) {
     match before {
         None => ([now, now], inputs.now),
         Some(before) if inputs.now.since(before.judged_at) < inputs.stats_age_max / 6 => {
@@ -145,13 +184,12 @@ fn note(inputs: &Inputs, before: Option<&Member>, sample: Option<(ServerStats, T
 }
 
 /// Whether a measurement breaks a rule of health, as `docs/autopilot.md` has them.
-fn breaks(inputs: &Inputs, sample: Option<(ServerStats, Time)>) -> bool {
-    let default = Config::default();
-    let config = inputs.config.as_ref().unwrap_or(&default);
+fn breaks(inputs: &Inputs, id: &ServerId, sample: Option<(ServerStats, Time)>) -> bool {
+    let (contact_limit, trailing_limit) = limits_of(inputs, id);
     let Some((stats, _)) = sample else { return true };
-    let heard = stats.last_contact.is_some_and(|contact| contact <= config.last_contact_threshold);
+    let heard = stats.last_contact.is_some_and(|contact| contact <= contact_limit);
     let last = inputs.view.last;
-    let near = last.index.0.saturating_sub(stats.last_index.0) <= config.max_trailing_logs;
+    let near = last.index.0.saturating_sub(stats.last_index.0) <= trailing_limit;
     !heard || !near || stats.last_term != last.term
 }
 

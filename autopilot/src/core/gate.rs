@@ -1,0 +1,106 @@
+//! The gate: the last check of every membership change, whichever rule or caller asked for it.
+//!
+//! It goes by the engine's evidence, because the application's reports may be wrong:
+//! * a quorum of the resulting configuration persists a new entry;
+//! * a server that still replicates is not removed as dead;
+//! * a member that still responds keeps its address.
+//!
+//! An engine that cannot write a no-op proves neither of the last two, so the application's word stands there.
+
+use raft_types::{ServerId, Time};
+
+use super::probe::Probe;
+use crate::model::{Hand, NodeStatus, Reason, ServerState, State, Step};
+
+/// The question that a probe answers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Purpose {
+    /// Which servers of an idle cluster can still persist an entry.
+    Periodic,
+    /// Whether this server is safe to stop.
+    Stop(ServerId),
+    /// Whether this step may be taken.
+    Step(Step),
+    /// Whether this member may be removed on request.
+    Removal(ServerId),
+    /// Whether this member's address may be changed.
+    Move(ServerId),
+}
+
+impl Purpose {
+    /// Returns whether the answer depends on a probe.
+    #[must_use]
+    pub fn needs_probe(&self, state: &State) -> bool {
+        let suspect = self.presumed_gone(state).and_then(|id| state.server(id));
+        suspect.is_some_and(|server| Probe::is_in_contact(&server.stats))
+            || match self {
+                Self::Periodic | Self::Stop(_) => true,
+                Self::Step(step) => Probe::is_required(step),
+                Self::Removal(id) => state.voters.contains(id),
+                Self::Move(_) => false,
+            }
+    }
+
+    /// Checks the change against the latest state and the probe, if there was one.
+    ///
+    /// # Errors
+    /// Why the change must not be made now.
+    pub fn check(&self, state: &State, hand: &Hand, probe: Option<&Probe>, now: Time) -> Result<(), Reason> {
+        if probe.is_some_and(Probe::is_deposed) {
+            return Err(Reason::NotLeader);
+        }
+        if let (Some(id), Some(probe)) = (self.presumed_gone(state), probe) {
+            let responds = matches!(self, Self::Move(_)) && probe.is_written() && probe.contact(id).is_some();
+            if probe.replicates(id) || responds {
+                return Err(Reason::StillAnswers { last_contact: probe.contact(id).unwrap_or_default() });
+            }
+        }
+        match self {
+            Self::Step(step) => probe.map_or(Ok(()), |probe| probe.confirm_step(state, hand, step)),
+            Self::Removal(id) => quorum_without(id, state, hand, probe, now),
+            Self::Periodic | Self::Stop(_) | Self::Move(_) => Ok(()),
+        }
+    }
+
+    /// Returns the server that the change assumes to be dead, or gone from its address.
+    pub(super) fn presumed_gone<'a>(&'a self, state: &State) -> Option<&'a ServerId> {
+        match self {
+            Self::Step(Step::Remove { id, .. } | Step::Swap { out: id, class: Some(_), .. }) => Some(id),
+            // The leader knows where it is.
+            Self::Move(id) => Some(id).filter(|id| state.leader.as_ref() != Some(id)),
+            _ => None,
+        }
+    }
+}
+
+/// Checks that the other voters are a working quorum without this member.
+fn quorum_without(
+    id: &ServerId,
+    state: &State,
+    hand: &Hand,
+    probe: Option<&Probe>,
+    now: Time,
+) -> Result<(), Reason> {
+    // The engine refuses to remove the last voter.
+    let Some(server) = state.server(id).filter(|it| it.is_voter() && state.voters.len() > 1) else {
+        return Ok(());
+    };
+    let works = |voter: &ServerState| match probe {
+        Some(probe) if probe.is_written() => probe.has_persisted(&voter.id),
+        _ => seems_up(voter) && probe.is_none_or(|probe| probe.has_persisted(&voter.id)),
+    };
+    // A voter that is about to stop is no reason to keep a dead one.
+    let stays = |voter: &ServerState| !seems_up(server) || hand.leaves_within(&voter.id, now).is_none();
+    let others = state.voters.iter().filter(|other| *other != id).filter_map(|other| state.server(other));
+    let (healthy, quorum) =
+        (others.filter(|it| works(it) && stays(it)).count(), (state.voters.len() - 1) / 2 + 1);
+    if healthy < quorum { Err(Reason::QuorumAfter { healthy, quorum }) } else { Ok(()) }
+}
+
+/// Returns whether the server responds, and the application does not report it as failed.
+fn seems_up(server: &ServerState) -> bool {
+    let mut problems = server.health.reasons.iter().chain(&server.health.doubts);
+    server.node_status != NodeStatus::Failed
+        && !problems.any(|problem| problem.is_silence() || problem.is_stall())
+}

@@ -1,0 +1,73 @@
+//! Lifts flap damping for a server whose vote is needed. Damping chooses among working servers, and a server that
+//! fails often is still better than a dead voter.
+
+use std::collections::BTreeMap;
+
+use raft_types::ServerId;
+
+use super::inputs::Inputs;
+use super::policy::Policy;
+use crate::model::{Config, Memory, ServerState, State};
+use crate::promoter::PromoterInput;
+
+/// Lets flapping standbys become stable after the usual stabilization time where no steady standby can do their job.
+pub(super) fn lift_damping(
+    inputs: &Inputs,
+    config: &Config,
+    memory: &Memory,
+    state: &mut State,
+    policy: &mut Policy<'_>,
+) {
+    let flapping = || standbys(state).filter(|server| server.flapping_until.is_some());
+    if flapping().next().is_none() {
+        return;
+    }
+    let needed: Vec<ServerId> = if lacks_a_vote(state) && !has_other_promotion(inputs, config, state, policy)
+    {
+        flapping().map(|server| server.id.clone()).collect()
+    } else {
+        needed_for_spread(state, policy)
+    };
+    for id in needed {
+        if let (Some(server), Some(seen)) = (state.servers.get_mut(&id), memory.servers.get(&id)) {
+            server.stable_at = seen.since + config.server_stabilization_time.saturating_sub(seen.credit);
+        }
+    }
+}
+
+/// Returns the healthy non-voters that neither the promoter nor an override rules out.
+fn standbys(state: &State) -> impl Iterator<Item = &ServerState> {
+    state
+        .servers
+        .values()
+        .filter(|server| !server.is_voter() && server.health.healthy && server.blocked_by.is_none())
+}
+
+/// Returns whether a voter is unhealthy or missing, or their number is even: another vote then raises the failure
+/// tolerance, and its loss leaves the cluster no worse off.
+fn lacks_a_vote(state: &State) -> bool {
+    let voters = state.voters.len();
+    state.healthy_voters_count() < voters.max(state.stable_size.unwrap_or(0)) || voters.is_multiple_of(2)
+}
+
+fn has_other_promotion(inputs: &Inputs, config: &Config, state: &State, policy: &mut Policy<'_>) -> bool {
+    let changes = policy.changes(&PromoterInput { now: inputs.now, config, state, hand: &inputs.hand });
+    let mut proposed = changes.promotions.iter().filter_map(|wish| state.server(&wish.server));
+    proposed.any(|server| server.is_promotable(inputs.now) && server.blocked_by.is_none())
+}
+
+/// Returns the flapping standbys of failure domains that have two votes fewer than another, and no steady standby.
+fn needed_for_spread(state: &State, policy: &mut Policy<'_>) -> Vec<ServerId> {
+    let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
+    for voter in state.servers.values().filter(|server| server.is_voter()) {
+        if let Some(domain) = policy.failure_domain(voter) {
+            *votes.entry(domain).or_default() += 1;
+        }
+    }
+    let most = votes.values().copied().max().unwrap_or(0);
+    let placed = standbys(state).filter_map(|server| Some((policy.failure_domain(server)?, server)));
+    let short = placed.filter(|(domain, _)| votes.get(domain).unwrap_or(&0) + 2 <= most);
+    let (flapping, steady): (Vec<_>, Vec<_>) = short.partition(|(_, server)| server.flapping_until.is_some());
+    let alone = flapping.into_iter().filter(|(domain, _)| steady.iter().all(|(other, _)| other != domain));
+    alone.map(|(_, server)| server.id.clone()).collect()
+}

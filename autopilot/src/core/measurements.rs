@@ -1,0 +1,186 @@
+//! Collects the members' sync times and round trips, compares them, and adds the result to the inputs of a round.
+//!
+//! A server is an *outlier* if a write would take much longer under it than under most voters, or if it cannot reach a
+//! member that another voter reaches. If all servers are slow, none is.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use raft_types::{LogIndex, ServerId, Time};
+
+use super::inputs::KnownServers;
+use super::probe::Probe;
+use crate::model::{ClusterView, Config, Latency, Links, Measured, Memory};
+
+/// An outlier's commit time exceeds this multiple of the usual one, plus the margin.
+const OUTLIER_FACTOR: u32 = 4;
+const OUTLIER_MARGIN: Duration = Duration::from_millis(50);
+/// How long a server must be an outlier before anything moves. It spans three periodic probes of an idle cluster.
+pub(super) const LASTING: Duration = Duration::from_secs(25);
+/// How long a new leader observes itself and its predecessor, which includes a periodic probe.
+const HANDOVER: Duration = Duration::from_secs(15);
+/// How long a leader stays if the slowness came to it with leadership.
+const FUTILE_FOR: Duration = Duration::from_secs(3_600);
+/// In a ledger, marks the server that gave up leadership as an outlier.
+const ABDICATED: &str = "autopilot.abdicated";
+/// The write rate is measured over at least this long.
+const RATE_SPAN: Duration = Duration::from_secs(1);
+
+/// The measurements of one run.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Measurements {
+    pub(super) reported: BTreeMap<ServerId, Latency>,
+    pub(super) links: Links,
+    /// How long each server needed for its last probe.
+    probed: BTreeMap<ServerId, Duration>,
+    outlier_since: BTreeMap<ServerId, Time>,
+    /// The server that gave up leadership as an outlier, and when this run learned of it. It is kept only if this
+    /// server has become the outlier in its place: leadership itself is then the cause, and a transfer is futile.
+    predecessor: Option<(ServerId, Time)>,
+    /// The start of the current span of the write rate, and the entries per second in the previous one.
+    span: Option<(Time, LogIndex)>,
+    rate: u128,
+}
+
+impl Measurements {
+    pub(super) fn probed(&mut self, probe: &Probe) {
+        self.probed.extend(probe.durations().map(|(id, took)| (id.clone(), took)));
+    }
+
+    /// Marks the leader in the memory from which the next ledger is made. The next round clears the mark.
+    pub(super) fn abdicate(memory: &mut Memory, leader: &ServerId) {
+        if let Some(seen) = memory.servers.get_mut(leader) {
+            Arc::make_mut(&mut seen.meta).insert(ABDICATED.to_owned(), String::new());
+        }
+    }
+
+    pub(super) fn imported(&mut self, memory: &Memory, now: Time) {
+        let marked = memory.servers.iter().find(|(_, seen)| seen.meta.contains_key(ABDICATED));
+        self.predecessor = marked.map(|(id, _)| (id.clone(), now));
+    }
+
+    /// Compares the members, and writes the results into the metadata of `known`.
+    pub(super) fn annotate(&mut self, now: Time, view: &ClusterView, known: &mut KnownServers) {
+        self.probed.retain(|id, _| view.stats.contains_key(id) || *id == view.id);
+        let mut all = if view.is_leader { self.compare(now, view) } else { BTreeMap::new() };
+        let outliers = outliers(view, &all);
+        self.outlier_since.retain(|id, _| outliers.contains(id));
+        for id in outliers {
+            let since = *self.outlier_since.entry(id.clone()).or_insert(now);
+            all.entry(id).or_default().outlier_for = Some(now.since(since));
+        }
+        let lasted = |id: &ServerId| self.outlier_since.get(id).map(|since| now.since(*since));
+        self.predecessor.take_if(|(id, at)| {
+            let is_fast = now.since(*at) >= HANDOVER && lasted(&view.id).is_none();
+            is_fast || lasted(id) >= Some(HANDOVER) || now.since(*at) > FUTILE_FOR
+        });
+        if let (Some(_), Some(own)) = (&self.predecessor, all.get_mut(&view.id)) {
+            own.outlier_for = None;
+        }
+        for (id, server) in &mut known.servers {
+            let measured = all.get(id).copied().unwrap_or_default();
+            if measured != Measured::read(&server.meta) {
+                measured.write(Arc::make_mut(&mut server.meta));
+            }
+        }
+    }
+
+    fn latency(&self, id: &ServerId) -> Latency {
+        let probed = || Latency::new(self.probed.get(id).copied().filter(|_| self.reported.is_empty()), None);
+        self.reported.get(id).copied().unwrap_or_else(probed)
+    }
+
+    fn compare(&mut self, now: Time, view: &ClusterView) -> BTreeMap<ServerId, Measured> {
+        if self.reported.is_empty() && self.probed.is_empty() {
+            return BTreeMap::new();
+        }
+        let rate = self.write_rate(now, view.last.index);
+        let own_distance =
+            to_quorum(view, &view.id, |id| self.latency(id).round_trip.filter(|_| responds(view, id)));
+        let measure = |id: &ServerId| {
+            let latency = self.latency(id);
+            let (sync, round_trip) =
+                (latency.sync_time.unwrap_or_default(), latency.round_trip.unwrap_or_default());
+            let distance = match self.links.get(id) {
+                _ if *id == view.id => own_distance,
+                Some(row) => to_quorum(view, id, |other| *row.get(other)?),
+                // The way through the leader is an upper bound.
+                None => Some(round_trip + own_distance.unwrap_or_default()),
+            };
+            // An entry may wait for the request before it.
+            let under_way =
+                (round_trip.min(Config::ROUND_TRIP_MAX) + sync.min(Config::STALL_TIMEOUT_MIN / 2)) * 2;
+            let commit_time = latency.sync_time.filter(|_| responds(view, id));
+            Measured {
+                latency,
+                commit_time: commit_time.map(|sync| sync + distance.unwrap_or(round_trip)),
+                in_flight: u64::try_from(rate * under_way.as_millis() / 1_000).unwrap_or(u64::MAX),
+                unreachable: self.unreachable(view, id),
+                outlier_for: None,
+            }
+        };
+        view.configuration.servers().iter().map(|server| (server.id.clone(), measure(&server.id))).collect()
+    }
+
+    /// Returns the entries per second: the higher of the previous and the current span.
+    fn write_rate(&mut self, now: Time, last: LogIndex) -> u128 {
+        let (began, first) = *self.span.get_or_insert((now, last));
+        let elapsed = now.since(began);
+        let current = u128::from(last.ahead_of(first)) * 1_000 / elapsed.max(RATE_SPAN).as_millis();
+        let rate = current.max(self.rate);
+        if elapsed >= RATE_SPAN {
+            (self.span, self.rate) = (Some((now, last)), current);
+        }
+        rate
+    }
+
+    /// Counts the members that `id` cannot reach although another voter can. For the leader, the engine must agree.
+    fn unreachable(&self, view: &ClusterView, id: &ServerId) -> Option<u64> {
+        let reached = |member| self.links.values().any(|row| matches!(row.get(member), Some(Some(_))));
+        let failed = self.links.get(id)?.iter().filter(|(member, round_trip)| {
+            let is_member = view.configuration.server(member).is_some();
+            round_trip.is_none()
+                && is_member
+                && reached(*member)
+                && !(*id == view.id && responds(view, member))
+        });
+        Some(failed.count() as u64)
+    }
+}
+
+fn outliers(view: &ClusterView, all: &BTreeMap<ServerId, Measured>) -> Vec<ServerId> {
+    if all.is_empty() {
+        return Vec::new();
+    }
+    let voters = view.configuration.voters();
+    let mut times: Vec<Duration> = voters.filter_map(|voter| all.get(&voter.id)?.commit_time).collect();
+    times.sort_unstable();
+    let usual = times.get(view.configuration.quorum().saturating_sub(1));
+    let limit = usual
+        .map_or(Duration::MAX, |usual| usual.saturating_mul(OUTLIER_FACTOR).saturating_add(OUTLIER_MARGIN));
+    let is_outlier = |it: &Measured| it.commit_time > Some(limit) || it.unreachable > Some(0);
+    all.iter().filter(|(_, it)| is_outlier(it)).map(|(id, _)| id.clone()).collect()
+}
+
+/// Returns the round trip in which `from` reaches enough other voters for a quorum.
+fn to_quorum(
+    view: &ClusterView,
+    from: &ServerId,
+    round_trip: impl Fn(&ServerId) -> Option<Duration>,
+) -> Option<Duration> {
+    let others = view.configuration.voters().filter(|voter| voter.id != *from);
+    let mut times: Vec<Duration> =
+        others.filter_map(|voter| round_trip(&voter.id)).chain([Duration::ZERO]).collect();
+    times.sort_unstable();
+    times.get(view.configuration.quorum().saturating_sub(1)).copied()
+}
+
+fn responds(view: &ClusterView, id: &ServerId) -> bool {
+    *id == view.id || view.stats.get(id).is_some_and(Probe::is_in_contact)
+}
+
+/// Returns the measurements of a server among the inputs.
+pub(super) fn of(known: &KnownServers, id: &ServerId) -> Measured {
+    known.servers.get(id).map(|known| Measured::read(&known.meta)).unwrap_or_default()
+}

@@ -1,0 +1,68 @@
+//! Asks the promoter about a changed state, so that autopilot makes no change of its own that the promoter would undo.
+
+use std::collections::BTreeSet;
+
+use raft_types::{ServerId, Suffrage, Time};
+
+use super::policy::Policy;
+use super::state::summarise;
+use crate::model::{HealthReason, RaftState, ServerState, State};
+use crate::promoter::{Changes, PromoterInput};
+
+/// Returns whether the promoter would leave leadership with `target`, however long it leads.
+pub(super) fn accepts_leader(input: &PromoterInput<'_>, policy: &mut Policy<'_>, target: &ServerId) -> bool {
+    let mut state = input.state.clone();
+    if let Some(leader) = state.leader.replace(target.clone()) {
+        set_role(&mut state, &leader, RaftState::Voter);
+    }
+    set_role(&mut state, target, RaftState::Leader);
+    state.first_state_at = Time::ZERO;
+    ask(input, policy, state).leader.is_none()
+}
+
+/// Returns the standby that the promoter would promote if `voter` were gone, among those that are `suitable`. The
+/// promoter must accept the result although `voter` remains a member, and the voters must span as many domains.
+pub(super) fn replacement<'a>(
+    input: &PromoterInput<'a>,
+    policy: &mut Policy<'_>,
+    voter: &ServerState,
+    suitable: impl Fn(&ServerState) -> bool,
+) -> Option<&'a ServerState> {
+    let is_candidate =
+        |it: &ServerState| it.is_promotable(input.now) && it.blocked_by.is_none() && suitable(it);
+    input.state.servers.values().find(|server| is_candidate(server))?;
+    let mut without = input.state.clone();
+    set_role(&mut without, &voter.id, RaftState::Nonvoter);
+    for server in
+        without.servers.values_mut().filter(|it| it.id == voter.id || !(it.is_voter() || suitable(it)))
+    {
+        (server.health.healthy, server.stable_at) = (false, Time::NEVER);
+        server.health.reasons.push(HealthReason::NoContact);
+    }
+    let promotions = ask(input, policy, without).promotions;
+    let standby =
+        promotions.iter().filter_map(|wish| input.state.server(&wish.server)).find(|it| is_candidate(it))?;
+
+    let mut after = input.state.clone();
+    set_role(&mut after, &voter.id, RaftState::Nonvoter);
+    set_role(&mut after, &standby.id, RaftState::Voter);
+    let as_spread = domains(&after, policy) >= domains(input.state, policy);
+    (as_spread && ask(input, policy, after).is_empty()).then_some(standby)
+}
+
+fn domains(state: &State, policy: &mut Policy<'_>) -> usize {
+    let voters = state.servers.values().filter(|server| server.is_voter());
+    voters.filter_map(|voter| policy.failure_domain(voter)).collect::<BTreeSet<_>>().len()
+}
+
+fn set_role(state: &mut State, id: &ServerId, role: RaftState) {
+    if let Some(server) = state.servers.get_mut(id) {
+        server.raft_state = role;
+        server.suffrage = if role == RaftState::Nonvoter { Suffrage::Nonvoter } else { Suffrage::Voter };
+    }
+}
+
+fn ask(input: &PromoterInput<'_>, policy: &mut Policy<'_>, mut state: State) -> Changes {
+    summarise(&mut state);
+    policy.changes(&PromoterInput { state: &state, ..*input })
+}

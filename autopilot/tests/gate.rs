@@ -1,0 +1,194 @@
+//! Requests and wrong reports against real Raft servers. The tests judge by the configuration and by whether writes commit.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use autopilot::testing::FakeApplication;
+use autopilot::{
+    AddServerError, ApplicationError, ApplicationIntegration, Autopilot, Config, Configuration, EventKind,
+    KnownServer, LogIndex, NodeStatus, Reason, RemoveServerError, Server, ServerId, ServerStats, Term,
+};
+use raft::Raft;
+use raft::transport::MemoryNetwork;
+use tokio::time::{sleep, timeout};
+
+use crate::raft::{Nothing, server};
+
+const IDS: [&str; 5] = ["n1", "n2", "n3", "n4", "n5"];
+
+/// Starts the first servers of [`IDS`] as voters. The first one leads.
+async fn cluster(count: usize) -> Vec<Raft> {
+    let (network, mut servers) = (MemoryNetwork::new(), Vec::new());
+    for id in &IDS[..count] {
+        servers.push(server(&network, id, Nothing).await);
+    }
+    let voters = IDS[..count].iter().map(|id| Server::voter(*id, format!("{id}:1")));
+    servers[0].bootstrap(Configuration::new(voters.collect())).await.unwrap();
+    until("all have the first entry", || {
+        let metrics = servers[0].current_metrics();
+        metrics.ready && metrics.peers.values().all(|peer| peer.match_id == metrics.last)
+    })
+    .await;
+    servers
+}
+
+/// Generous, because the machine may be busy.
+fn config() -> Config {
+    Config { last_contact_threshold: Duration::from_secs(3), ..Config::default() }
+}
+
+async fn start(leader: &Raft, application: impl ApplicationIntegration) -> Autopilot {
+    let builder = Autopilot::builder(leader.clone(), application)
+        .update_interval(Duration::from_millis(500))
+        .reconcile_interval(Duration::from_millis(500));
+    builder.start(leader.current_metrics().term).await
+}
+
+async fn start_knowing_all(servers: &[Raft]) -> (FakeApplication, Autopilot) {
+    let application = FakeApplication::knowing(&IDS[..servers.len()]);
+    application.set_config(Some(config()));
+    (application.clone(), start(&servers[0], application).await)
+}
+
+async fn until(what: &str, holds: impl Fn() -> bool) {
+    let held = async {
+        while !holds() {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(Duration::from_secs(60), held).await.expect(what);
+}
+
+fn members(leader: &Raft) -> usize {
+    leader.current_metrics().configuration.servers().len()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removal_that_loses_the_quorum_needs_force() {
+    let servers = cluster(3).await;
+    let (_, autopilot) = start_knowing_all(&servers).await;
+    // Neither the application nor a health check has noticed yet.
+    servers[2].shutdown().await;
+    for needed in ["n1", "n2"] {
+        let reason = Reason::QuorumAfter { healthy: 1, quorum: 2 };
+        assert_eq!(
+            autopilot.remove_server(needed).await,
+            Err(RemoveServerError::Refused { id: needed.into(), reason })
+        );
+    }
+    servers[0].propose("still commits").await.unwrap();
+    autopilot.check_removal("n3").await.unwrap();
+
+    let forced = autopilot.force();
+    tokio::spawn(async move { forced.remove_server("n2").await });
+    until("the forced removal is appended", || members(&servers[0]) == 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dead_and_expendable_voters_are_removed_on_request() {
+    let servers = cluster(4).await;
+    let (_, autopilot) = start_knowing_all(&servers).await;
+    servers[3].shutdown().await;
+    for id in ["n3", "n4", "n2"] {
+        autopilot.remove_server(id).await.unwrap();
+        servers[0].propose("still commits").await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cleanup_removes_only_servers_that_stopped_replicating() {
+    let servers = cluster(5).await;
+    let (application, autopilot) = start_knowing_all(&servers).await;
+    application.forget("n4");
+    application.status("n5", NodeStatus::Failed);
+    servers[4].shutdown().await;
+    let report = autopilot.remove_dead_servers().await.unwrap();
+    let removed: Vec<_> = report.removed.iter().map(|it| it.id.as_str()).collect();
+    let kept: Vec<_> = report.kept.iter().map(|it| (it.id.as_str(), it.reason.code())).collect();
+    assert_eq!((removed, kept), (vec!["n5"], vec![("n4", "still-answers")]));
+    assert_eq!(autopilot.force().remove_dead_servers().await.unwrap().removed.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_reported_as_left_stays_while_it_replicates() {
+    let servers = cluster(3).await;
+    let (application, _autopilot) = start_knowing_all(&servers).await;
+    application.status("n3", NodeStatus::Left);
+    let refused = || {
+        application
+            .events()
+            .iter()
+            .any(|it| it.what == EventKind::Refused && it.reason.code() == "still-answers")
+    };
+    until("the removal is refused", refused).await;
+    assert_eq!(members(&servers[0]), 3);
+    servers[2].shutdown().await;
+    until("it is removed once it has stopped", || members(&servers[0]) == 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_address_changes_only_after_the_old_one_is_silent() {
+    let servers = cluster(3).await;
+    let (_, autopilot) = start_knowing_all(&servers).await;
+    for refused in [autopilot.admit("n3", "clone:1", None).await, autopilot.add_server("n3", "typo:1").await]
+    {
+        assert!(matches!(refused, Err(AddServerError::StillAtAddress { .. })), "{refused:?}");
+    }
+    servers[2].shutdown().await;
+    autopilot.admit("n3", "moved:1", None).await.unwrap();
+}
+
+/// Reports the statistics of a state machine that has applied nothing, or never responds.
+struct AppliedIndexes {
+    hangs: bool,
+}
+
+#[async_trait]
+impl ApplicationIntegration for AppliedIndexes {
+    async fn config(&self) -> Option<Config> {
+        Some(config())
+    }
+
+    async fn known_servers(&self) -> Result<Vec<KnownServer>, ApplicationError> {
+        Ok(IDS[..3].iter().map(|id| KnownServer::alive(*id, format!("{id}:1"))).collect())
+    }
+
+    async fn fetch_server_stats(&self, servers: &[KnownServer]) -> Option<BTreeMap<ServerId, ServerStats>> {
+        if self.hangs {
+            std::future::pending::<()>().await;
+        }
+        let stats = ServerStats {
+            last_contact: Some(Duration::ZERO),
+            last_term: Term(0),
+            last_index: LogIndex::ZERO,
+        };
+        Some(servers.iter().map(|server| (server.id.clone(), stats)).collect())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn durable_progress_comes_from_the_engine() {
+    for hangs in [false, true] {
+        let servers = cluster(3).await;
+        let autopilot = start(&servers[0], AppliedIndexes { hangs }).await;
+        until("the cluster is healthy", || autopilot.state().healthy).await;
+        assert!(autopilot.safe_to_stop("n3").await.unwrap().safe);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn latencies_reach_the_state_and_replay() {
+    let servers = cluster(3).await;
+    let (_, autopilot) = start_knowing_all(&servers).await;
+    let is_measured =
+        |it: &autopilot::ServerState| it.latency().sync_time.is_some() && it.latency().round_trip.is_some();
+    until("all are measured", || {
+        autopilot.state().servers.values().filter(|it| is_measured(it)).count() == 3
+    })
+    .await;
+    let record = autopilot.records().await.unwrap().pop().unwrap();
+    let recorded = serde_json::from_str(&serde_json::to_string(&record.inputs).unwrap()).unwrap();
+    let state = autopilot::Round::run(&recorded, &autopilot::StablePromoter).state;
+    assert!(state.servers.values().all(|it| is_measured(it) && it.meta.is_empty()), "{state:?}");
+}

@@ -1,0 +1,215 @@
+//! Rounds with distant, slow, hung and flapping servers.
+
+use std::time::Duration;
+
+use autopilot::core::Conditions;
+use autopilot::testing::Situation;
+use autopilot::{
+    Changes, Config, LogIndex, NodeStatus, Preview, Promoter, PromoterInput, ServerState, StablePromoter,
+};
+
+const fn ms(count: u64) -> Duration {
+    Duration::from_millis(count)
+}
+
+/// Promotes standbys until three servers vote, and never demotes. It keeps the voters that have the key `keep`, and
+/// wants the server with the key `lead` to lead.
+struct Three;
+
+impl Promoter for Three {
+    fn name(&self) -> &str {
+        "three"
+    }
+
+    fn changes(&self, input: &PromoterInput<'_>) -> Changes {
+        let (mut changes, servers) = (Changes::default(), || input.state.servers.values());
+        let missing = 3_usize.saturating_sub(input.state.voters.len());
+        for server in servers().filter(|it| it.is_promotable(input.now)).take(missing) {
+            changes.promote(&server.id, "fewer than three vote");
+        }
+        if let Some(server) = servers().find(|it| it.meta.contains_key("lead") && !it.is_leader()) {
+            changes.transfer_to(&server.id, "it must lead");
+        }
+        changes
+    }
+
+    fn keep_voter(&self, _: &PromoterInput<'_>, voter: &ServerState) -> Option<String> {
+        voter.meta.get("keep").cloned()
+    }
+
+    fn failure_domain<'a>(&'a self, server: &'a ServerState) -> Option<&'a str> {
+        server.meta.get("zone").map(String::as_str)
+    }
+}
+
+/// Proposes fixed changes.
+struct Fixed(Changes);
+
+impl Promoter for Fixed {
+    fn name(&self) -> &str {
+        "fixed"
+    }
+
+    fn changes(&self, _: &PromoterInput<'_>) -> Changes {
+        self.0.clone()
+    }
+}
+
+fn three() -> Situation {
+    Situation::new("n1").voter("n2").voter("n3").with(|inputs| inputs.capabilities.atomic = true)
+}
+
+fn step(situation: &Situation, promoter: &dyn Promoter) -> String {
+    situation.round(promoter).plan.step.map(|planned| planned.step.to_string()).unwrap_or_default()
+}
+
+fn refusals(situation: &Situation, promoter: &dyn Promoter) -> Vec<&'static str> {
+    situation.round(promoter).plan.decisions.iter().map(|decision| decision.reason.code()).collect()
+}
+
+fn measured(situation: Situation, id: &str, key: &str, value: &str) -> Situation {
+    situation.meta(id, &format!("autopilot.latency.{key}"), value)
+}
+
+/// n3 responds steadily after this round trip, and has failed the earlier samples.
+fn distant(round_trip: u64) -> Situation {
+    measured(three(), "n3", "round-trip", &format!("{round_trip}ms")).with(|inputs| {
+        inputs.view.stats.get_mut(&"n3".into()).unwrap().last_contact = Some(ms(round_trip + 50));
+        inputs.memory.servers.get_mut(&"n3".into()).unwrap().healthy = false;
+    })
+}
+
+fn hung(situation: Situation, id: &str) -> Situation {
+    situation.failed(id).status(id, NodeStatus::Alive)
+}
+
+fn flapping(situation: Situation, id: &str) -> Situation {
+    situation.with(|inputs| {
+        let seen = inputs.memory.servers.get_mut(&id.into()).unwrap();
+        (seen.flaps, seen.flaps_at, seen.flapping) = (4_000, inputs.now, true);
+    })
+}
+
+/// `slow` has needed 200 ms for so long, and the others need 2 ms.
+fn outlier(mut situation: Situation, slow: &str, lasted: &str) -> Situation {
+    for id in situation.inputs.known.servers.clone().keys().map(|id| id.as_str()) {
+        situation = measured(situation, id, "commit-time", if id == slow { "200ms" } else { "2ms" });
+    }
+    measured(situation, slow, "outlier-for", lasted)
+}
+
+#[test]
+fn only_the_default_thresholds_allow_for_distance() {
+    assert!(distant(300).state(&StablePromoter).healthy);
+    assert!(!distant(300).config(|config| *config = Config::reference()).state(&StablePromoter).healthy);
+    assert!(
+        !distant(300).config(|config| config.last_contact_threshold = ms(250)).state(&StablePromoter).healthy
+    );
+
+    let loaded = measured(distant(300), "n3", "in-flight", "600")
+        .with(|inputs| inputs.view.stats.get_mut(&"n3".into()).unwrap().last_index = LogIndex(400));
+    assert!(loaded.state(&StablePromoter).healthy);
+    assert!(!loaded.config(|config| config.max_trailing_logs = 300).state(&StablePromoter).healthy);
+}
+
+#[test]
+fn a_finding_names_the_setting_for_a_distant_server() {
+    let round = distant(600).round(&StablePromoter);
+    let findings = Conditions::default().findings(&round.state, &round.plan);
+    let finding = findings.iter().find(|it| it.code == "distant-server").expect("a finding");
+    assert!(finding.text.ends_with("set last_contact_threshold to 1.4s or more"), "{finding}");
+    assert!(
+        distant(600)
+            .config(|config| config.last_contact_threshold = ms(1_400))
+            .state(&StablePromoter)
+            .healthy
+    );
+}
+
+#[test]
+fn a_preview_predicts_an_unreachable_threshold() {
+    let mut inputs = three().config(|config| config.last_contact_threshold = ms(15)).inputs;
+    let view_after = |contact| {
+        let mut view = inputs.view.clone();
+        view.stats.values_mut().for_each(|stats| stats.last_contact = Some(ms(contact)));
+        view
+    };
+    let views = [5, 15, 25, 35, 45].map(view_after);
+    Preview::settle_health(&mut inputs, &views);
+    assert_eq!(Preview::compute(&inputs, &StablePromoter).state.healthy_voters_count(), 1);
+}
+
+#[test]
+fn hung_voters_are_demoted_if_that_raises_tolerance() {
+    let (four, five) = (three().voter("n4"), three().voter("n4").voter("n5"));
+    assert_eq!(step(&hung(four.clone(), "n4"), &StablePromoter), "demote server n4");
+    assert_eq!(step(&hung(hung(five.clone(), "n4"), "n5"), &StablePromoter), "demote server n4");
+    assert_eq!(step(&hung(five, "n4"), &StablePromoter), "");
+    assert_eq!(step(&hung(three(), "n3"), &StablePromoter), "");
+    assert_eq!(step(&hung(three().nonvoter("n4"), "n3"), &Three), "replace voter n3 with standby n4");
+    assert_eq!(refusals(&hung(four.clone(), "n4").meta("n4", "keep", "mine"), &Three), ["kept-by-policy"]);
+    assert_eq!(
+        refusals(&hung(four, "n4").config(|config| config.min_quorum = 4), &StablePromoter),
+        ["min-quorum"]
+    );
+}
+
+#[test]
+fn a_flapping_standby_is_promoted_only_if_needed() {
+    let standby = flapping(three().nonvoter("n4"), "n4");
+    assert_eq!(step(&standby, &StablePromoter), "");
+    assert_eq!(
+        step(&standby.clone().failed("n3"), &StablePromoter),
+        "replace failed voter n3 with standby n4"
+    );
+    let steady_too = standby.clone().nonvoter("n5").failed("n3");
+    assert_eq!(step(&steady_too, &StablePromoter), "replace failed voter n3 with standby n5");
+
+    let is_promotable = |zones: [&str; 4]| {
+        let zoned = (1..)
+            .zip(zones)
+            .fold(standby.clone(), |it, (number, zone)| it.meta(&format!("n{number}"), "zone", zone));
+        zoned.state(&Three).servers[&"n4".into()].is_promotable(zoned.inputs.now)
+    };
+    assert!(is_promotable(["a", "a", "b", "c"]));
+    assert!(!is_promotable(["a", "b", "c", "c"]));
+}
+
+#[test]
+fn a_lasting_outlier_gives_up_leadership() {
+    assert_eq!(step(&outlier(three(), "n1", "30s"), &StablePromoter), "transfer leadership to server n2");
+    assert_eq!(
+        step(&outlier(three(), "n1", "30s").cordoned("n2"), &StablePromoter),
+        "transfer leadership to server n3"
+    );
+    assert_eq!(step(&outlier(three(), "n1", "10s"), &StablePromoter), "");
+    assert_eq!(refusals(&outlier(three(), "n1", "30s").meta("n1", "lead", ""), &Three), ["kept-by-policy"]);
+}
+
+#[test]
+fn a_lasting_outlier_is_swapped_for_a_faster_standby() {
+    let slow = outlier(three().nonvoter("n4"), "n3", "30s");
+    assert_eq!(step(&slow, &Three), "replace voter n3 with standby n4");
+    assert_eq!(step(&measured(slow.clone(), "n4", "commit-time", "150ms"), &Three), "");
+    assert_eq!(step(&slow.clone().meta("n3", "keep", "mine"), &Three), "");
+    assert_eq!(step(&slow.clone(), &Fixed(Changes::default())), "", "this promoter wants no standby");
+    let zoned =
+        slow.meta("n1", "zone", "a").meta("n2", "zone", "b").meta("n3", "zone", "c").meta("n4", "zone", "a");
+    assert_eq!(step(&zoned, &Three), "");
+}
+
+#[test]
+fn a_demotion_waits_for_its_promotion() {
+    let mut changes = Changes::default();
+    changes.promote(&"n9".into(), "nearer");
+    changes.demote(&"n3".into(), "further");
+    let early = three().nonvoter("n9").healthy_for("n9", ms(1));
+    assert_eq!(refusals(&early, &Fixed(changes.clone())), ["probation", "awaits-promotion"]);
+
+    changes.demote(&"n4".into(), "surplus");
+    assert_eq!(
+        step(&early.voter("n4"), &Fixed(changes)),
+        "demote server n3",
+        "one of two demotions is unpaired"
+    );
+}

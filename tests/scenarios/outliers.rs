@@ -1,0 +1,121 @@
+//! Autopilot with default settings moves leadership and votes away from slow servers, once.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use promoter_plugins::Policies;
+use simulation::conditions::Conditions;
+use simulation::options::Options;
+use simulation::pilot::{Flight, Policy, ReadyMade};
+use simulation::world::World;
+
+use crate::{other_than, seconds};
+
+const SLOW: Duration = Duration::from_millis(200);
+const TRANSFERS: &str = "autopilot: transfers";
+const SWAPS: &str = "autopilot: swaps for voters that stay";
+
+/// Three voters and some standbys, after they have settled.
+fn idle_cluster(standbys: usize) -> World {
+    let mut policies = Policies::default();
+    policies.target = Some(3);
+    let policy = Policy::ReadyMade(Arc::new(ReadyMade { policies, zones: 1 }));
+    let flight = Flight { policy, ledgers: true, ..Flight::with_defaults(0) };
+    let options = Options {
+        autopilot: Some(flight),
+        request_timeout: seconds(4),
+        files: false,
+        ..Options::calm(3, standbys)
+    };
+    let mut world = World::new(options);
+    world.run_for(seconds(30));
+    world
+}
+
+fn set_link(world: &mut World, a: usize, b: usize) {
+    world.network.slow.extend([((a, b), SLOW / 2), ((b, a), SLOW / 2)]);
+}
+
+/// Checks that another server leads within a minute, and that it still does much later.
+fn moves_once(world: &mut World, old: usize) -> usize {
+    world.run_for(seconds(60));
+    let new = world.leader();
+    let term = world.core(new).term();
+    assert_ne!(new, old);
+    world.run_for(seconds(120));
+    assert!(world.leads(new) && world.core(new).term() == term);
+    new
+}
+
+#[test]
+#[ignore = "slow"]
+fn leadership_leaves_a_slow_disk_every_time() {
+    let mut world = idle_cluster(0);
+    for _ in 0..3 {
+        let old = world.leader();
+        world.options.conditions = Conditions::default();
+        world.options.conditions.syncs[old] = SLOW;
+        moves_once(&mut world, old);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn leadership_leaves_a_slow_link() {
+    let mut world = idle_cluster(0);
+    let old = world.leader();
+    let mut conditions = Conditions { round_trip: SLOW, ..Conditions::default() };
+    conditions.regions[old] = 1;
+    world.options.conditions = conditions;
+    (0..3).filter(|other| *other != old).for_each(|other| set_link(&mut world, old, other));
+    moves_once(&mut world, old);
+}
+
+#[test]
+#[ignore = "slow"]
+fn leadership_moves_to_the_voter_that_reaches_all() {
+    let mut world = idle_cluster(0);
+    let old = world.leader();
+    let unreached = other_than(&world, &[old]);
+    world.network.cut(old, unreached);
+    assert_eq!(moves_once(&mut world, old), other_than(&world, &[old, unreached]));
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_slow_voter_is_swapped_once() {
+    let mut world = idle_cluster(1);
+    let leader = world.leader();
+    let slow = other_than(&world, &[leader]);
+    world.options.conditions.syncs[slow] = SLOW;
+    world.run_for(seconds(180));
+    assert!(world.votes(3) && !world.votes(slow));
+    assert_eq!((world.count(SWAPS), world.count(TRANSFERS)), (1, 0));
+}
+
+#[test]
+#[ignore = "slow"]
+fn nothing_moves_when_all_are_slow() {
+    let mut world = idle_cluster(1);
+    let leader = world.leader();
+    let before = (world.core(leader).term(), world.core(leader).configuration_index());
+    world.options.conditions = Conditions::uniform(SLOW * 3, SLOW);
+    (0..4).for_each(|a| (0..a).for_each(|b| set_link(&mut world, a, b)));
+    world.run_for(seconds(180));
+    assert_eq!((world.core(leader).term(), world.core(leader).configuration_index()), before);
+}
+
+#[test]
+#[ignore = "slow"]
+fn slowness_that_follows_leadership_moves_it_once() {
+    let mut world = idle_cluster(0);
+    let first = world.leader();
+    let term = world.core(first).term();
+    for _ in 0..2_400 {
+        world.options.conditions.syncs = std::array::from_fn(|node| {
+            if world.servers.get(node).is_some_and(|server| server.leads()) { SLOW } else { Duration::ZERO }
+        });
+        world.run_for(Duration::from_millis(100));
+    }
+    assert_eq!(world.core(first).term(), term.next());
+}

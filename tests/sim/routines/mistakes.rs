@@ -1,0 +1,45 @@
+//! An operator or an application that asks for the wrong thing.
+
+use std::time::Duration;
+
+use autopilot::NodeStatus;
+use rand::seq::SliceRandom;
+
+use super::Operator;
+use crate::check::truth::DETECTION;
+use crate::random::between;
+
+impl Operator {
+    /// A voter is down, and the operator asks for the removal of another one.
+    pub(super) fn remove_the_wrong_voter(&mut self) {
+        let &[down, named, ..] = &self.followers()[..] else { return };
+        self.world.crash(down);
+        let delay = between(&mut self.random, Duration::ZERO, DETECTION);
+        self.wait(delay);
+        self.wait_until(DETECTION, |this| this.world.request_removal(named));
+        self.wait(DETECTION * 2);
+        self.world.start(down);
+        self.world.fleet.people.wanted_back.extend([down, named]);
+        self.recover();
+    }
+
+    /// The application reports that a running voter has left.
+    pub(super) fn report_a_false_departure(&mut self) {
+        let Some(&node) = self.followers().first() else { return };
+        let lasts = between(&mut self.random, DETECTION, DETECTION * 5);
+        self.world.rumour(None, node, Some(NodeStatus::Left), lasts);
+        let has_leader = |this: &Self| this.machines().into_iter().any(|it| this.world.member(it).is_some());
+        if self.wait_until(lasts, |this| has_leader(this) && this.world.member(node).is_none()) {
+            self.check("truth_members", Err(format!("s{node} was removed although it replicates")));
+        }
+        self.recover();
+    }
+
+    /// The voters other than the leader, in random order.
+    pub(super) fn followers(&mut self) -> Vec<usize> {
+        let mut nodes = self.machines();
+        nodes.retain(|node| self.world.votes(*node) && !self.world.leads(*node));
+        nodes.shuffle(&mut self.random);
+        nodes
+    }
+}

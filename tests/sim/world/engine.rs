@@ -1,0 +1,108 @@
+//! What the engine and the network report to autopilot, as the adapter for `raft::Raft` and the node report it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use autopilot::{ClusterError, ClusterView, Latency, Links, ServerId, ServerStats};
+use raft::core::{Outcome, Refusal, Role};
+
+use super::World;
+
+impl World {
+    /// What the engine of this server shows, as the adapter for `raft::Raft` shows it.
+    pub(super) fn view(&self, node: usize) -> Option<ClusterView> {
+        let server = &self.servers[node];
+        let core = server.core.as_ref().filter(|core| !core.storage_failed())?;
+        let local = server.clock.local(self.now);
+        let own = ServerStats {
+            last_contact: Some(Duration::ZERO),
+            last_term: core.last().term,
+            last_index: core.durable_index(),
+        };
+        let is_leader = core.role() == Role::Leader;
+        let others = core.configuration().everyone().filter_map(|member| {
+            let seen = core.follower(&member.id)?;
+            let stats = ServerStats {
+                last_contact: seen.heard.then(|| local.since(seen.contact)),
+                last_term: seen.matched.term,
+                last_index: seen.matched.index,
+            };
+            Some((member.id.clone(), stats))
+        });
+        let own = is_leader.then(|| (server.peer.id.clone(), own));
+        Some(ClusterView {
+            id: server.peer.id.clone(),
+            term: core.term(),
+            leader: core.leader().map(|peer| peer.id.clone()),
+            is_leader,
+            ready: core.is_ready(),
+            configuration: core.configuration().clone(),
+            configuration_index: core.configuration_index(),
+            configuration_committed: core.configuration_index() <= core.commit_index(),
+            last: core.last(),
+            stats: others.chain(own).collect(),
+            installing: core
+                .configuration()
+                .everyone()
+                .filter(|member| core.follower(&member.id).is_some_and(|seen| seen.snapshotting))
+                .map(|member| member.id.clone())
+                .collect(),
+        })
+    }
+
+    pub(super) fn latencies(&self, node: usize) -> BTreeMap<ServerId, Latency> {
+        let Some(core) = &self.servers[node].core else { return BTreeMap::new() };
+        let followers = core.configuration().everyone().filter_map(|member| {
+            let seen = core.follower(&member.id)?;
+            Some((member.id.clone(), Latency::new(seen.sync_time, seen.round_trip)))
+        });
+        followers
+            .chain([(core.me().id.clone(), Latency::new(core.sync_time(), Some(Duration::ZERO)))])
+            .collect()
+    }
+
+    /// The round trips from each voter that responds to the leader to the other members.
+    pub(super) fn links(&self, leader: usize) -> Links {
+        let Some(core) = &self.servers[leader].core else { return Links::new() };
+        let (id, cuts) = (|node: usize| self.servers[node].id(), &self.network.cuts);
+        let members: Vec<usize> =
+            (0..self.servers.len()).filter(|node| core.configuration().server(id(*node)).is_some()).collect();
+        let round_trip = |from: usize, to: usize| {
+            let cut = cuts.contains(&(from, to))
+                || cuts.contains(&(to, from))
+                || self.network.undialable == Some(to);
+            (self.servers[to].is_up() && !cut).then(|| self.options.conditions.round_trip_between(from, to))
+        };
+        let row = |from: usize| {
+            let others = members.iter().filter(|to| **to != from);
+            (id(from).clone(), others.map(|to| (id(*to).clone(), round_trip(from, *to))).collect())
+        };
+        let reports = |node: &usize| *node == leader || round_trip(leader, *node).is_some();
+        members
+            .iter()
+            .copied()
+            .filter(|node| core.configuration().is_voter(id(*node)))
+            .filter(reports)
+            .map(row)
+            .collect()
+    }
+}
+
+/// What an engine's answer means, as the adapter for `raft::Raft` has it; `None` for success.
+pub(super) fn failure(outcome: &Outcome) -> Option<ClusterError> {
+    let Outcome::Refused(refusal) = outcome else { return None };
+    Some(match refusal {
+        Refusal::NotLeader { leader } => {
+            ClusterError::NotLeader { leader: leader.as_ref().map(|peer| peer.id.clone()) }
+        }
+        Refusal::NotReady | Refusal::TransferInProgress => ClusterError::NotReady,
+        Refusal::ChangeInProgress { index } => ClusterError::ChangeInProgress { index: *index },
+        Refusal::ConfigurationMoved { index } => ClusterError::ConfigurationMoved { index: *index },
+        Refusal::Invalid(error) => ClusterError::Invalid(error.clone()),
+        Refusal::LeadershipLost | Refusal::TransferFailed => {
+            ClusterError::OutcomeUnknown { reason: refusal.to_string() }
+        }
+        Refusal::NotSpoken { .. } => ClusterError::Unsupported { what: "change several members at once" },
+        other => ClusterError::Refused { reason: other.to_string() },
+    })
+}
