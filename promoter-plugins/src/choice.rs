@@ -4,6 +4,7 @@
 //! Vacancies go to the least crowded domain, there to the server that has been healthy for longest, then to
 //! the lowest id.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use autopilot::{ServerState, server_order};
@@ -79,7 +80,7 @@ pub(crate) const VOTERS_MIN: usize = 3;
 
 impl<'a> Field<'a> {
     pub(crate) fn sort(&mut self) {
-        let by_order = |a: &Candidate<'_>, b: &Candidate<'_>| server_order(a.server, b.server);
+        let by_order = |a: &Candidate<'_>, b: &Candidate<'_>| preference(a.server, b.server);
         self.fit.sort_by(by_order);
         self.failed.sort_by(by_order);
     }
@@ -162,6 +163,12 @@ impl<'a> Field<'a> {
         let domain = |level: usize| chosen.iter().map(move |at| self.fit[*at].domains[level]);
         (0..self.rules.len()).map(|level| domain(level).collect::<BTreeSet<_>>().len()).collect()
     }
+}
+
+/// Sorts like [`server_order`], but puts outliers last among the followers that vote, and among those that do not.
+pub(crate) fn preference(a: &ServerState, b: &ServerState) -> Ordering {
+    let group = |it: &ServerState| (!it.is_leader(), !it.is_voter(), it.health.healthy && it.is_outlier());
+    group(a).cmp(&group(b)).then_with(|| server_order(a, b))
 }
 
 /// Seats that are being filled.

@@ -78,6 +78,12 @@ impl Promoter for Policies {
         keep
     }
 
+    /// While versions differ, only the upgrade moves the votes of healthy servers.
+    fn keep_voter(&self, input: &PromoterInput<'_>, voter: &ServerState) -> Option<String> {
+        let upgrading = self.upgrade.as_ref().is_some_and(|upgrade| upgrade.versions(input.state).differ());
+        (upgrading && voter.health.healthy).then(|| String::from("an upgrade is in progress"))
+    }
+
     fn failure_domain<'a>(&'a self, server: &'a ServerState) -> Option<&'a str> {
         let largest = || tag(server, self.spread.as_ref()?.levels.first()?);
         self.zones.as_ref().and_then(|zones| zones.zone(server)).or_else(largest)

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use autopilot::{ServerState, server_order};
+use autopilot::ServerState;
+
+use crate::choice::preference;
 
 /// Promotable non-voters, grouped by the properties that affect selection, such as version and zone. Only the
 /// best few of each group matter, so the rest need no sorting.
@@ -28,7 +30,7 @@ impl<'a> Standbys<'a> {
     pub(crate) fn first(self, seats: usize) -> impl Iterator<Item = &'a ServerState> {
         self.alike.into_values().flat_map(move |mut alike| {
             if alike.len() > seats {
-                alike.select_nth_unstable_by(seats, |a, b| server_order(a, b));
+                alike.select_nth_unstable_by(seats, |a, b| preference(a, b));
                 alike.truncate(seats + 1);
             }
             alike

@@ -70,7 +70,9 @@ fn lead(changes: &mut Changes, reasons: &Reasons<'_>, turn: Option<&Turn>) {
         goal.migration.is_some() && goal.chosen().filter(is_new).any(|new| new.server.id == leader.id);
     let successors = goal.chosen().filter(|candidate| !upgraded || is_new(candidate));
     let successors = successors.map(|candidate| candidate.server).filter(fit);
-    let best = successors.min_by(|a, b| rank(a).cmp(&rank(b)).then_with(|| server_order(a, b)));
+    let best = successors.min_by(|a, b| {
+        (a.is_outlier(), rank(a)).cmp(&(b.is_outlier(), rank(b))).then_with(|| server_order(a, b))
+    });
     let Some(best) = best else { return };
     if !goal.votes(&leader.id) {
         let why = format!("leader {} is to be demoted ({})", leader.id, reasons.demotion(leader));
@@ -86,7 +88,7 @@ fn lead(changes: &mut Changes, reasons: &Reasons<'_>, turn: Option<&Turn>) {
             let why = format!("leader {} is the last server to upgrade", leader.id);
             changes.transfer_to(&best.id, why);
         }
-        None if rank(best) < rank(leader) && led_for(view) >= preference.settle => {
+        None if rank(best) < rank(leader) && !best.is_outlier() && led_for(view) >= preference.settle => {
             let why = if rank(leader) > 1 { "avoids" } else { "ranks another voter above" };
             changes.transfer_to(&best.id, format!("the leader preference {why} {}", leader.id));
         }

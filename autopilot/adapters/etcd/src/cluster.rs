@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use autopilot::{
-    Capabilities, Clock, Cluster, ClusterError, ClusterView, Finding, KnownServer, LogIndex, ServerAddress,
-    ServerId,
+    Capabilities, Clock, Cluster, ClusterError, ClusterView, Finding, KnownServer, Latency, LogIndex,
+    ServerAddress, ServerId,
 };
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -186,6 +186,15 @@ impl Cluster for EtcdCluster {
         let survey = self.survey().await?;
         *self.shown.lock() = Some(survey.index);
         Ok(survey.view())
+    }
+
+    /// Known only to a watcher, which scrapes the members. etcd measures round trips too rarely to be of use.
+    async fn latencies(&self) -> BTreeMap<ServerId, Latency> {
+        let processes = self.processes.lock();
+        processes
+            .iter()
+            .filter_map(|(id, it)| Some((id.clone(), Latency::new(Some(it.sync_time?), None))))
+            .collect()
     }
 
     async fn alarms(&self) -> Result<Vec<Finding>, ClusterError> {

@@ -1,4 +1,6 @@
-//! What only a member's own `/metrics` show: when its process started, and its database quota.
+//! What only a member's own `/metrics` show: when its process started, its database quota and its sync time.
+
+use std::time::Duration;
 
 use autopilot::ServerId;
 
@@ -15,6 +17,10 @@ pub(crate) struct Process {
     /// Milliseconds since 1970. Serves as the member's generation.
     pub(crate) started: Option<u64>,
     pub(crate) quota: Option<u64>,
+    /// The mean duration of the log syncs between the last two scrapes that saw any.
+    pub(crate) sync_time: Option<Duration>,
+    /// The number of log syncs so far, and their total duration in microseconds.
+    syncs: Option<(u64, u64)>,
 }
 
 impl Process {
@@ -28,6 +34,13 @@ impl Process {
         let restarted = |new: &u64| self.started.is_none_or(|old| old.abs_diff(*new) != START_JITTER_MS);
         self.started = started.filter(restarted).or(self.started);
         self.quota = value("etcd_server_quota_backend_bytes", 1.0).filter(|quota| *quota > 0);
+        let syncs = value("etcd_disk_wal_fsync_duration_seconds_count", 1.0)
+            .zip(value("etcd_disk_wal_fsync_duration_seconds_sum", 1e6));
+        let mean = |((count, total), (count_before, total_before)): ((u64, u64), (u64, u64))| {
+            total.checked_sub(total_before)?.checked_div(count.checked_sub(count_before)?)
+        };
+        self.sync_time = syncs.zip(self.syncs).and_then(mean).map(Duration::from_micros).or(self.sync_time);
+        self.syncs = syncs;
     }
 }
 
@@ -74,7 +87,10 @@ mod tests {
             process.update(&format!(
                 "etcd_server_quota_backend_bytes 2.147483648e+09\nprocess_start_time_seconds {seconds}\n"
             ));
-            assert_eq!(process, Process { started: Some(started), quota: Some(2 << 30) });
+            assert_eq!(
+                process,
+                Process { started: Some(started), quota: Some(2 << 30), ..Process::default() }
+            );
         }
     }
 }

@@ -56,6 +56,7 @@ impl Promoter for Policy {
         let preferred = || servers().filter(|server| self.leaders.iter().any(|name| is_called(server, name)));
         let fit = |server: &&ServerState| {
             server.is_undoubted_voter()
+                && !server.is_outlier()
                 && server.is_stable(input.now)
                 && has_been_so(server, input.stabilization())
         };
