@@ -120,7 +120,7 @@ pub(super) struct Gossip {
     cluster: Option<ClusterId>,
     strangers: Strangers,
     /// The ids in the Raft configuration.
-    raft: BTreeSet<String>,
+    raft: BTreeMap<String, SocketAddr>,
     book: AddressBook,
     greetings: Greetings,
     publish: watch::Sender<MemberList>,
@@ -168,7 +168,7 @@ impl Gossip {
             joining: Vec::new(),
             cluster,
             strangers: Strangers::default(),
-            raft: BTreeSet::new(),
+            raft: BTreeMap::new(),
             book,
             greetings: Greetings::default(),
             publish,
@@ -291,7 +291,7 @@ impl Gossip {
             }
             Request::FollowRaft { cluster, servers } => {
                 self.book.follow_raft(now, &servers);
-                self.raft = servers.into_iter().map(|(id, _)| id).collect();
+                self.raft = servers.into_iter().collect();
                 // Members removed from Raft may now be pruned.
                 self.outbox.changed = true;
                 self.be_of(cluster);
@@ -380,14 +380,19 @@ impl Gossip {
                 continue;
             }
             // While it is a Raft member, autopilot still needs to see that it left.
-            if forgotten::is_forgotten(identity) && !self.raft.contains(&profile.id) {
+            if forgotten::is_forgotten(identity) && !self.raft.contains_key(&profile.id) {
                 forgotten.insert(profile.id.clone());
                 continue;
             }
-            // Prefer a live identity regardless of generation: an earlier run's clock may have been ahead.
+            // Prefer a live identity regardless of generation: an earlier run's clock may have been ahead. Of two live
+            // ones, the one at the member's Raft address is the original, and the other may be a clone.
             let seen = view(now, member, &before);
-            let counts =
-                |identity: &Identity, seen: &MemberView| (seen.liveness == Liveness::Alive, identity.age());
+            let counts = |identity: &Identity, seen: &MemberView| {
+                let alive = seen.liveness == Liveness::Alive;
+                let in_place =
+                    self.raft.get(&profile.id).is_some_and(|at| identity.profile.raft == Some(*at));
+                (alive, alive && in_place, identity.age())
+            };
             let known = members.get(profile.id.as_str()).map(|(identity, seen)| counts(identity, seen));
             if known.is_none_or(|known| known < counts(identity, &seen)) {
                 members.insert(&profile.id, (identity, seen));

@@ -2,8 +2,10 @@
 //!
 //! A wrong address is harmless: any server but the intended one rejects the request.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use raft::transport::ServerAddressProvider;
 use raft::{ServerAddress, ServerId};
 
@@ -11,17 +13,30 @@ use crate::gossip::{Liveness, MemberView, Members};
 
 /// Resolves nothing before [`GossipAddresses::follow`]: Raft starts before gossip.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct GossipAddresses(Arc<OnceLock<Members>>);
+pub(crate) struct GossipAddresses {
+    members: Arc<OnceLock<Members>>,
+    /// The address that Raft last dialled for each member of gossip.
+    dialled: Arc<Mutex<BTreeMap<ServerId, ServerAddress>>>,
+}
 
 impl GossipAddresses {
     pub(crate) fn follow(&self, members: &Members) {
-        let _ = self.0.set(members.clone());
+        let _ = self.members.set(members.clone());
+    }
+
+    /// Returns whether Raft's latest connection to the server goes to this address.
+    pub(crate) fn was_dialled(&self, id: &ServerId, address: &ServerAddress) -> bool {
+        self.dialled.lock().get(id) == Some(address)
     }
 }
 
 impl ServerAddressProvider for GossipAddresses {
     fn address(&self, id: &ServerId) -> Option<ServerAddress> {
-        seen_at(&self.0.get()?.member(id.as_str())?)
+        let (members, mut dialled) = (self.members.get()?, self.dialled.lock());
+        dialled.retain(|other, _| other != id && members.member(other.as_str()).is_some());
+        let address = seen_at(&members.member(id.as_str())?)?;
+        dialled.insert(id.clone(), address.clone());
+        Some(address)
     }
 }
 

@@ -77,6 +77,9 @@ async fn follow_moves(membership: &Membership, autopilot: &Autopilot) {
         let made = match moves.as_slice() {
             [] => return,
             [one] => {
+                // If Raft has followed the server already, its responses come from the new address.
+                let followed = membership.resolver.was_dialled(&one.id, &one.to);
+                let autopilot = if followed { autopilot.force() } else { autopilot.clone() };
                 let made = autopilot.admit(one.id.clone(), one.to.clone(), None).await;
                 made.map(drop).map_err(|error| error.to_string())
             }

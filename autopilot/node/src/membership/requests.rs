@@ -17,9 +17,9 @@ fn me(membership: &Membership) -> String {
     format!("id={}&by={}", encode(membership.id.as_str(), ""), encode(&membership.config.node_name, ""))
 }
 
-/// Asks for this server's removal.
+/// Asks for this server's removal, even if the quorum needs it.
 pub(super) async fn to_remove(membership: &Membership) -> Result<(), ApiError> {
-    membership.leader.expect(Method::DELETE, PEER, &me(membership)).await.map(drop)
+    membership.leader.expect(Method::DELETE, PEER, &format!("{}&force", me(membership))).await.map(drop)
 }
 
 /// Asks for this server's removal as soon as that is safe, within `wait`.

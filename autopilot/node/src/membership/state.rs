@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use raft::{ProposeError, Raft, ServerId};
 use tokio_util::sync::CancellationToken;
 
+use super::addresses::GossipAddresses;
 use super::departure::Departure;
 use super::founding::Promise;
 use crate::address::Addresses;
@@ -27,6 +28,7 @@ pub(crate) struct Membership {
     pub(crate) raft: Raft,
     pub(crate) control: Control,
     pub(crate) members: Members,
+    pub(crate) resolver: GossipAddresses,
     pub(crate) supervisor: Supervisor,
     pub(crate) peers: PeerClient,
     pub(crate) leader: LeaderClient,
@@ -70,6 +72,7 @@ impl Membership {
             raft,
             control,
             members,
+            resolver: GossipAddresses::default(),
             supervisor,
             peers,
             leader,

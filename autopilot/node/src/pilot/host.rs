@@ -1,9 +1,10 @@
 //! What the operator API shows of this node.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
-use autopilot::{Autopilot, Config, Severity, State};
+use autopilot::{Autopilot, Config, NodeStatus, Severity, State};
 use autopilot_operator::api::Reason;
 use autopilot_operator::api::autopilot::LockedOut;
 use autopilot_operator::http::{ApiError, Reply};
@@ -94,6 +95,10 @@ impl Host for NodeHost {
             note(&finding.code, Some(finding.text.clone()));
         }
         self.monitor.weaker.lock().iter().for_each(|text| note("less-secured", Some(text.clone())));
+        note(
+            "distant-voter",
+            distant_voter(state, self.membership.raft.reloadable_config().election_timeout),
+        );
         note("many-voters", many_voters::note(state.voters.len()));
         note("fewer-voters", self.membership.found.shrunk.lock().clone());
         if self.has_own_promoter && self.membership.control.rules() != Rules::default() {
@@ -179,4 +184,16 @@ impl Host for NodeHost {
         );
         metrics::counter!("autopilot_log_lines_dropped").absolute(dropped as u64);
     }
+}
+
+/// Warns if the round trip to a voter leaves too little of the election timeout.
+fn distant_voter(state: &State, election_timeout: Duration) -> Option<String> {
+    let voters =
+        state.servers.values().filter(|server| server.is_voter() && server.node_status == NodeStatus::Alive);
+    let (round_trip, voter) =
+        voters.filter_map(|it| Some((it.latency().round_trip?, it))).max_by_key(|(time, _)| *time)?;
+    (round_trip > election_timeout * 9 / 10).then(|| {
+        let (name, millis) = (&voter.name, round_trip.as_millis());
+        format!("the round trip to voter {name} is {millis}ms, so elections may fail; set raft.election_timeout to {}ms or more on all servers", millis * 2)
+    })
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use autopilot::{
-    ApplicationError, ApplicationIntegration, Config, KnownServer, Ledger, NodeStatus, Promoter,
+    ApplicationError, ApplicationIntegration, Config, KnownServer, Ledger, Links, NodeStatus, Promoter,
     ServerAddress, ServerId, StoredLedger, Witnesses,
 };
 use autopilot_operator::clock::unix_ms;
@@ -19,6 +19,7 @@ use promoter_plugins::ReadReplicas;
 use raft::{ProposeError, Raft};
 use thiserror::Error;
 
+use super::links::LinkSurvey;
 use super::reachability::Reachability;
 use super::witnesses::witnesses;
 use crate::control::codec::Outcome;
@@ -49,6 +50,7 @@ pub(crate) struct Integration {
     /// How long witnesses have to report whether they reach a silent server.
     pub(crate) witness_within: Duration,
     pub(crate) reachability: Arc<Reachability>,
+    pub(crate) links: LinkSurvey,
 }
 
 /// With this many voters, a dead one stays until it is replaced. Two voters tolerate no more failures than three with
@@ -155,6 +157,10 @@ impl ApplicationIntegration for Integration {
 
     async fn leader_reachability(&self) -> Option<Witnesses> {
         self.reachability.failure(&self.raft, &self.peers, &self.members)
+    }
+
+    async fn links(&self) -> Links {
+        self.links.latest(&self.raft, &self.peers, &self.members)
     }
 
     async fn load_ledger(&self) -> Result<Option<StoredLedger>, ApplicationError> {

@@ -3,6 +3,7 @@
 pub(crate) mod canary;
 pub(crate) mod host;
 pub(crate) mod integration;
+pub(crate) mod links;
 pub(crate) mod reachability;
 pub(crate) mod seed;
 pub(crate) mod witnesses;

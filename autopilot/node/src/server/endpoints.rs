@@ -17,7 +17,7 @@ use crate::membership::endpoints::agent::wire;
 use crate::membership::{self, Membership};
 use crate::monitor::certificates;
 use crate::peer_client::cluster_of;
-use crate::pilot::witnesses;
+use crate::pilot::{links, witnesses};
 
 impl Server {
     pub(super) fn endpoints(self: &Arc<Self>, with_index: bool) -> Vec<Endpoint> {
@@ -39,6 +39,7 @@ impl Server {
             self.operator.endpoints(),
             membership::endpoints::all(&self.membership, &self.operator),
             witnesses::endpoints(&self.membership),
+            links::endpoints(&self.membership),
             certificates::endpoints(&self.monitor),
             self.disk.endpoints(),
             backups.endpoints(),

@@ -22,7 +22,7 @@ use crate::monitor::{SecurityMonitor, certificates, posture};
 use crate::pilot::{canary, seed};
 
 /// How long a leadership transfer may delay a stop.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(6);
 
 pub(crate) struct Server {
     pub(crate) application: Application,

@@ -35,6 +35,7 @@ use crate::monitor::SecurityMonitor;
 use crate::peer_client::{PeerClient, cluster_of};
 use crate::pilot::host::NodeHost;
 use crate::pilot::integration::Integration;
+use crate::pilot::links::LinkSurvey;
 use crate::pilot::reachability::Reachability;
 use crate::security::Security;
 
@@ -100,8 +101,8 @@ pub(crate) async fn start<T: Send + 'static>(
     let peers = PeerClient::new(Arc::clone(&security));
     let has_own_promoter = promoter.is_some();
     let (supervisor, reachability) = start_autopilot(&config, &control, &members, &peers, promoter);
-    let membership =
-        Arc::new(Membership::new(config, extra.policy, addresses, control, members, supervisor, peers));
+    let membership = Membership::new(config, extra.policy, addresses, control, members, supervisor, peers);
+    let membership = Arc::new(Membership { resolver: provider, ..membership });
     let Membership { config, raft, leader, .. } = &*membership;
     let disk = Arc::new(DiskGuard::new(Arc::clone(config), raft.clone(), leader.clone()));
     let monitor = Arc::new(monitor(&membership, security));
@@ -224,6 +225,7 @@ fn start_autopilot(
         peers: peers.clone(),
         witness_within: query * 3 / 4,
         reachability: Arc::clone(&reachability),
+        links: LinkSurvey::default(),
     };
     let intervals = Intervals {
         update: config.update_interval,

@@ -228,6 +228,15 @@ pub struct ServerState {
     #[serde(deserialize_with = "none_is_default")]
     pub meta: BTreeMap<String, String>,
     pub node_type: String,
+    /// Extension: how long the server needs to persist an entry.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sync_time: Option<GoDuration>,
+    /// Extension: the round trip from the leader.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub round_trip: Option<GoDuration>,
+    /// Extension: whether it is much slower than most voters, or cannot reach a member that they reach.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub outlier: bool,
     /// Extension: how long the server has been healthy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stable_for: Option<GoDuration>,

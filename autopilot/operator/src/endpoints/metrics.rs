@@ -16,10 +16,12 @@ pub(crate) async fn metrics(context: Arc<Context>, call: Arc<Call>) -> Result<Re
     });
     let wanted = call.params.get("format").map(|format| format == "prometheus");
     if wanted.unwrap_or_else(|| is_prometheus(call.header("accept").unwrap_or_default())) {
+        let latencies =
+            context.state().map(|state| crate::metrics::render_latencies(&state)).unwrap_or_default();
         return Ok(Reply::new(
             StatusCode::OK,
             crate::metrics::Metrics::CONTENT_TYPE,
-            context.metrics.render(),
+            context.metrics.render() + &latencies,
         ));
     }
     Ok(Reply::json(&call, &context.metrics.json()))

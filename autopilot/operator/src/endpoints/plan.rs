@@ -112,7 +112,9 @@ pub(crate) async fn apply(context: Arc<Context>, call: Arc<Call>) -> Result<Repl
 
 /// Removes dead servers now, and reports which were removed or kept.
 pub(crate) async fn prune(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let report = context.acting_for(&call)?.remove_dead_servers().await.map_err(|error| match error {
+    let autopilot = context.acting_for(&call)?;
+    let autopilot = if call.params.flag("force") { autopilot.force() } else { autopilot };
+    let report = autopilot.remove_dead_servers().await.map_err(|error| match error {
         PruneError::Request(error) => error.into(),
         error => ApiError::Failed(error.to_string()),
     })?;

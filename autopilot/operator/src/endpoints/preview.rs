@@ -34,6 +34,15 @@ pub(crate) async fn preview(context: Arc<Context>, call: Arc<Call>) -> Result<Re
             &format!("the failure tolerance drops from {before} to {after}"),
         ));
     }
+    let current = autopilot.state();
+    for server in
+        state.servers.values().filter(|it| current.server(&it.id).is_some_and(|now| now.health.healthy))
+    {
+        if let Some(why) = server.health.reasons.first() {
+            let name = if server.name.is_empty() { server.id.as_str() } else { &server.name };
+            warnings.push(Reason::new("becomes-unhealthy", &format!("{name} would be unhealthy: {why}")));
+        }
+    }
     if has_policy && rules.is_none() {
         warnings.push(Reason::new(
             "policy-ignored",
@@ -44,8 +53,7 @@ pub(crate) async fn preview(context: Arc<Context>, call: Arc<Call>) -> Result<Re
         warnings.push(Reason::new("paused", &"autopilot is paused, and takes no step until it resumes"));
     }
     let voters = state.voters.iter().map(ToString::to_string).collect();
-    let named = autopilot.state();
-    let named = named.servers.values().filter(|server| !server.name.is_empty());
+    let named = current.servers.values().filter(|server| !server.name.is_empty());
     let names = named.map(|server| (server.id.to_string(), server.name.to_string())).collect();
     let leader = state.leader.map(|id| id.to_string()).unwrap_or_default();
     Ok(Reply::json(

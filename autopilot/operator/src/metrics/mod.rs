@@ -3,8 +3,11 @@
 mod json;
 mod registry;
 
-use autopilot::{Autopilot, Event, Plan, State, Time};
+use std::time::Duration;
+
+use autopilot::{Autopilot, Event, Latency, Plan, ServerState, State, Time};
 use metrics::{counter, describe_counter, describe_gauge, gauge};
+use metrics_exporter_prometheus::formatting::sanitize_label_value;
 use tokio::sync::watch;
 
 pub use registry::Metrics;
@@ -26,6 +29,26 @@ pub(crate) fn report_health(state: Option<&State>) {
     let tolerance = state.map_or(f64::NAN, |state| state.failure_tolerance as f64);
     let help = "voters that may fail without losing quorum; NaN except on the leader";
     set("consul_autopilot_failure_tolerance", help, tolerance);
+}
+
+/// Renders each member's sync time and round trip. They bypass the registry, which would keep the series of former
+/// members for good.
+pub(crate) fn render_latencies(state: &State) -> String {
+    let family = |name: &str, help: &str, time: fn(Latency) -> Option<Duration>| {
+        let sample = |server: &ServerState| {
+            let (id, label) = (sanitize_label_value(server.id.as_str()), sanitize_label_value(&server.name));
+            Some(format!(
+                "{name}{{id=\"{id}\",name=\"{label}\"}} {}\n",
+                time(server.latency())?.as_secs_f64()
+            ))
+        };
+        let samples: String = state.servers.values().filter_map(sample).collect();
+        format!("# HELP {name} {help}\n# TYPE {name} gauge\n{samples}\n")
+    };
+    family("autopilot_server_sync_seconds", "time in which a member persists an entry", |it| it.sync_time)
+        + &family("autopilot_server_round_trip_seconds", "round trip from the leader to a member", |it| {
+            it.round_trip
+        })
 }
 
 /// Reports the memory of this process, where the system shows it.

@@ -203,6 +203,10 @@ impl Promoter for ByRules {
         self.inner.keep_failed(input, dead)
     }
 
+    fn keep_voter(&self, input: &PromoterInput<'_>, voter: &ServerState) -> Option<String> {
+        self.inner.keep_voter(input, voter)
+    }
+
     fn optimistic_failure_tolerance(&self, state: &State) -> Option<usize> {
         self.inner.optimistic_failure_tolerance(state)
     }

@@ -298,6 +298,12 @@ fn server_text(block: &mut Block, id: &str, server: &ServerState) {
     field("Last Contact", &server.last_contact);
     field("Last Term", &server.last_term);
     field("Last Index", &server.last_index);
+    for (name, time) in [("Sync Time", &server.sync_time), ("Round Trip", &server.round_trip)] {
+        time.iter().for_each(|time| field(name, time));
+    }
+    if server.outlier {
+        field("Outlier", &true);
+    }
     if let Some(stable) = &server.stable_for {
         field("Stable For", stable);
     }

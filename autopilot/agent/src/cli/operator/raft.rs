@@ -22,6 +22,9 @@ pub(crate) enum RaftVerb {
     RemovePeer {
         #[command(flatten)]
         peer: PeerArgs,
+        /// Remove the peer even if the remaining voters are not a working quorum
+        #[arg(long)]
+        force: bool,
         /// Name to record in the audit log
         #[arg(long, value_name = "NAME", default_value = "operator")]
         by: String,
@@ -54,7 +57,9 @@ pub(crate) struct PeerArgs {
 pub(crate) fn run(verb: &RaftVerb, palette: Palette) -> Result<Outcome, VerbError> {
     match verb {
         RaftVerb::ListPeers(ask) => list(&ask.client()?, ask.format(), palette),
-        RaftVerb::RemovePeer { peer, by, ask } => remove(&ask.client()?, peer, by, ask.format()),
+        RaftVerb::RemovePeer { peer, force, by, ask } => {
+            remove(&ask.client()?, peer, *force, by, ask.format())
+        }
         RaftVerb::TransferLeader { id, ask } => transfer(&ask.client()?, id.as_deref(), ask.format()),
     }
 }
@@ -137,7 +142,13 @@ fn trails(leader: u64, own: u64) -> String {
     }
 }
 
-fn remove(client: &Client, peer: &PeerArgs, by: &str, format: Format) -> Result<Outcome, VerbError> {
+fn remove(
+    client: &Client,
+    peer: &PeerArgs,
+    force: bool,
+    by: &str,
+    format: Format,
+) -> Result<Outcome, VerbError> {
     // An invalid address is passed on for the server to reject.
     let completed =
         |text: &String| Address::parse(text, RAFT_PORT).map_or(text.clone(), |a| a.with_port(RAFT_PORT));
@@ -145,7 +156,8 @@ fn remove(client: &Client, peer: &PeerArgs, by: &str, format: Format) -> Result<
     let request = Request::new(Method::Delete, "/operator/raft/peer")
         .parameter("id", peer.id.as_ref())
         .parameter("address", peer.address.as_ref())
-        .parameter("by", Some(by));
+        .parameter("by", Some(by))
+        .flag("force", force);
     let body = client.expect(&request)?;
     let line = match (&peer.id, &peer.address) {
         (Some(id), _) => format!("Removed peer with id {id:?}"),
@@ -241,11 +253,11 @@ n2         id-2  127.0.0.2:8300  leader    true   3             1167          _
         let by_id = PeerArgs { id: Some("a b".into()), address: None };
         let by_address = PeerArgs { id: None, address: Some("h".into()) };
         let (pretty, json) = (Format::Pretty, Format::Json);
-        let removed = remove(&client, &by_id, "night", pretty).expect("done");
+        let removed = remove(&client, &by_id, false, "night", pretty).expect("done");
         assert_eq!(removed, Outcome::line("Removed peer with id \"a b\""));
-        let removed = remove(&client, &by_address, "night", pretty).expect("done");
+        let removed = remove(&client, &by_address, false, "night", pretty).expect("done");
         assert_eq!(removed, Outcome::line("Removed peer with address \"h:8300\""));
-        assert_eq!(remove(&client, &by_id, "night", json).expect("done"), Outcome::line("true"));
+        assert_eq!(remove(&client, &by_id, false, "night", json).expect("done"), Outcome::line("true"));
         assert_eq!(transfer(&client, Some("id-3"), pretty).expect("done"), Outcome::line("Success"));
         let moved = transfer(&client, None, json).expect("done");
         assert_eq!(moved, Outcome::text("{\n    \"Success\": true\n}\n"));

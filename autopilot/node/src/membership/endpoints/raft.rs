@@ -70,7 +70,7 @@ pub(super) async fn peers(membership: Arc<Membership>, call: Arc<Call>) -> Resul
 /// Removes one member, named by `id` or `address`.
 ///
 /// The server is not added again until it restarts. A leader transfers leadership first and is removed by its
-/// successor.
+/// successor. Without `force`, the other voters must be a working quorum.
 pub(super) async fn remove_peer(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let given = |name| call.params.get(name).filter(|value| !value.is_empty());
     if let Some(id) = given("id").filter(|_| call.params.flag("leave")) {
@@ -109,25 +109,36 @@ pub(super) async fn remove_peer(membership: Arc<Membership>, call: Arc<Call>) ->
     };
     // Go through autopilot, which records the tombstone.
     let autopilot = membership.acting_for(&call)?;
+    let autopilot = if call.params.flag("force") { autopilot.force() } else { autopilot };
+    autopilot.check_removal(server.id.clone()).await.map_err(removal_error)?;
     if server.id == membership.id && state.configuration.voters().any(|voter| voter.id != membership.id) {
         // A leader that removed itself would stop before replicating the tombstone.
         transfer::to_the_fittest(&membership.raft, Some(&autopilot)).await.map_err(|error| {
-            ApiError::Failed(format!(
-                "the server was not removed: it is the leader, and the leadership transfer failed: {error}"
-            ))
-        })?;
+            // A transfer that missed its deadline may still succeed, or succeed at the next attempt.
+ApiError::Unavailable(format!(
+"the server was not removed: it is the leader, and the leadership transfer failed: {error}; try again"
+))
+})?;
         return Err(ApiError::Unavailable(format!(
             "server {} was the leader and has transferred leadership; it is not removed yet: try again",
             server.id
         )));
     }
     membership.keep_out(&server.id).await?;
-    autopilot.remove_server(server.id.clone()).await.map_err(|error| match error {
-        RemoveServerError::Request(error) => error.into(),
-        error => ApiError::Failed(error.to_string()),
-    })?;
+    autopilot.remove_server(server.id.clone()).await.map_err(removal_error)?;
     tracing::info!(id = %server.id, address = %server.address, "removed a Raft peer on request");
     Ok(Reply::empty())
+}
+
+fn removal_error(error: RemoveServerError) -> ApiError {
+    match error {
+        RemoveServerError::Request(error) => error.into(),
+        RemoveServerError::Refused { ref reason, .. } => ApiError::Conflict(format!(
+            "{error} [{}]; nothing was changed. Bring the other voters back or remove the dead ones first, or use force",
+            reason.code()
+        )),
+        error => ApiError::Failed(error.to_string()),
+    }
 }
 
 /// Transfers leadership to `id`, or to the best candidate.

@@ -1,0 +1,118 @@
+//! Collects the round trips between the members. The leader's own view cannot tell a slow link of its own from a
+//! cluster whose servers are all far apart.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use autopilot::{Links, ServerId};
+use autopilot_operator::duration::GoDuration;
+use autopilot_operator::http::{ApiError, Call, Endpoint, Permission, Place, Reply, Routes};
+use axum::http::Method;
+use parking_lot::Mutex;
+use raft::{Raft, Suffrage, Term};
+use tokio::task::JoinSet;
+
+use crate::gossip::Members;
+use crate::membership::Membership;
+use crate::peer_client::{Peer, PeerClient, cluster_of};
+
+const PATH: &str = "/v1/agent/autopilot/round-trips";
+/// The time between two surveys.
+const INTERVAL: Duration = Duration::from_secs(5);
+/// The timeout of one request to a member, which may have to connect first.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// The most members that a survey covers, voters first. Its cost grows with the square of their number.
+const MEMBERS_MAX: usize = 12;
+
+/// One server's round trips; `None` for a member that did not respond.
+type Row = BTreeMap<ServerId, Option<Duration>>;
+
+/// Runs the surveys in the background, so that a member that does not respond delays no round.
+#[derive(Debug, Default)]
+pub(crate) struct LinkSurvey(Mutex<Surveys>);
+
+#[derive(Debug, Default)]
+struct Surveys {
+    term: Term,
+    /// At most one survey.
+    running: JoinSet<Links>,
+    started: Option<Instant>,
+    latest: Links,
+}
+
+impl LinkSurvey {
+    /// Starts a survey if one is due, and returns the latest result of this term.
+    pub(crate) fn latest(&self, raft: &Raft, peers: &PeerClient, members: &Members) -> Links {
+        let (term, mut surveys) = (raft.current_metrics().term, self.0.lock());
+        if surveys.term != term {
+            *surveys = Surveys { term, ..Surveys::default() };
+        }
+        if let Some(Ok(links)) = surveys.running.try_join_next() {
+            surveys.latest = links;
+        }
+        if surveys.running.is_empty() && surveys.started.is_none_or(|at| at.elapsed() >= INTERVAL) {
+            surveys.started = Some(Instant::now());
+            surveys.running.spawn(survey(raft.clone(), peers.clone(), members.clone()));
+        }
+        surveys.latest.clone()
+    }
+}
+
+/// Asks each voter for its round trips. One that does not respond, or runs an older version, has no row.
+async fn survey(raft: Raft, peers: PeerClient, members: Members) -> Links {
+    let (cluster, metrics, mut rows) = (cluster_of(&raft), raft.current_metrics(), JoinSet::new());
+    for (id, peer) in others(&raft, &members).into_iter().filter(|(id, _)| metrics.configuration.is_voter(id))
+    {
+        let peers = peers.clone();
+        rows.spawn(async move {
+            let body = peers.ask(cluster, &peer, PATH, TIMEOUT * 3).await?;
+            let row: BTreeMap<ServerId, Option<GoDuration>> = serde_json::from_slice(&body).ok()?;
+            Some((id, row.into_iter().map(|(id, time)| (id, time.map(|time| time.0))).collect()))
+        });
+    }
+    let own = (raft.id().clone(), measure(&raft, &peers, &members).await);
+    rows.join_all().await.into_iter().flatten().chain([own]).collect()
+}
+
+fn others(raft: &Raft, members: &Members) -> Vec<(ServerId, Peer)> {
+    let metrics = raft.current_metrics();
+    let mut servers: Vec<_> = metrics.configuration.servers().iter().collect();
+    servers.sort_by_key(|server| server.suffrage != Suffrage::Voter);
+    let ids = servers.into_iter().take(MEMBERS_MAX).map(|server| &server.id).filter(|id| *id != raft.id());
+    let peer = |id: &ServerId| {
+        Some(Peer { id: Some(id.to_string()), http: members.member(id.as_str())?.profile.http? })
+    };
+    ids.filter_map(|id| Some((id.clone(), peer(id)?))).collect()
+}
+
+async fn measure(raft: &Raft, peers: &PeerClient, members: &Members) -> Row {
+    let (cluster, mut probes) = (cluster_of(raft), JoinSet::new());
+    for (id, peer) in others(raft, members) {
+        let peers = peers.clone();
+        probes.spawn(async move {
+            let time = async || {
+                let began = Instant::now();
+                peers.ask(cluster, &peer, "/v1/status/leader", TIMEOUT).await.map(|_| began.elapsed())
+            };
+            // The first request may include the handshakes.
+            match time().await {
+                Some(first) => (id, Some(time().await.map_or(first, |second| second.min(first)))),
+                None => (id, None),
+            }
+        });
+    }
+    probes.join_all().await.into_iter().collect()
+}
+
+pub(crate) fn endpoints(membership: &Arc<Membership>) -> Vec<Endpoint> {
+    Routes::new(Arc::clone(membership))
+        .route(Method::GET, PATH, Place::Local, Permission::Server, round_trips)
+        .finish()
+}
+
+async fn round_trips(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let row = measure(&membership.raft, &membership.peers, &membership.members).await;
+    let row: BTreeMap<_, _> = row.into_iter().map(|(id, time)| (id, time.map(GoDuration))).collect();
+    Ok(Reply::json(&call, &row))
+}
