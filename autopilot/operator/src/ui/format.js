@@ -16,7 +16,7 @@ export function setText(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
 
-const UNITS_MS = { h: HOUR_MS, m: 60000, s: 1000, ms: 1 };
+const UNITS_MS = { h: HOUR_MS, m: 60000, s: 1000, ms: 1, "µs": 0.001 };
 
 /// Parses a Go duration such as "3m12.5s".
 export const milliseconds = (duration) =>
@@ -29,6 +29,11 @@ export function roughly(ms) {
   if (minutes < 60) return `${minutes}m`;
   return `${Math.floor(minutes / 60)}h${minutes % 60 ? ` ${minutes % 60}m` : ""}`;
 }
+
+const digits = new Intl.NumberFormat(undefined, { maximumSignificantDigits: 3 });
+
+/// Formats milliseconds as "0.4 ms", "170 ms" or "5.04 s".
+export const precisely = (ms) => (ms < 999.5 ? `${digits.format(Math.round(ms * 10) / 10)} ms` : `${digits.format(ms / 1000)} s`);
 
 /// Starts a stopwatch. It reads both clocks: the monotonic one may stop during suspend, and the wall clock may be set back.
 export function stopwatch() {

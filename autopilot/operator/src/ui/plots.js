@@ -1,10 +1,11 @@
 // The plots of the last hour.
 
-import { HOUR_MS, by, make, milliseconds } from "./format.js";
+import { HOUR_MS, by, make, milliseconds, precisely } from "./format.js";
 import { isVoter } from "./servers.js";
 
-const WIDTH = 320, HEIGHT = 90, LEFT = 44, TOP = 8, BOTTOM = 72;
-const short = new Intl.NumberFormat(undefined, { notation: "compact", maximumSignificantDigits: 4 });
+const WIDTH = 320, HEIGHT = 90, LEFT = 60, TOP = 8, BOTTOM = 72;
+const compact = new Intl.NumberFormat(undefined, { notation: "compact", maximumSignificantDigits: 4 });
+const count = (value) => (value < 1e7 ? value.toLocaleString() : compact.format(value));
 
 function drawn(tag, attributes, text = "") {
   const element = document.createElementNS("http://www.w3.org/2000/svg", tag);
@@ -13,11 +14,12 @@ function drawn(tag, attributes, text = "") {
   return element;
 }
 
-function plot(title, unit, samples, value, steps) {
+/// `format` turns a value into text with its unit. All plots cover the same period, from `start` to `end`.
+function plot(title, format, [start, end], samples, value, steps) {
   const points = samples.map((sample) => [sample.TimeUnixMs, value(sample)]);
   const known = points.filter(([, value]) => value !== null);
   const values = known.map(([, value]) => value);
-  const [[start], [end, last]] = [known[0], known.at(-1)];
+  const last = values.at(-1);
   const [low, high] = [steps ? 0 : Math.min(...values), Math.max(...values, steps ? 1 : 0)];
   const x = (at) => LEFT + ((at - start) / (end - start || 1)) * (WIDTH - LEFT);
   const y = (value) => BOTTOM - ((value - low) / (high - low || 1)) * (BOTTOM - TOP);
@@ -28,15 +30,15 @@ function plot(title, unit, samples, value, steps) {
     before = value;
   }
   const svg = drawn("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, role: "img",
-    "aria-label": `${title}: from ${Math.min(...values)} to ${Math.max(...values)}${unit}, latest ${last}${unit}` });
+    "aria-label": `${title}: from ${format(Math.min(...values))} to ${format(Math.max(...values))}, latest ${format(last)}` });
   svg.append(
     ...[[TOP, high], [BOTTOM, low]].flatMap(([at, value]) => [
       drawn("line", { x1: LEFT, x2: WIDTH, y1: at, y2: at }),
-      drawn("text", { x: LEFT - 5, y: at + 4, "text-anchor": "end" }, at === TOP && high === low ? "" : short.format(value))]),
+      drawn("text", { x: LEFT - 5, y: at + 4, "text-anchor": "end" }, at === TOP && high === low ? "" : format(value))]),
     drawn("path", { d: path }),
     drawn("text", { x: LEFT, y: HEIGHT - 4 }, new Date(start).toLocaleTimeString()),
     drawn("text", { x: WIDTH, y: HEIGHT - 4, "text-anchor": "end" }, new Date(end).toLocaleTimeString()));
-  return make("figure", {}, make("figcaption", {}, title, make("strong", { className: "if-fresh" }, `${last.toLocaleString()}${unit}`)), svg);
+  return make("figure", {}, make("figcaption", {}, title, make("strong", { className: "if-fresh" }, format(last))), svg);
 }
 
 /// One sample per refresh. The leader samples less often, and would miss a short dip that the banner has shown.
@@ -56,8 +58,10 @@ export function showPlots(state, history) {
   const earlier = history.filter((sample) => sample.TimeUnixMs < observed[0].TimeUnixMs)
     .map((sample) => (sample.FailureTolerance === null ? { ...sample, LastContactMs: null } : sample));
   const samples = [...earlier, ...observed];
+  const times = [...samples, ...history].map((sample) => sample.TimeUnixMs);
+  const period = [Math.min(...times), Math.max(...times)];
   by("plots").replaceChildren(
-    plot("Failure tolerance", "", samples, (sample) => sample.FailureTolerance, true),
-    plot("Last contact with the slowest voter", " ms", samples, (sample) => sample.LastContactMs, false),
-    ...(history.some((sample) => sample.CommitIndex > 0) ? [plot("Commit index", "", history, (sample) => sample.CommitIndex, false)] : []));
+    plot("Failure tolerance", count, period, samples, (sample) => sample.FailureTolerance, true),
+    plot("Last contact with the slowest voter", precisely, period, samples, (sample) => sample.LastContactMs, false),
+    ...(history.some((sample) => sample.CommitIndex > 0) ? [plot("Commit index", count, period, history, (sample) => sample.CommitIndex, false)] : []));
 }

@@ -1,6 +1,6 @@
 // The server cards, grouped by zone, and the recently removed servers.
 
-import { HOUR_MS, attributed, by, maintenance, make, milliseconds, nameOf, roughly, sentence } from "./format.js";
+import { HOUR_MS, attributed, by, maintenance, make, milliseconds, nameOf, precisely, roughly, sentence } from "./format.js";
 
 /// Facts that only repeat the role or the health on the card.
 const REDUNDANT = ["already-voter", "not-dead", "is-leader"];
@@ -39,6 +39,13 @@ function reason(server, facts, overridden) {
   return { level: "good", text: `✓ ${why?.Text ?? `Healthy for ${roughly(milliseconds(server.StableFor ?? ""))}`}` };
 }
 
+function latency(server) {
+  const time = (label, duration) => (duration ? [`${label} ${precisely(milliseconds(duration))}`] : []);
+  const parts = [...time("sync", server.SyncTime), ...time("round trip", server.Status !== "leader" && server.RoundTrip)];
+  if (server.Outlier) parts.push("slower or worse connected than most voters");
+  return server.Healthy && parts.length > 0 && make("p", { className: "latency quiet if-fresh" }, sentence(parts.join(" · ")));
+}
+
 function details(server, facts, line, newest) {
   const lag = newest - server.LastIndex;
   const texts = [
@@ -64,6 +71,7 @@ function card(server, facts, orders, newest, act) {
       make("span", { className: "quiet" }, server.UpgradeVersion || server.Version),
       make("span", { className: "role" }, make("span", { className: "if-stale" }, "last reported: "), role(server, orders))),
     make("p", { className: "reason if-fresh" }, text),
+    latency(server),
     make("p", { className: "if-stale" }, `Unknown; last reported ${server.Healthy ? "healthy" : "unhealthy"}`),
     ...active.map((override) => make("p", { className: "override" }, override)),
     details(server, facts, text, newest),
@@ -92,8 +100,12 @@ export function showServers(state, explained, orders, act) {
   const zones = [...new Set(servers.map(zoneOf))].sort();
   const newest = Math.max(...servers.map((server) => server.LastIndex));
   by("zones").classList.toggle("several", zones.length > 1);
+  const healthyVoters = servers.filter((server) => isVoter(server) && server.Healthy);
+  const isCritical = (zone) => zone && healthyVoters.length >= state.Quorum
+    && healthyVoters.filter((server) => zoneOf(server) !== zone).length < state.Quorum;
   replaceCards(zones.map((zone) => make("section", {},
-    (zone || zones.length > 1) && make("h3", {}, zone ? `Zone ${zone}` : "No zone"),
+    (zone || zones.length > 1) && make("h3", {}, zone ? `Zone ${zone}` : "No zone",
+      isCritical(zone) && make("span", { className: "critical if-fresh" }, "losing it stops writes")),
     make("div", { className: "servers" }, ...servers.filter((server) => zoneOf(server) === zone)
       .map((server) => card(server, facts.get(server.ID) ?? [], orders, newest, act))))));
 }
