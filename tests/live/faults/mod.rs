@@ -1,6 +1,7 @@
 //! Real processes that are killed, replaced and fed nonsense.
 
 mod bad_input;
+mod conditions;
 mod full_disk;
 mod gossip_keys;
 mod hand;

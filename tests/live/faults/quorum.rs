@@ -1,5 +1,6 @@
 //! Routine operations and partial failures never cost the quorum. The tests judge by whether writes commit.
 
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -9,7 +10,7 @@ use live_tests::{Agent, Cluster, wait};
 use crate::linearizable::namespaces::Namespaces;
 
 /// Runs `autopilot operator autopilot ...` and returns its output, as an error unless it exits with 0.
-fn operator(agent: &Agent, arguments: &[&str]) -> Result<String, String> {
+pub(super) fn operator(agent: &Agent, arguments: &[&str]) -> Result<String, String> {
     let mut command = Command::new(binary());
     let output =
         run(command.args(["operator", "autopilot"]).args(arguments).args(["--http-addr", &agent.http]));
@@ -24,7 +25,23 @@ fn wait_for_output(agent: &Agent, arguments: &[&str], expected: &str) {
     });
 }
 
-fn delay_syncs(agent: &Agent, milliseconds: u32) {
+/// Compiles a C file of this folder into `folder`.
+pub(super) fn compile(folder: &Path, name: &str, flags: &[&str]) -> PathBuf {
+    let (source, output) = (format!("{}/faults/{name}.c", env!("CARGO_MANIFEST_DIR")), folder.join(name));
+    assert!(Command::new("cc").arg(source).args(flags).arg("-o").arg(&output).status().unwrap().success());
+    output
+}
+
+/// Returns a function that prepares a server for [`delay_syncs`].
+pub(super) fn delayable_disk(folder: &Path) -> impl Fn(&mut Agent) {
+    let library = compile(folder, "sync_delay", &["-shared", "-fPIC", "-ldl"]);
+    move |agent| {
+        agent.env =
+            vec![("LD_PRELOAD", library.clone()), ("SYNC_DELAY_FILE", agent.data.with_extension("delay"))]
+    }
+}
+
+pub(super) fn delay_syncs(agent: &Agent, milliseconds: u32) {
     std::fs::write(agent.data.with_extension("delay"), milliseconds.to_string()).unwrap();
 }
 
@@ -32,20 +49,8 @@ fn delay_syncs(agent: &Agent, milliseconds: u32) {
 #[ignore = "slow, and needs a C compiler"]
 fn safe_to_stop_counts_on_no_hung_or_slow_disk_and_its_hold_ends_with_the_restart() {
     let folder = tempfile::tempdir().unwrap();
-    let (source, library) =
-        (concat!(env!("CARGO_MANIFEST_DIR"), "/faults/sync_delay.c"), folder.path().join("delay.so"));
-    assert!(
-        Command::new("cc")
-            .args(["-shared", "-fPIC", source, "-ldl", "-o"])
-            .arg(&library)
-            .status()
-            .unwrap()
-            .success()
-    );
-    let mut cluster = Cluster::start_placed(3, |_, agent| {
-        agent.env =
-            vec![("LD_PRELOAD", library.clone()), ("SYNC_DELAY_FILE", agent.data.with_extension("delay"))];
-    });
+    let prepare = delayable_disk(folder.path());
+    let mut cluster = Cluster::start_placed(3, |_, agent| prepare(agent));
     let leader = cluster.leader();
     let [bad, good] = [1, 2].map(|offset| (leader + offset) % 3);
     let [bad_name, good_name] = [bad, good].map(|at| cluster.agents[at].name.clone());

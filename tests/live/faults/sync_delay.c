@@ -16,8 +16,8 @@ static long delay_ms(void) {
 }
 
 static int delayed(const char *name, int fd) {
-    const struct timespec step = {.tv_nsec = 100 * 1000 * 1000};
-    for (long waited = 0; waited < delay_ms(); waited += 100) nanosleep(&step, NULL);
+    const struct timespec step = {.tv_nsec = 50 * 1000 * 1000};
+    for (long waited = 0; waited < delay_ms(); waited += 50) nanosleep(&step, NULL);
     return ((int (*)(int))dlsym(RTLD_NEXT, name))(fd);
 }
 

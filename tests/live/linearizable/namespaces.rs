@@ -1,6 +1,8 @@
 //! Network namespaces: one for each server, joined by a bridge that the test sits at too.
 
-use std::process::Command;
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use live_tests::Agent;
@@ -15,6 +17,8 @@ pub(crate) struct Namespaces {
     bridge: String,
     /// The first three numbers of all addresses.
     network: String,
+    /// The process that delays the packets between servers.
+    delay: Option<Child>,
     /// Names and addresses derive from the process id, so tests take turns.
     _turn: MutexGuard<'static, ()>,
 }
@@ -39,7 +43,13 @@ impl Namespaces {
         remove_leftovers()?;
         let process = std::process::id();
         let network = format!("10.{}.{}", 64 + process / 250 % 128, 1 + process % 250);
-        let mut made = Self { names: Vec::new(), bridge: format!("{PREFIX}{process}"), network, _turn: turn };
+        let mut made = Self {
+            names: Vec::new(),
+            bridge: format!("{PREFIX}{process}"),
+            network,
+            delay: None,
+            _turn: turn,
+        };
         made.make(count)?;
         Ok(made)
     }
@@ -78,6 +88,29 @@ impl Namespaces {
         agent.namespace = Some(self.names[number - 1].clone());
     }
 
+    /// Routes all traffic between servers through `program`, a build of `link_delay.c`. The test's own traffic is not delayed.
+    pub(crate) fn delay_links(&mut self, program: &Path, round_trip_ms: u32) {
+        let devices: Vec<String> =
+            (1..=self.names.len()).map(|number| format!("{}t{number}", self.bridge)).collect();
+        let mut command = Command::new(program);
+        command
+            .arg((round_trip_ms / 2).to_string())
+            .args(&devices)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped());
+        let output =
+            self.delay.insert(command.spawn().expect("the program runs")).stdout.take().expect("a pipe");
+        BufReader::new(output).lines().next().expect("the devices exist").expect("a line");
+        for (number, (name, device)) in (1..).zip(self.names.iter().zip(&devices)) {
+            ip(&["link", "set", device, "netns", name]).expect("the device moves");
+            ip(&["-n", name, "link", "set", device, "up"]).expect("the device starts");
+            for other in (1..=devices.len()).filter(|other| *other != number) {
+                ip(&["-n", name, "route", "add", &self.address(other), "dev", device])
+                    .expect("a route can be set");
+            }
+        }
+    }
+
     /// Lets nothing pass from one server to another; servers are counted from 0.
     pub(crate) fn cut(&self, from: usize, to: usize) {
         let address = self.address(to + 1);
@@ -102,6 +135,10 @@ impl Namespaces {
 
 impl Drop for Namespaces {
     fn drop(&mut self) {
+        if let Some(mut delay) = self.delay.take() {
+            // This closes its input, on which it exits.
+            let _ = delay.wait();
+        }
         for (index, name) in self.names.iter().enumerate() {
             // The kernel frees the devices of a namespace later, and the next test needs their names.
             let _ = ip(&["link", "delete", &format!("{}v{}", self.bridge, index + 1)]);
@@ -115,7 +152,7 @@ impl Drop for Namespaces {
 fn remove_leftovers() -> Result<(), String> {
     let gone = |name: &str| {
         let process = name.strip_prefix(PREFIX)?.split(['-', 'v']).next()?.parse::<u32>().ok()?;
-        (!std::path::Path::new(&format!("/proc/{process}")).exists()).then_some(process)
+        (!Path::new(&format!("/proc/{process}")).exists()).then_some(process)
     };
     for line in ip(&["netns", "list"])?.lines() {
         let name = line.split_whitespace().next().unwrap_or_default();

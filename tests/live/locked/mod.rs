@@ -127,6 +127,7 @@ fn paths() -> Vec<String> {
         "node/src/disk/mod.rs",
         "node/src/membership/endpoints/mod.rs",
         "node/src/monitor/certificates.rs",
+        "node/src/pilot/links.rs",
         "node/src/pilot/witnesses.rs",
         "node/src/server/endpoints.rs",
     ];

@@ -17,6 +17,8 @@ pub const HANDOVER: &str = r#"printf '%s %s' "$AUTOPILOT_SERVER_NAME" "$AUTOPILO
 pub struct RollingRestart {
     process: Child,
     folder: TempDir,
+    /// What the hosts of all servers start with.
+    network: String,
 }
 
 impl RollingRestart {
@@ -38,7 +40,9 @@ impl RollingRestart {
             .stdin(Stdio::null())
             .stderr(output.try_clone().expect("a file"))
             .stdout(output);
-        Self { process: command.spawn().expect("the binary runs"), folder }
+        let host = address.rsplit('/').next().unwrap_or(address);
+        let network = host.rsplit_once('.').map_or("", |(network, _)| network).to_owned();
+        Self { process: command.spawn().expect("the binary runs"), folder, network }
     }
 
     /// Waits until [`HANDOVER`] runs and returns the server's name, or `None` once the run has exited.
@@ -47,7 +51,11 @@ impl RollingRestart {
     /// If neither happens.
     pub fn request(&mut self) -> Option<String> {
         wait("the next server", || match fs::read_to_string(self.folder.path().join("request")) {
-            Ok(request) => Ok(Some(request.strip_suffix(" 127.0.0.1").expect("the host").to_owned())),
+            Ok(request) => {
+                let (name, host) = request.split_once(' ').expect("a name and a host");
+                assert!(host.starts_with(&self.network), "{host} is not in {}", self.network);
+                Ok(Some(name.to_owned()))
+            }
             Err(_) if self.process.try_wait().is_ok_and(|status| status.is_some()) => Ok(None),
             Err(_) => Err(self.output()),
         })
