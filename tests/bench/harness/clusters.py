@@ -1,6 +1,7 @@
 """Clusters of our agent and of etcd, with default settings."""
 
 import json
+from base64 import b64encode
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import Any
@@ -8,9 +9,9 @@ from typing import Any
 from .process import Servers, free_address
 
 
-def request(address: str, method: str, path: str, body: str | None = None) -> Any:
+def request(address: str, method: str, path: str, body: str | None = None, timeout: float = 3) -> Any:
     """Returns the decoded JSON response, or None if the request fails."""
-    connection = HTTPConnection(address, timeout=3)
+    connection = HTTPConnection(address, timeout=timeout)
     try:
         connection.request(method, path, body)
         response = connection.getresponse()
@@ -61,6 +62,9 @@ class Agents:
 
         self.servers.wait_for("a healthy cluster", healthy)
 
+    def put(self, server: int, timeout: float) -> bool:
+        return request(self.addresses[server], "PUT", "/v1/kv/key", "value", timeout) is True
+
     def leader(self) -> int:
         return int(self.servers.wait_for("a leader", lambda: self.state().get("Leader") or None))
 
@@ -93,6 +97,10 @@ class Etcd:
 
     def wait_until_healthy(self) -> None:
         self.servers.wait_for("etcd", lambda: all(request(each, "GET", "/health") for each in self.addresses))
+
+    def put(self, server: int, timeout: float) -> bool:
+        body = json.dumps({"key": b64encode(b"key").decode(), "value": b64encode(b"value").decode()})
+        return request(self.addresses[server], "POST", "/v3/kv/put", body, timeout) is not None
 
     def leader(self) -> int:
         def is_leader(server: int) -> bool:
