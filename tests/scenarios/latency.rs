@@ -93,6 +93,24 @@ fn a_transfer_under_load_succeeds_in_one_term() {
 }
 
 #[test]
+fn a_former_leader_lets_its_successor_wait_for_a_slow_vote() {
+    for seed in 0..4 {
+        let mut world = World::new(options(4, seed, Conditions::default()));
+        let leader = world.leader();
+        let target = other_than(&world, &[leader]);
+        let slow = other_than(&world, &[leader, target]);
+        world.options.conditions.syncs[slow] = ms(1200);
+        write_for(&mut world, leader, seconds(8));
+        world.run_for(seconds(4));
+        // The target cannot ask the leader for its vote.
+        world.network.undialable = Some(leader);
+        world.transfer(leader, Some(target));
+        world.run_for(seconds(6));
+        assert_eq!(world.leader(), target, "seed {seed}");
+    }
+}
+
+#[test]
 fn a_server_that_keeps_up_is_promoted_under_load() {
     for (sync, round_trip) in UNIFORM {
         let mut world = World::new(options(3, 1, Conditions::uniform(ms(sync), ms(round_trip))));

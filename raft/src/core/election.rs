@@ -7,6 +7,7 @@
 //! An election may take longer than its timeout, because every vote is synced. These rules let it finish:
 //! * a server that is persisting a vote neither campaigns nor grants a pre-vote;
 //! * a vote counts as long as its term lasts, even if the candidate has begun another pre-vote;
+//! * a leader that has transferred leadership gives the slowest voter time to sync its vote;
 //! * of two simultaneous pre-votes, one is abandoned;
 //! * the range of the timeout widens after each election without a leader.
 
@@ -30,7 +31,8 @@ impl RaftCore {
         let base = u64::try_from(self.config.election_timeout.as_nanos()).unwrap_or(u64::MAX / 2);
         let factor = (2 << self.failed_elections.min(BACKOFF_MAX)) - 1;
         let extra = self.rng.random_range(0..=base.saturating_mul(factor));
-        self.election_deadline = self.now + Duration::from_nanos(base.saturating_add(extra));
+        self.election_deadline =
+            self.now.max(self.successor_deadline) + Duration::from_nanos(base.saturating_add(extra));
     }
 
     pub(super) fn run_timers(&mut self) {
@@ -218,6 +220,7 @@ impl RaftCore {
         let was = self.role.role();
         let before = self.hard_state.term;
         self.note_step_down(term);
+        self.wait_for_successor();
         let old = std::mem::replace(&mut self.role, RoleState::Follower);
         if let RoleState::Leader(old) = old {
             self.leave_leadership(*old);
@@ -330,6 +333,7 @@ impl RaftCore {
     pub(super) fn set_leader(&mut self, leader: Option<Peer>) {
         if leader.is_some() {
             (self.led_term, self.failed_elections) = (self.hard_state.term, 0);
+            self.successor_deadline = self.now;
         }
         if self.leader != leader {
             self.leader.clone_from(&leader);

@@ -108,6 +108,8 @@ pub struct RaftCore {
     /// The cluster id that a member reported when it refused this server.
     reported_cluster: Option<raft_types::ClusterId>,
     election_deadline: Time,
+    /// After a leadership transfer, the election timer starts no earlier than this, unless a leader is known by then.
+    successor_deadline: Time,
     /// The last term in which a leader was known.
     led_term: Term,
     /// The number of elections since then that this server voted in and that ended without a leader.
@@ -187,6 +189,7 @@ impl RaftCore {
             leader_contact: None,
             reported_cluster: None,
             election_deadline: now,
+            successor_deadline: now,
             lease: Lease::new(),
             log,
             commit: snapshot_last.index,

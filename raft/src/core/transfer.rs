@@ -67,6 +67,15 @@ impl RaftCore {
         theirs.min(self.config.disk_stall_limit)
     }
 
+    /// Delays the next campaign of a leader that steps down for its successor, which may need the slowest follower's vote.
+    pub(super) fn wait_for_successor(&mut self) {
+        let RoleState::Leader(leader) = &self.role else { return };
+        if leader.transfer.as_ref().is_some_and(|transfer| transfer.timeout_now.is_some()) {
+            let slowest = self.configuration().voters().map(|voter| self.transfer_phase(&voter.id)).max();
+            self.successor_deadline = self.now + slowest.unwrap_or_default();
+        }
+    }
+
     /// Sends `TimeoutNow` once the target has the whole log. Nothing is appended during a transfer, so it can
     /// catch up.
     pub(super) fn continue_transfer(&mut self, from: &ServerId) {
