@@ -49,7 +49,7 @@ impl Task {
                 Operation::Notify => self.notify().await,
                 Operation::Probe(_) if self.forced => {}
                 Operation::Probe(purpose) => {
-                    outcome = self.probe(purpose).await.map_or(outcome, Outcome::Probed)
+                    outcome = self.probe(purpose).await.map_or(outcome, Outcome::Probed);
                 }
                 Operation::Defer { planned: PlannedStep { step, .. }, reason, refused } => {
                     tracing::warn!(%step, %reason, "step deferred");

@@ -37,7 +37,7 @@ pub(super) fn delayable_disk(folder: &Path) -> impl Fn(&mut Agent) {
     let library = compile(folder, "sync_delay", &["-shared", "-fPIC", "-ldl"]);
     move |agent| {
         agent.env =
-            vec![("LD_PRELOAD", library.clone()), ("SYNC_DELAY_FILE", agent.data.with_extension("delay"))]
+            vec![("LD_PRELOAD", library.clone()), ("SYNC_DELAY_FILE", agent.data.with_extension("delay"))];
     }
 }
 

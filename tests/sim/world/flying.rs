@@ -193,7 +193,7 @@ impl World {
                 }
             }
             Operation::Defer { refused: true, .. } => {
-                self.cover("autopilot: steps that a probe did not confirm")
+                self.cover("autopilot: steps that a probe did not confirm");
             }
             Operation::Defer { .. } => self.cover("autopilot: decisions that were too old"),
             Operation::StoreLedger => {
