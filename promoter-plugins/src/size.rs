@@ -19,6 +19,11 @@ pub(crate) fn voters_wanted(
     versions: &Versions<'_>,
     is_rollback: bool,
 ) -> usize {
+    // A finished state no longer shows which voters are drained, so the round's own number stands.
+    let decided = view.state.details.get(State::VOTERS_WANTED).and_then(|text| text.parse().ok());
+    if let Some(size) = decided.filter(|_| !view.is_round()) {
+        return size;
+    }
     let has_canary = versions.upgrade.canary.is_some();
     let voters = field.voters().count();
     let new_voters = field.voters().filter(|voter| voter.is_new()).count();

@@ -351,3 +351,19 @@ fn explanations_name_the_zone_and_the_replacement() {
         assert!(text.contains("Next step: replace failed voter n3 with standby n6 (zone c)."), "{text}");
     }
 }
+
+#[test]
+fn a_drained_voter_does_not_keep_the_upgrade_in_promoting() {
+    let mut policies = zones();
+    policies.upgrade = Some(Upgrade::default());
+    let situation = six().voter("n4").drained("n2").drained("n5").nonvoter("n7").drained("n7");
+    let situation = situation.config(|config| config.min_quorum = 4).with(|inputs| {
+        inputs.memory.stable_size = Some(3);
+        for (id, server) in &mut inputs.known.servers {
+            server.version = if id.as_str() == "n7" { "1.3.0" } else { "1.4.0" }.into();
+        }
+    });
+    let state = situation.meta("n4", "zone", "b").meta("n7", "zone", "a").state(&policies);
+    assert_eq!(state.details["upgrade.status"], "await-server-removal");
+    assert_eq!(policies.upgrade(&state).unwrap().status, UpgradeStatus::AwaitServerRemoval);
+}
