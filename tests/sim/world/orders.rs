@@ -423,7 +423,8 @@ impl World {
         let alive = |id: &ServerId| known.iter().any(|k| k.id == *id && k.node_status == NodeStatus::Alive);
         if let Some(core) = self.servers[node].core.as_ref().filter(|_| config.health.witnesses > 0) {
             let members = core.configuration().servers().iter().map(|server| server.id.clone());
-            let silent: Vec<ServerId> = members.filter(|id| !alive(id)).collect();
+            // As in the driver, a leader that is reported alive gets counts only from the reachability check below.
+            let silent: Vec<ServerId> = members.filter(|id| !alive(id) && *id != core.me().id).collect();
             words.extend(silent.into_iter().map(|id| (id.clone(), self.words_about(node, &id))));
         }
         let count = |words: &Vec<Word>| {

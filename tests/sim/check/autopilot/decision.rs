@@ -145,7 +145,8 @@ impl Case<'_> {
         let after = self.after()?;
         let healthy = |id: &ServerId| self.watch.observed.is_healthy(id);
         if !is_quorum(self.before(), healthy) || !is_quorum(&after, healthy) {
-            return Err(format!("{}, though those healthy are no quorum of {after:?}", self.step()));
+            let (step, reason) = (self.step(), &self.planned.reason);
+            return Err(format!("{step} ({reason}), though those healthy are no quorum of {after:?}"));
         }
         let fewer = after.voters_count() < self.before().voters_count();
         if fewer && after.voters_count() < self.config.min_quorum {
