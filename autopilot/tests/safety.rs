@@ -502,7 +502,9 @@ fn visit_all(leader: Condition) {
         for others in 0..=6 {
             choices(others, 0, &kinds(), &mut vec![(Suffrage::Voter, leader)], &mut |servers| {
                 clusters += 1;
-                if clusters.is_multiple_of(sample.of(servers.len())) {
+                // These allow a demotion under any leader, and a sample may miss them all.
+                let all_vote = servers[1..].iter().all(|kind| *kind == (Suffrage::Voter, Healthy));
+                if all_vote || clusters.is_multiple_of(sample.of(servers.len())) {
                     let last = (clusters / sample.of(servers.len())).is_multiple_of(2);
                     check_cluster(&Cluster::new(servers, last, config.clone()), clusters, &mut taken);
                 }
