@@ -34,7 +34,9 @@ pub(crate) fn changes(policies: &Policies, input: &PromoterInput<'_>) -> Changes
     let (healthy, failed): (Vec<_>, Vec<_>) = needless.partition(|voter| voter.health.healthy);
     // An unhealthy leader, or a server in maintenance, keeps its seat. A surplus voter covers for it, where its
     // demotion would not lower the quorum.
-    let covers = view.state.voters.len() % 2 == 1 && goal.chosen().any(|it| !it.server.health.healthy);
+    let leader = view.state.leader.as_ref().and_then(|id| view.state.server(id));
+    let mut seated = goal.chosen().map(|it| it.server).chain(leader);
+    let covers = view.state.voters.len() % 2 == 1 && seated.any(|server| !server.health.healthy);
     let losers = match (settled, failed.is_empty()) {
         (true, true) if covers => Vec::new(),
         (true, true) => healthy,

@@ -367,3 +367,21 @@ fn a_drained_voter_does_not_keep_the_upgrade_in_promoting() {
     assert_eq!(state.details["upgrade.status"], "await-server-removal");
     assert_eq!(policies.upgrade(&state).unwrap().status, UpgradeStatus::AwaitServerRemoval);
 }
+
+#[test]
+fn an_old_voter_covers_for_an_unhealthy_leader_during_an_upgrade() {
+    let mut policies = zones();
+    policies.upgrade = Some(Upgrade::default());
+    let takeover = Situation::new("n1").voter("n2").voter("n4").voter("n5").voter("n6");
+    let zones = [("n1", "a"), ("n2", "b"), ("n4", "a"), ("n5", "b"), ("n6", "c")];
+    let takeover =
+        zones.into_iter().fold(takeover, |it, (id, zone)| it.meta(id, "zone", zone)).with(|inputs| {
+            inputs.memory.stable_size = Some(3);
+            for (id, server) in &mut inputs.known.servers {
+                server.version = if id.as_str() < "n4" { "1.3.0" } else { "1.4.0" }.into();
+            }
+        });
+    let action = |situation: &Situation| situation.round(&policies).plan.step.map(|it| it.step.action());
+    assert_eq!(action(&takeover), Some(Action::Demote));
+    assert_eq!(action(&takeover.status("n1", NodeStatus::Failed)), Some(Action::Transfer));
+}
