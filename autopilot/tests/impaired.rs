@@ -13,7 +13,7 @@ const fn ms(count: u64) -> Duration {
 }
 
 /// Promotes standbys until three servers vote, and never demotes. It keeps the voters that have the key `keep`, and
-/// wants the server with the key `lead` to lead.
+/// wants a server with the key `vote` to vote, and one with `lead` to lead.
 struct Three;
 
 impl Promoter for Three {
@@ -26,6 +26,9 @@ impl Promoter for Three {
         let missing = 3_usize.saturating_sub(input.state.voters.len());
         for server in servers().filter(|it| it.is_promotable(input.now)).take(missing) {
             changes.promote(&server.id, "fewer than three vote");
+        }
+        for server in servers().filter(|it| it.meta.contains_key("vote") && it.is_promotable(input.now)) {
+            changes.promote(&server.id, "it must vote");
         }
         if let Some(server) = servers().find(|it| it.meta.contains_key("lead") && !it.is_leader()) {
             changes.transfer_to(&server.id, "it must lead");
@@ -166,13 +169,17 @@ fn a_flapping_standby_is_promoted_only_if_needed() {
     assert_eq!(step(&steady_too, &StablePromoter), "replace failed voter n3 with standby n5");
 
     let is_promotable = |zones: [&str; 4]| {
-        let zoned = (1..)
-            .zip(zones)
-            .fold(standby.clone(), |it, (number, zone)| it.meta(&format!("n{number}"), "zone", zone));
+        let zoned = (1..).zip(zones).fold(standby.clone().meta("n4", "vote", ""), |it, (number, zone)| {
+            it.meta(&format!("n{number}"), "zone", zone)
+        });
         zoned.state(&Three).servers[&"n4".into()].is_promotable(zoned.inputs.now)
     };
     assert!(is_promotable(["a", "a", "b", "c"]));
     assert!(!is_promotable(["a", "b", "c", "c"]));
+
+    // An even number of voters could use it, but the promoter does not.
+    let unwanted = standby.voter("n5");
+    assert!(!unwanted.state(&Three).servers[&"n4".into()].is_promotable(unwanted.inputs.now));
 }
 
 #[test]

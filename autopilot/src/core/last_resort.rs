@@ -22,15 +22,23 @@ pub(super) fn lift_damping(
     if flapping().next().is_none() {
         return;
     }
-    let needed: Vec<ServerId> = if lacks_a_vote(state) && !has_other_promotion(inputs, config, state, policy)
-    {
+    let needed: Vec<ServerId> = if lacks_a_vote(state) && !has_promotion(inputs, config, state, policy) {
         flapping().map(|server| server.id.clone()).collect()
     } else {
         needed_for_spread(state, policy)
     };
+    let mut damped = Vec::new();
     for id in needed {
         if let (Some(server), Some(seen)) = (state.servers.get_mut(&id), memory.servers.get(&id)) {
-            server.stable_at = seen.since + config.server_stabilization_time.saturating_sub(seen.credit);
+            let stable_at = seen.since + config.server_stabilization_time.saturating_sub(seen.credit);
+            let before = std::mem::replace(&mut server.stable_at, stable_at);
+            damped.extend((stable_at <= inputs.now).then_some((id, before)));
+        }
+    }
+    // A standby that only sways the promoter's other choices could make them alternate.
+    if !damped.is_empty() && !has_promotion(inputs, config, state, policy) {
+        for (id, stable_at) in damped {
+            state.servers.entry(id).and_modify(|server| server.stable_at = stable_at);
         }
     }
 }
@@ -50,7 +58,7 @@ fn lacks_a_vote(state: &State) -> bool {
     state.healthy_voters_count() < voters.max(state.stable_size.unwrap_or(0)) || voters.is_multiple_of(2)
 }
 
-fn has_other_promotion(inputs: &Inputs, config: &Config, state: &State, policy: &mut Policy<'_>) -> bool {
+fn has_promotion(inputs: &Inputs, config: &Config, state: &State, policy: &mut Policy<'_>) -> bool {
     let changes = policy.changes(&PromoterInput { now: inputs.now, config, state, hand: &inputs.hand });
     let mut proposed = changes.promotions.iter().filter_map(|wish| state.server(&wish.server));
     proposed.any(|server| server.is_promotable(inputs.now) && server.blocked_by.is_none())
