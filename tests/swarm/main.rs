@@ -16,7 +16,7 @@ static FIXED: LazyLock<Totals> =
 
 /// The same with autopilot.
 static FIXED_WITH_AUTOPILOT: LazyLock<Totals> = LazyLock::new(|| {
-    swarm_of(1_000_000..1_000_000 + some_of(100), 2, |seed| Options::flown(seed, EVENTS), |_| {})
+    swarm_of(1_000_000..1_000_000 + some_of(300), 2, |seed| Options::flown(seed, EVENTS), |_| {})
 });
 
 #[test]
