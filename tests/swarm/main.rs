@@ -16,7 +16,7 @@ static FIXED: LazyLock<Totals> =
 
 /// The same with autopilot.
 static FIXED_WITH_AUTOPILOT: LazyLock<Totals> = LazyLock::new(|| {
-    swarm_of(1_000_000..1_000_000 + some_of(300), 2, |seed| Options::flown(seed, EVENTS), |_| {})
+    swarm_of(1_000_000..1_000_000 + some_of(200), 2, |seed| Options::flown(seed, 2 * EVENTS), |_| {})
 });
 
 #[test]
@@ -45,7 +45,12 @@ fn no_rule_of_autopilot_breaks_under_the_fixed_seeds() {
         .filter_map(|report| report.failure.as_ref().map(|failure| (report.seed, failure)))
         .map(|(seed, failure)| {
             let replay = "cargo run --release -p simulation -- replay --autopilot";
-            format!("{}: {}\n  {replay} --seed {seed} --events {EVENTS}", failure.check, failure.sentence)
+            format!(
+                "{}: {}\n  {replay} --seed {seed} --events {}",
+                failure.check,
+                failure.sentence,
+                2 * EVENTS
+            )
         })
         .collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
