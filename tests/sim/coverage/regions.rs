@@ -25,7 +25,7 @@ pub const REGIONS: &[(&str, &str)] = &[
     ("E15", "all servers are down at once"),
     ("E16", "time passes at a server that has no vote"),
     ("E17", "a single voter becomes leader"),
-    ("E18", "a TimeoutNow of another term, or of somebody who does not lead"),
+    ("E18", "a TimeoutNow of another term, or from a server that is not the leader"),
     ("E19", "a leader hears of a term that is two or more ahead"),
     ("R01", "a leader begins with entries of older terms that a quorum holds and that are not committed"),
     ("R02", "a request to append ends before the log does, and fits"),
