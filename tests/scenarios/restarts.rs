@@ -7,7 +7,7 @@ use raft::EntryId;
 use simulation::options::Options;
 use simulation::world::World;
 
-use crate::{commit, other_than};
+use crate::{commit, eventful, other_than};
 
 /// A cluster that takes a snapshot every four entries, whose state machines take their time.
 fn applying(voters: usize) -> World {
@@ -27,6 +27,7 @@ fn interrupted_after(steps: u64, voters: usize, leader_dies: bool) -> bool {
     let leader = world.leader();
     let subject = if leader_dies { leader } else { other_than(&world, &[leader]) };
     commit(&mut world, leader, 6);
+    eventful();
     for _ in 0..6 {
         world.propose(leader);
     }
@@ -42,11 +43,14 @@ fn interrupted_after(steps: u64, voters: usize, leader_dies: bool) -> bool {
     let server = &world.servers[subject];
     let snapshot = server.disk.newest().map_or(EntryId::default(), |snapshot| snapshot.meta.last);
     assert_eq!(server.machine.last, snapshot, "the state is the snapshot's, and names its last entry");
-    world.settles();
+    let leader = world.leader();
+    let last = world.core(leader).last().index;
+    world.wait("the restarted server catches up", |world| world.servers[subject].machine.last.index >= last);
     let machine = &world.servers[subject].machine;
     assert!(machine.values.starts_with(&before), "what was applied before is applied again, in that order");
     let once: BTreeSet<u64> = machine.values.iter().copied().collect();
     assert_eq!(once.len(), machine.values.len(), "a command was applied twice: {:?}", machine.values);
+    world.settles();
     busy
 }
 

@@ -84,12 +84,17 @@ fn p03_a_slow_state_machine_is_overtaken_by_a_snapshot() {
     let leader = world.leader();
     let behind = other_than(&world, &[leader]);
     commit(&mut world, leader, 3);
+    eventful();
     world.isolate(behind);
     commit(&mut world, leader, 30);
     world.network.heal();
     let last = world.core(leader).last();
     world.wait("it has everything", |world| world.servers[behind].machine.last == last);
     assert!(world.count("snapshots installed") >= 1);
+    for server in &world.servers {
+        let values = &server.machine.values;
+        assert!(values.is_sorted_by(|a, b| a < b), "{} applied a command twice: {values:?}", server.id());
+    }
     world.settles();
 }
 
