@@ -118,7 +118,7 @@ impl<'a> Field<'a> {
     /// Chooses among the new servers, in as many domains as the predecessors if it finds such a set.
     ///
     /// Where zones and other domains overlap, moving one vote at a time can end in a local optimum. The search then
-    /// restarts from each of the first candidates.
+    /// restarts from each of the first candidates, and in the end tries all sets, up to a limit.
     pub(crate) fn choose_successors(&self, seats: usize, predecessors: &[usize]) -> Vec<usize> {
         const RESTARTS_MAX: usize = 16;
         let first = self.choose(seats, Candidate::is_new);
@@ -127,7 +127,28 @@ impl<'a> Field<'a> {
         }
         let starts = (0..self.fit.len()).filter(|at| self.fit[*at].is_new()).take(RESTARTS_MAX);
         let mut others = starts.map(|start| self.choose_from(Some(start), seats, Candidate::is_new));
-        others.find(|chosen| self.is_as_spread(chosen, predecessors)).unwrap_or(first)
+        let found = others.find(|chosen| self.is_as_spread(chosen, predecessors));
+        found.or_else(|| self.any_successors(seats, predecessors)).unwrap_or(first)
+    }
+
+    /// Searches depth first for new servers in as many domains as the predecessors, preferring the current voters.
+    fn any_successors(&self, seats: usize, predecessors: &[usize]) -> Option<Vec<usize>> {
+        const STEPS_MAX: usize = 4096;
+        let pool: Vec<usize> = (0..self.fit.len()).filter(|at| self.fit[*at].is_new()).collect();
+        let mut stack = vec![(Vec::new(), pool.as_slice())];
+        for _ in 0..STEPS_MAX {
+            let (chosen, rest) = stack.pop()?;
+            let possible = [chosen.as_slice(), if chosen.len() < seats { rest } else { &[] }].concat();
+            if possible.len() < seats || !self.is_as_spread(&possible, predecessors) {
+                continue;
+            }
+            if chosen.len() == seats {
+                return Some(chosen);
+            }
+            let with_next = [chosen.as_slice(), &rest[..1]].concat();
+            stack.extend([(chosen, &rest[1..]), (with_next, &rest[1..])]);
+        }
+        None
     }
 
     /// Whether `chosen` covers as many domains as `other` on every level.

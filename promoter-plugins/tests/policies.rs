@@ -385,3 +385,26 @@ fn an_old_voter_covers_for_an_unhealthy_leader_during_an_upgrade() {
     assert_eq!(action(&takeover), Some(Action::Demote));
     assert_eq!(action(&takeover.status("n1", NodeStatus::Failed)), Some(Action::Transfer));
 }
+
+#[test]
+fn a_takeover_finds_successors_in_as_many_racks() {
+    let mut policies = zones();
+    policies.spread = Some(promoter_plugins::Spread::over(["region", "rack"]));
+    policies.upgrade = Some(Upgrade::default());
+    let old = [("a1", "000"), ("a2", "011"), ("a3", "103"), ("a4", "110"), ("a5", "121")];
+    let new = [("b1", "002"), ("b2", "112"), ("b3", "123"), ("b4", "000"), ("b5", "011"), ("b6", "022")];
+    let voters = ["a2", "a3", "a4", "a5", "b1"].into_iter().fold(Situation::new("a1"), Situation::voter);
+    let mut situation = ["b2", "b3", "b4", "b5", "b6"].into_iter().fold(voters, Situation::nonvoter);
+    for (id, place) in old.into_iter().chain(new) {
+        situation = situation.meta(id, "region", &place[..1]).meta(id, "rack", &place[1..2]);
+        situation = situation.meta(id, "zone", &place[2..]);
+    }
+    let situation = situation.with(|inputs| {
+        inputs.memory.stable_size = Some(5);
+        for (id, server) in &mut inputs.known.servers {
+            server.version = if id.as_str() < "b" { "1.3.0" } else { "1.4.0" }.into();
+        }
+    });
+    let upgrade = policies.upgrade(&situation.round(&policies).state).expect("an upgrade");
+    assert_eq!(upgrade.needs, None, "{:?}", upgrade.status);
+}
