@@ -133,7 +133,12 @@ impl World {
         let blue_green = self.upgrade_mode() == Some(UpgradeMode::BlueGreen);
         let remains =
             |node: usize| cleans || (blue_green && seen.state.voters.contains(self.servers[node].id()));
-        seen.needs_everybody() || !self.living().any(|node| self.is_old(node) && remains(node))
+        // An upgrade that waits for a restarted server goes on soon.
+        let recovers = |node: usize| {
+            seen.state.server(self.servers[node].id()).is_some_and(|server| !server.health.healthy)
+        };
+        (seen.needs_everybody() && !self.living().any(recovers))
+            || !self.living().any(|node| self.is_old(node) && remains(node))
     }
 
     /// Starts another server of the new version while there are fewer than old ones, the dead among the members included, or
