@@ -57,12 +57,17 @@ pub fn writes_continue(outage: Duration, needs_detection: bool, conditions: &Con
     if outage > bound { Err(format!("no write has committed for {outage:?}")) } else { Ok(()) }
 }
 
-/// The reported tolerance exceeds the true one for at most [`DETECTION`].
+/// The reported tolerance exceeds the true one for at most [`DETECTION`] and the steps of an election.
 ///
 /// # Errors
 /// It has been too high for longer.
-pub fn report_is_true(overstated: Duration, reported: usize, actual: usize) -> Verdict {
-    if overstated > DETECTION {
+pub fn report_is_true(
+    overstated: Duration,
+    reported: usize,
+    actual: usize,
+    conditions: &Conditions,
+) -> Verdict {
+    if overstated > DETECTION + conditions.slowest_step() * ELECTION_STEPS {
         return Err(format!("tolerance {reported} is reported, but it has been {actual} for {overstated:?}"));
     }
     Ok(())

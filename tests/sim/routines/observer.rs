@@ -90,7 +90,8 @@ impl Operator {
         let actual = self.tolerance().unwrap_or(0);
         let overstated = self.observer.overstated.record(self.world.now, reported > actual);
         self.world.record_max("routines: ms of overstated tolerance, at most", overstated);
-        self.check("truth_tolerance", truth::report_is_true(overstated, reported, actual));
+        let verdict = truth::report_is_true(overstated, reported, actual, &self.world.options.conditions);
+        self.check("truth_tolerance", verdict);
     }
 
     /// The true failure tolerance; `None` without a leader or a working quorum.
