@@ -32,11 +32,10 @@ pub(crate) fn changes(policies: &Policies, input: &PromoterInput<'_>) -> Changes
     let voters = input.state.voters.iter().rev().filter_map(|id| input.state.server(id));
     let needless = voters.filter(|voter| !voter.is_leader() && !goal.votes(&voter.id) && !ordered(voter));
     let (healthy, failed): (Vec<_>, Vec<_>) = needless.partition(|voter| voter.health.healthy);
-    // An unhealthy leader, or a server in maintenance, keeps its seat. A surplus voter covers for it, where its
+    // An unhealthy leader, or a server in maintenance, keeps its vote. A surplus voter covers for it, where its
     // demotion would not lower the quorum.
-    let leader = view.state.leader.as_ref().and_then(|id| view.state.server(id));
-    let mut seated = goal.chosen().map(|it| it.server).chain(leader);
-    let covers = view.state.voters.len() % 2 == 1 && seated.any(|server| !server.health.healthy);
+    let is_unhealthy = |server: &ServerState| server.is_voter() && !server.health.healthy;
+    let covers = view.state.voters.len() % 2 == 1 && view.state.servers.values().any(is_unhealthy);
     let losers = match (settled, failed.is_empty()) {
         (true, true) if covers => Vec::new(),
         (true, true) => healthy,

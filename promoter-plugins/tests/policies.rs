@@ -408,3 +408,18 @@ fn a_takeover_finds_successors_in_as_many_racks() {
     let upgrade = policies.upgrade(&situation.round(&policies).state).expect("an upgrade");
     assert_eq!(upgrade.needs, None, "{:?}", upgrade.status);
 }
+
+#[test]
+fn surplus_voters_cover_for_one_in_maintenance() {
+    let mut policies = Policies::default();
+    policies.target = Some(3);
+    let five = ["n2", "n3", "n4", "n5"].into_iter().fold(Situation::new("n1"), Situation::voter);
+    let mut maintained = five.failed("n3");
+    maintained.order(Instruction::Schedule {
+        server: Some("n3".into()),
+        starts_in: Duration::ZERO,
+        lasts: Duration::from_secs(600),
+        why: String::from("disk"),
+    });
+    assert_eq!(maintained.round(&policies).plan.step, None);
+}
