@@ -992,3 +992,34 @@ async fn an_application_that_keeps_its_state_reads_commands_and_snapshots_from_a
     }
     assert_eq!(messages.next().await, None);
 }
+
+#[tokio::test]
+async fn a_proposal_for_an_earlier_term_is_refused() {
+    let cluster = Cluster::bootstrapped(&["a", "b"], Config::default()).await;
+    let first = cluster.leader().await;
+    let term = first.raft.current_metrics().term;
+    first.raft.propose_in_term(term, "kept", Bytes::new()).await.expect("it leads in that term");
+    for _ in 0..2 {
+        cluster.leader().await.raft.transfer_leadership(None).await.expect("a transfer");
+    }
+    let leader = cluster.leader().await;
+    let refused = leader.raft.propose_in_term(term, "late", Bytes::new()).await;
+    assert!(matches!(refused, Err(ProposeError::NotLeader { .. })), "{refused:?}");
+    leader.raft.barrier().await.expect("it leads");
+    assert_eq!(lines(leader), ["kept"]);
+}
+
+#[tokio::test]
+async fn a_new_server_gets_the_snapshot_after_the_log_is_compacted() {
+    let cluster = Cluster::bootstrapped(&["a"], Config::default()).await;
+    let leader = &cluster.leader().await.raft;
+    leader.propose("old").await.expect("a write");
+    let snapshot = leader.snapshot().await.expect("a snapshot");
+    leader.compact_log().await;
+    let added = cluster.start("b", MemoryLog::new(), MemorySnapshots::default()).await;
+    leader.add_nonvoter("b".into(), address("b").into(), None).await.expect("a change");
+    let mut metrics = added.raft.metrics();
+    let caught_up = metrics.wait_for(|metrics| metrics.applied_index > snapshot.last.index);
+    let installed = in_time("the catch-up", caught_up).await.expect("running").snapshot_index;
+    assert_eq!((installed, lines(&added)), (snapshot.last.index, vec!["old".to_owned()]));
+}

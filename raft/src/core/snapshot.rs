@@ -195,6 +195,12 @@ impl RaftCore {
         self.compact_through(self.compaction_limit());
     }
 
+    /// Schedules the removal of all entries that the newest snapshot covers, including the trailing ones. The next steps
+    /// remove them.
+    pub fn compact_to_snapshot(&mut self) {
+        self.compact_to = self.snapshot_last().index;
+    }
+
     /// Whether incremental compaction is in progress.
     pub(super) const fn is_compacting(&self) -> bool {
         self.compact_to.0 > self.log.base().index.0

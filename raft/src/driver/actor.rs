@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info, warn};
 
-use super::apply::{Apply, ReentryGuard};
+use super::apply::{Apply, ReentryGuard, is_from_state_machine};
 use super::batches::Backlog;
 use super::disk::Disk;
 use super::executor::Jobs;
@@ -126,7 +126,7 @@ impl Actor {
         let (report_sender, reports) = mpsc::channel(REPORTS);
         let now = jobs.clock().now();
         let (observers, observations) = Observers::new(core.configuration());
-        let metrics = Publisher::new(metrics_of(&core, &observers), jobs.are_tasks());
+        let metrics = Publisher::new(metrics_of(&core, &observers, None), jobs.are_tasks());
         let watchers = metrics.watchers();
         let (leadership, leadership_receiver) = LeadershipSource::new();
         let (reloadable, reloadable_receiver) = watch::channel(ReloadableConfig::from(&config));
@@ -336,7 +336,8 @@ impl Actor {
 
     pub(super) fn on_storage_failed(&mut self, error: &StorageError) {
         if !self.core.storage_failed() {
-            error!(%error, "storage failed; this server takes no part in the cluster until it is restarted");
+            let part = if is_from_state_machine(error) { "the state machine" } else { "storage" };
+            error!(%error, "{part} failed; this server takes no part in the cluster until it is restarted");
             self.step(Input::StorageFailed);
             self.metrics_now = true;
             self.observers.tell(Observation::StorageFailed { reason: error.to_string() });
@@ -417,7 +418,7 @@ impl Actor {
             Command::Barrier { .. } if self.core.is_handing_over() => return self.hold_back(command),
             Command::Barrier { reply } => {
                 metrics::counter!(telemetry::BARRIER).increment(1);
-                let client = Client { placed: None, done: reply };
+                let client = Client { placed: None, done: reply, term: None };
                 Input::Barrier { request: self.wait(Waiter::Proposals(vec![client])) }
             }
             Command::Read { reply } => Input::Read { request: self.wait(Waiter::Read(reply)) },
@@ -459,6 +460,11 @@ impl Actor {
                 return self.settle();
             }
             Command::Snapshot { reply } => return self.ask_for_snapshot(reply),
+            Command::Compact { reply } => {
+                self.core.compact_to_snapshot();
+                let _ = reply.send(());
+                Input::Tick
+            }
         };
         self.step(input);
         self.settle();
@@ -535,7 +541,7 @@ impl Actor {
             (Outcome::Proposed { first, .. }, Waiter::Proposals(replies)) => {
                 let mut index = first.index;
                 let since = Instant::now().into_std();
-                for Client { placed, done: reply } in replies {
+                for Client { placed, done: reply, .. } in replies {
                     let id = EntryId { term: first.term, index };
                     if let Some(placed) = placed {
                         let _ = placed.send(id);
@@ -604,7 +610,8 @@ impl Actor {
         drop(self.lease);
         // Stopping may take a while, so report immediately that this server is neither leader nor follower.
         self.leadership.tell(Leadership::Follower { leader: None });
-        self.metrics.publish(metrics_of(&self.core, &self.observers).stopped(), true);
+        self.metrics
+            .publish(metrics_of(&self.core, &self.observers, self.duty.failure.as_deref()).stopped(), true);
         self.held_back.reject_as_stopped();
         self.backlog.refuse(&ProposeError::Stopped);
         self.transport.shutdown();

@@ -27,6 +27,16 @@ use crate::telemetry::{self, Saturation};
 const STREAK: u32 = 8;
 const STAY_AWAKE: Duration = Duration::from_micros(100);
 
+/// The actions in the errors of the state machine.
+const RUN: &str = "run";
+const APPLY: &str = "apply the commands through";
+const RESTORE: &str = "restore";
+
+/// Whether the state machine caused this error, and not the log or snapshot store.
+pub(super) fn is_from_state_machine(error: &StorageError) -> bool {
+    matches!(error, StorageError::Io { action: RUN | APPLY | RESTORE, .. })
+}
+
 pub(super) enum Work {
     /// Consecutive committed entries.
     Entries(Vec<Entry>),
@@ -283,7 +293,7 @@ async fn serve(
 fn run(worker: &Mutex<ApplyWorker>, work: Work) -> Result<Done, StorageError> {
     let mut worker = worker.lock().unwrap_or_else(PoisonError::into_inner);
     let within = worker.within;
-    let done = catch_panic("run", "the state machine", || within.run(|| worker.perform(work))).flatten();
+    let done = catch_panic(RUN, "the state machine", || within.run(|| worker.perform(work))).flatten();
     done.inspect_err(|_| worker.waiting.replace(VecDeque::new()))
 }
 
@@ -332,7 +342,7 @@ impl ApplyWorker {
     fn apply_commands(&mut self, commands: &[Entry]) -> Result<Vec<Bytes>, StorageError> {
         let since = Instant::now();
         let (machine, last) = (&mut *self.state_machine, commands[commands.len() - 1].id);
-        let failed = |error| StorageError::io("apply the commands through", last, error);
+        let failed = |error| StorageError::io(APPLY, last, error);
         let responses = persistence::apply(machine, commands).map_err(failed)?;
         self.persistence.commit(machine, last).map_err(failed)?;
         telemetry::took(telemetry::FSM_APPLY, since);
@@ -345,7 +355,7 @@ impl ApplyWorker {
         let restored = self.persistence.restore(&mut *self.state_machine, &*self.snapshots, meta);
         restored.map_err(|failure| match failure {
             RestoreFailure::Store(error) => error,
-            RestoreFailure::Machine(error) => StorageError::io("restore", meta.last, error),
+            RestoreFailure::Machine(error) => StorageError::io(RESTORE, meta.last, error),
         })?;
         self.persistence.mark_applied(&*self.snapshots, meta.last);
         telemetry::restored(since);

@@ -37,7 +37,7 @@ impl Piece {
 
     fn add_to(self, gathered: &mut Gathered) {
         let commands = self.commands.into_iter().map(|data| (data, Bytes::new()));
-        gathered.add(commands, [Client { placed: None, done: self.reply }]);
+        gathered.add(commands, [Client { placed: None, done: self.reply, term: None }]);
     }
 }
 

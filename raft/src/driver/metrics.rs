@@ -59,6 +59,8 @@ pub struct Metrics {
     pub incarnation: Incarnation,
     /// Whether its storage failed. If so, it does not participate until it is restarted.
     pub storage_failed: bool,
+    /// Why its last attempt to take a snapshot failed; `None` if it succeeded. The log grows until one does.
+    pub snapshot_failure: Option<String>,
 }
 
 impl Metrics {
@@ -170,7 +172,7 @@ impl fmt::Debug for LeadershipWatch {
 }
 
 /// Collects the metrics from the core.
-pub(super) fn metrics_of(core: &RaftCore, observers: &Observers) -> Metrics {
+pub(super) fn metrics_of(core: &RaftCore, observers: &Observers, snapshot_failure: Option<&str>) -> Metrics {
     let peers = core
         .configuration()
         .everyone()
@@ -211,5 +213,6 @@ pub(super) fn metrics_of(core: &RaftCore, observers: &Observers) -> Metrics {
         peers,
         incarnation: core.incarnation(),
         storage_failed: core.storage_failed(),
+        snapshot_failure: snapshot_failure.map(str::to_owned),
     }
 }

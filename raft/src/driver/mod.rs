@@ -233,6 +233,14 @@ impl Raft {
         self.ask(|reply| Command::Snapshot { reply }).await.unwrap_or(Err(SnapshotError::Stopped))
     }
 
+    /// Discards the log up to the newest snapshot, including the [trailing entries](crate::Config::trailing_logs). A
+    /// follower that needs one of them gets the snapshot, so it does not apply old commands with newer code.
+    ///
+    /// Does nothing on a server that has stopped.
+    pub async fn compact_log(&self) {
+        let _ = self.ask(|reply| Command::Compact { reply }).await;
+    }
+
     /// Opens a stored snapshot for reading from blocking code: one that [`Raft::snapshot`] returned, or the
     /// newest, whose last entry is in the [`Metrics`]. It stays readable even if the store removes it. Cancel
     /// safe.

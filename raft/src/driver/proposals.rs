@@ -1,7 +1,7 @@
 //! The proposal API of [`Raft`], and the actor's handling of proposals.
 
 use bytes::Bytes;
-use raft_types::{EntryId, Time};
+use raft_types::{EntryId, Term, Time};
 use tokio::sync::{mpsc, oneshot};
 
 use super::Raft;
@@ -91,6 +91,11 @@ impl Actor {
         self.take_held_back();
         for command in commands.drain(..) {
             match command {
+                Command::Propose { client, .. }
+                    if client.term.is_some_and(|term| term != self.core.term()) =>
+                {
+                    client.refuse(ProposeError::NotLeader { leader: self.core.leader().cloned() });
+                }
                 Command::Propose { data, extensions, client } => {
                     self.reserve(&mut gathered, data.len() + extensions.len());
                     gathered.add([(data, extensions)], [client]);
@@ -181,8 +186,31 @@ impl Raft {
         command: impl Into<Bytes>,
         extensions: Bytes,
     ) -> Result<Applied, ProposeError> {
+        self.send_proposal(command.into(), extensions, None).await
+    }
+
+    /// Like [`Raft::propose_with`], but only while this server leads in `term`. Use it for a command that rests on a
+    /// decision made as leader, which another leader may have overtaken.
+    ///
+    /// # Errors
+    /// [`ProposeError::NotLeader`] in any other term, even if this server leads again.
+    pub async fn propose_in_term(
+        &self,
+        term: Term,
+        command: impl Into<Bytes>,
+        extensions: Bytes,
+    ) -> Result<Applied, ProposeError> {
+        self.send_proposal(command.into(), extensions, Some(term)).await
+    }
+
+    async fn send_proposal(
+        &self,
+        data: Bytes,
+        extensions: Bytes,
+        term: Option<Term>,
+    ) -> Result<Applied, ProposeError> {
         self.refuse_state_machine()?;
-        let done = self.queue(command.into(), extensions, None)?;
+        let done = self.queue(data, extensions, None, term)?;
         self.answer(done.await.unwrap_or(Err(ProposeError::OutcomeUnknown))).await
     }
 
@@ -194,7 +222,7 @@ impl Raft {
     /// future does not undo the call.
     pub async fn submit(&self, command: impl Into<Bytes>) -> Result<Proposed, ProposeError> {
         let (placed, place) = oneshot::channel();
-        let done = self.queue(command.into(), Bytes::new(), Some(placed))?;
+        let done = self.queue(command.into(), Bytes::new(), Some(placed), None)?;
         match place.await {
             Ok(id) => Ok(Proposed { id, done, within: self.inner.views.within }),
             // The reason was sent before.
@@ -227,6 +255,7 @@ impl Raft {
         data: Bytes,
         extensions: Bytes,
         placed: Option<oneshot::Sender<EntryId>>,
+        term: Option<Term>,
     ) -> Result<oneshot::Receiver<Answer>, ProposeError> {
         let size = data.len() + extensions.len();
         let limit = self.inner.command_bytes_max;
@@ -234,7 +263,7 @@ impl Raft {
             return Err(ProposeError::TooLarge { size, limit });
         }
         let (done, receiver) = oneshot::channel();
-        let client = Client { placed, done: ApplyReply::One(done) };
+        let client = Client { placed, done: ApplyReply::One(done), term };
         self.queue_now(Command::Propose { data, extensions, client })?;
         Ok(receiver)
     }

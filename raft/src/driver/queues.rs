@@ -70,6 +70,9 @@ pub(super) enum Command {
     Snapshot {
         reply: oneshot::Sender<Result<SnapshotMeta, SnapshotError>>,
     },
+    Compact {
+        reply: oneshot::Sender<()>,
+    },
     Restore(Box<ExternalSnapshot>),
 }
 
@@ -110,7 +113,8 @@ impl Command {
             | Self::LeaseRead { .. }
             | Self::Bootstrap { .. }
             | Self::Transfer { .. }
-            | Self::Snapshot { .. } => {}
+            | Self::Snapshot { .. }
+            | Self::Compact { .. } => {}
         }
     }
 }

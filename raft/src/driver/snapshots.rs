@@ -35,6 +35,8 @@ pub(super) struct SnapshotDuty {
     after: Time,
     /// After a failure, no automatic snapshot starts before this time.
     retry: Time,
+    /// Why the last snapshot failed.
+    pub(super) failure: Option<String>,
     /// Staggers the snapshots of a cluster's servers.
     jitter: Xoshiro256PlusPlus,
     /// The newest snapshot was corrupt or missing when it was to be sent, so another is taken even without
@@ -101,6 +103,7 @@ impl SnapshotDuty {
             taking: false,
             after: Time::ZERO,
             retry: Time::ZERO,
+            failure: None,
             jitter: Xoshiro256PlusPlus::seed_from_u64(seed),
             lost: false,
             waiters: Vec::new(),
@@ -342,6 +345,7 @@ impl Actor {
 
     pub(super) fn on_snapshot_taken(&mut self, result: Result<SnapshotMeta, StorageError>) {
         self.duty.taking = false;
+        self.duty.failure = result.as_ref().err().map(ToString::to_string);
         match result {
             Ok(meta) => {
                 debug!(last = %meta.last, bytes = meta.size, "took a snapshot");
@@ -358,6 +362,7 @@ impl Actor {
             Err(error) => {
                 warn!(%error, "failed to take a snapshot");
                 self.duty.retry = self.now() + RETRY;
+                self.publish_now();
                 let text = error.to_string();
                 for waiter in self.duty.waiters.drain(..) {
                     let source = io::Error::other(text.clone());

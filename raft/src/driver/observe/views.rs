@@ -94,7 +94,7 @@ impl Actor {
             });
         }
         self.report(now);
-        self.metrics.publish(metrics_of(&self.core, &self.observers), changed);
+        self.metrics.publish(metrics_of(&self.core, &self.observers, self.duty.failure.as_deref()), changed);
         self.metrics_due = now + METRICS_INTERVAL;
     }
 

@@ -1,6 +1,6 @@
 //! Pending requests to the core, and the mapping from its refusals to their errors.
 
-use raft_types::{EntryId, LogIndex};
+use raft_types::{EntryId, LogIndex, Term};
 use tokio::sync::oneshot;
 
 use super::replies::ApplyReply;
@@ -30,6 +30,8 @@ pub(in crate::driver) struct Client {
     pub(in crate::driver) placed: Option<oneshot::Sender<EntryId>>,
     /// Waits until it is applied.
     pub(in crate::driver) done: ApplyReply,
+    /// The only term in which the command may be appended.
+    pub(in crate::driver) term: Option<Term>,
 }
 
 impl Client {
