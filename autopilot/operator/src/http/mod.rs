@@ -13,5 +13,5 @@ mod streaming;
 pub use call::{Call, DRAIN_BYTES_MAX};
 pub use error::{ApiError, MAY_HAVE_BEEN_MADE};
 pub use reply::{NOT_APPLIED, OUTCOME, Reply, ResponseBudget};
-pub use routes::{Access, Direct, Endpoint, Gateway, Permission, Place, Routes, not_found, router};
+pub use routes::{Access, Direct, Endpoint, Gateway, Permission, Place, Routes, not_found, router, run_on};
 pub use streaming::{PIECE_BYTES, Source};

@@ -10,6 +10,8 @@ use axum::extract::Request;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, on};
+use tokio::runtime::Handle;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::call::Call;
 use super::error::ApiError;
@@ -98,6 +100,17 @@ impl Endpoint {
         (self.handler)(call).await
     }
 
+    /// Makes the handler run on this runtime, so that it cannot block the one that serves the connections.
+    #[must_use]
+    pub fn on_runtime(self, runtime: Handle) -> Self {
+        let inner = self.handler;
+        let handler = Arc::new(move |call| {
+            let (inner, runtime) = (Arc::clone(&inner), runtime.clone());
+            Box::pin(async move { run_on(&runtime, async move { inner(call).await }).await? }) as Responding
+        });
+        Self { handler, ..self }
+    }
+
     async fn respond(&self, request: Request, gateway: &dyn Gateway) -> Result<Reply, ApiError> {
         let call = match self.body_limit {
             Some(limit) => Call::read(request, limit).await?,
@@ -105,6 +118,18 @@ impl Endpoint {
         };
         gateway.serve(call, self).await
     }
+}
+
+/// Runs a handler as a task of a runtime. Dropping the future cancels it.
+///
+/// # Errors
+/// The handler panicked, or the runtime has shut down.
+pub async fn run_on<T: Send + 'static>(
+    runtime: &Handle,
+    handler: impl Future<Output = T> + Send + 'static,
+) -> Result<T, ApiError> {
+    let ended = AbortOnDropHandle::new(runtime.spawn(handler)).await;
+    ended.map_err(|_| ApiError::OutcomeUnknown("the handler did not finish; see the server's log".to_owned()))
 }
 
 impl fmt::Debug for Endpoint {
