@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::path::Path;
+use std::sync::OnceLock;
 
 use crate::config::ConfigError;
 
@@ -18,6 +19,14 @@ pub struct Application {
     pub(crate) version: String,
     /// The highest format of commands and snapshots that this program can read.
     pub(crate) format: u32,
+    /// The type of the state, if it is a [`Replicated`](crate::Replicated) one.
+    pub(crate) state_type: Option<&'static str>,
+    /// Whether it can tell which commands it decodes.
+    pub(crate) checks_commands: bool,
+    /// Whether it can tell which snapshots it decodes.
+    pub(crate) checks_snapshots: bool,
+    /// Equal on servers that run the same program, so that they decode alike. Set at the start, and then odd.
+    pub(crate) build: u32,
     /// Additional keys of `Config` in `/v1/agent/self`.
     pub(crate) description: BTreeMap<&'static str, serde_json::Value>,
 }
@@ -31,6 +40,10 @@ impl Application {
             name: name.to_owned(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             format: 0,
+            state_type: None,
+            checks_commands: false,
+            checks_snapshots: false,
+            build: 0,
             description: BTreeMap::new(),
         }
     }
@@ -49,6 +62,21 @@ impl Application {
 
     pub(crate) fn is_agent(&self) -> bool {
         self.name == Self::AGENT
+    }
+
+    pub(crate) const fn is_typed(&self) -> bool {
+        self.state_type.is_some()
+    }
+
+    /// Identifies the build by its executable, because a program need not set a version. Blocks.
+    pub(crate) fn identify_build(&mut self) {
+        static EXECUTABLE: OnceLock<u32> = OnceLock::new();
+        if self.checks_commands {
+            let executable =
+                EXECUTABLE.get_or_init(|| checksum_of_executable().unwrap_or_else(|_| rand::random()));
+            let identity = format!("{executable} {} {} {:?}", self.version, self.format, self.state_type);
+            self.build = crc32fast::hash(identity.as_bytes()) | 1;
+        }
     }
 
     pub(crate) fn validate(&self, may_be_agent: bool) -> Result<(), ConfigError> {
@@ -96,5 +124,21 @@ impl Application {
         file.sync_all()?;
         std::fs::rename(temporary, data_dir.join(FILE))?;
         File::open(data_dir)?.sync_all()
+    }
+}
+
+/// Covers the size and the beginning of the file. Debug information, which is most of a large one, comes last.
+fn checksum_of_executable() -> io::Result<u32> {
+    const BYTES_MAX: u64 = 32 << 20;
+    // The link stays valid after an upgrade has replaced the file.
+    let file = File::open("/proc/self/exe").or_else(|_| File::open(std::env::current_exe()?))?;
+    let (mut hasher, mut buffer) = (crc32fast::Hasher::new(), vec![0; 1 << 16]);
+    hasher.update(&file.metadata()?.len().to_le_bytes());
+    let mut file = file.take(BYTES_MAX);
+    loop {
+        match file.read(&mut buffer)? {
+            0 => return Ok(hasher.finalize()),
+            count => hasher.update(&buffer[..count]),
+        }
     }
 }

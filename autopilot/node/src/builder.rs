@@ -1,5 +1,6 @@
 //! Configures and starts a node.
 
+use std::any::Any;
 use std::fmt;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -7,23 +8,34 @@ use std::sync::Arc;
 
 use autopilot::Promoter;
 use autopilot_operator::Metrics;
-use autopilot_operator::http::Endpoint;
+use autopilot_operator::http::{ApiError, Endpoint};
 use axum::Router;
 use bytes::Bytes;
 use parking_lot::RwLock;
 use raft::StateMachine;
 
 use crate::application::Application;
+use crate::codec::{self, Encoder};
 use crate::config::{AgentConfig, ConfigError, Setup};
 use crate::control::{ControlStore, MARK};
 use crate::machine::envelope::Envelope;
-use crate::machine::typed::{self, Replicated, Typed};
-use crate::machine::{CommandCheck, Controlled, Raw, SnapshotCheck};
+use crate::machine::progress::Progress;
+use crate::machine::typed::{self, CommandEncoder, Typed};
+use crate::machine::{CommandCheck, Controlled, Raw, Replicated, SnapshotCheck};
 use crate::node::Node;
+use crate::node::leader_task::{self, LeaderTask};
 use crate::proposer::Proposer;
 use crate::server::{self, Machine, Plan, StartError};
 
-type Open<S> = Box<dyn FnOnce(&Path, SnapshotCheck) -> io::Result<(Machine, Arc<RwLock<S>>)> + Send>;
+/// What opening a state machine needs.
+struct Opening<'a> {
+    data_dir: &'a Path,
+    application: &'a Application,
+    progress: Arc<Progress>,
+    check_snapshot: SnapshotCheck,
+}
+
+type Open<S> = Box<dyn FnOnce(Opening<'_>) -> io::Result<(Machine, Arc<RwLock<S>>)> + Send>;
 type WithNode<S, T> = Box<dyn FnOnce(Node<S>) -> T + Send>;
 
 /// Configures a [`Node`]. The defaults are those of `autopilot agent`.
@@ -32,6 +44,8 @@ pub struct Builder<S> {
     pub(crate) plan: Plan,
     open: Open<S>,
     is_controlled: bool,
+    encoder: Arc<dyn Any + Send + Sync>,
+    leader_tasks: Vec<LeaderTask<S>>,
     check_command: CommandCheck,
     check_snapshot: SnapshotCheck,
     routes: Vec<WithNode<S, Router>>,
@@ -40,29 +54,41 @@ pub struct Builder<S> {
     invalid: Option<ConfigError>,
 }
 
-fn enveloped(machine: impl StateMachine, check: SnapshotCheck) -> Machine {
-    let (envelope, store) = Envelope::new(Box::new(machine), check);
-    Machine { machine: Box::new(envelope), store: Arc::new(store), extensions: Bytes::from_static(MARK) }
+fn enveloped(machine: impl StateMachine, opening: Opening<'_>) -> Machine {
+    let Opening { application, progress, check_snapshot, .. } = opening;
+    let (envelope, store) = Envelope::new(Box::new(machine), check_snapshot, progress, application.format);
+    Machine {
+        machine: Box::new(envelope),
+        store: Arc::new(store),
+        extensions: Bytes::from_static(MARK),
+        initial_state: None,
+    }
 }
 
 impl<S: Replicated> Node<S> {
-    /// Begins a node for a state in memory. `initial` is the state before the first command, and must be the same on every
-    /// server.
+    /// Begins a node for a state in memory. `initial` is the state before the first command of a new cluster. The first
+    /// leader stores its own in the log.
     ///
     /// The name identifies the application and must never change: a node refuses the data directory, backups and servers of
     /// an application with another name.
     pub fn builder(name: &str, initial: S) -> Builder<S> {
         let state = Arc::new(RwLock::new(initial));
-        let open = move |_: &Path, check| {
-            // Fails now, and not at the first snapshot.
-            typed::decode::<S>(&typed::encode(&*state.read())?)?;
-            Ok((enveloped(Typed(Arc::clone(&state)), check), state))
+        let open = move |opening: Opening<'_>| {
+            let typed =
+                Typed::new(Arc::clone(&state), Arc::clone(&opening.progress), opening.application.build);
+            let initial_state = Some(typed.initial_state()?);
+            Ok((Machine { initial_state, ..enveloped(typed, opening) }, state))
         };
-        Builder {
-            check_command: Arc::new(|command| typed::decode::<S::Command>(command).map(drop)),
-            check_snapshot: Arc::new(|snapshot| typed::read::<S>(snapshot).map(drop)),
+        let mut builder = Builder {
+            encoder: Arc::new(CommandEncoder::<S>(Encoder::default())),
+            check_command: Arc::new(|command| codec::decode_lossless::<S::Command>(command).map(drop)),
+            check_snapshot: Arc::new(typed::check_snapshot::<S>),
             ..Builder::new(name, Box::new(open))
-        }
+        };
+        let application = &mut builder.plan.application;
+        application.state_type = Some(std::any::type_name::<S>());
+        (application.checks_commands, application.checks_snapshots) = (true, true);
+        builder
     }
 }
 
@@ -75,9 +101,9 @@ impl<R: Send + Sync + 'static> Node<Raw<R>> {
         name: &str,
         open: impl FnOnce(&Path) -> io::Result<(M, R)> + Send + 'static,
     ) -> Builder<Raw<R>> {
-        let open = |data_dir: &Path, check| {
-            let (machine, reader) = open(data_dir)?;
-            Ok((enveloped(machine, check), Arc::new(RwLock::new(Raw(reader)))))
+        let open = |opening: Opening<'_>| {
+            let (machine, reader) = open(opening.data_dir)?;
+            Ok((enveloped(machine, opening), Arc::new(RwLock::new(Raw(reader)))))
         };
         Builder::new(name, Box::new(open))
     }
@@ -88,24 +114,31 @@ impl<R: ControlStore + Clone> Node<Controlled<R>> {
     /// keeps its own log and snapshot format, as the agent does. It has no sessions: propose with [`Node::raft`] in an
     /// [`Endpoint`] that is served on the leader.
     pub fn controlled_builder(name: &str, machine: impl StateMachine, reader: R) -> Builder<Controlled<R>> {
-        let machine =
-            Machine { machine: Box::new(machine), store: Arc::new(reader.clone()), extensions: Bytes::new() };
-        let open = |_: &Path, _| Ok((machine, Arc::new(RwLock::new(Controlled(reader)))));
+        let machine = Machine {
+            machine: Box::new(machine),
+            store: Arc::new(reader.clone()),
+            extensions: Bytes::new(),
+            initial_state: None,
+        };
+        let open = |_: Opening<'_>| Ok((machine, Arc::new(RwLock::new(Controlled(reader)))));
         Builder { is_controlled: true, ..Builder::new(name, Box::new(open)) }
     }
 }
 
 impl<R> Builder<Raw<R>> {
-    /// Sets a check that the proposing server and the leader run before a command enters the log.
-    pub fn check_command(self, check: impl Fn(&[u8]) -> io::Result<()> + Send + Sync + 'static) -> Self {
+    /// Sets a check that runs before a command enters the log: on the proposing server, on the leader, and on every
+    /// running member with another executable.
+    pub fn check_command(mut self, check: impl Fn(&[u8]) -> io::Result<()> + Send + Sync + 'static) -> Self {
+        self.plan.application.checks_commands = true;
         Self { check_command: Arc::new(check), ..self }
     }
 
-    /// Sets a check that the leader runs on the snapshot in a backup before any server restores it.
+    /// Sets a check that runs on the snapshot in a backup, before it is saved and before any server restores it.
     pub fn check_snapshot(
-        self,
+        mut self,
         check: impl Fn(&mut dyn Read) -> io::Result<()> + Send + Sync + 'static,
     ) -> Self {
+        self.plan.application.checks_snapshots = true;
         Self { check_snapshot: Arc::new(check), ..self }
     }
 }
@@ -118,9 +151,13 @@ impl<S: Send + Sync + 'static> Builder<S> {
                 setup: AgentConfig::default().into(),
                 promoter: None,
                 logger: None,
+                progress: Arc::default(),
+                partition: Arc::default(),
             },
             open,
             is_controlled: false,
+            encoder: Arc::new(()),
+            leader_tasks: Vec::new(),
             check_command: Arc::new(|_| Ok(())),
             check_snapshot: Arc::new(|_| Ok(())),
             routes: Vec::new(),
@@ -129,9 +166,12 @@ impl<S: Send + Sync + 'static> Builder<S> {
         }
     }
 
-    /// Replaces all settings, including TLS and tokens. Call it before the methods that change single settings.
+    /// Applies the settings that a [`Setup`] names, including TLS and tokens, over those of earlier calls. The others stay.
     pub fn setup(mut self, setup: impl Into<Setup>) -> Self {
-        self.plan.setup = setup.into();
+        match setup.into().over(&self.plan.setup) {
+            Ok(setup) => self.plan.setup = setup,
+            Err(error) => drop(self.invalid.get_or_insert(error)),
+        }
         self
     }
 
@@ -179,8 +219,12 @@ impl<S: Send + Sync + 'static> Builder<S> {
         self
     }
 
-    /// Declares the highest format of commands and snapshots that this program can read; the default is 0. See
-    /// [`Node::check_format`].
+    /// Declares the highest format that this program supports; the default is 0. Raise it when a version changes a rule in
+    /// `apply`, or adds a command.
+    ///
+    /// For a [`Replicated`] state, a format comes into force once every member supports it, and from then on no older
+    /// server starts or joins. [`Context::format`](crate::Context::format) tells `apply` which rules to use. For other
+    /// state machines, see [`Node::check_format`].
     pub const fn format(mut self, format: u32) -> Self {
         self.plan.application.format = format;
         self
@@ -198,7 +242,8 @@ impl<S: Send + Sync + 'static> Builder<S> {
         self
     }
 
-    /// Adds routes to the HTTP port, behind the same TLS and tokens. They get the paths that the node does not serve.
+    /// Adds routes to the HTTP port, behind the same TLS and tokens. They get the paths that the node does not serve,
+    /// and run on the runtime that calls [`Builder::start`].
     ///
     /// `GET` and `HEAD` need a token with a `read` or `write` prefix of the path without its leading slash. Other methods need
     /// a `write` prefix.
@@ -213,33 +258,64 @@ impl<S: Send + Sync + 'static> Builder<S> {
         self
     }
 
+    /// Adds a task that runs only while this server leads.
+    ///
+    /// It starts once the local state includes all committed commands, and is cancelled when the server loses leadership or
+    /// stops. Its `Node` and all clones of it propose only in that term, and fail with [`Conflict`](ApiError::Conflict)
+    /// afterwards. After an error or a panic the task starts again in a second, and after `Ok` in the server's next term.
+    pub fn leader_task<F>(mut self, task: impl Fn(Node<S>) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<(), ApiError>> + Send + 'static,
+    {
+        self.leader_tasks.push(Arc::new(move |node| Box::pin(task(node))));
+        self
+    }
+
     /// Starts the server. Its ports are then open, but it may not be in a cluster yet: see [`Node::ready`].
     ///
+    /// The server has its own threads. It runs the application's handlers and leader tasks on the current runtime, and
+    /// stops if that runtime shuts down.
+    ///
     /// # Errors
-    /// See [`StartError`].
+    /// See [`StartError`]. A route or endpoint with a path of the node is a [`StartError::Config`].
     ///
     /// # Panics
-    /// If two routes or endpoints have the same method and path.
+    /// If two routers of the application have the same method and path.
     pub async fn start(self) -> Result<Node<S>, StartError> {
-        let Self { plan, open, is_controlled, check_command, check_snapshot, routes, endpoints, invalid } =
-            self;
+        let Self {
+            plan,
+            open,
+            is_controlled,
+            encoder,
+            leader_tasks,
+            check_command,
+            check_snapshot,
+            routes,
+            endpoints,
+            invalid,
+        } = self;
         invalid.map_or_else(|| plan.application.validate(is_controlled), Err)?;
         let metrics = Metrics::new();
-        let starting =
-            Box::pin(server::start(plan, metrics.clone(), |data_dir| open(data_dir, check_snapshot)));
-        let (server, listener, state) = metrics.scope(starting).await?;
+        let open = |data_dir: &Path, application: &Application, progress| {
+            open(Opening { data_dir, application, progress, check_snapshot })
+        };
+        let (server, listener, state) =
+            metrics.scope(Box::pin(server::start(plan, metrics.clone(), open))).await?;
         let (proposer, mut all) = Proposer::start(&server, check_command);
         if is_controlled {
             // Its state machine has no sessions, and no check for foreign commands.
             all.clear();
         }
-        let node = Node { server: Arc::new(server), proposer, state };
-        all.extend(endpoints.into_iter().flat_map(|endpoints| endpoints(node.clone())));
-        node.server.launch(
-            listener,
-            all,
-            routes.into_iter().map(|routes| routes(node.clone())).reduce(Router::merge),
-        );
+        let node = Node { server: Arc::new(server), proposer, state, encoder, term: None };
+        // The agent's handlers do not block, so they need not change threads.
+        let runtime = Some(&node.server.runtimes.application).filter(|_| !node.application().is_agent());
+        let own = endpoints.into_iter().flat_map(|endpoints| endpoints(node.clone()));
+        all.extend(own.map(|endpoint| runtime.cloned().into_iter().fold(endpoint, Endpoint::on_runtime)));
+        let routes = routes.into_iter().map(|routes| routes(node.clone())).reduce(Router::merge);
+        node.server.launch(listener, all, routes).await?;
+        for task in leader_tasks {
+            node.server.spawn(leader_task::supervise(node.clone(), task));
+        }
         Ok(node)
     }
 }

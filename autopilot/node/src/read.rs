@@ -114,7 +114,7 @@ mod tests {
     use crate::tests::Counter;
 
     async fn leader(lease_reads: bool) -> Raft {
-        let machine = Typed::<Counter>(std::sync::Arc::default());
+        let machine = Typed::<Counter>::new(std::sync::Arc::default(), std::sync::Arc::default(), 1);
         let network = MemoryNetwork::new();
         let raft = Raft::builder("a", machine)
             .config(Config { lease_reads, ..Config::default() })

@@ -27,7 +27,7 @@ use tokio::sync::Semaphore;
 use super::pack::Packer;
 use super::{ArchiveError, Meta, unpack};
 use crate::application::Application;
-use crate::control::{ControlStore, StagedBackup};
+use crate::control::{ControlStore, StagedBackup, StateError};
 use crate::disk::DiskGuard;
 use crate::membership::{Membership, earlier_version, format};
 use crate::peer_client::hops;
@@ -83,9 +83,22 @@ async fn save(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiError>
         }
         Err(error) => return Err(failed(&error)),
     };
+    let application = &backups.application;
+    // A typed state machine has decoded its snapshot before storing it.
+    if application.checks_snapshots && !application.is_typed() {
+        let (_, mut state) = raft.open_snapshot(last).await.map_err(|error| failed(&error))?;
+        let store = Arc::clone(&backups.membership.control.store);
+        let checked =
+            tokio::task::spawn_blocking(move || store.stage_backup(&mut state, &mut io::sink())).await;
+        if let Err(StateError::Read(error) | StateError::Write(error)) =
+            checked.map_err(|error| failed(&error))?
+        {
+            return Err(ApiError::Failed(format!("the application cannot decode its own snapshot: {error}")));
+        }
+    }
     let (meta, state) = raft.open_snapshot(last).await.map_err(|error| failed(&error))?;
     let now = unix_ms();
-    let packer = Packer::new(&Meta::new(&meta, &backups.application, now), state, now / 1000)
+    let packer = Packer::new(&Meta::new(&meta, application, now), state, now / 1000)
         .map_err(|error| failed(&error))?;
     let reply = Reply::streamed("application/x-gzip", packer)?.with_header("x-consul-index", last.index);
     Ok(with_source(with_freshness(raft, reply), wanted, by))
@@ -128,7 +141,11 @@ async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiErr
     {
         return Err(ApiError::Conflict(format!("the snapshot contains a policy: {obstacle}")));
     }
-    if let Some(remedy) = format::obstacle(membership, staged.format).await {
+    let obstacle = match staged.control.format {
+        Some(format) => format::obstacle_to_restore(membership, format).await,
+        None => format::obstacle(membership, staged.format).await,
+    };
+    if let Some(remedy) = obstacle {
         return Err(ApiError::Conflict(format!(
             "nothing was restored: not every server can read this snapshot; {remedy}"
         )));

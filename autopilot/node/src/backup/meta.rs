@@ -39,6 +39,9 @@ pub struct Meta {
     /// The version of the program that made it.
     #[serde(default)]
     pub(super) program_version: String,
+    /// Whether the application has decoded the state.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) decoded: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,6 +69,12 @@ impl Meta {
         }
     }
 
+    /// Returns whether the application that made the archive has decoded its state. The agent leaves that to the client.
+    #[must_use]
+    pub const fn is_decoded(&self) -> bool {
+        self.decoded
+    }
+
     /// Describes a snapshot that is archived now.
     pub(super) fn new(snapshot: &SnapshotMeta, application: &Application, unix_ms: u64) -> Self {
         let (index, term) = (snapshot.last.index.0, snapshot.last.term.0);
@@ -88,6 +97,7 @@ impl Meta {
                 format!("{PRODUCT}/{}", application.name)
             },
             program_version: application.version.clone(),
+            decoded: application.checks_snapshots,
         }
     }
 }

@@ -6,10 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use raft::transport::tls::rustls::pki_types::ServerName;
-use serde::Serialize;
 
 use super::error::ConfigError;
-use super::extra::{ExtraArgs, ExtraConfig, ExtraFile};
+use super::extra::ExtraFile;
 use super::settings::{self, AgentArgs, AutopilotSection, LogLevel, RaftSection, Settings};
 
 use crate::address::{self, GOSSIP_PORT, HTTP_PORT, RAFT_PORT};
@@ -160,7 +159,10 @@ impl AgentConfig {
     /// The file is unreadable, a key is unknown, or a value has the wrong type or is out of bounds. Also fails if the
     /// file sets a policy, gossip keys, `[tls]` or tokens, which require [`Setup`](crate::Setup).
     pub fn load(args: &AgentArgs) -> Result<Self, ConfigError> {
-        let (config, extra) = Self::load_with_extra(args, &ExtraArgs::default())?;
+        let (file, extra) = args.config.as_deref().map(settings::read_file).transpose()?.unwrap_or_default();
+        let mut config = Self::default();
+        config.apply(file, &extra, args)?;
+        let (config, extra) = (config.finish()?, extra.validate()?);
         if !extra.policy.is_default() {
             let message = "is not supported by AgentConfig; use Setup, or set it over HTTP";
             wrong("autopilot.policy", message.to_owned())?;
@@ -172,15 +174,6 @@ impl AgentConfig {
             wrong("tls", "and tokens are not supported by AgentConfig; use Setup".to_owned())?;
         }
         Ok(config)
-    }
-
-    /// Like [`AgentConfig::load`], but also returns the extra settings.
-    pub(crate) fn load_with_extra(
-        args: &AgentArgs,
-        more: &ExtraArgs,
-    ) -> Result<(Self, ExtraConfig), ConfigError> {
-        let file = args.config.as_deref().map(settings::read_file).transpose()?;
-        Self::merge(file.unwrap_or_default(), args, more)
     }
 
     /// Returns whether the settings imply other servers.
@@ -208,34 +201,33 @@ impl AgentConfig {
         config.validate_durations().map(|()| config)
     }
 
-    /// Loads a value that has the structure of the configuration file.
-    pub(crate) fn of_settings(settings: &impl Serialize) -> Result<(Self, ExtraConfig), ConfigError> {
-        Self::merge(settings::read_value(settings)?, &AgentArgs::default(), &ExtraArgs::default())
-    }
-
-    fn merge(
-        (file, extra): (Settings, ExtraFile),
+    /// Applies a file and the flags over it.
+    pub(super) fn apply(
+        &mut self,
+        file: Settings,
+        extra: &ExtraFile,
         args: &AgentArgs,
-        more: &ExtraArgs,
-    ) -> Result<(Self, ExtraConfig), ConfigError> {
-        let mut config = Self::default();
+    ) -> Result<(), ConfigError> {
         // Apply `bind` first, so that explicit addresses from either source override it.
         if let Some(ip) = args.settings.bind.or(file.bind) {
-            for address in [&mut config.raft_addr, &mut config.http_addr, &mut config.gossip_addr] {
+            for address in [&mut self.raft_addr, &mut self.http_addr, &mut self.gossip_addr] {
                 address.set_ip(ip);
             }
         }
-        config.overlay(file);
-        set(&mut config.autopilot.redundancy_zone_tag, extra.policy.redundancy_zone_tag.clone());
-        set(&mut config.autopilot.disable_upgrade_migration, extra.policy.disable_upgrade_migration);
-        set(&mut config.autopilot.upgrade_version_tag, extra.policy.upgrade_version_tag.clone());
-        config.overlay(args.settings.clone());
-        config.validate()?;
-        let texts = config.autopilot.validate().and_then(|()| extra.policy.policy.validate());
-        texts.or_else(|message| wrong("autopilot", message))?;
-        config.join = config.targets()?;
-        check_new_folder(&config.data_dir)?;
-        Ok((config, extra.with(more)?))
+        self.overlay(file);
+        set(&mut self.autopilot.redundancy_zone_tag, extra.policy.redundancy_zone_tag.clone());
+        set(&mut self.autopilot.disable_upgrade_migration, extra.policy.disable_upgrade_migration);
+        set(&mut self.autopilot.upgrade_version_tag, extra.policy.upgrade_version_tag.clone());
+        self.overlay(args.settings.clone());
+        extra.policy.policy.validate().or_else(|message| wrong("autopilot", message))
+    }
+
+    /// Validates the result of all sources.
+    pub(super) fn finish(self) -> Result<Self, ConfigError> {
+        self.validate()?;
+        self.autopilot.validate().or_else(|message| wrong("autopilot", message))?;
+        check_new_folder(&self.data_dir)?;
+        Ok(Self { join: self.targets()?, ..self })
     }
 
     /// Applies the values that `settings` sets, except `bind`.
@@ -552,9 +544,8 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join("agent.toml");
         std::fs::write(&path, file).expect("write the file");
-        let args = AgentArgs { config: Some(path), settings: Settings::default() };
-        let (config, ExtraConfig { policy, .. }) =
-            AgentConfig::load_with_extra(&args, &ExtraArgs::default()).expect("valid");
+        let setup = crate::Setup::from_file(path).expect("valid");
+        let (config, policy) = (setup.config, setup.extra.policy);
         assert_eq!((config.autopilot.min_quorum, config.autopilot.redundancy_zone_tag.as_str()), (3, "zone"));
         assert_eq!((policy.target, policy.leader.settle.0), (Some(5), Duration::from_secs(3_600)));
         assert_eq!(policy.leader.preferred, ["zone=a"]);

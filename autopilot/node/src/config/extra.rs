@@ -40,8 +40,8 @@ pub(crate) struct ExtraArgs {
 }
 
 /// The extra settings in the file.
-#[derive(Debug, Default)]
-pub(super) struct ExtraFile {
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ExtraFile {
     pub(super) policy: PolicySection,
     gossip: GossipSection,
     pub(super) security: SecuritySections,
@@ -49,7 +49,7 @@ pub(super) struct ExtraFile {
 }
 
 /// The top-level keys that are not in [`Settings`](super::Settings).
-#[derive(Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 struct LogKeys {
     log_json: Option<bool>,
 }
@@ -65,19 +65,34 @@ impl ExtraFile {
         Ok(Self { policy, gossip, security, log })
     }
 
-    /// Applies the flags and validates the result.
-    pub(super) fn with(self, args: &ExtraArgs) -> Result<ExtraConfig, ConfigError> {
+    /// Applies a higher source over this one.
+    pub(super) fn under(self, higher: Self) -> Self {
+        Self {
+            policy: if higher.policy.policy.is_default() { self.policy } else { higher.policy },
+            gossip: self.gossip.with(&higher.gossip),
+            security: self.security.under(higher.security),
+            log: LogKeys { log_json: higher.log.log_json.or(self.log.log_json) },
+        }
+    }
+
+    pub(super) fn under_flags(self, args: &ExtraArgs) -> Self {
+        let (gossip, log) = (args.gossip.clone(), LogKeys { log_json: args.log_json });
+        self.under(Self { gossip, security: args.security.clone().into(), log, ..Self::default() })
+    }
+
+    /// Reads the files that the settings name.
+    pub(super) fn validate(self) -> Result<ExtraConfig, ConfigError> {
         Ok(ExtraConfig {
             policy: self.policy.policy,
-            gossip: self.gossip.with(&args.gossip).keyring()?,
-            security: self.security.with(&args.security)?,
-            log_json: args.log_json.or(self.log.log_json).unwrap_or(false),
+            gossip: self.gossip.keyring()?,
+            security: self.security.validate()?,
+            log_json: self.log.log_json.unwrap_or(false),
         })
     }
 }
 
 /// The `[autopilot]` keys not in [`AutopilotSection`](super::AutopilotSection).
-#[derive(Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct PolicySection {
     pub(super) redundancy_zone_tag: Option<String>,

@@ -1,4 +1,4 @@
-//! Server configuration: defaults, overridden by the TOML file, overridden by flags.
+//! Server configuration: defaults, overridden by the program, then by the TOML file, then by flags.
 //!
 //! [`Settings`] is parsed from both sources, so a flag and its key always share a name (`raft_addr` and
 //! `--raft-addr`, `[autopilot] min_quorum` and `--autopilot-min-quorum`). [`AgentConfig`] is the validated result.
@@ -10,6 +10,7 @@ mod api;
 mod error;
 mod extra;
 mod gossip;
+mod layers;
 mod security;
 mod settings;
 mod setup;
@@ -20,7 +21,7 @@ pub use autopilot_operator::duration::Span;
 pub use autopilot_operator::settings::PromoterKind;
 pub use error::ConfigError;
 pub(crate) use extra::ExtraConfig;
+pub(crate) use layers::{Layer, SetupArgs};
 pub(crate) use security::SecurityConfig;
 pub use settings::{AgentArgs, AutopilotSection, LogLevel, RaftSection, Settings};
 pub use setup::Setup;
-pub(crate) use setup::SetupArgs;

@@ -60,7 +60,7 @@ pub(crate) struct TlsArgs {
 }
 
 /// The sections as written in the file.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct SecuritySections {
     tls: TlsSection,
@@ -68,7 +68,7 @@ pub(super) struct SecuritySections {
     limits: LimitsSection,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct TlsSection {
     cert: Option<PathBuf>,
@@ -79,7 +79,7 @@ struct TlsSection {
     verify_clients: Option<bool>,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct TokenEntry {
     name: String,
@@ -90,7 +90,7 @@ struct TokenEntry {
     operate: bool,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct LimitsSection {
     requests_per_second: Option<u32>,
@@ -118,25 +118,53 @@ impl SecuritySections {
     }
 
     /// Applies the flags and validates the result.
-    pub(super) fn with(self, args: &TlsArgs) -> Result<SecurityConfig, ConfigError> {
+    /// Applies a higher source over this one. It replaces a token with the same name, and adds the others.
+    pub(super) fn under(mut self, higher: Self) -> Self {
+        self.token.retain(|token| higher.token.iter().all(|other| other.name != token.name));
+        self.token.extend(higher.token);
+        let (lower, tls) = (self.tls, higher.tls);
+        let tls = TlsSection {
+            cert: tls.cert.or(lower.cert),
+            key: tls.key.or(lower.key),
+            ca: tls.ca.or(lower.ca),
+            name: tls.name.or(lower.name),
+            optional: tls.optional.or(lower.optional),
+            verify_clients: tls.verify_clients.or(lower.verify_clients),
+        };
+        let limits = LimitsSection {
+            requests_per_second: higher.limits.requests_per_second.or(self.limits.requests_per_second),
+            connections: higher.limits.connections.or(self.limits.connections),
+        };
+        Self { tls, token: self.token, limits }
+    }
+
+    pub(super) fn validate(self) -> Result<SecurityConfig, ConfigError> {
         let default = LimitsConfig::default();
         let limits = LimitsConfig {
             requests_per_second: self.limits.requests_per_second.unwrap_or(default.requests_per_second),
             connections: self.limits.connections.unwrap_or(default.connections),
         };
-        Ok(SecurityConfig { tls: self.tls.with(args)?, tokens: tokens(self.token)?, limits })
+        Ok(SecurityConfig { tls: self.tls.validate()?, tokens: tokens(self.token)?, limits })
+    }
+}
+
+impl From<TlsArgs> for SecuritySections {
+    fn from(args: TlsArgs) -> Self {
+        let TlsArgs {
+            tls_cert: cert,
+            tls_key: key,
+            tls_ca: ca,
+            tls_name: name,
+            tls_optional: optional,
+            tls_verify_clients: verify_clients,
+        } = args;
+        Self { tls: TlsSection { cert, key, ca, name, optional, verify_clients }, ..Self::default() }
     }
 }
 
 impl TlsSection {
-    fn with(self, args: &TlsArgs) -> Result<Option<TlsConfig>, ConfigError> {
-        let over = |flag: &Option<PathBuf>, file: Option<PathBuf>| flag.clone().or(file);
-        let cert = over(&args.tls_cert, self.cert);
-        let key = over(&args.tls_key, self.key);
-        let ca = over(&args.tls_ca, self.ca);
-        let name = args.tls_name.clone().or(self.name);
-        let optional = args.tls_optional.or(self.optional);
-        let verify_clients = args.tls_verify_clients.or(self.verify_clients);
+    fn validate(self) -> Result<Option<TlsConfig>, ConfigError> {
+        let Self { cert, key, ca, name, optional, verify_clients } = self;
         let (cert, key, ca) = match (cert, key, ca) {
             (Some(cert), Some(key), Some(ca)) => (cert, key, ca),
             (None, None, None) if name.is_none() && optional.is_none() && verify_clients.is_none() => {

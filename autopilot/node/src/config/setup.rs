@@ -1,12 +1,15 @@
 //! The complete startup configuration of a server, for the `autopilot` binary and for embedders.
 
+use std::sync::Arc;
+
 use raft::storage::DataDirectory;
 use serde::Serialize;
 
 use super::agent::AgentConfig;
 use super::error::ConfigError;
-use super::extra::{ExtraArgs, ExtraConfig};
-use super::settings::AgentArgs;
+use super::extra::ExtraConfig;
+use super::layers::{self, Layer, SetupArgs};
+use super::settings::{self, AgentArgs};
 use crate::security::certificates;
 
 /// All server settings: an [`AgentConfig`] plus certificates, tokens, limits, gossip keys and the initial policy.
@@ -17,8 +20,10 @@ pub struct Setup {
     /// The settings that callers may modify; validated again at startup.
     pub config: AgentConfig,
     pub(crate) extra: ExtraConfig,
-    /// The original arguments, kept for reloads.
-    pub(crate) source: Option<SetupArgs>,
+    /// The sources, kept for merges and reloads.
+    sources: Vec<Layer>,
+    /// What `config` was before the caller changed it.
+    loaded: Arc<AgentConfig>,
 }
 
 impl Setup {
@@ -35,7 +40,7 @@ impl Setup {
 
         let command = SetupArgs::augment_args(Command::new("agent").no_binary_name(true));
         let matches = command.try_get_matches_from(args)?;
-        SetupArgs::from_arg_matches(&matches)?.load()
+        Self::load(vec![Layer::Arguments(SetupArgs::from_arg_matches(&matches)?.into())])
     }
 
     /// Loads settings from a map or struct with the same keys and values as the configuration file.
@@ -43,8 +48,7 @@ impl Setup {
     /// # Errors
     /// As [`Setup::from_args`].
     pub fn from_settings(settings: &impl Serialize) -> Result<Self, ConfigError> {
-        let (config, extra) = AgentConfig::of_settings(settings)?;
-        Ok(Self { config, extra, source: None })
+        Self::load(vec![Layer::Values(settings::read_value(settings)?.into())])
     }
 
     /// Reads a configuration file. A reload reads it again.
@@ -53,7 +57,31 @@ impl Setup {
     /// As [`AgentConfig::load`].
     pub fn from_file(path: impl Into<std::path::PathBuf>) -> Result<Self, ConfigError> {
         let agent = AgentArgs { config: Some(path.into()), ..AgentArgs::default() };
-        SetupArgs { agent, ..SetupArgs::default() }.load()
+        Self::load(vec![Layer::Arguments(SetupArgs { agent, ..SetupArgs::default() }.into())])
+    }
+
+    /// Reads the files of these sources, merges them and validates the result.
+    pub(crate) fn load(sources: Vec<Layer>) -> Result<Self, ConfigError> {
+        let (config, extra) = layers::merge(&sources)?;
+        let config = config.finish()?;
+        Ok(Self { loaded: Arc::new(config.clone()), config, extra, sources })
+    }
+
+    /// Returns the sources, and over them the caller's changes.
+    pub(crate) fn layers(&self) -> Vec<Layer> {
+        let changes = Layer::Changes(Arc::new(((*self.loaded).clone(), self.config.clone())));
+        self.sources.iter().cloned().chain([changes]).collect()
+    }
+
+    /// Applies these settings over others. The start validates the result, because more may follow.
+    pub(crate) fn over(self, lower: &Self) -> Result<Self, ConfigError> {
+        // Without anything to merge, no file needs to be read again.
+        if lower.sources.is_empty() && format!("{:?}", lower.config) == format!("{:?}", lower.loaded) {
+            return Ok(self);
+        }
+        let sources = [lower.layers(), self.layers()].concat();
+        let (config, extra) = layers::merge(&sources)?;
+        Ok(Self { loaded: Arc::new(config.clone()), config, extra, sources })
     }
 
     /// Runs the startup checks on tokens and certificates. Returns `false` if the certificate could not be checked
@@ -80,25 +108,7 @@ impl Setup {
 
 impl From<AgentConfig> for Setup {
     fn from(config: AgentConfig) -> Self {
-        Self { config, extra: ExtraConfig::default(), source: None }
-    }
-}
-
-/// The arguments of `autopilot agent` that are settings.
-#[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "cli", derive(clap::Args))]
-pub(crate) struct SetupArgs {
-    #[cfg_attr(feature = "cli", command(flatten))]
-    pub(crate) agent: AgentArgs,
-    #[cfg_attr(feature = "cli", command(flatten))]
-    pub(crate) extra: ExtraArgs,
-}
-
-impl SetupArgs {
-    /// Reads the configuration file and applies the flags over it.
-    pub(crate) fn load(&self) -> Result<Setup, ConfigError> {
-        let (config, extra) = AgentConfig::load_with_extra(&self.agent, &self.extra)?;
-        Ok(Setup { config, extra, source: Some(self.clone()) })
+        Self { config, extra: ExtraConfig::default(), sources: Vec::new(), loaded: Arc::default() }
     }
 }
 
@@ -146,7 +156,10 @@ mod tests {
             "meta": { "rack": "a \\ b" },
         }));
         let said = said.expect("valid");
-        assert_eq!(format!("{said:?}"), format!("{:?}", Setup { source: None, ..loaded }));
+        assert_eq!(
+            format!("{:?}", (&said.config, &said.extra)),
+            format!("{:?}", (loaded.config, loaded.extra))
+        );
         assert!(
             said.extra.gossip.is_enabled()
                 && said.extra.security.tls.is_some()

@@ -29,6 +29,7 @@ const KEEP_LEDGER_PLAIN: u8 = 7;
 const KEEP_LEDGER: u8 = 9;
 /// Settings with a policy, which the first release cannot read.
 const CONFIGURE_WITH_POLICY: u8 = 10;
+const RAISE_FORMAT: u8 = 32;
 
 /// The groups of [`AutopilotSettings`], which go through the log as JSON: they may grow.
 #[derive(Serialize, Deserialize)]
@@ -81,6 +82,8 @@ pub enum ControlCommand {
     },
     /// Stores a ledger, unless a later one is stored.
     KeepLedger(KeptLedger),
+    /// Puts a [format](crate::Builder::format) into force, unless a higher one is. Only typed state machines get it.
+    RaiseFormat(u32),
 }
 
 impl ControlCommand {
@@ -105,6 +108,10 @@ impl ControlCommand {
             Self::KeepLedger(kept) => {
                 out.put_u8(KEEP_LEDGER);
                 put_ledger(&mut out, kept);
+            }
+            Self::RaiseFormat(format) => {
+                out.put_u8(RAISE_FORMAT);
+                out.put_u32_le(*format);
             }
         }
         // The log keeps the buffer, so it must have no spare capacity.
@@ -134,6 +141,7 @@ impl ControlCommand {
             },
             tag @ (KEEP_LEDGER | KEEP_LEDGER_PLAIN) => Self::KeepLedger(reader.ledger(tag == KEEP_LEDGER)?),
             KEEP_OUT => Self::KeepOut { id: reader.text("id", ID_BYTES_MAX)?, life: reader.u64()? },
+            RAISE_FORMAT => Self::RaiseFormat(reader.u32()?),
             value => return Err(DecodeError::Unknown { what: "command", value }),
         };
         reader.finish()?;

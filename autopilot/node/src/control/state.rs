@@ -20,6 +20,7 @@ const RECORD_SETTINGS: u8 = 5;
 const RECORD_LEDGER_PLAIN: u8 = 6;
 const RECORD_LEDGER: u8 = 7;
 const RECORD_POLICY: u8 = 8;
+const RECORD_FORMAT: u8 = 9;
 
 /// The replicated state of autopilot and membership. Cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,6 +34,8 @@ pub struct ControlState {
     pub ledger: Option<KeptLedger>,
     /// The servers that an operator removed, each with its generation at that time.
     pub kept_out: Arc<BTreeMap<String, u64>>,
+    /// The format in force of a typed state machine. Once it is set, release 17c2dac can read neither log nor snapshots.
+    pub format: Option<u32>,
 }
 
 impl ControlState {
@@ -71,6 +74,7 @@ impl ControlState {
                 }
                 self.ledger = Some(ledger);
             }
+            ControlCommand::RaiseFormat(format) => self.format = self.format.max(Some(format)),
         }
         Outcome::Applied
     }
@@ -97,6 +101,9 @@ impl ControlState {
         if let Some(kept) = &self.ledger {
             record(RECORD_LEDGER, &|out| put_ledger(out, kept));
         }
+        if let Some(format) = self.format {
+            record(RECORD_FORMAT, &|out| out.put_u32_le(format));
+        }
         for (id, life) in self.kept_out.iter() {
             record(RECORD_KEPT_OUT, &|out| {
                 put_bytes(out, id.as_bytes());
@@ -119,6 +126,7 @@ impl ControlState {
                 let (create_index, modify_index) = (reader.u64()?, reader.u64()?);
                 self.autopilot = Some(Arc::new(Versioned { value, create_index, modify_index }));
             }
+            RECORD_FORMAT => self.format = Some(reader.u32()?),
             RECORD_POLICY => self.policy = Some(Arc::new(reader.policy()?)),
             tag @ (RECORD_LEDGER | RECORD_LEDGER_PLAIN) => {
                 self.ledger = Some(reader.ledger(tag == RECORD_LEDGER)?);
@@ -133,10 +141,12 @@ impl ControlState {
     }
 
     /// Returns this state after the restore of a backup: the configuration is the backup's, if it has one. The ledger
-    /// and the removed servers stay, because those of the backup are about other machines or another time.
+    /// and the removed servers stay, because those of the backup are about other machines or another time. The
+    /// format never falls.
     #[must_use]
     pub fn restored_from(&self, backup: &Self) -> Self {
         let source = if backup.autopilot.is_some() { backup } else { self };
-        Self { autopilot: source.autopilot.clone(), policy: source.policy.clone(), ..self.clone() }
+        let format = self.format.max(backup.format);
+        Self { autopilot: source.autopilot.clone(), policy: source.policy.clone(), format, ..self.clone() }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ring::rand::{SecureRandom, SystemRandom};
@@ -13,6 +14,7 @@ use super::identity::DATAGRAM_BYTES_MAX;
 use super::places;
 use super::seal::{Keyring, RANDOM_BYTES, Refused};
 use super::swim::{GREET_INTERVAL, Gossip, Request};
+use crate::partition::Partition;
 
 const REFUSED: &str = "autopilot_gossip_refused";
 
@@ -25,6 +27,7 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(60);
 pub(super) struct Driver {
     socket: UdpSocket,
     keyring: watch::Receiver<Keyring>,
+    partition: Arc<Partition>,
     gossip: Gossip,
     /// When a rejected datagram was last logged.
     refused: Option<Instant>,
@@ -35,11 +38,16 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    pub(super) fn new(socket: UdpSocket, keyring: watch::Receiver<Keyring>, gossip: Gossip) -> Self {
+    pub(super) fn new(
+        socket: UdpSocket,
+        keyring: watch::Receiver<Keyring>,
+        partition: Arc<Partition>,
+        gossip: Gossip,
+    ) -> Self {
         metrics::describe_counter!(REFUSED, "rejected gossip datagrams, by reason");
         let counters =
             Refused::ALL.map(|it| (it.code(), metrics::counter!(REFUSED, "reason" => it.code()))).into();
-        Self { socket, keyring, gossip, refused: None, counters, keeper: None }
+        Self { socket, keyring, partition, gossip, refused: None, counters, keeper: None }
     }
 
     /// Persists peer addresses to this file until the task exits.
@@ -56,6 +64,7 @@ impl Driver {
             let next_timer = self.gossip.next_timer();
             tokio::select! {
                 received = self.socket.recv_from(&mut buffer) => match received {
+                    Ok((_, from)) if self.partition.blocks_gossip(from) => {}
                     Ok((length, from)) => {
                         let opened = self.keyring.borrow().open(&buffer[..length]);
                         match opened {
@@ -121,6 +130,9 @@ impl Driver {
     async fn flush(&mut self) {
         self.gossip.settle(Instant::now());
         while let Some((to, datagram)) = self.gossip.next_datagram() {
+            if self.partition.blocks_gossip(to) {
+                continue;
+            }
             let mut random = [0; RANDOM_BYTES];
             if SystemRandom::new().fill(&mut random).is_err() {
                 // Never observed. Reusing the salt would expose the plaintext of both datagrams.

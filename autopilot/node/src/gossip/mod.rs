@@ -37,6 +37,8 @@ use swim::{Gossip, Published, Request};
 
 use autopilot_operator::clock::unix_ms;
 
+use crate::partition::Partition;
+
 /// Capacity of the gossip task's request queue.
 const REQUESTS_MAX: usize = 64;
 /// Initial delay before join addresses are resolved again; doubles each time.
@@ -140,6 +142,7 @@ pub struct GossipSocket {
     socket: UdpSocket,
     advertised: SocketAddr,
     keyring: Keyring,
+    partition: Arc<Partition>,
 }
 
 /// Returns a new random gossip key in base64, or `None` if the system RNG fails.
@@ -161,12 +164,16 @@ impl GossipSocket {
         if let Some(ip) = advertise {
             advertised.set_ip(ip);
         }
-        Ok(Self { socket, advertised, keyring: Keyring::default() })
+        Ok(Self { socket, advertised, keyring: Keyring::default(), partition: Arc::default() })
     }
 
     /// Sets the encryption keys.
     pub(crate) fn with_keyring(self, keyring: Keyring) -> Self {
         Self { keyring, ..self }
+    }
+
+    pub(crate) fn with_partition(self, partition: Arc<Partition>) -> Self {
+        Self { partition, ..self }
     }
 
     /// Returns the advertised address.
@@ -228,7 +235,7 @@ impl Members {
         let gossip = Gossip::new(Instant::now(), identity, past.cluster, places);
         let published = gossip.published();
         let (keyring, keys) = watch::channel(socket.keyring);
-        let mut driver = Driver::new(socket.socket, keys, gossip);
+        let mut driver = Driver::new(socket.socket, keys, socket.partition, gossip);
         if let Some(file) = past.places_file {
             driver.keep_places(file.to_owned());
         }

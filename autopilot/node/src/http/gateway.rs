@@ -11,6 +11,7 @@ use axum::Router;
 use axum::extract::Request;
 use axum::http::Method;
 use axum::response::IntoResponse;
+use tokio::runtime::Handle;
 use tower_service::Service;
 
 use super::access::{admit, while_permitted};
@@ -33,16 +34,20 @@ impl NodeGateway {
         Self { security, membership, budget: ResponseBudget::new(RESPONSES_KIB_MAX) }
     }
 
-    /// Builds the router. The application's own routes get every path that no endpoint has.
-    pub(crate) fn router(self, endpoints: Vec<Endpoint>, own: Option<Router>) -> Router {
+    /// Builds the router. The application's own routes get every path that no endpoint has, and run on its
+    /// runtime.
+    pub(crate) fn router(self, endpoints: Vec<Endpoint>, own: Option<(Router, Handle)>) -> Router {
         let security = Arc::clone(&self.security);
         let router = http::router(endpoints, &Arc::new(self)).merge(autopilot_operator::web_ui());
-        let Some(mut own) = own else { return router.fallback(http::not_found) };
+        let Some((mut own, runtime)) = own else { return router.fallback(http::not_found) };
         router.fallback(async move |request: Request| {
             match Call::of_head(&request)
                 .and_then(|mut call| admit(&security, &mut call, Permission::Resources(path_access)))
             {
-                Ok(()) => own.call(request).await.into_response(),
+                Ok(()) => {
+                    let handler = async move { own.call(request).await.into_response() };
+                    http::run_on(&runtime, handler).await.into_response()
+                }
                 Err(error) => error.into_response(),
             }
         })

@@ -8,7 +8,9 @@
 //! ```
 
 use std::io::{self, Read, Write};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use parking_lot::RwLock;
@@ -17,6 +19,7 @@ use raft::sessions::SessionStateMachine;
 use raft::{Checkpoint, Configuration, LogIndex, SnapshotWriter, StateMachine};
 
 use super::SnapshotCheck;
+use super::progress::Progress;
 use crate::control::codec::{DecodeError, Reader, put_bytes};
 use crate::control::{ControlCommand, ControlState, ControlStore, MARK, StagedBackup, StateError};
 
@@ -29,6 +32,9 @@ pub(crate) struct Envelope {
     control: Arc<RwLock<ControlState>>,
     /// Whether the control state changed since the last checkpoint.
     changed: bool,
+    progress: Arc<Progress>,
+    /// The highest format that this program supports.
+    format: u32,
 }
 
 pub(crate) struct EnvelopeStore {
@@ -37,21 +43,51 @@ pub(crate) struct EnvelopeStore {
 }
 
 impl Envelope {
-    pub(crate) fn new(inner: Box<dyn StateMachine>, check: SnapshotCheck) -> (Self, EnvelopeStore) {
+    pub(crate) fn new(
+        inner: Box<dyn StateMachine>,
+        check: SnapshotCheck,
+        progress: Arc<Progress>,
+        format: u32,
+    ) -> (Self, EnvelopeStore) {
         let control = Arc::default();
         let store = EnvelopeStore { control: Arc::clone(&control), check };
-        (Self { inner: SessionStateMachine::new(inner), control, changed: false }, store)
+        (Self { inner: SessionStateMachine::new(inner), control, changed: false, progress, format }, store)
+    }
+
+    /// Fails if this program is too old for the format in force.
+    fn adopt_format(&self, control: &ControlState) -> io::Result<()> {
+        let (in_force, supported) = (control.format.unwrap_or(0), self.format);
+        if in_force > supported {
+            return Err(self.progress.fail(format!(
+                "the cluster uses format {in_force}, and this version supports only format {supported}; the data is intact: upgrade this server"
+            )));
+        }
+        self.progress.format.store(in_force, Ordering::Release);
+        Ok(())
+    }
+
+    fn apply_commands(&mut self, commands: &[Entry]) -> io::Result<Vec<Bytes>> {
+        catch_unwind(AssertUnwindSafe(|| self.inner.try_apply(commands))).unwrap_or_else(|panic| {
+            let (first, last) = (commands[0].id.index, commands[commands.len() - 1].id.index);
+            let place = match first == last {
+                true => format!("the command at log index {first}"),
+                false => format!("one of the commands at log indexes {first} to {last}"),
+            };
+            Err(self.progress.panicked(&place, &*panic))
+        })
     }
 
     fn apply_control(&mut self, entry: &Entry) -> io::Result<Bytes> {
         let index = entry.id.index;
         let command = ControlCommand::decode(&entry.data).map_err(|error| {
-            io::Error::other(format!(
+            self.progress.fail(format!(
                 "this version cannot decode the control command at index {index} ({error}); upgrade this server"
             ))
         })?;
         self.changed = true;
-        Ok(self.control.write().apply(index.0, command).encode())
+        let mut control = self.control.write();
+        let outcome = control.apply(index.0, command);
+        self.adopt_format(&control).map(|()| outcome.encode())
     }
 }
 
@@ -65,8 +101,12 @@ impl StateMachine for Envelope {
         for run in commands.chunk_by(|one, next| one.extensions != MARK && next.extensions != MARK) {
             match run {
                 [entry] if entry.extensions == MARK => responses.push(self.apply_control(entry)?),
-                _ => responses.append(&mut self.inner.try_apply(run)?),
+                _ => responses.append(&mut self.apply_commands(run)?),
             }
+        }
+        if let Some(last) = commands.last() {
+            self.progress.index.store(last.id.index.0, Ordering::Release);
+            self.progress.changed.notify_waiters();
         }
         Ok(responses)
     }
@@ -97,8 +137,10 @@ impl StateMachine for Envelope {
 
     fn restore(&mut self, snapshot: &mut dyn Read) -> io::Result<()> {
         let control = read_prefix(snapshot)?;
+        self.adopt_format(&control)?;
         self.inner.restore(snapshot)?;
         (*self.control.write(), self.changed) = (control, true);
+        self.progress.changed.notify_waiters();
         Ok(())
     }
 
@@ -116,6 +158,10 @@ impl ControlStore for EnvelopeStore {
         self.control.read().clone()
     }
 
+    fn format_in_use(&self) -> u32 {
+        self.control.read().format.unwrap_or(0)
+    }
+
     fn stage_backup(&self, snapshot: &mut dyn Read, out: &mut dyn Write) -> Result<StagedBackup, StateError> {
         let control = read_prefix(snapshot)?;
         let mut tee = Tee { from: snapshot, to: out, failure: None };
@@ -123,7 +169,8 @@ impl ControlStore for EnvelopeStore {
         let copied = checked.and_then(|()| io::copy(&mut tee, &mut io::sink()));
         tee.failure.map_or(Ok(()), |error| Err(StateError::Write(error)))?;
         copied?;
-        Ok(StagedBackup::new(control, |control| Ok((prefix(control), Vec::new()))))
+        let format = control.format.unwrap_or(0);
+        Ok(StagedBackup::new(control, |control| Ok((prefix(control), Vec::new()))).with_format(format))
     }
 }
 

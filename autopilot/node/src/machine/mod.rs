@@ -1,12 +1,16 @@
 //! The three kinds of state machine that a node runs.
 
 pub(crate) mod envelope;
+pub(crate) mod progress;
+pub(crate) mod stamp;
 pub(crate) mod typed;
+
+mod replicated;
 
 use std::io::{self, Read};
 use std::sync::Arc;
 
-pub use typed::Replicated;
+pub use replicated::{Context, Replicated};
 
 /// Marks a [`Node`](crate::Node) with a byte-level state machine, which the application reads through an `R`.
 #[derive(Debug)]

@@ -1,77 +1,183 @@
 //! A state machine for serde types.
+//!
+//! ```text
+//! command         the value; the extensions end with a stamp
+//! initial state   0xc1, the value; the extensions are "APi1"
+//! response        the value, then index:u64le if the command has a stamp; or 0xc1 and the text of an error
+//! snapshot        the value, "APt1" unix_ms:u64le initialized:u8
+//! ```
+//! No `MessagePack` value starts with 0xc1. Release 17c2dac ignores what follows a value, and does not write it.
 
-use std::io::{self, BufReader, Read};
+use std::io::{self, Read};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use parking_lot::RwLock;
 use raft::core::Entry;
-use raft::{SnapshotWriter, StateMachine};
-use serde::Serialize;
+use raft::{LogIndex, SnapshotWriter, StateMachine};
 use serde::de::DeserializeOwned;
 
-/// A state that is kept in memory and changed by commands.
-///
-/// Commands, responses and snapshots are `MessagePack` with field names. A new field needs `#[serde(default)]`. Propose a
-/// new command only when every server runs a version that knows it: a server stops at one that it cannot decode.
-///
-/// # Cost
-/// A snapshot serializes the whole state into memory while no command is applied, so writes pause for that long. For a
-/// state of more than some tens of megabytes, use [`Node::raw_builder`](crate::Node::raw_builder).
-pub trait Replicated: Serialize + DeserializeOwned + Send + Sync + 'static {
-    /// A change of the state.
-    type Command: Serialize + DeserializeOwned;
-    /// What the proposer of a command gets.
-    type Response: Serialize + DeserializeOwned;
+use super::progress::{Progress, Recording};
+use super::replicated::{Context, Replicated};
+use super::stamp::Stamp;
+use crate::codec::{self, Encoder, Order, Unverified};
 
-    /// Applies a command. It must be deterministic and must not panic, because every server runs it: reject an invalid
-    /// command in the response.
-    fn apply(&mut self, command: Self::Command) -> Self::Response;
+/// The extensions of the entry that holds the initial state.
+pub(crate) const INITIAL_STATE: &[u8] = b"APi1";
+const NO_VALUE: u8 = 0xc1;
+const TRAILER: &[u8] = b"APt1";
+
+pub(crate) struct CommandEncoder<S: Replicated>(pub(crate) Encoder<S::Command>);
+
+pub(crate) struct Typed<S> {
+    state: Arc<RwLock<S>>,
+    encoder: Arc<Encoder<S>>,
+    progress: Arc<Progress>,
+    build: u32,
+    /// The time of the last command.
+    unix_ms: u64,
 }
 
-pub(crate) fn encode(value: &impl Serialize) -> io::Result<Bytes> {
-    rmp_serde::to_vec_named(value).map(Bytes::from).map_err(io::Error::other)
+impl<S: Replicated> Typed<S> {
+    pub(crate) fn new(state: Arc<RwLock<S>>, progress: Arc<Progress>, build: u32) -> Self {
+        let typed = Self { state, encoder: Arc::default(), progress, build, unix_ms: 0 };
+        typed.restart_recording(&typed.state.read());
+        typed
+    }
+
+    /// Returns the entry that makes the current state the initial state of a cluster.
+    pub(crate) fn initial_state(&self) -> io::Result<Bytes> {
+        Ok([&[NO_VALUE][..], &self.encoder.encode(&self.state.read())?].concat().into())
+    }
+
+    fn restart_recording(&self, state: &S) {
+        if let Some(recording) = &self.progress.recording {
+            *recording.lock() =
+                Recording { before: codec::encode(state).unwrap_or_default(), ..Recording::default() };
+        }
+    }
+
+    fn decode_state(&self, bytes: &[u8]) -> io::Result<S> {
+        codec::decode_lossless(bytes).map_err(|error| {
+            self.progress.fail(format!(
+                "this version cannot decode the stored state ({error}); the data is intact: start the version that wrote it, or see \"Change a field\" in docs/node.md"
+            ))
+        })
+    }
+
+    fn initialize(&self, state: &mut S, entry: &Entry) -> io::Result<()> {
+        if !self.progress.is_initialized.load(Ordering::Acquire) {
+            let initial = self.decode_state(entry.data.get(1..).unwrap_or_default())?;
+            // An equal state is kept, for its fields that are not serialized.
+            if !matches!(codec::difference(state, &initial, Order::Significant), Ok(None)) {
+                *state = initial;
+                self.restart_recording(state);
+            }
+        }
+        Ok(())
+    }
+
+    fn apply_command(&mut self, state: &mut S, entry: &Entry) -> io::Result<Bytes> {
+        let (index, stamp) = (entry.id.index, Stamp::split(&entry.extensions).1);
+        let is_own = stamp.is_some_and(|stamp| stamp.build == self.build);
+        let command = if is_own { codec::decode(&entry.data) } else { codec::decode_lossless(&entry.data) };
+        // Skipping it would make this replica differ from the others for ever.
+        let command = command.map_err(|error| {
+            self.progress.fail(format!(
+                "this version cannot decode the command at log index {index} ({error}); the data is intact: upgrade this server"
+            ))
+        })?;
+        self.unix_ms = self.unix_ms.max(stamp.map_or(0, |stamp| stamp.unix_ms));
+        let time = SystemTime::UNIX_EPOCH + Duration::from_millis(self.unix_ms);
+        let context = Context { index, term: entry.id.term, format: self.progress.format(), time };
+        let response = encode_response(&state.apply_with(command, &context), stamp.map(|_| index));
+        if let Some(recording) = &self.progress.recording {
+            recording
+                .lock()
+                .push(&entry.data, context, &response, || codec::encode(state).unwrap_or_default());
+        }
+        Ok(response)
+    }
 }
 
-pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
-    rmp_serde::from_slice(bytes).map_err(io::Error::other)
+fn encode_response<R: serde::Serialize + DeserializeOwned>(response: &R, index: Option<LogIndex>) -> Bytes {
+    match codec::encode_checked(response) {
+        Ok(mut bytes) => {
+            if let Some(index) = index {
+                bytes.extend_from_slice(&index.0.to_le_bytes());
+            }
+            bytes.into()
+        }
+        // The proposer gets an error, and the cluster keeps running.
+        Err(error) => [&[NO_VALUE], error.to_string().as_bytes()].concat().into(),
+    }
 }
 
-pub(crate) fn read<T: DeserializeOwned>(snapshot: &mut dyn Read) -> io::Result<T> {
-    rmp_serde::from_read(BufReader::new(snapshot)).map_err(io::Error::other)
+pub(crate) fn decode_response<R: DeserializeOwned>(bytes: &[u8]) -> io::Result<R> {
+    match bytes {
+        [NO_VALUE, text @ ..] => Err(io::Error::other(String::from_utf8_lossy(text))),
+        _ => codec::decode(bytes),
+    }
 }
 
-pub(crate) struct Typed<S>(pub(crate) Arc<RwLock<S>>);
+/// Returns the index of the command that has this response; `None` if the leader runs release 17c2dac.
+pub(crate) fn index_of_response(bytes: &[u8]) -> Option<LogIndex> {
+    codec::after_value(bytes).try_into().ok().map(u64::from_le_bytes).map(LogIndex)
+}
 
 impl<S: Replicated> StateMachine for Typed<S> {
     fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
-        self.try_apply(commands).expect("a command cannot be decoded")
+        self.try_apply(commands).expect("the state machine failed")
     }
 
     fn try_apply(&mut self, commands: &[Entry]) -> io::Result<Vec<Bytes>> {
-        let mut state = self.0.write();
-        let apply = |entry: &Entry| {
-            // Skipping it would make this replica differ from the others for ever.
-            let command = decode(&entry.data).map_err(|error| {
-                let index = entry.id.index;
-                io::Error::other(format!(
-                    "this version cannot decode the command at index {index} ({error}); upgrade this server"
-                ))
-            })?;
-            // No MessagePack value is empty, so the proposer gets an error, and the cluster keeps running.
-            Ok(encode(&state.apply(command)).unwrap_or_default())
-        };
-        commands.iter().map(apply).collect()
+        let state = Arc::clone(&self.state);
+        let (mut state, mut responses) = (state.write(), Vec::with_capacity(commands.len()));
+        for entry in commands {
+            // After a panic the server stops, and the next start rebuilds the state.
+            let response = catch_unwind(AssertUnwindSafe(|| match entry.extensions == INITIAL_STATE {
+                true => self.initialize(&mut state, entry).map(|()| Bytes::new()),
+                false => self.apply_command(&mut state, entry),
+            }));
+            let place = || format!("the command at log index {}", entry.id.index);
+            responses.push(response.map_err(|panic| self.progress.panicked(&place(), &*panic))??);
+            self.progress.is_initialized.store(true, Ordering::Release);
+        }
+        Ok(responses)
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        let state = encode(&*self.0.read());
-        Box::new(move |out| out.write_all(&state?))
+        let encoded = Unverified::new(&*self.state.read());
+        let is_initialized = self.progress.is_initialized.load(Ordering::Acquire);
+        let trailer = [TRAILER, &self.unix_ms.to_le_bytes(), &[is_initialized.into()]].concat();
+        let (state, encoder) = (Arc::clone(&self.state), Arc::clone(&self.encoder));
+        Box::new(move |out| {
+            // The current state most likely has the same flaw as the encoded one.
+            out.write_all(&encoder.verify(encoded?, || codec::changed(&*state.read()))?)?;
+            out.write_all(&trailer)
+        })
     }
 
     fn restore(&mut self, snapshot: &mut dyn Read) -> io::Result<()> {
-        let state = read(snapshot)?;
-        *self.0.write() = state;
+        let mut bytes = Vec::new();
+        snapshot.read_to_end(&mut bytes)?;
+        let restored = self.decode_state(&bytes)?;
+        let trailer = codec::after_value(&bytes).strip_prefix(TRAILER).and_then(<[u8]>::split_first_chunk);
+        self.unix_ms = trailer.map_or(0, |(unix_ms, _)| u64::from_le_bytes(*unix_ms));
+        self.progress.is_initialized.store(trailer.is_none_or(|(_, rest)| rest != [0]), Ordering::Release);
+        let mut state = self.state.write();
+        *state = restored;
+        self.restart_recording(&state);
         Ok(())
     }
+}
+
+/// Fails for a snapshot that this version cannot restore completely.
+pub(crate) fn check_snapshot<S: Replicated>(snapshot: &mut dyn Read) -> io::Result<()> {
+    let mut bytes = Vec::new();
+    snapshot.read_to_end(&mut bytes)?;
+    codec::decode_lossless::<S>(&bytes).map(drop)
 }

@@ -11,7 +11,7 @@ use autopilot_operator::api::autopilot::LockedOut;
 use raft::{ServerAddress, ServerId};
 
 use super::addresses::seen_at;
-use super::{Membership, earlier_version, format};
+use super::{Membership, earlier_version, format, survey};
 use crate::gossip::MemberView;
 
 /// The initial backoff after a failure to add a server. It doubles while the error stays the same.
@@ -168,6 +168,7 @@ async fn enter(
         let stones = autopilot.tombstones().await.unwrap_or_default();
         return Ok(Entry::KeptOut(kept_out(&id, stones.iter().find(|stone| stone.id == id))));
     }
+    format::prepare_for(membership, &id).await;
     let added = match autopilot.admit(id.clone(), address.clone(), Some(shown.life)).await {
         Err(AddServerError::Removed { tombstone }) if shown.is_held_by(&tombstone) => {
             return Ok(Entry::KeptOut(kept_out(&id, Some(&tombstone))));
@@ -182,6 +183,7 @@ async fn enter(
         }
         added => added,
     };
+    survey::reconsider(membership);
     if added.map_err(|error| error.to_string())? != AddServerOutcome::Unchanged {
         tracing::info!(%id, %address, "added a server");
     }

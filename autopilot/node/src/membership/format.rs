@@ -1,48 +1,161 @@
 //! A server stops at a command that it cannot decode. So an application uses a new format only once every member
 //! supports it, and from then on no server without that support can join.
+//!
+//! For a typed state machine the leader puts the format into force with a log entry.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::join_all;
-use raft::ServerId;
-use serde_json::Value;
+use raft::{ProposeError, ServerId};
+use tokio::time::Instant;
 
-use super::Membership;
-use crate::peer_client::cluster_of;
+use super::statuses::Status;
+use super::{Membership, survey};
+use crate::control::ControlCommand;
+use crate::machine::typed::INITIAL_STATE;
 
-const TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the first commands of a cluster wait for a founder that does not respond.
+const FOUNDERS_TIMEOUT: Duration = Duration::from_secs(5);
+const FOUNDERS_PAUSE: Duration = Duration::from_millis(200);
 
-/// Asks a server for the highest format that it supports; `None` if it does not respond.
-async fn supported_by(membership: &Membership, id: &ServerId) -> Option<u32> {
-    let peer = membership.leader.http_of(&membership.members.member(id.as_str())?)?;
-    let body = membership.peers.ask(cluster_of(&membership.raft), &peer, "/v1/agent/self", TIMEOUT).await?;
-    let description: Value = serde_json::from_slice(&body).ok()?;
-    let format = description["DebugConfig"]["Format"].as_str().and_then(|format| format.parse().ok());
-    (description["Config"]["NodeID"] == id.as_str()).then_some(format.unwrap_or(0))
+/// The other members by name, each with its report if it responds.
+type Reports = Vec<(String, Option<Status>)>;
+
+fn others(membership: &Membership) -> Vec<(String, ServerId)> {
+    let configuration = membership.raft.configuration().configuration;
+    let ids = configuration.everyone().map(|server| server.id.clone()).filter(|id| *id != membership.id);
+    ids.map(|id| (membership.members.name(id.as_str()).unwrap_or_else(|| id.to_string()), id)).collect()
+}
+
+async fn ask_all(membership: &Membership) -> Reports {
+    let ask = |(name, id): (String, ServerId)| async move { (name, survey::ask(membership, &id).await) };
+    join_all(others(membership).into_iter().map(ask)).await
+}
+
+fn last_reports(membership: &Membership) -> Reports {
+    let (others, known) = (others(membership), membership.statuses.members.lock());
+    others
+        .into_iter()
+        .map(|(name, id)| (name, known.get(&id).and_then(|(_, status)| status.clone())))
+        .collect()
+}
+
+fn remedy(reports: &Reports, suffices: impl Fn(&Status) -> bool) -> Option<String> {
+    let remedies = reports.iter().filter_map(|(name, status)| match status {
+        Some(status) if suffices(status) => None,
+        Some(_) => Some(format!("upgrade {name}")),
+        None => Some(format!("start or remove {name}, whose version is unknown")),
+    });
+    Some(remedies.collect::<Vec<_>>().join("; ")).filter(|remedies| !remedies.is_empty())
 }
 
 /// Returns what to do before this format can be used; `None` if every other member supports it.
 pub(crate) async fn obstacle(membership: &Membership, format: u32) -> Option<String> {
-    let configuration = membership.raft.configuration().configuration;
-    let others = configuration.servers().iter().filter(|server| format > 0 && server.id != membership.id);
-    let checks = others.map(async |server| {
-        let name = membership.members.name(server.id.as_str()).unwrap_or_else(|| server.id.to_string());
-        match supported_by(membership, &server.id).await {
-            Some(supported) if supported >= format => None,
-            Some(_) => Some(format!("upgrade {name}")),
-            None => Some(format!("start or remove {name}, whose version is unknown")),
-        }
-    });
-    let remedies: Vec<String> = join_all(checks).await.into_iter().flatten().collect();
-    (!remedies.is_empty()).then(|| remedies.join("; "))
+    if format == 0 {
+        return None;
+    }
+    remedy(&ask_all(membership).await, |status| status.format >= format)
+}
+
+/// Like [`obstacle`], for a snapshot of a typed state machine that holds this format.
+pub(crate) async fn obstacle_to_restore(membership: &Membership, format: u32) -> Option<String> {
+    if format > membership.application.format {
+        return Some(format!("upgrade every server to a version with format {format}"));
+    }
+    remedy(&ask_all(membership).await, |status| status.build.is_some() && status.format >= format)
 }
 
 /// Returns why a server cannot join, if it is not known to read this cluster's data.
 pub(crate) async fn refusal(membership: &Membership, id: &ServerId) -> Option<&'static str> {
-    let format = Some(membership.control.store.format_in_use()).filter(|format| *format > 0)?;
-    match supported_by(membership, id).await {
-        Some(supported) if supported >= format => None,
+    let (format, is_stored) =
+        (membership.control.store.format_in_use(), membership.control.state().format.is_some());
+    if format == 0 && !is_stored {
+        return None;
+    }
+    match survey::ask(membership, id).await {
+        Some(status) if status.format >= format && (status.build.is_some() || !is_stored) => None,
         Some(_) => Some("its version cannot read this cluster's data; upgrade it"),
         None => Some("its version is unknown, because its HTTP port does not respond"),
     }
+}
+
+/// Makes a server of another build start from the current state, so that it replays no command with other rules.
+pub(super) async fn prepare_for(membership: &Membership, id: &ServerId) {
+    let application = &membership.application;
+    if application.is_typed()
+        && survey::ask(membership, id).await.and_then(|it| it.build) != Some(application.build)
+    {
+        replace_log(membership).await;
+    }
+}
+
+async fn replace_log(membership: &Membership) {
+    // A failed snapshot is a finding, and must not keep a replacement out.
+    let _ = membership.raft.snapshot().await;
+    membership.raft.compact_log().await;
+}
+
+/// The highest format that all members support; `None` if one of them cannot read the entry.
+fn common_format(membership: &Membership, reports: &Reports) -> Option<u32> {
+    reports.iter().try_fold(membership.application.format, |format, (_, status)| match status {
+        Some(status) => status.build.map(|_| format.min(status.format)),
+        None => Some(0),
+    })
+}
+
+/// Stores the initial state of a new cluster, and raises the format as far as all members support it.
+pub(super) async fn advance(membership: &Membership) {
+    let Membership { application, progress, statuses, .. } = membership;
+    if !application.is_typed() {
+        return;
+    }
+    if !statuses.is_prepared.load(Ordering::Acquire) {
+        if let Err(error) = initialize(membership).await {
+            return tracing::debug!(%error, "the initial state is not stored yet");
+        }
+        statuses.is_prepared.store(true, Ordering::Release);
+    }
+    let is_higher = |format: &u32| *format > progress.format();
+    let known = last_reports(membership);
+    // A member may have been rolled back since its last report.
+    if common_format(membership, &known).is_some_and(|format| is_higher(&format))
+        && let Some(format) = common_format(membership, &ask_all(membership).await).filter(is_higher)
+        && membership.control.propose(&ControlCommand::RaiseFormat(format)).await.is_ok()
+    {
+        tracing::info!("format {format} is in force");
+    }
+    let (own, in_force) = (application.format, progress.format());
+    let remedy =
+        remedy(&known, |status| status.build.is_some() && status.format >= own).filter(|_| own > in_force);
+    *statuses.format_obstacle.lock() = remedy.map(|remedy| {
+        format!("format {in_force} stays in force until every server supports format {own}: {remedy}")
+    });
+}
+
+async fn initialize(membership: &Membership) -> Result<(), String> {
+    let is_initialized = || membership.progress.is_initialized.load(Ordering::Acquire);
+    if !is_initialized() {
+        // An earlier leader's entries may not be applied yet.
+        membership.raft.barrier().await.map_err(|error| error.to_string())?;
+    }
+    let Some(initial) = membership.initial_state.clone().filter(|_| !is_initialized()) else { return Ok(()) };
+    let (deadline, mut reports) = (Instant::now() + FOUNDERS_TIMEOUT, ask_all(membership).await);
+    while reports.iter().any(|(_, status)| status.is_none()) && Instant::now() < deadline {
+        tokio::time::sleep(FOUNDERS_PAUSE).await;
+        reports = ask_all(membership).await;
+    }
+    let Some(format) = common_format(membership, &reports) else { return Ok(()) };
+    membership
+        .control
+        .propose(&ControlCommand::RaiseFormat(format))
+        .await
+        .map_err(|error| error.to_string())?;
+    match membership.raft.propose_with(initial, Bytes::from_static(INITIAL_STATE)).await {
+        Ok(_) => {}
+        Err(ProposeError::TooLarge { .. }) => replace_log(membership).await,
+        Err(error) => return Err(error.to_string()),
+    }
+    Ok(())
 }

@@ -16,7 +16,7 @@ use super::admission::{ACTOR, Newcomers};
 use super::departure::Stage;
 use super::many_voters::ManyVoters;
 use super::moves::{self, Move};
-use super::{Membership, earlier_version, shrunk};
+use super::{Membership, earlier_version, format, shrunk, survey};
 
 /// How often members are compared with the configuration when gossip reports no change.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -26,9 +26,13 @@ pub(crate) async fn run(membership: Arc<Membership>) {
     let mut changes = membership.supervisor.changes();
     loop {
         let current = changes.borrow_and_update().clone();
+        survey::clear(&membership);
         let work = async {
             match &current {
-                Some(autopilot) => lead(&membership, autopilot).await,
+                Some(autopilot) if membership.application.is_agent() => lead(&membership, autopilot).await,
+                Some(autopilot) => {
+                    tokio::join!(survey::run(&membership), lead(&membership, autopilot));
+                }
                 None => {
                     membership.found.outside.lock().clear();
                     *membership.found.shrunk.lock() = None;
@@ -55,6 +59,7 @@ async fn lead(membership: &Membership, autopilot: &Autopilot) {
             // Gossip has stopped, so no more events arrive.
             return std::future::pending().await;
         }
+        format::advance(membership).await;
         seed_configuration(membership).await;
         list.borrow_and_update();
         follow_moves(membership, autopilot).await;

@@ -2,6 +2,7 @@
 //!
 //! `founding` and `bootstrap` form a cluster. `leader` is the leader's work for the members, with `admission` for new
 //! servers and `moves` for changed addresses. `leave` is how a server leaves, and `removed` how it learns of its removal.
+//! `survey` tells the leader which programs the members run, `format` acts on that, and `watchdog` notices a stalled one.
 
 pub(crate) mod addresses;
 pub(crate) mod bootstrap;
@@ -17,7 +18,9 @@ pub(crate) mod many_voters;
 pub(crate) mod readiness;
 pub(crate) mod removed;
 pub(crate) mod shutdown;
+pub(crate) mod survey;
 pub(crate) mod transfer;
+pub(crate) mod watchdog;
 
 mod admission;
 mod founding;
@@ -27,5 +30,6 @@ mod no_leader;
 mod requests;
 mod shrunk;
 mod state;
+mod statuses;
 
 pub(crate) use state::Membership;

@@ -20,13 +20,17 @@ pub(crate) fn not_ready(membership: &Membership) -> Option<&'static str> {
     let metrics = raft.current_metrics();
     let limit = STALENESS_MAX.max(raft.reloadable_config().election_timeout);
     let problems = [
+        (membership.progress.failure.get().is_some(), "the state machine has failed"),
         (metrics.storage_failed, "storage has failed"),
         (membership.stopping.is_cancelled() || membership.departure.stage() != Stage::Stays, "shutting down"),
         (metrics.configuration.server(&membership.id).is_none(), "not a cluster member"),
         (metrics.leader.is_none() || (metrics.role == Role::Leader && !metrics.ready), "no leader"),
         (staleness(raft) > limit, "not caught up with the leader"),
     ];
-    problems.into_iter().find_map(|(holds, problem)| holds.then_some(problem))
+    problems
+        .into_iter()
+        .find_map(|(holds, problem)| holds.then_some(problem))
+        .or(*membership.found.stall.lock())
 }
 
 pub(super) async fn livez(_: Arc<Membership>, _: Arc<Call>) -> Result<Reply, ApiError> {

@@ -1,11 +1,13 @@
 //! What the membership tasks of one server share.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use autopilot::{Autopilot, Supervisor};
 use autopilot_operator::api::autopilot::LockedOut;
 use autopilot_operator::http::{ApiError, Call};
 use autopilot_operator::settings::Policy;
+use bytes::Bytes;
 use parking_lot::Mutex;
 use raft::{ProposeError, Raft, ServerId};
 use tokio_util::sync::CancellationToken;
@@ -13,13 +15,21 @@ use tokio_util::sync::CancellationToken;
 use super::addresses::GossipAddresses;
 use super::departure::Departure;
 use super::founding::Promise;
+use super::statuses::Statuses;
 use crate::address::Addresses;
+use crate::application::Application;
 use crate::config::AgentConfig;
 use crate::control::Control;
 use crate::gossip::Members;
+use crate::machine::progress::Progress;
 use crate::peer_client::{LeaderClient, PeerClient};
 
 pub(crate) struct Membership {
+    pub(crate) application: Application,
+    pub(crate) progress: Arc<Progress>,
+    /// The entry that begins the log of a typed state machine.
+    pub(crate) initial_state: Option<Bytes>,
+    pub(crate) statuses: Statuses,
     pub(crate) config: Arc<AgentConfig>,
     /// The policy of a cluster that this server bootstraps.
     pub(crate) policy: Policy,
@@ -35,6 +45,8 @@ pub(crate) struct Membership {
     pub(crate) found: Findings,
     pub(crate) departure: Departure,
     pub(crate) stopping: CancellationToken,
+    /// Cancelled once the server stops or has failed. It ends every waiting call.
+    pub(crate) halted: CancellationToken,
 }
 
 /// The findings of the tasks.
@@ -46,14 +58,18 @@ pub(crate) struct Findings {
     pub(crate) outside: Mutex<Vec<LockedOut>>,
     /// On the leader, the note that the cluster has lost voters.
     pub(crate) shrunk: Mutex<Option<String>>,
+    /// Why this server cannot serve proposals.
+    pub(crate) stall: Mutex<Option<&'static str>>,
+    /// The term whose leader this server cannot reach over HTTP, or 0.
+    pub(crate) unreachable_term: AtomicU64,
     /// The founder that this server allows to bootstrap.
     pub(super) promise: Mutex<Promise>,
 }
 
 impl Membership {
     pub(crate) fn new(
+        application: Application,
         config: Arc<AgentConfig>,
-        policy: Policy,
         addresses: Addresses,
         control: Control,
         members: Members,
@@ -65,8 +81,13 @@ impl Membership {
         let (id, found, departure, stopping) =
             (raft.id().clone(), Findings::default(), Departure::default(), CancellationToken::new());
         Self {
+            application,
+            progress: Arc::default(),
+            initial_state: None,
+            statuses: Statuses::default(),
+            halted: stopping.child_token(),
             config,
-            policy,
+            policy: Policy::default(),
             id,
             addresses,
             raft,
@@ -80,6 +101,17 @@ impl Membership {
             departure,
             stopping,
         }
+    }
+
+    /// The error of a call that ends because the server has [halted](Self::halted).
+    pub(crate) fn halted_error(&self) -> ApiError {
+        ApiError::Unavailable(match self.progress.failure.get() {
+            Some(reason) => format!("this server has failed: {reason}"),
+            None if self.raft.current_metrics().storage_failed => {
+                "the storage of this server has failed".to_owned()
+            }
+            None => "this server has stopped".to_owned(),
+        })
     }
 
     /// Returns the running autopilot, acting in the name of the caller.

@@ -1,5 +1,6 @@
 //! The handle of a running server.
 
+use std::any::Any;
 use std::fmt;
 use std::path::PathBuf;
 use std::pin::pin;
@@ -13,7 +14,7 @@ use autopilot_operator::{Metrics, Operator};
 use axum::http::{Method, StatusCode};
 use bytes::Bytes;
 use parking_lot::RwLock;
-use raft::{LeadershipWatch, Raft, ReloadError, Role, ServerId};
+use raft::{LeadershipWatch, Raft, ReloadError, Role, ServerId, Term};
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 
@@ -21,11 +22,11 @@ use crate::address::Addresses;
 use crate::application::Application;
 use crate::config::{AgentConfig, Setup};
 use crate::gossip::Members;
-use crate::machine::typed::{self, Replicated};
+
 use crate::machine::{Controlled, Raw};
 use crate::membership::departure::Stage;
 use crate::membership::duplicate_id;
-use crate::proposer::{DEADLINE, Proposer, RETRY_PAUSE, stopped};
+use crate::proposer::Proposer;
 use crate::server::Server;
 use crate::server::reload::log_refusal;
 
@@ -34,53 +35,26 @@ pub struct Node<S> {
     pub(crate) server: Arc<Server>,
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) state: Arc<RwLock<S>>,
+    /// The encoder of a typed state's commands.
+    pub(crate) encoder: Arc<dyn Any + Send + Sync>,
+    /// In the handle of a leader task, the only term in which it may propose.
+    pub(crate) term: Option<Term>,
 }
 
 /// Why a server stopped by itself. It must be started again.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RunError {
-    /// The log, a snapshot or the state machine failed in this data directory.
+    /// The log, a snapshot or the storage of a byte-level state machine failed in this data directory.
     #[error("the storage in {} failed; see the log, free or repair the disk, and start this server again", .0.display())]
     StorageFailed(PathBuf),
     /// Another running server has the same id and was there first.
     #[error("{0}")]
     DuplicateId(String),
-}
-
-impl<S: Replicated> Node<S> {
-    /// Replicates a command and returns the response. It works on any server, retries across a failover for up to 15 s, and
-    /// applies the command at most once. Dropping the future leaves the outcome unknown.
-    ///
-    /// On a follower the command may not be applied locally yet; [`Node::read`] waits for it.
-    ///
-    /// # Errors
-    /// After [`OutcomeUnknown`](ApiError::OutcomeUnknown) the command may still be applied, and the text of
-    /// [`Failed`](ApiError::Failed) says if it was. After any other error it was not and will not be.
-    pub async fn propose(&self, command: &S::Command) -> Result<S::Response, ApiError> {
-        let command = typed::encode(command)
-            .map_err(|error| ApiError::BadRequest(format!("the command cannot be encoded: {error}")))?;
-        typed::decode(&self.propose_bytes(command).await?).map_err(|error| {
-            ApiError::Failed(format!(
-                "the command was applied once, but its response cannot be decoded: {error}"
-            ))
-        })
-    }
-
-    /// Reads the state once it includes every command that was acknowledged before this call, on any server. No command is
-    /// applied while `look` runs.
-    ///
-    /// # Errors
-    /// As [`Node::linearizable_read`].
-    pub async fn read<T>(&self, look: impl FnOnce(&S) -> T) -> Result<T, ApiError> {
-        self.linearizable_read().await?;
-        Ok(self.read_stale(look))
-    }
-
-    /// Reads the state as this server has it, which may be out of date.
-    pub fn read_stale<T>(&self, look: impl FnOnce(&S) -> T) -> T {
-        look(&self.state.read())
-    }
+    /// The application panicked in `apply`, or this version cannot read what the cluster has stored. The text names the
+    /// log index and the remedy.
+    #[error("{0}")]
+    ApplicationFailed(String),
 }
 
 impl<R> Node<Raw<R>> {
@@ -112,11 +86,11 @@ impl<R: Clone> Node<Controlled<R>> {
 
 /// The cluster.
 impl<S> Node<S> {
-    async fn propose_bytes(&self, command: Bytes) -> Result<Bytes, ApiError> {
-        self.proposer.propose(command).await.map_err(|error| self.explained(error))
+    pub(super) async fn propose_bytes(&self, command: Bytes) -> Result<Bytes, ApiError> {
+        self.proposer.propose(command, self.term).await.map_err(|error| self.explained(error))
     }
 
-    fn explained(&self, error: ApiError) -> ApiError {
+    pub(super) fn explained(&self, error: ApiError) -> ApiError {
         if error != ApiError::NoLeader {
             return error;
         }
@@ -126,38 +100,6 @@ impl<S> Node<S> {
             )),
             explained => explained,
         }
-    }
-
-    /// Waits, without a time limit, until this server is a member of a cluster that has a leader and has caught up with it.
-    ///
-    /// # Errors
-    /// The server was stopped.
-    pub async fn ready(&self) -> Result<(), ApiError> {
-        let is_member = || self.raft().configuration().configuration.server(self.id()).is_some();
-        let is_configured = || self.server.membership.control.state().autopilot.is_some();
-        let wait = async {
-            while !(is_member() && is_configured() && self.raft().linearizable_read().await.is_ok()) {
-                tokio::time::sleep(RETRY_PAUSE).await;
-            }
-        };
-        self.server.membership.stopping.run_until_cancelled(wait).await.ok_or_else(stopped)
-    }
-
-    /// Waits until the local state includes every command that was acknowledged before this call. It works on any server,
-    /// and retries across a failover for up to 15 s.
-    ///
-    /// # Errors
-    /// No leader confirmed the read in time, or the server was stopped. A retry is safe.
-    pub async fn linearizable_read(&self) -> Result<(), ApiError> {
-        let mut last_error = ApiError::NoLeader;
-        let wait = tokio::time::timeout(DEADLINE, async {
-            while let Err(error) = self.raft().linearizable_read().await {
-                last_error = error.into();
-                tokio::time::sleep(RETRY_PAUSE).await;
-            }
-        });
-        let waited = self.server.membership.stopping.run_until_cancelled(wait).await.ok_or_else(stopped)?;
-        waited.map_err(|_| self.explained(last_error))
     }
 
     /// Returns the health of the cluster and of each server, as the leader sees it. It works on any server.
@@ -193,7 +135,7 @@ impl<S> Node<S> {
         body.flatten().ok_or_else(|| ApiError::Failed(String::from_utf8_lossy(&reply.body).into_owned()))
     }
 
-    /// Follows whether this server leads, for work that only the leader does.
+    /// Follows whether this server leads. [`Builder::leader_task`](crate::Builder::leader_task) runs work only while it does.
     #[must_use]
     pub fn leadership(&self) -> LeadershipWatch {
         self.raft().leadership()
@@ -231,7 +173,7 @@ impl<S> Node<S> {
     /// Returns the application's name and version.
     #[must_use]
     pub fn application(&self) -> &Application {
-        &self.server.application
+        &self.server.membership.application
     }
 
     /// Returns the configuration that the server started with.
@@ -289,7 +231,8 @@ impl<S> Node<S> {
         self.server.reloader.apply(config, None).await
     }
 
-    /// Stops the server; a leader transfers leadership first. The server stays a member of its cluster.
+    /// Stops the server; a leader transfers leadership first, and a typed state is stored in a snapshot. The server stays a
+    /// member of its cluster.
     pub async fn stop(&self) {
         self.server.stop().await;
     }
@@ -332,14 +275,14 @@ impl<S> Node<S> {
         duplicate_id::found(&self.server.membership).await
     }
 
-    /// Checks that every member supports the [format](crate::Builder::format) of this program. Call it on the leader,
-    /// before the first command in that format.
+    /// Checks that every member supports the [format](crate::Builder::format) of this program. Call it on the leader of a
+    /// byte-level state machine, before the first command in that format.
     ///
     /// # Errors
     /// Names the members that must be upgraded, or that do not respond.
     pub async fn check_format(&self) -> Result<(), String> {
         let obstacle =
-            crate::membership::format::obstacle(&self.server.membership, self.server.application.format);
+            crate::membership::format::obstacle(&self.server.membership, self.application().format);
         obstacle.await.map_or(Ok(()), Err)
     }
 
@@ -409,7 +352,11 @@ impl<S> Node<S> {
             () = self.stop() => {}
             () = shutdown => {}
         }
-        Err(RunError::StorageFailed(self.config().data_dir.clone()))
+        let failure = self.server.membership.progress.failure.get().cloned();
+        Err(failure.map_or_else(
+            || RunError::StorageFailed(self.config().data_dir.clone()),
+            RunError::ApplicationFailed,
+        ))
     }
 }
 
@@ -419,6 +366,8 @@ impl<S> Clone for Node<S> {
             server: Arc::clone(&self.server),
             proposer: Arc::clone(&self.proposer),
             state: Arc::clone(&self.state),
+            encoder: Arc::clone(&self.encoder),
+            term: self.term,
         }
     }
 }

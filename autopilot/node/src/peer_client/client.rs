@@ -11,9 +11,12 @@ use hyper::body::Incoming;
 use hyper_util::client::legacy::{Client, Error};
 use hyper_util::rt::TokioExecutor;
 use raft::{ClusterId, Raft};
+use tokio::runtime::Handle;
+use tokio_util::context::TokioContext;
 
 use super::connector::{Connector, Peer, address_of};
 use crate::headers::{CLUSTER, OWN, SERVER_TOKEN};
+use crate::partition::Partition;
 use crate::security::Security;
 
 /// The idle timeout of a pooled connection. It is shorter than that of the peer, which closes idle connections at its
@@ -27,15 +30,23 @@ const SMALL_BYTES_MAX: usize = 16 * 1024;
 pub(crate) struct PeerClient {
     client: Client<Connector, Body>,
     security: Arc<Security>,
+    /// Drives the pooled connections, whichever runtime opens them.
+    runtime: Handle,
+    partition: Arc<Partition>,
 }
 
 impl PeerClient {
-    pub(crate) fn new(security: Arc<Security>) -> Self {
+    /// Creates a client on the current runtime.
+    pub(crate) fn new(security: Arc<Security>, partition: Arc<Partition>) -> Self {
         let client = Client::builder(TokioExecutor::new())
             .pool_max_idle_per_host(16)
             .pool_idle_timeout(IDLE_MAX)
             .build(Connector::new(security.certificates.clone()));
-        Self { client, security }
+        Self { client, security, runtime: Handle::current(), partition }
+    }
+
+    pub(super) fn is_cut(&self, peer: &Peer) -> bool {
+        peer.id.as_ref().is_some_and(|id| self.partition.blocks(id))
     }
 
     /// Starts a request to a server for a path and query.
@@ -49,7 +60,7 @@ impl PeerClient {
     }
 
     pub(crate) async fn send(&self, request: Request<Body>) -> Result<Response<Incoming>, Error> {
-        self.client.request(request).await
+        TokioContext::new(self.client.request(request), self.runtime.clone()).await
     }
 
     /// Returns the body of a small, timely 200 response, unless the server is in a cluster other than `cluster`.
@@ -72,6 +83,9 @@ impl PeerClient {
         path: &str,
         within: Duration,
     ) -> Option<(StatusCode, Bytes)> {
+        if self.is_cut(to) {
+            return None;
+        }
         self.exchange(of_cluster(self.request(Method::GET, to, path).header(OWN, 1), cluster), within).await
     }
 

@@ -108,7 +108,18 @@ impl LeaderClient {
     /// Sends a body to another server that leads, once, on this server's own behalf.
     pub(crate) async fn post(&self, path: &str, body: Bytes) -> Result<Bytes, ApiError> {
         let Leader::At(peer) = self.leader() else { return Err(ApiError::NoLeader) };
-        body_of(self.forward(&peer, &own_call(Method::POST, path, "")?, body.into(), ANSWER_TIMEOUT).await?)
+        self.post_to(&peer, path, body, ANSWER_TIMEOUT).await
+    }
+
+    /// Like [`LeaderClient::post`], to any server.
+    pub(crate) async fn post_to(
+        &self,
+        peer: &Peer,
+        path: &str,
+        body: Bytes,
+        within: Duration,
+    ) -> Result<Bytes, ApiError> {
+        body_of(self.forward(peer, &own_call(Method::POST, path, "")?, body.into(), within).await?)
     }
 
     /// Returns a member's HTTP endpoint; `None` if another server claims this server's address.
@@ -242,6 +253,10 @@ impl LeaderClient {
         within: Duration,
     ) -> Result<Reply, ApiError> {
         let to = peer.http;
+        let unreachable = || ApiError::Unavailable(format!("the leader at {to} cannot be reached"));
+        if self.peers.is_cut(peer) {
+            return Err(unreachable());
+        }
         let query = if call.query.is_empty() { String::new() } else { format!("?{}", call.query) };
         let request = self.peers.request(call.method.clone(), peer, &format!("{}{query}", call.path));
         let via = call.header(VIA).map_or_else(|| params::encode(self.raft.id().as_str(), ""), str::to_owned);
@@ -258,11 +273,7 @@ impl LeaderClient {
         })?;
         let exchange = async {
             let response = self.peers.send(request).await.map_err(|error| {
-                if error.is_connect() {
-                    ApiError::Unavailable(format!("the leader at {to} cannot be reached"))
-                } else {
-                    lost(call, to, &error.to_string())
-                }
+                if error.is_connect() { unreachable() } else { lost(call, to, &error.to_string()) }
             })?;
             let (parts, body) = response.into_parts();
             let (beginning, rest) = begin(body, if own { usize::MAX } else { BEGINNING_BYTES })

@@ -110,6 +110,9 @@ impl Host for NodeHost {
                 ),
             );
         }
+        for (code, text) in application_notes(&self.membership) {
+            note(code, Some(text));
+        }
         monitor::certificates::notes(&self.monitor)
             .into_iter()
             .for_each(|text| note("certificate-ends", Some(text)));
@@ -173,6 +176,11 @@ impl Host for NodeHost {
             "1 if this server is low on disk space, else 0",
             self.disk.own().is_some().into(),
         );
+        set(
+            "autopilot_snapshot_failing",
+            "1 if this server's last snapshot failed, else 0",
+            raft.snapshot_failure.is_some().into(),
+        );
         if let Some(expiry) = self.monitor.security.expires() {
             let help = "seconds until the first certificate in this server's chain expires";
             set("consul_agent_tls_cert_expiry", help, left(expiry).as_secs_f64());
@@ -184,6 +192,30 @@ impl Host for NodeHost {
         );
         metrics::counter!("autopilot_log_lines_dropped").absolute(dropped as u64);
     }
+}
+
+/// Returns the problems of the application on this server and on the members that have reported.
+fn application_notes(membership: &Membership) -> Vec<(&'static str, String)> {
+    let own = (
+        membership.found.stall.lock().map(str::to_owned),
+        membership.raft.current_metrics().snapshot_failure.clone(),
+    );
+    let mut problems = vec![(membership.config.node_name.clone(), own)];
+    for (id, (_, status)) in membership.statuses.members.lock().iter() {
+        let name = membership.members.name(id.as_str()).unwrap_or_else(|| id.to_string());
+        problems.extend(status.clone().map(|status| (name, (status.stall, status.snapshot_failure))));
+    }
+    let mut notes = Vec::new();
+    for (name, (stall, failure)) in problems {
+        notes.extend(
+            stall.map(|stall| ("application-stalled", format!("{name} cannot serve proposals: {stall}"))),
+        );
+        notes.extend(failure.map(|error| {
+            ("snapshots-fail", format!("{name} cannot take a snapshot, so its log grows: {error}"))
+        }));
+    }
+    notes.extend(membership.statuses.format_obstacle.lock().clone().map(|text| ("format-pending", text)));
+    notes
 }
 
 /// Warns if the round trip to a voter leaves too little of the election timeout.

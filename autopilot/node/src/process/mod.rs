@@ -10,14 +10,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args as _, Command, FromArgMatches};
+use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 
 pub use self::go_flags::go_flags;
 pub use self::logging::Log;
 use crate::application::Application;
 use crate::builder::Builder;
-use crate::config::{ConfigError, Setup, SetupArgs};
+use crate::config::{AgentConfig, ConfigError, Layer, Setup, SetupArgs};
 use crate::node::Node;
 use crate::server::reload;
 
@@ -48,7 +49,12 @@ impl Args {
     /// # Errors
     /// A file is unreadable or a setting is invalid.
     pub fn setup(&self) -> Result<Setup, ConfigError> {
-        self.setup.load()
+        self.over(Vec::new())
+    }
+
+    fn over(&self, mut layers: Vec<Layer>) -> Result<Setup, ConfigError> {
+        layers.push(Layer::Arguments(self.setup.clone().into()));
+        Setup::load(layers)
     }
 }
 
@@ -74,8 +80,8 @@ impl<S: Send + Sync + 'static> Builder<S> {
         self
     }
 
-    /// Runs the node as `autopilot agent` does, on a new runtime, and returns the exit code. The flags replace the
-    /// settings of this builder.
+    /// Runs the node as `autopilot agent` does, on a new runtime, and returns the exit code. The file of `--config`
+    /// overrides the settings of this builder, variables override the file, and flags override variables.
     ///
     /// It logs to standard error unless a subscriber is installed, stops at SIGINT or SIGTERM and reloads at SIGHUP.
     ///
@@ -83,14 +89,17 @@ impl<S: Send + Sync + 'static> Builder<S> {
     /// Inside an async runtime. Use [`Args::setup`], [`Builder::start`] and [`Node::run_until`] there.
     #[must_use]
     pub fn run(mut self, args: &Args) -> ExitCode {
-        let setup = args.setup();
+        let setup = args.over(self.plan.setup.layers()).and_then(|setup| self.check_data_dir(args, setup));
         let json = setup.as_ref().is_ok_and(|setup| setup.extra.log_json);
         let install = if json { Log::json_to_stderr } else { Log::to_stderr };
         if let Some(log) = setup.as_ref().ok().and_then(|setup| install(setup.config.log_level)) {
             self = self.log(log);
         }
         let logger = self.plan.logger.clone();
-        let result = setup.map_err(Box::from).and_then(|setup| self.setup(setup).serve(args));
+        let result = setup.map_err(Box::from).and_then(|setup| {
+            self.plan.setup = setup;
+            self.serve(args)
+        });
         let message = match result.as_ref().map_err(|error| with_sources(&**error)) {
             Ok(()) => String::new(),
             Err(error) if json => {
@@ -115,25 +124,48 @@ impl<S: Send + Sync + 'static> Builder<S> {
         self.run(&args.unwrap_or_else(|error| error.exit()))
     }
 
+    /// Release 17c2dac ignored the builder's data directory here. A server must not start empty next to its own data.
+    fn check_data_dir(&self, args: &Args, setup: Setup) -> Result<Setup, ConfigError> {
+        let (default, chosen) = (AgentConfig::default().data_dir, &setup.config.data_dir);
+        let holds_data = |path| {
+            Application::owner(path, false).ok().flatten().as_ref() == Some(&self.plan.application.name)
+        };
+        let is_from_builder =
+            args.setup.agent.settings.data_dir.is_none() && *chosen == self.plan.setup.config.data_dir;
+        if is_from_builder && holds_data(&default) && !holds_data(chosen) {
+            let (default, chosen) = (default.display(), chosen.display());
+            let message = format!(
+                "the program sets {chosen}, but its data is in {default}; move the data, or choose with --data-dir"
+            );
+            return Err(ConfigError::Value { key: "data_dir", message });
+        }
+        Ok(setup)
+    }
+
     fn serve(self, args: &Args) -> Result<(), Box<dyn Error>> {
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-        let result = runtime.block_on(async {
-            let (interrupts, terminations) =
-                (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-            let closed = args.exit_on_stdin_close.then(stdin_closed);
-            let (reload, reloads) = mpsc::channel(1);
-            tokio::spawn(read_again(signal(SignalKind::hangup())?, args.setup.clone(), reload));
-            let node = self.start().await?;
-            announce(&node).await;
+        let application = Runtime::new()?;
+        // Signals must arrive while the application blocks its runtime.
+        let signals = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let listen = |kind| signals.block_on(async { signal(kind) });
+        let (interrupts, terminations, hangups) = (
+            listen(SignalKind::interrupt())?,
+            listen(SignalKind::terminate())?,
+            listen(SignalKind::hangup())?,
+        );
+        let closed = args.exit_on_stdin_close.then(stdin_closed);
+        let result = application.block_on(self.start()).map_err(Box::from).and_then(|node| {
             let shutdown = async {
                 shutdown(interrupts, terminations, closed).await;
                 if let Some(limit) = args.shutdown_wait {
                     node.wait_until_safe_to_stop(limit).await;
                 }
             };
-            Ok(node.run_with_reloads(shutdown, reloads).await?)
+            signals.spawn(reload_at(hangups, node.clone()));
+            signals.block_on(announce(&node));
+            Ok(signals.block_on(node.run_until(shutdown))?)
         });
-        runtime.shutdown_timeout(LINGER);
+        signals.shutdown_background();
+        application.shutdown_timeout(LINGER);
         result
     }
 }
@@ -183,14 +215,10 @@ async fn shutdown(mut interrupts: Signal, mut terminations: Signal, closed: Opti
 
 /// Reloads the configuration at each SIGHUP, as sent by `systemctl reload`, logrotate or a closing terminal. An
 /// invalid configuration changes nothing.
-async fn read_again(mut hangups: Signal, args: SetupArgs, reloads: mpsc::Sender<Setup>) {
+async fn reload_at<S>(mut hangups: Signal, node: Node<S>) {
     while hangups.recv().await.is_some() {
-        let args = args.clone();
-        match tokio::task::spawn_blocking(move || args.load()).await {
-            // The send fails only while the server stops.
-            Ok(Ok(setup)) => drop(reloads.send(setup).await),
-            Ok(Err(error)) => reload::log_refusal(&error),
-            Err(error) => reload::log_refusal(&error),
+        if let Err(error) = node.server.reloader.reread().await {
+            reload::log_refusal(&error);
         }
     }
 }

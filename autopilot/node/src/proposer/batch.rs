@@ -1,4 +1,4 @@
-//! Forwards proposals to the leader in batches.
+//! Sends commands to another server in batches, and serves such batches.
 //!
 //! ```text
 //! request    for each entry: extensions, data
@@ -12,14 +12,12 @@ use autopilot_operator::http::{ApiError, Call, Reply};
 use axum::http::StatusCode;
 use bytes::Bytes;
 use futures_util::future::join_all;
-use raft::Metrics;
-use tokio::sync::{mpsc, oneshot, watch};
+
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
 use crate::control::codec::{DecodeError, Reader, put_bytes};
-use crate::peer_client::LeaderClient;
 
-const PATH: &str = "/v1/agent/propose";
 /// A batch takes no further entry once it has this size or length.
 const BATCH_BYTES: usize = 1 << 20;
 const BATCH_ENTRIES: usize = 1024;
@@ -35,19 +33,37 @@ const INVALID: u8 = 2;
 const DISK_FULL: u8 = 3;
 const UNKNOWN: u8 = 4;
 
-type Outcome = Result<Bytes, ApiError>;
+pub(super) type Outcome = Result<Bytes, ApiError>;
 
-pub(super) struct Forwarded {
-    pub(super) data: Bytes,
-    pub(super) extensions: Bytes,
-    pub(super) reply: oneshot::Sender<Outcome>,
+struct Queued {
+    data: Bytes,
+    extensions: Bytes,
+    reply: oneshot::Sender<Outcome>,
 }
 
-/// Sends what the queue brings.
-pub(super) async fn run(
-    mut queue: mpsc::Receiver<Forwarded>,
-    metrics: watch::Receiver<Arc<Metrics>>,
-    leader: LeaderClient,
+/// Collects commands into batches.
+pub(super) struct Outbox(mpsc::Sender<Queued>);
+
+impl Outbox {
+    /// Returns it with its task. `send` gets the body and length of each batch, and returns an outcome for each entry.
+    pub(super) fn new<F: Future<Output = Vec<Outcome>> + Send + 'static>(
+        send: impl Fn(Bytes, usize) -> F,
+    ) -> (Self, impl Future<Output = ()>) {
+        let (sender, queue) = mpsc::channel(BATCH_ENTRIES);
+        (Self(sender), run(queue, send))
+    }
+
+    /// Returns `None` if the task has ended. The command may have been sent.
+    pub(super) async fn send(&self, data: Bytes, extensions: Bytes) -> Option<Outcome> {
+        let (reply, outcome) = oneshot::channel();
+        self.0.send(Queued { data, extensions, reply }).await.ok()?;
+        outcome.await.ok()
+    }
+}
+
+async fn run<F: Future<Output = Vec<Outcome>> + Send + 'static>(
+    mut queue: mpsc::Receiver<Queued>,
+    send: impl Fn(Bytes, usize) -> F,
 ) {
     let mut in_flight = JoinSet::new();
     while let Some(first) = queue.recv().await {
@@ -73,32 +89,24 @@ pub(super) async fn run(
                 next = queue.try_recv().ok();
             }
         }
-        in_flight.spawn(send(leader.clone(), metrics.clone(), body.into(), replies));
+        let outcomes = send(body.into(), replies.len());
+        in_flight.spawn(async move {
+            for (reply, outcome) in replies.into_iter().zip(outcomes.await) {
+                let _ = reply.send(outcome);
+            }
+        });
     }
 }
 
-async fn send(
-    leader: LeaderClient,
-    mut metrics: watch::Receiver<Arc<Metrics>>,
-    body: Bytes,
-    replies: Vec<oneshot::Sender<Outcome>>,
-) {
-    let before = metrics.borrow().leader.clone();
-    let response = tokio::select! {
-        biased;
-        response = leader.post(PATH, body) => response,
-        // A leader that was cut off neither responds nor closes the connection.
-        _ = metrics.wait_for(|metrics| metrics.leader != before) => Err(ApiError::OutcomeUnknown("the leader changed".to_owned())),
-    };
+/// Splits the response to a batch of this length.
+pub(super) fn outcomes(response: Outcome, length: usize) -> Vec<Outcome> {
     let mut reader = response.map(Reader::new);
-    for reply in replies {
-        let outcome = reader.as_mut().map_err(|error| error.clone()).and_then(|reader| {
-            read_outcome(reader).unwrap_or_else(|error| {
-                Err(ApiError::OutcomeUnknown(format!("the leader's response is malformed: {error}")))
-            })
-        });
-        let _ = reply.send(outcome);
-    }
+    let next = || {
+        read_outcome(reader.as_mut().map_err(|error| error.clone())?).unwrap_or_else(|error| {
+            Err(ApiError::OutcomeUnknown(format!("the response is malformed: {error}")))
+        })
+    };
+    std::iter::repeat_with(next).take(length).collect()
 }
 
 fn read_outcome(reader: &mut Reader) -> Result<Outcome, DecodeError> {
@@ -113,15 +121,15 @@ fn read_outcome(reader: &mut Reader) -> Result<Outcome, DecodeError> {
     })
 }
 
-/// Proposes each entry of a batch with `propose(data, extensions)`.
+/// Passes each entry of a batch to `handle(data, extensions)`.
 pub(super) async fn serve<F: Future<Output = Outcome>>(
     call: Arc<Call>,
-    propose: impl Fn(Bytes, Bytes) -> F,
+    handle: impl Fn(Bytes, Bytes) -> F,
 ) -> Result<Reply, ApiError> {
     let entries = read_batch(call.body.clone())
         .map_err(|error| ApiError::BadRequest(format!("malformed batch: {error}")))?;
     let mut body = Vec::new();
-    for outcome in join_all(entries.into_iter().map(|(data, extensions)| propose(data, extensions))).await {
+    for outcome in join_all(entries.into_iter().map(|(data, extensions)| handle(data, extensions))).await {
         body.push(match &outcome {
             Ok(_) => APPLIED,
             Err(error) if error.may_be_retried() => RETRY,

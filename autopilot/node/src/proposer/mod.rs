@@ -3,7 +3,8 @@
 //! Each command goes through a [`Session`], so it can be sent again after a failover. A session carries one command at a
 //! time, and the server keeps a bounded pool of them.
 
-mod forward;
+mod appender;
+mod batch;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,18 +14,19 @@ use axum::http::Method;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raft::sessions::{Session, SessionError, SessionRequest};
-use raft::{Metrics, ProposeError, Raft, Role};
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use raft::{Metrics, Role, Term};
+use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
-use self::forward::Forwarded;
-use crate::disk::DiskGuard;
+use self::appender::Appender;
+pub use self::appender::COMMAND_BYTES_MAX;
+use self::batch::{Outbox, Outcome};
 use crate::machine::CommandCheck;
+use crate::machine::stamp::Stamp;
+use crate::membership::Membership;
+use crate::peer_client::LeaderClient;
 use crate::server::Server;
 
-/// The largest encoded command, in bytes.
-pub const COMMAND_BYTES_MAX: usize = 1 << 20;
 /// How long a proposal or a read is retried.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(15);
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -32,14 +34,13 @@ pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(20);
 const SESSIONS_MAX: usize = 256;
 
 pub(crate) struct Proposer {
-    raft: Raft,
+    membership: Arc<Membership>,
     metrics: watch::Receiver<Arc<Metrics>>,
-    disk: Arc<DiskGuard>,
-    check: CommandCheck,
+    appender: Appender,
     permits: Semaphore,
     idle: Mutex<Vec<Session>>,
-    outbox: mpsc::Sender<Forwarded>,
-    stopping: CancellationToken,
+    /// Entries for the leader.
+    to_forward: Outbox,
 }
 
 /// A session from the pool, which goes back even if the proposal is cancelled.
@@ -60,40 +61,54 @@ struct Attempts {
 }
 
 impl Proposer {
-    /// Returns it with the endpoint at which other servers forward proposals.
+    /// Returns it with the endpoints at which other servers forward and check commands.
     pub(crate) fn start(server: &Server, check: CommandCheck) -> (Arc<Self>, Vec<Endpoint>) {
-        let (raft, leader) = (server.membership.raft.clone(), server.membership.leader.clone());
-        let (outbox, queue) = mpsc::channel(SESSIONS_MAX);
-        server.spawn(forward::run(queue, raft.metrics(), leader));
+        let membership = Arc::clone(&server.membership);
+        let (leader, metrics) = (membership.leader.clone(), membership.raft.metrics());
+        let (to_forward, task) =
+            Outbox::new(move |body, length| forward(leader.clone(), metrics.clone(), body, length));
+        server.spawn(task);
         let proposer = Arc::new(Self {
-            metrics: raft.metrics(),
-            raft,
-            disk: Arc::clone(&server.disk),
-            check,
+            metrics: membership.raft.metrics(),
+            membership,
+            appender: Appender::start(server, check),
             permits: Semaphore::new(SESSIONS_MAX),
             idle: Mutex::default(),
-            outbox,
-            stopping: server.membership.stopping.clone(),
+            to_forward,
         });
-        let serve = async |proposer: Arc<Self>, call| {
-            forward::serve(call, |data, extensions| proposer.accept(data, extensions)).await
+        let accept = async |proposer: Arc<Self>, call| {
+            batch::serve(call, |data, extensions| proposer.appender.accept(data, extensions)).await
         };
-        let routes = Routes::new(Arc::clone(&proposer)).route(
-            Method::POST,
-            "/v1/agent/propose",
-            Place::Local,
-            Permission::Server,
-            serve,
-        );
-        (proposer, routes.body_limit(Some(forward::BODY_BYTES_MAX)).finish())
+        let check = async |proposer: Arc<Self>, call| {
+            batch::serve(call, |data, _| {
+                std::future::ready(proposer.appender.validate(&data).map(|()| Bytes::new()))
+            })
+            .await
+        };
+        let routes = Routes::new(Arc::clone(&proposer))
+            .route(Method::POST, "/v1/agent/propose", Place::Local, Permission::Server, accept)
+            .body_limit(Some(batch::BODY_BYTES_MAX))
+            .route(Method::POST, "/v1/agent/check", Place::Local, Permission::Server, check)
+            .body_limit(Some(batch::BODY_BYTES_MAX));
+        (proposer, routes.finish())
     }
 
-    pub(crate) async fn propose(&self, command: Bytes) -> Result<Bytes, ApiError> {
-        self.validate(&command)?;
+    /// With a `term`, the command is appended only by this server as the leader of that term.
+    pub(crate) async fn propose(&self, command: Bytes, term: Option<Term>) -> Outcome {
+        // Encoding a typed command has decoded it already.
+        if self.membership.application.is_typed() {
+            appender::check_size(&command)?;
+        } else {
+            self.appender.validate(&command)?;
+        }
         let mut attempts = Attempts::default();
-        let result =
-            tokio::time::timeout_at(Instant::now() + DEADLINE, self.exactly_once(command, &mut attempts))
-                .await;
+        let attempt = async {
+            match term {
+                Some(term) => self.in_term(command, term, &mut attempts).await,
+                None => self.exactly_once(command, &mut attempts).await,
+            }
+        };
+        let result = tokio::time::timeout_at(Instant::now() + DEADLINE, attempt).await;
         let timed_out = || {
             attempts
                 .last_error
@@ -107,16 +122,27 @@ impl Proposer {
         })
     }
 
-    fn validate(&self, command: &[u8]) -> Result<(), ApiError> {
-        if command.len() > COMMAND_BYTES_MAX {
-            return Err(ApiError::TooLarge { limit: COMMAND_BYTES_MAX });
+    /// Needs no session, because it sends nothing again that may have been appended.
+    async fn in_term(&self, command: Bytes, term: Term, attempts: &mut Attempts) -> Outcome {
+        let Membership { raft, application, halted, .. } = &*self.membership;
+        let _permit = self.permits.acquire().await;
+        while !halted.is_cancelled() {
+            let metrics = raft.current_metrics();
+            if metrics.role != Role::Leader || metrics.term != term {
+                return Err(ApiError::Conflict(format!(
+                    "the command was not applied: it is from the leader task of term {term}, which has ended"
+                )));
+            }
+            attempts.uncertain = true;
+            let result = self.appender.append(command.clone(), &[], application.build, Some(term)).await;
+            attempts.uncertain = matches!(result, Err(ApiError::OutcomeUnknown(_)));
+            match result {
+                Err(error) if error.may_be_retried() => attempts.last_error = Some(error),
+                result => return result,
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
-        (self.check)(command).map_err(|error| {
-            ApiError::BadRequest(format!(
-                "server {} cannot decode the command, so it was not proposed: {error}",
-                self.raft.id()
-            ))
-        })
+        Err(self.membership.halted_error())
     }
 
     async fn exactly_once(&self, command: Bytes, attempts: &mut Attempts) -> Result<Bytes, ApiError> {
@@ -164,10 +190,10 @@ impl Proposer {
         uncertain: &mut bool,
         last_error: &mut Option<ApiError>,
     ) -> Result<Bytes, ApiError> {
-        while !self.stopping.is_cancelled() {
+        while !self.membership.halted.is_cancelled() {
             // The deadline may cancel the attempt.
             let before = std::mem::replace(uncertain, true);
-            let result = self.send(data.clone(), extensions.clone()).await;
+            let result = self.send(data.clone(), extensions).await;
             let unknown = matches!(result, Err(ApiError::OutcomeUnknown(_)));
             *uncertain = before || unknown;
             match result {
@@ -176,43 +202,37 @@ impl Proposer {
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
-        Err(stopped())
+        Err(self.membership.halted_error())
     }
 
-    async fn send(&self, data: Bytes, extensions: Bytes) -> Result<Bytes, ApiError> {
+    async fn send(&self, data: Bytes, session: &Bytes) -> Outcome {
+        let application = &self.membership.application;
         if self.metrics.borrow().role == Role::Leader {
-            return self.append(data, extensions).await;
+            return self.appender.append(data, session, application.build, None).await;
         }
-        let (reply, response) = oneshot::channel();
-        self.outbox.send(Forwarded { data, extensions, reply }).await.map_err(|_| stopped())?;
-        response.await.unwrap_or_else(|_| Err(ApiError::OutcomeUnknown(stopped().to_string())))
-    }
-
-    /// Proposes a forwarded entry, unless this version could not apply it.
-    async fn accept(&self, data: Bytes, extensions: Bytes) -> Result<Bytes, ApiError> {
-        if extensions == crate::control::MARK {
-            return Err(ApiError::BadRequest("control commands are not forwarded".to_owned()));
-        }
-        if !Session::is_opening(&extensions) {
-            self.validate(&data)?;
-        }
-        self.append(data, extensions).await
-    }
-
-    async fn append(&self, data: Bytes, extensions: Bytes) -> Result<Bytes, ApiError> {
-        self.disk.check()?;
-        match self.raft.propose_with(data, extensions).await {
-            Ok(applied) => Ok(applied.response),
-            Err(error @ ProposeError::TooLarge { .. }) => Err(ApiError::BadRequest(error.to_string())),
-            // Another leader may accept it.
-            Err(error) => Err(match error.into() {
-                ApiError::Failed(text) => ApiError::Unavailable(text),
-                error => error,
-            }),
-        }
+        let extensions = match application.is_typed() {
+            true => Stamp { build: application.build, unix_ms: 0 }.append_to(session),
+            false => session.clone(),
+        };
+        let outcome = self.to_forward.send(data, extensions).await;
+        outcome.unwrap_or_else(|| Err(ApiError::OutcomeUnknown(self.membership.halted_error().to_string())))
     }
 }
 
-pub(crate) fn stopped() -> ApiError {
-    ApiError::Unavailable("this server has stopped".to_owned())
+async fn forward(
+    leader: LeaderClient,
+    mut metrics: watch::Receiver<Arc<Metrics>>,
+    body: Bytes,
+    length: usize,
+) -> Vec<Outcome> {
+    let before = metrics.borrow().leader.clone();
+    let response = tokio::select! {
+        biased;
+        response = leader.post("/v1/agent/propose", body) => response,
+        // A leader that was cut off neither responds nor closes the connection.
+        _ = metrics.wait_for(|metrics| metrics.leader != before || metrics.storage_failed) => {
+            Err(ApiError::OutcomeUnknown("the leader changed".to_owned()))
+        }
+    };
+    batch::outcomes(response, length)
 }

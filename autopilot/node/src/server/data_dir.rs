@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use autopilot_operator::Metrics;
 use raft::storage::{DataDirectory, LogOptions};
-use raft::transport::TcpTransport;
+
 use raft::transport::tls::MutualTls;
 use raft::{Executor, Raft, ServerId, StateMachine, recovery};
 
@@ -63,7 +63,7 @@ pub(super) async fn start_raft(
     config: Arc<AgentConfig>,
     (mut directory, id): (DataDirectory, ServerId),
     mut machine: Box<dyn StateMachine>,
-    transport: Arc<TcpTransport>,
+    transport: SharedTransport,
     metrics: Metrics,
 ) -> Result<Raft, StartError> {
     let (retained, own) = (config.raft.snapshots_retained, id.clone());
@@ -84,7 +84,7 @@ pub(super) async fn start_raft(
         .config(config.raft.clone())
         .log_store(directory.log(LogOptions::default()).map_err(failed)?)
         .snapshots(directory.snapshots(retained).map_err(failed)?)
-        .transport(SharedTransport(transport))
+        .transport(transport)
         .executor(Executor::threads().with_recorder(metrics));
     Ok(builder.start().await?)
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use autopilot_operator::api::AgentSelf;
@@ -28,7 +29,7 @@ impl Server {
             own = own.route(Method::GET, "/", Place::Local, Permission::None, index);
         }
         let backups = Backups {
-            application: self.application.clone(),
+            application: self.membership.application.clone(),
             membership: Arc::clone(&self.membership),
             disk: Arc::clone(&self.disk),
             operator: Arc::clone(&self.operator),
@@ -50,7 +51,7 @@ impl Server {
 
 /// For a browser, and for load balancers that check the root path.
 async fn index(server: Arc<Server>, _: Arc<Call>) -> Result<Reply, ApiError> {
-    let version = &server.application.version;
+    let version = &server.membership.application.version;
     Ok(Reply::text(
         StatusCode::OK,
         format!("This is the HTTP API of an autopilot server, version {version}. The web UI is at ui/.\n"),
@@ -68,11 +69,11 @@ async fn reload(server: Arc<Server>, _: Arc<Call>) -> Result<Reply, ApiError> {
 }
 
 async fn describe(server: Arc<Server>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let Membership { config, addresses, id, members, .. } = &*server.membership;
+    let Membership { application, config, addresses, id, members, .. } = &*server.membership;
     let mut body = AgentSelf::default();
     body.debug_config = BTreeMap::from([
-        ("Application", server.application.name.clone()),
-        ("Format", server.application.format.to_string()),
+        ("Application", application.name.clone()),
+        ("Format", application.format.to_string()),
         ("DataDir", config.data_dir.display().to_string()),
         ("RaftAddr", addresses.raft.to_string()),
         ("HTTPAddr", addresses.http.to_string()),
@@ -81,10 +82,13 @@ async fn describe(server: Arc<Server>, call: Arc<Call>) -> Result<Reply, ApiErro
         ("Join", config.join.join(",")),
         ("Promoter", format!("{:?}", config.promoter)),
     ]);
+    if !application.is_agent() {
+        body.debug_config.insert("Build", application.build.to_string());
+    }
     (body.config.datacenter, body.config.node_name) = (config.datacenter.clone(), config.node_name.clone());
     (body.config.node_id, body.config.server, body.config.version) =
-        (id.to_string(), true, server.application.version.clone());
-    body.config.extra.clone_from(&server.application.description);
+        (id.to_string(), true, application.version.clone());
+    body.config.extra.clone_from(&application.description);
     body.member = members.member(id.as_str()).map(|member| wire(&server.membership, &member));
     (body.stats, body.meta) = (stats(&server), config.meta.clone());
     Ok(Reply::json(&call, &body))
@@ -112,6 +116,7 @@ fn stats(server: &Server) -> BTreeMap<&'static str, BTreeMap<&'static str, Strin
         ("num_peers", metrics.configuration.voters_count().saturating_sub(1).to_string()),
         ("last_contact", contact),
         ("storage_failed", metrics.storage_failed.to_string()),
+        ("snapshot_failure", metrics.snapshot_failure.clone().unwrap_or_default()),
     ]);
     let leader = metrics.leader.as_ref().map_or_else(String::new, |peer| peer.address.to_string());
     let consul = BTreeMap::from([
@@ -123,10 +128,17 @@ fn stats(server: &Server) -> BTreeMap<&'static str, BTreeMap<&'static str, Strin
         ("uptime", duration::format(Duration::from_secs(server.started.elapsed().as_secs()))),
     ]);
     let disk = BTreeMap::from([("short_of_room", server.disk.own().unwrap_or_default())]);
-    BTreeMap::from([
-        ("raft", raft),
-        ("consul", consul),
-        ("disk", disk),
-        ("security", server.monitor.posture().stats()),
-    ])
+    let unreachable =
+        Some(membership.found.unreachable_term.load(Ordering::Acquire)).filter(|term| *term > 0);
+    let application = BTreeMap::from([
+        ("format_in_force", membership.progress.format().to_string()),
+        ("stalled", membership.found.stall.lock().unwrap_or_default().to_owned()),
+        ("leader_unreachable_in_term", unreachable.map_or_else(String::new, |term| term.to_string())),
+    ]);
+    let groups =
+        [("raft", raft), ("consul", consul), ("disk", disk), ("security", server.monitor.posture().stats())];
+    groups
+        .into_iter()
+        .chain((!membership.application.is_agent()).then_some(("application", application)))
+        .collect()
 }

@@ -56,8 +56,8 @@ pub enum StartError {
     /// Gossip did not start.
     #[error(transparent)]
     Gossip(#[from] GossipError),
-    /// The OS has no threads or file descriptors left for Raft.
-    #[error("cannot start the Raft threads: {0}; raise the limits of this process or machine")]
+    /// The OS has no threads or file descriptors left.
+    #[error("cannot start the server's threads: {0}; raise the limits of this process or machine")]
     Threads(io::Error),
     /// Raft did not start.
     #[error(transparent)]

@@ -6,8 +6,9 @@ mod data_dir;
 mod endpoints;
 mod error;
 mod raft_port;
-mod raft_runtime;
+mod routes;
 mod running;
+mod runtime;
 mod start;
 
 pub use error::StartError;

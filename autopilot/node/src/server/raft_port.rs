@@ -2,13 +2,15 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use raft::transport::tls::{MutualTls, TlsLayer};
-use raft::transport::{TcpLayer, TcpOptions, TcpTransport, Transport};
+use raft::transport::{Incoming, SendError, TcpLayer, TcpOptions, TcpTransport, Transport};
 use raft::{ServerAddress, ServerId};
+use tokio::sync::mpsc::WeakSender;
 
 use crate::config::AgentConfig;
+use crate::partition::Partition;
 use crate::security::Security;
 use crate::security::certificates::{Certificates, TlsConfig};
 
@@ -44,15 +46,39 @@ fn secured(layer: TcpLayer, certificates: Arc<Certificates>) -> TlsLayer {
 }
 
 /// Lets the server keep the transport that Raft uses, to wait until its port is free.
-pub(super) struct SharedTransport(pub(super) Arc<TcpTransport>);
+pub(super) struct SharedTransport {
+    inner: Arc<TcpTransport>,
+    partition: Arc<Partition>,
+    inbox: OnceLock<WeakSender<Incoming>>,
+}
+
+impl SharedTransport {
+    pub(super) const fn new(inner: Arc<TcpTransport>, partition: Arc<Partition>) -> Self {
+        Self { inner, partition, inbox: OnceLock::new() }
+    }
+
+    /// Fails a request to a server that a test has cut off, and returns whether it did.
+    fn is_cut(&self, to: &ServerId, sequence: raft::core::Sequence) -> bool {
+        let is_cut = self.partition.blocks(to.as_str());
+        if is_cut && let Some(inbox) = self.inbox.get().and_then(WeakSender::upgrade) {
+            let _ = inbox.try_send(Incoming::SendFailed {
+                to: to.clone(),
+                sequence,
+                reason: SendError::TimedOut,
+            });
+        }
+        is_cut
+    }
+}
 
 impl Transport for SharedTransport {
     fn start(&self, local: raft::core::Peer, inbox: raft::transport::Inbox) {
-        self.0.start(local, inbox);
+        let _ = self.inbox.set(inbox.downgrade());
+        self.inner.start(local, inbox);
     }
 
     fn local_address(&self) -> ServerAddress {
-        self.0.local_address()
+        self.inner.local_address()
     }
 
     fn send(
@@ -62,7 +88,9 @@ impl Transport for SharedTransport {
         request: raft::core::Request,
         regard: raft::core::Regard,
     ) {
-        self.0.send(to, sequence, request, regard);
+        if !self.is_cut(&to.id, sequence) {
+            self.inner.send(to, sequence, request, regard);
+        }
     }
 
     fn send_snapshot(
@@ -74,14 +102,16 @@ impl Transport for SharedTransport {
         state: raft::transport::SnapshotState,
         checksum: Option<u64>,
     ) {
-        self.0.send_snapshot(to, sequence, request, regard, state, checksum);
+        if !self.is_cut(&to.id, sequence) {
+            self.inner.send_snapshot(to, sequence, request, regard, state, checksum);
+        }
     }
 
     fn retain(&self, members: &[ServerId]) {
-        self.0.retain(members);
+        self.inner.retain(members);
     }
 
     fn shutdown(&self) {
-        self.0.shutdown();
+        self.inner.shutdown();
     }
 }

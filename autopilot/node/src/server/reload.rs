@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use raft::{ReloadError, ReloadableConfig};
 
-use crate::config::{AgentConfig, ExtraConfig, RaftTls, Setup, SetupArgs};
+use crate::config::{AgentConfig, ExtraConfig, Layer, RaftTls, Setup};
 use crate::log::Logger;
 use crate::monitor::SecurityMonitor;
 use crate::security::certificates::{Certificates, Loaded, TlsConfig};
@@ -24,8 +24,8 @@ pub(crate) fn log_refusal(error: &dyn Display) {
 pub(crate) struct Reloader {
     /// The configuration that the server started with.
     pub(super) config: Arc<AgentConfig>,
-    /// The arguments that a reload reads again.
-    pub(super) source: Option<SetupArgs>,
+    /// The sources that a reload reads again.
+    pub(super) layers: Vec<Layer>,
     pub(super) monitor: Arc<SecurityMonitor>,
     pub(crate) logger: Option<Arc<dyn Logger>>,
 }
@@ -33,10 +33,11 @@ pub(crate) struct Reloader {
 impl Reloader {
     /// Reads the arguments and files that the server was started from, and applies them.
     pub(crate) async fn reread(&self) -> Result<(), ReloadError> {
-        let source = self.source.clone();
-        let source = source
-            .ok_or_else(|| refused("this server was not started from arguments or a configuration file"))?;
-        let loaded = tokio::task::spawn_blocking(move || source.load()).await.map_err(refused)?;
+        if !self.layers.iter().any(|layer| matches!(layer, Layer::Arguments(_))) {
+            return Err(refused("this server was not started from arguments or a configuration file"));
+        }
+        let layers = self.layers.clone();
+        let loaded = tokio::task::spawn_blocking(move || Setup::load(layers)).await.map_err(refused)?;
         let Setup { config, extra, .. } = loaded.map_err(refused)?;
         self.apply(&config, Some(extra)).await
     }

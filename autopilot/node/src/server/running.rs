@@ -10,22 +10,38 @@ use axum::Router;
 use raft::Role;
 use raft::transport::TcpTransport;
 use tokio::net::TcpListener;
+
 use tokio_util::task::TaskTracker;
 
-use super::raft_runtime::RaftRuntime;
 use super::reload::Reloader;
-use crate::application::Application;
+use super::routes;
+use super::runtime::Runtimes;
+use crate::config::ConfigError;
 use crate::disk::{self, DiskGuard};
 use crate::http::{self, NodeGateway};
-use crate::membership::{Membership, bootstrap, follow, leader, leave, removed, transfer};
+use crate::membership::{Membership, bootstrap, follow, leader, leave, removed, transfer, watchdog};
 use crate::monitor::{SecurityMonitor, certificates, posture};
 use crate::pilot::{canary, seed};
 
 /// How long a leadership transfer may delay a stop.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(6);
+/// How long a stop waits to catch up with the leader, and then for its snapshot.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Stops a server that is still running when it is dropped.
+struct StopOnDrop(Arc<Server>);
+
+impl Drop for StopOnDrop {
+    fn drop(&mut self) {
+        let server = Arc::clone(&self.0);
+        if !server.membership.stopping.is_cancelled() {
+            self.0.runtimes.node.handle.spawn(async move { server.stop_at_once().await });
+        }
+    }
+}
 
 pub(crate) struct Server {
-    pub(crate) application: Application,
     pub(crate) membership: Arc<Membership>,
     pub(crate) operator: Arc<Operator>,
     pub(crate) metrics: Metrics,
@@ -35,22 +51,34 @@ pub(crate) struct Server {
     pub(super) started: Instant,
     pub(super) transport: Arc<TcpTransport>,
     pub(super) tasks: TaskTracker,
-    pub(super) _runtime: RaftRuntime,
+    pub(crate) runtimes: Runtimes,
 }
 
 impl Server {
     /// Serves HTTP, with the application's endpoints and routes, and starts the background tasks.
-    pub(crate) fn launch(
+    pub(crate) async fn launch(
         self: &Arc<Self>,
         listener: TcpListener,
         mut endpoints: Vec<Endpoint>,
         routes: Option<Router>,
-    ) {
-        let Self { membership, monitor, tasks, .. } = &**self;
+    ) -> Result<(), ConfigError> {
+        endpoints.extend(self.endpoints(routes.is_none()));
+        if let Err(error) = routes::check(&endpoints, routes.as_ref()).await {
+            self.stop_at_once().await;
+            return Err(error);
+        }
+        let Self { membership, monitor, tasks, runtimes, .. } = &**self;
+        // The server ends with the application's runtime, as a task of that runtime would.
+        let guard = StopOnDrop(Arc::clone(self));
+        runtimes.application.spawn(async move {
+            let guard = guard;
+            guard.0.membership.stopping.cancelled().await;
+        });
+        let _entered = runtimes.node.handle.enter();
         monitor.posture().record(&membership.config.data_dir);
         self.warn_if_exposed();
-        endpoints.extend(self.endpoints(routes.is_none()));
         membership.leader.set_local(endpoints.clone());
+        let routes = routes.map(|routes| (routes, runtimes.application.clone()));
         let router =
             NodeGateway::new(Arc::clone(&monitor.security), Arc::clone(membership)).router(endpoints, routes);
         tasks.spawn(http::serve(
@@ -64,6 +92,8 @@ impl Server {
         tasks.spawn(leader::run(Arc::clone(membership)));
         tasks.spawn(follow::run(Arc::clone(membership)));
         tasks.spawn(removed::watch(Arc::clone(membership)));
+        self.spawn(halt_on_failure(Arc::clone(membership)));
+        self.spawn(watchdog::run(Arc::clone(membership), runtimes.application.clone()));
         self.spawn(canary::run(membership.control.clone(), membership.supervisor.changes()));
         self.spawn(seed::warn_if_ignored(Arc::clone(membership)));
         self.spawn(disk::guard::run(Arc::clone(&self.disk)));
@@ -72,14 +102,17 @@ impl Server {
         for files in monitor.security.all_certificates() {
             self.spawn(certificates::reload_changed_files(Arc::clone(monitor), Arc::clone(files)));
         }
-        tasks.close();
         let (name, addresses) = (&membership.config.node_name, membership.addresses);
-        tracing::info!(id = %membership.id, %name, http = %addresses.http, raft = %addresses.raft, gossip = %addresses.gossip, version = self.application.version, "started");
+        tracing::info!(id = %membership.id, %name, http = %addresses.http, raft = %addresses.raft, gossip = %addresses.gossip, version = membership.application.version, "started");
+        Ok(())
     }
 
     /// Runs a task that is cancelled when the server stops.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.spawn(self.membership.stopping.clone().run_until_cancelled_owned(task));
+        self.tasks.spawn_on(
+            self.membership.stopping.clone().run_until_cancelled_owned(task),
+            &self.runtimes.node.handle,
+        );
     }
 
     fn warn_if_exposed(&self) {
@@ -101,6 +134,10 @@ impl Server {
 
     pub(crate) async fn stop(&self) {
         self.transfer_leadership().await;
+        self.stop_at_once().await;
+    }
+
+    async fn stop_at_once(&self) {
         self.membership.members.stop().await;
         self.end().await;
     }
@@ -134,17 +171,39 @@ impl Server {
         }
     }
 
+    /// Leaves no command for the next start to replay, because the next version may apply it differently.
+    async fn take_last_snapshot(&self) {
+        let Membership { application, raft, found, .. } = &*self.membership;
+        if !application.is_typed() || raft.current_metrics().storage_failed {
+            return;
+        }
+        let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, raft.linearizable_read()).await;
+        let limit = if found.stall.lock().is_some() { CATCH_UP_TIMEOUT } else { SNAPSHOT_TIMEOUT };
+        // Raft logs a failed snapshot.
+        if tokio::time::timeout(limit, raft.snapshot()).await.is_err() {
+            tracing::warn!("stopping without a snapshot after {limit:?}; the next start replays the log");
+        }
+    }
+
     async fn end(&self) {
         let Membership { raft, supervisor, stopping, leader, .. } = &*self.membership;
         stopping.cancel();
         supervisor.stop().await;
         self.operator.stop();
+        self.tasks.close();
         self.tasks.wait().await;
         leader.set_local(Vec::new());
+        self.take_last_snapshot().await;
         raft.shutdown().await;
         self.transport.stopped().await;
         if let Some(logger) = self.reloader.logger.clone() {
             let _ = tokio::task::spawn_blocking(move || logger.flush()).await;
         }
     }
+}
+
+async fn halt_on_failure(membership: Arc<Membership>) {
+    // An error means that Raft has stopped.
+    let _ = membership.raft.metrics().wait_for(|metrics| metrics.storage_failed).await;
+    membership.halted.cancel();
 }

@@ -1,36 +1,61 @@
-//! A dedicated runtime for Raft, so that client load cannot delay heartbeats.
+//! The server's own runtimes. Client load cannot delay the heartbeats on Raft's, and the application cannot block the
+//! probes, the operator API or gossip on the node's.
 
 use std::io;
 
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio_util::context::TokioContext;
 
 /// One thread may be busy with a large message while the other continues.
-const THREADS: usize = 2;
+const RAFT_THREADS: usize = 2;
+
+pub(crate) struct Runtimes {
+    /// The one that started the server. The application's handlers and leader tasks run there.
+    pub(crate) application: Handle,
+    pub(super) node: OwnRuntime,
+    pub(super) raft: OwnRuntime,
+}
+
+impl Runtimes {
+    /// # Errors
+    /// The OS has no threads or file descriptors left.
+    pub(super) fn start() -> io::Result<Self> {
+        Ok(Self {
+            application: Handle::current(),
+            node: OwnRuntime::start(Builder::new_multi_thread().thread_name("node"))?,
+            raft: OwnRuntime::start(
+                Builder::new_multi_thread().worker_threads(RAFT_THREADS).thread_name("raft"),
+            )?,
+        })
+    }
+}
 
 /// A runtime that shuts down on drop without blocking.
 #[derive(Debug)]
-pub(crate) struct RaftRuntime {
+pub(crate) struct OwnRuntime {
+    pub(crate) handle: Handle,
     /// `Some` until dropped.
     runtime: Option<Runtime>,
 }
 
-impl RaftRuntime {
-    /// # Errors
-    /// The OS has no threads or file descriptors left.
-    pub(crate) fn start() -> io::Result<Self> {
-        let runtime =
-            Builder::new_multi_thread().worker_threads(THREADS).thread_name("raft").enable_all().build()?;
-        Ok(Self { runtime: Some(runtime) })
+impl OwnRuntime {
+    fn start(builder: &mut Builder) -> io::Result<Self> {
+        let runtime = builder.enable_all().build()?;
+        Ok(Self { handle: runtime.handle().clone(), runtime: Some(runtime) })
     }
 
     /// Runs a future on this runtime, along with any tasks that it spawns.
-    pub(crate) async fn run<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> T {
-        let runtime = self.runtime.as_ref().expect("the runtime is set until drop");
-        runtime.spawn(work).await.expect("starting Raft does not panic")
+    pub(super) async fn run<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> T {
+        self.handle.spawn(work).await.expect("starting Raft does not panic")
+    }
+
+    /// Runs a future in the caller's task. Its tasks, sockets and timers belong to this runtime.
+    pub(super) async fn enter<T>(&self, work: impl Future<Output = T>) -> T {
+        TokioContext::new(work, self.handle.clone()).await
     }
 }
 
-impl Drop for RaftRuntime {
+impl Drop for OwnRuntime {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             // Dropping it would block, which is not allowed in an async task.

@@ -14,14 +14,15 @@ use parking_lot::Mutex;
 use raft::transport::TcpTransport;
 use raft::{Raft, StateMachine};
 use tokio::net::TcpListener;
+
 use tokio_util::task::TaskTracker;
 
 use super::data_dir;
 use super::error::{StartError, closed};
-use super::raft_port::bind_raft;
-use super::raft_runtime::RaftRuntime;
+use super::raft_port::{SharedTransport, bind_raft};
 use super::reload::Reloader;
 use super::running::Server;
+use super::runtime::{OwnRuntime, Runtimes};
 use crate::address::Addresses;
 use crate::application::Application;
 use crate::config::{AgentConfig, Setup};
@@ -29,9 +30,11 @@ use crate::control::{Control, ControlStore};
 use crate::disk::DiskGuard;
 use crate::gossip::{GossipSocket, Keyring, Members, Past, Profile};
 use crate::log::Logger;
+use crate::machine::progress::Progress;
 use crate::membership::Membership;
 use crate::membership::addresses::GossipAddresses;
 use crate::monitor::SecurityMonitor;
+use crate::partition::Partition;
 use crate::peer_client::{PeerClient, cluster_of};
 use crate::pilot::host::NodeHost;
 use crate::pilot::integration::Integration;
@@ -49,6 +52,8 @@ pub(crate) struct Plan {
     pub(crate) setup: Setup,
     pub(crate) promoter: Option<Arc<dyn Promoter>>,
     pub(crate) logger: Option<Arc<dyn Logger>>,
+    pub(crate) progress: Arc<Progress>,
+    pub(crate) partition: Arc<Partition>,
 }
 
 /// A state machine that holds the control state.
@@ -57,6 +62,8 @@ pub(crate) struct Machine {
     pub(crate) store: Arc<dyn ControlStore>,
     /// The extensions of a control command.
     pub(crate) extensions: Bytes,
+    /// The entry that begins the log of a typed state machine.
+    pub(crate) initial_state: Option<Bytes>,
 }
 
 struct Ports {
@@ -66,49 +73,62 @@ struct Ports {
     addresses: Addresses,
 }
 
+/// The parts that hold the replicated state.
+struct Replica {
+    control: Control,
+    initial_state: Option<Bytes>,
+    security: Arc<Security>,
+    transport: Arc<TcpTransport>,
+    addresses: Addresses,
+    members: Members,
+    provider: GossipAddresses,
+}
+
 /// Starts everything but the tasks of [`Server::launch`]. `open` runs once the data directory is locked, and may block.
 pub(crate) async fn start<T: Send + 'static>(
-    plan: Plan,
+    mut plan: Plan,
     metrics: Metrics,
-    open: impl FnOnce(&Path) -> io::Result<(Machine, T)> + Send + 'static,
+    open: impl FnOnce(&Path, &Application, Arc<Progress>) -> io::Result<(Machine, T)> + Send + 'static,
 ) -> Result<(Server, TcpListener, T), StartError> {
-    let Plan { application, setup: Setup { config, extra, source }, promoter, logger } = plan;
-    config.validate()?;
-    let config = Arc::new(AgentConfig { join: config.targets()?, ..config });
-    let (directory, id, security) = data_dir::open(&config, &application, extra.security)?;
-    let (runtime, provider) =
-        (RaftRuntime::start().map_err(StartError::Threads)?, GossipAddresses::default());
-    let Ports { raft: transport, http, gossip, addresses } =
-        bind(&config, &security, extra.gossip, &runtime, &provider).await?;
+    plan.setup.config.validate()?;
+    plan.setup.config.join = plan.setup.config.targets()?;
+    let runtimes = Runtimes::start().map_err(StartError::Threads)?;
+    let mut application = plan.application.clone();
+    let identify = tokio::task::spawn_blocking(move || {
+        application.identify_build();
+        application
+    });
+    plan.application = identify.await.expect("reading a file does not panic");
+    let (path, application, progress) =
+        (plan.setup.config.data_dir.clone(), plan.application.clone(), Arc::clone(&plan.progress));
+    let opening = async {
+        let opened = runtimes.application.spawn_blocking(move || open(&path, &application, progress)).await;
+        opened.unwrap_or_else(|panic| Err(panic.into()))
+    };
+    let (replica, http, state) =
+        runtimes.node.enter(start_replica(&plan, &metrics, &runtimes.raft, opening)).await?;
+    let node_runtime = runtimes.node.handle.clone();
+    let _entered = node_runtime.enter();
+    Ok((assemble(plan, replica, metrics, runtimes), http, state))
+}
 
-    let path = config.data_dir.clone();
-    let opened =
-        tokio::task::spawn_blocking(move || open(&path)).await.unwrap_or_else(|panic| Err(panic.into()));
-    let (Machine { machine, store, extensions }, state) =
-        opened.map_err(|cause| StartError::State { path: config.data_dir.clone(), cause })?;
-    let starting = data_dir::start_raft(
-        Arc::clone(&config),
-        (directory, id),
-        machine,
-        Arc::clone(&transport),
-        metrics.clone(),
-    );
-    let raft = runtime.run(starting).await?;
-    let members = start_gossip(&config, &application, &raft, gossip, addresses).await?;
-    provider.follow(&members);
-
-    let control = Control { raft, store, extensions, promoter: config.promoter };
-    let peers = PeerClient::new(Arc::clone(&security));
+fn assemble(plan: Plan, replica: Replica, metrics: Metrics, runtimes: Runtimes) -> Server {
+    let Plan { application, setup, promoter, logger, progress, partition } = plan;
+    let Replica { control, initial_state, security, transport, addresses, members, provider } = replica;
+    let (layers, config) = (setup.layers(), Arc::new(setup.config));
+    let peers = PeerClient::new(Arc::clone(&security), partition);
     let has_own_promoter = promoter.is_some();
     let (supervisor, reachability) = start_autopilot(&config, &control, &members, &peers, promoter);
-    let membership = Membership::new(config, extra.policy, addresses, control, members, supervisor, peers);
-    let membership = Arc::new(Membership { resolver: provider, ..membership });
+    let membership = Membership::new(application, config, addresses, control, members, supervisor, peers);
+    let policy = setup.extra.policy;
+    let membership =
+        Arc::new(Membership { resolver: provider, policy, progress, initial_state, ..membership });
     let Membership { config, raft, leader, .. } = &*membership;
     let disk = Arc::new(DiskGuard::new(Arc::clone(config), raft.clone(), leader.clone()));
     let monitor = Arc::new(monitor(&membership, security));
     let reloader = Arc::new(Reloader {
         config: Arc::clone(config),
-        source,
+        layers,
         monitor: Arc::clone(&monitor),
         logger: logger.clone(),
     });
@@ -122,20 +142,34 @@ pub(crate) async fn start<T: Send + 'static>(
     };
     let operator = Arc::new(Operator::with(Arc::new(host), metrics.clone(), Some(config.data_dir.clone())));
     let (started, tasks) = (Instant::now(), TaskTracker::new());
-    let server = Server {
-        application,
-        membership,
-        operator,
-        metrics,
-        disk,
-        monitor,
-        reloader,
-        started,
-        transport,
-        tasks,
-        _runtime: runtime,
-    };
-    Ok((server, http, state))
+    Server { membership, operator, metrics, disk, monitor, reloader, started, transport, tasks, runtimes }
+}
+
+async fn start_replica<T>(
+    Plan { application, setup: Setup { config, extra, .. }, partition, .. }: &Plan,
+    metrics: &Metrics,
+    runtime: &OwnRuntime,
+    opening: impl Future<Output = io::Result<(Machine, T)>>,
+) -> Result<(Replica, TcpListener, T), StartError> {
+    let (directory, id, security) = data_dir::open(config, application, extra.security.clone())?;
+    let provider = GossipAddresses::default();
+    let Ports { raft: transport, http, gossip, addresses } =
+        bind(config, &security, extra.gossip.clone(), runtime, &provider).await?;
+    let (Machine { machine, store, extensions, initial_state }, state) =
+        opening.await.map_err(|cause| StartError::State { path: config.data_dir.clone(), cause })?;
+    let shared = SharedTransport::new(Arc::clone(&transport), Arc::clone(partition));
+    let starting =
+        data_dir::start_raft(Arc::new(config.clone()), (directory, id), machine, shared, metrics.clone());
+    let raft = runtime.run(starting).await?;
+    if application.is_typed() {
+        // Another version may have applied the entries in the snapshot. No server may replay them with this one.
+        raft.compact_log().await;
+    }
+    let gossip = gossip.with_partition(Arc::clone(partition));
+    let members = start_gossip(config, application, &raft, gossip, addresses).await?;
+    provider.follow(&members);
+    let control = Control { raft, store, extensions, promoter: config.promoter };
+    Ok((Replica { control, initial_state, security, transport, addresses, members, provider }, http, state))
 }
 
 fn monitor(membership: &Membership, security: Arc<Security>) -> SecurityMonitor {
@@ -155,7 +189,7 @@ async fn bind(
     config: &AgentConfig,
     security: &Arc<Security>,
     keyring: Keyring,
-    runtime: &RaftRuntime,
+    runtime: &OwnRuntime,
     provider: &GossipAddresses,
 ) -> Result<Ports, StartError> {
     let raft = runtime.run(bind_raft(config.clone(), Arc::clone(security))).await;

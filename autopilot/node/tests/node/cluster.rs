@@ -1,77 +1,13 @@
-//! The public API, on nodes in one process.
-
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "these tests wait on a real clock")]
+//! Proposals, health and the identity of an application.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
-use std::path::Path;
 use std::time::Duration;
 
 use autopilot_node::testing::TestCluster;
-use autopilot_node::{Builder, COMMAND_BYTES_MAX, Error, Node, Replicated, StartError};
-use serde::{Deserialize, Serialize};
+use autopilot_node::{COMMAND_BYTES_MAX, Error, Node, StartError};
 use tokio::task::JoinSet;
 
-#[derive(Default, Serialize, Deserialize)]
-struct Counter(u64);
-
-#[derive(Serialize, Deserialize)]
-enum Command {
-    Add,
-    Note(String),
-}
-
-impl Replicated for Counter {
-    type Command = Command;
-    type Response = u64;
-
-    fn apply(&mut self, command: Command) -> u64 {
-        self.0 += u64::from(matches!(command, Command::Add));
-        self.0
-    }
-}
-
-/// The next version of [`Counter`].
-#[derive(Default, Serialize, Deserialize)]
-struct Resettable(u64);
-
-#[derive(Serialize, Deserialize)]
-enum NewCommand {
-    Add,
-    Reset,
-}
-
-impl Replicated for Resettable {
-    type Command = NewCommand;
-    type Response = u64;
-
-    fn apply(&mut self, command: NewCommand) -> u64 {
-        self.0 = if matches!(command, NewCommand::Add) { self.0 + 1 } else { 0 };
-        self.0
-    }
-}
-
-fn counter() -> Builder<Counter> {
-    Node::builder("counter", Counter::default())
-}
-
-fn placed<S: Send + Sync + 'static>(builder: Builder<S>, data_dir: &Path) -> Builder<S> {
-    let free = SocketAddr::from(([127, 0, 0, 1], 0));
-    builder
-        .data_dir(data_dir)
-        .configure(|config| (config.raft_addr, config.http_addr, config.gossip_addr) = (free, free, free))
-}
-
-async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let wait = async {
-        while !holds().await {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), wait)
-        .await
-        .unwrap_or_else(|_| panic!("waited in vain until {what}"));
-}
+use crate::{Command, Counter, counter, placed, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_command_is_applied_once_across_five_leader_crashes() {
@@ -163,48 +99,6 @@ async fn an_oversized_command_is_refused_and_the_largest_one_is_forwarded() {
     cluster.shutdown().await;
     assert!(matches!(stopped.propose(&Command::Add).await, Err(Error::Unavailable(_))));
     assert!(stopped.ready().await.is_err() && stopped.linearizable_read().await.is_err());
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow"]
-async fn an_old_leader_refuses_a_new_command_and_an_old_follower_stops_at_it() {
-    let (old, folder) = (TestCluster::start(1, counter).await, tempfile::tempdir().expect("a directory"));
-    let upgraded = || Node::builder("counter", Resettable::default());
-    let new = placed(upgraded(), &folder.path().join("new"))
-        .join([old.node(0).addresses().gossip])
-        .start()
-        .await
-        .expect("it starts");
-    assert_eq!(new.propose(&NewCommand::Add).await, Ok(1));
-    let refused = new.propose(&NewCommand::Reset).await;
-    assert!(
-        matches!(&refused, Err(Error::BadRequest(text)) if text.contains("server n0 cannot decode")),
-        "{refused:?}"
-    );
-    assert_eq!(old.node(0).propose(&Command::Add).await, Ok(2));
-    new.stop().await;
-    old.shutdown().await;
-
-    let new = TestCluster::start(1, upgraded).await;
-    let (data_dir, leader) = (folder.path().join("old"), new.node(0));
-    let old = placed(counter(), &data_dir)
-        .configure(|config| config.read_replica = true)
-        .join([leader.addresses().gossip])
-        .start()
-        .await
-        .expect("it starts");
-    old.ready().await.expect("it joins");
-    for command in [NewCommand::Add, NewCommand::Add, NewCommand::Reset] {
-        leader.propose(&command).await.expect("committed");
-    }
-    let ended = old.run_until(tokio::time::sleep(Duration::from_secs(60))).await;
-    assert!(ended.is_err(), "it does not skip the command");
-    let again =
-        placed(upgraded(), &data_dir).join([leader.addresses().gossip]).start().await.expect("it starts");
-    again.ready().await.expect("it catches up");
-    assert_eq!(again.propose(&NewCommand::Add).await, Ok(1));
-    again.stop().await;
-    new.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -5,6 +5,8 @@ use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use autopilot_node::Application;
+use autopilot_node::backup::Meta;
 use clap::{Args, ValueEnum};
 use serde_json::Value;
 
@@ -46,8 +48,14 @@ pub(super) fn run(args: &SaveArgs) -> Result<Outcome, VerbError> {
     let silent = args.client.timeout();
     let given_up = client.silent(silent);
     let saved = watched("saving", |_| silent, move |moved| save(&client, &file, moved));
-    let index = saved.unwrap_or(Err(given_up.into()))?;
-    Ok(Outcome::line(format!("Saved and verified snapshot to index {index}")))
+    let meta = saved.unwrap_or(Err(given_up.into()))?;
+    let index = meta.index;
+    Ok(Outcome::line(match meta.is_decoded() || meta.application() == Application::AGENT {
+        true => format!("Saved and verified snapshot to index {index}"),
+        false => format!(
+            "Saved snapshot to index {index}; its checksums match, but the application has not decoded it"
+        ),
+    }))
 }
 
 /// Appends the requested fields to the file name, in Consul's order.
@@ -76,8 +84,8 @@ fn named(client: &Client, file: &Path, parts: &[Part]) -> Result<PathBuf, VerbEr
     Ok(file.with_file_name(name))
 }
 
-/// Returns the snapshot's last index.
-pub(super) fn save(client: &Client, file: &Path, moved: &Moved) -> Result<u64, VerbError> {
+/// Returns the snapshot's metadata.
+pub(super) fn save(client: &Client, file: &Path, moved: &Moved) -> Result<Meta, VerbError> {
     let unverified = Unverified::new(file)?;
     let failed = |error| VerbError::Output { what: unverified.path.display().to_string(), error };
     let request = Request::new(Method::Get, "/snapshot").flag("stale", client.is_stale());
@@ -86,7 +94,7 @@ pub(super) fn save(client: &Client, file: &Path, moved: &Moved) -> Result<u64, V
     io::copy(&mut answer, &mut out).and_then(|_| out.sync_all()).map_err(failed)?;
     let (meta, _) = read(&unverified.path, open(&unverified.path)?, moved, |_| None)?;
     unverified.rename(file)?;
-    Ok(meta.index)
+    Ok(meta)
 }
 
 /// A temporary file that is deleted on drop unless it has been renamed.

@@ -1,0 +1,83 @@
+//! Encodes a value only if it decodes to the same value.
+
+use std::any::type_name;
+use std::io;
+use std::marker::PhantomData;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::defaults::Defaults;
+use super::digest::{self, Order};
+use super::plain::{self, not_encoded};
+
+/// Encodes a response, which no other version stores.
+pub(crate) fn encode_checked<T: Serialize + DeserializeOwned>(value: &T) -> io::Result<Vec<u8>> {
+    let Unverified { bytes, digest } = Unverified::new(value)?;
+    let decoded = decode_own::<T>(&bytes)?;
+    if digest::digest(&decoded).map_err(not_encoded::<T>)? != digest {
+        return Err(changed(value));
+    }
+    Ok(bytes)
+}
+
+/// An encoded value that has not been decoded yet.
+pub(crate) struct Unverified {
+    bytes: Vec<u8>,
+    digest: u64,
+}
+
+impl Unverified {
+    pub(crate) fn new<T: Serialize>(value: &T) -> io::Result<Self> {
+        Ok(Self { bytes: plain::encode(value)?, digest: digest::digest(value).map_err(not_encoded::<T>)? })
+    }
+}
+
+/// Encodes the commands or the states of one type.
+#[derive(Debug)]
+pub(crate) struct Encoder<T> {
+    defaults: Defaults,
+    of: PhantomData<fn(T)>,
+}
+
+impl<T> Default for Encoder<T> {
+    fn default() -> Self {
+        Self { defaults: Defaults::default(), of: PhantomData }
+    }
+}
+
+impl<T: Serialize + DeserializeOwned> Encoder<T> {
+    pub(crate) fn encode(&self, value: &T) -> io::Result<Vec<u8>> {
+        self.verify(Unverified::new(value)?, || changed(value))
+    }
+
+    /// Decodes the value and marks its defaults. `explain` gives the error if it decodes to another value.
+    pub(crate) fn verify(
+        &self,
+        value: Unverified,
+        explain: impl FnOnce() -> io::Error,
+    ) -> io::Result<Vec<u8>> {
+        let (digest, names) =
+            digest::digest_with_names(&decode_own::<T>(&value.bytes)?).map_err(not_encoded::<T>)?;
+        if digest != value.digest {
+            return Err(explain());
+        }
+        Ok(self.defaults.mark::<T>(value.bytes, &names))
+    }
+}
+
+fn decode_own<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
+    plain::decode(bytes)
+        .map_err(|error| io::Error::other(format!("the encoded value cannot be decoded: {error}")))
+}
+
+/// Describes how a value changes in a round trip.
+pub(crate) fn changed<T: Serialize + DeserializeOwned>(value: &T) -> io::Error {
+    let decoded = plain::encode(value).and_then(|bytes| plain::decode::<T>(&bytes)).ok();
+    let path = decoded.and_then(|decoded| digest::difference(value, &decoded, Order::Ignored).ok().flatten());
+    io::Error::other(format!(
+        "{}{} decodes to another value than was encoded; for example, `Some(None)` and `Some(())` decode to `None`, so use an enum or a bool there",
+        type_name::<T>(),
+        path.unwrap_or_default()
+    ))
+}

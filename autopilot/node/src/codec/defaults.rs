@@ -1,0 +1,88 @@
+//! Marks the fields that have their default value, so that a version without such a field can ignore it.
+//!
+//! Serde does not expose defaults. The default of a field is what it decodes to when it is left out.
+
+use std::collections::{BTreeMap, HashMap};
+
+use parking_lot::RwLock;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::digest::{Names, mix};
+use super::msgpack::{self, Field};
+use super::plain;
+
+/// A larger value is not compared with the default.
+const VALUE_BYTES_MAX: usize = 1024;
+/// Limits the cache for recursive types, which have any number of paths.
+const FIELDS_MAX: usize = 4096;
+
+/// The known defaults of one type, by [`id`]; `None` for a field without one.
+#[derive(Debug, Default)]
+pub(super) struct Defaults(RwLock<HashMap<u64, Option<Vec<u8>>>>);
+
+/// The size of the struct separates most variants of an internally tagged enum, which share their path.
+fn id(field: &Field<'_>) -> u64 {
+    mix(field.path, field.siblings.into())
+}
+
+fn fields<'a>(bytes: &'a [u8], names: &Names, visit: impl FnMut(Field<'a>)) {
+    msgpack::fields(bytes, |key| str::from_utf8(key).is_ok_and(|key| names.contains(key)), visit);
+}
+
+impl Defaults {
+    /// Marks each field that has its default value wherever it occurs in this encoded `T`.
+    pub(super) fn mark<T: Serialize + DeserializeOwned>(&self, bytes: Vec<u8>, names: &Names) -> Vec<u8> {
+        if names.is_empty() {
+            return bytes;
+        }
+        let mut values = BTreeMap::new();
+        fields(&bytes, names, |field| {
+            let value = Some(&bytes[field.value.clone()]).filter(|value| value.len() <= VALUE_BYTES_MAX);
+            values.entry(id(&field)).or_insert(value).take_if(|first| Some(*first) != value);
+        });
+        values.retain(|id, value| {
+            value.is_some_and(|value| self.is_default(*id, value, || default_of::<T>(*id, &bytes, names)))
+        });
+        if values.is_empty() {
+            return bytes;
+        }
+        let mut edits = Vec::new();
+        fields(&bytes, names, |field| {
+            if values.contains_key(&id(&field)) {
+                edits.extend(field.mark());
+            }
+        });
+        msgpack::edit(&bytes, edits)
+    }
+
+    fn is_default(&self, id: u64, value: &[u8], find: impl FnOnce() -> Option<Vec<u8>>) -> bool {
+        let known = self.0.read();
+        if let Some(default) = known.get(&id) {
+            return default.as_deref() == Some(value);
+        }
+        let has_room = known.len() < FIELDS_MAX;
+        drop(known);
+        has_room && {
+            let default = find();
+            self.0.write().entry(id).or_insert(default).as_deref() == Some(value)
+        }
+    }
+}
+
+fn default_of<T: Serialize + DeserializeOwned>(wanted: u64, bytes: &[u8], names: &Names) -> Option<Vec<u8>> {
+    let mut edits = Vec::new();
+    fields(bytes, names, |field| {
+        if id(&field) == wanted {
+            edits.extend(field.remove());
+        }
+    });
+    let value: T = rmp_serde::from_slice(&msgpack::edit(bytes, edits)).ok()?;
+    let (filled, mut default) = (plain::encode(&value).ok()?, None);
+    fields(&filled, names, |field| {
+        if id(&field) == wanted {
+            default = Some(field.value);
+        }
+    });
+    default.map(|range| filled[range].to_vec())
+}

@@ -1,0 +1,311 @@
+//! A hash of what a value passes to its serializer. Unlike the encoding, it tells `Some(None)` from `None`, and does not
+//! depend on the order of a hash map.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rmp_serde::encode::Error;
+use serde::ser::{self, Serialize, Serializer};
+
+/// Whether the order of a sequence counts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Order {
+    /// Never, because any sequence may be a set.
+    #[default]
+    Ignored,
+    /// Unless the name of the collection shows that it is a hash set or a heap.
+    Significant,
+}
+
+/// The names of the fields and variants in a value.
+pub(super) type Names = BTreeSet<&'static str>;
+
+pub(super) fn digest(value: &impl Serialize) -> Result<u64, Error> {
+    value.serialize(&mut Digester::default())
+}
+
+pub(super) fn digest_with_names(value: &impl Serialize) -> Result<(u64, Names), Error> {
+    let mut digester = Digester { names: Some(Names::new()), ..Digester::default() };
+    Ok((value.serialize(&mut digester)?, digester.names.unwrap_or_default()))
+}
+
+/// Returns the path of the innermost field in which two values differ, such as `.jobs.owner`; `None` if they are equal.
+pub(crate) fn difference<T: Serialize>(one: &T, other: &T, order: Order) -> Result<Option<String>, Error> {
+    let sums = |value: &T| {
+        let mut digester = Digester { order, sums: Some(BTreeMap::new()), ..Digester::default() };
+        Ok::<_, Error>((value.serialize(&mut digester)?, digester.sums.unwrap_or_default()))
+    };
+    let ((one, ones), (other, others)) = (sums(one)?, sums(other)?);
+    let differing = ones.iter().filter(|(path, sum)| others.get(*path).is_some_and(|other| other != *sum));
+    let path = differing.map(|(path, _)| path).max_by_key(|path| path.len());
+    Ok((one != other).then(|| path.into_iter().flatten().flat_map(|name| [".", name]).collect()))
+}
+
+pub(super) const fn mix(hash: u64, value: u64) -> u64 {
+    let hash = (hash.rotate_left(23) ^ value).wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    (hash ^ (hash >> 29)).wrapping_mul(0xbf58_476d_1ce4_e5b9)
+}
+
+pub(super) fn mix_bytes(hash: u64, bytes: &[u8]) -> u64 {
+    let (words, rest) = bytes.as_chunks();
+    let rest = rest.iter().fold(0, |word, byte| word << 8 | u64::from(*byte));
+    let words = words.iter().map(|word| u64::from_le_bytes(*word));
+    words.chain([rest, bytes.len() as u64]).fold(hash, mix)
+}
+
+/// The kinds of value that are not numbers.
+enum Kind {
+    Text = 100,
+    Bytes,
+    None,
+    Some,
+    Unit,
+    Compound,
+}
+
+#[derive(Default)]
+struct Digester {
+    order: Order,
+    names: Option<Names>,
+    /// For each path, the sum of the hashes of the values there.
+    sums: Option<BTreeMap<Vec<&'static str>, u64>>,
+    path: Vec<&'static str>,
+}
+
+impl Digester {
+    fn enter(&mut self, name: &'static str) {
+        if let Some(names) = &mut self.names {
+            names.insert(name);
+        }
+        if self.sums.is_some() {
+            self.path.push(name);
+        }
+    }
+
+    /// Ends the field or variant whose value has this hash.
+    fn leave(&mut self, name: &'static str, hash: u64) -> u64 {
+        if let Some(sums) = &mut self.sums {
+            let sum = sums.entry(self.path.clone()).or_default();
+            *sum = sum.wrapping_add(hash);
+            self.path.pop();
+        }
+        mix_bytes(hash, name.as_bytes())
+    }
+
+    fn named<T: Serialize + ?Sized>(&mut self, name: &'static str, value: &T) -> Result<u64, Error> {
+        self.enter(name);
+        let hash = value.serialize(&mut *self)?;
+        Ok(self.leave(name, hash))
+    }
+
+    fn compound(&mut self, ordered: bool, variant: Option<&'static str>) -> Compound<'_> {
+        if let Some(variant) = variant {
+            self.enter(variant);
+        }
+        Compound { digester: self, ordered, variant, hash: 0, key: 0 }
+    }
+}
+
+struct Compound<'a> {
+    digester: &'a mut Digester,
+    ordered: bool,
+    variant: Option<&'static str>,
+    hash: u64,
+    /// The hash of the current map key.
+    key: u64,
+}
+
+impl Compound<'_> {
+    const fn add(&mut self, hash: u64) {
+        self.hash = if self.ordered { mix(self.hash, hash) } else { self.hash.wrapping_add(mix(0, hash)) };
+    }
+
+    fn element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
+        value.serialize(&mut *self.digester).map(|hash| self.add(mix(self.key, hash)))
+    }
+
+    fn finish(self) -> u64 {
+        let hash = mix(Kind::Compound as u64, self.hash);
+        self.variant.map_or(hash, |variant| self.digester.leave(variant, hash))
+    }
+}
+
+macro_rules! numbers {
+    ($($method:ident($type:ty) = $kind:literal $(by $bits:ident)?),*) => {$(
+        fn $method(self, value: $type) -> Result<u64, Error> {
+            Ok(mix_bytes($kind, &value$(.$bits())?.to_le_bytes()))
+        }
+    )*};
+}
+
+impl<'a> Serializer for &'a mut Digester {
+    type Ok = u64;
+    type Error = Error;
+    type SerializeSeq = Compound<'a>;
+    type SerializeTuple = Compound<'a>;
+    type SerializeTupleStruct = Compound<'a>;
+    type SerializeTupleVariant = Compound<'a>;
+    type SerializeMap = Compound<'a>;
+    type SerializeStruct = Compound<'a>;
+    type SerializeStructVariant = Compound<'a>;
+
+    numbers! {
+        serialize_i8(i8) = 1, serialize_i16(i16) = 2, serialize_i32(i32) = 3, serialize_i64(i64) = 4,
+        serialize_i128(i128) = 5, serialize_u8(u8) = 6, serialize_u16(u16) = 7, serialize_u32(u32) = 8,
+        serialize_u64(u64) = 9, serialize_u128(u128) = 10, serialize_f32(f32) = 11 by to_bits,
+        serialize_f64(f64) = 12 by to_bits
+    }
+
+    fn is_human_readable(&self) -> bool {
+        false
+    }
+
+    fn serialize_bool(self, value: bool) -> Result<u64, Error> {
+        Ok(mix(13, value.into()))
+    }
+
+    fn serialize_char(self, value: char) -> Result<u64, Error> {
+        Ok(mix(14, value.into()))
+    }
+
+    fn serialize_str(self, value: &str) -> Result<u64, Error> {
+        Ok(mix_bytes(Kind::Text as u64, value.as_bytes()))
+    }
+
+    fn serialize_bytes(self, value: &[u8]) -> Result<u64, Error> {
+        Ok(mix_bytes(Kind::Bytes as u64, value))
+    }
+
+    fn serialize_none(self) -> Result<u64, Error> {
+        Ok(Kind::None as u64)
+    }
+
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<u64, Error> {
+        Ok(mix(Kind::Some as u64, value.serialize(self)?))
+    }
+
+    fn serialize_unit(self) -> Result<u64, Error> {
+        Ok(Kind::Unit as u64)
+    }
+
+    fn serialize_unit_struct(self, _: &'static str) -> Result<u64, Error> {
+        self.serialize_unit()
+    }
+
+    fn serialize_unit_variant(self, _: &'static str, _: u32, variant: &'static str) -> Result<u64, Error> {
+        Ok(mix_bytes(Kind::Unit as u64, variant.as_bytes()))
+    }
+
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(
+        self,
+        _: &'static str,
+        value: &T,
+    ) -> Result<u64, Error> {
+        value.serialize(self)
+    }
+
+    fn serialize_newtype_variant<T: Serialize + ?Sized>(
+        self,
+        _: &'static str,
+        _: u32,
+        variant: &'static str,
+        value: &T,
+    ) -> Result<u64, Error> {
+        self.named(variant, value)
+    }
+
+    fn serialize_seq(self, _: Option<usize>) -> Result<Compound<'a>, Error> {
+        Ok(self.compound(false, None))
+    }
+
+    fn collect_seq<I: IntoIterator<Item: Serialize>>(self, items: I) -> Result<u64, Error> {
+        let has_order = || {
+            let collection = std::any::type_name::<I>().split('<').next().unwrap_or_default();
+            !collection.contains("Hash") && !collection.contains("Heap")
+        };
+        let ordered = self.order == Order::Significant && has_order();
+        let mut compound = self.compound(ordered, None);
+        items.into_iter().try_for_each(|item| compound.element(&item))?;
+        Ok(compound.finish())
+    }
+
+    fn serialize_tuple(self, _: usize) -> Result<Compound<'a>, Error> {
+        Ok(self.compound(true, None))
+    }
+
+    fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<Compound<'a>, Error> {
+        Ok(self.compound(true, None))
+    }
+
+    fn serialize_tuple_variant(
+        self,
+        _: &'static str,
+        _: u32,
+        variant: &'static str,
+        _: usize,
+    ) -> Result<Compound<'a>, Error> {
+        Ok(self.compound(true, Some(variant)))
+    }
+
+    fn serialize_map(self, _: Option<usize>) -> Result<Compound<'a>, Error> {
+        Ok(self.compound(false, None))
+    }
+
+    fn serialize_struct(self, _: &'static str, _: usize) -> Result<Compound<'a>, Error> {
+        Ok(self.compound(true, None))
+    }
+
+    fn serialize_struct_variant(
+        self,
+        _: &'static str,
+        _: u32,
+        variant: &'static str,
+        _: usize,
+    ) -> Result<Compound<'a>, Error> {
+        Ok(self.compound(true, Some(variant)))
+    }
+}
+
+macro_rules! compound {
+    ($trait:ident { $($methods:tt)* }) => {
+        impl ser::$trait for Compound<'_> {
+            type Ok = u64;
+            type Error = Error;
+
+            $($methods)*
+
+            fn end(self) -> Result<u64, Error> {
+                Ok(self.finish())
+            }
+        }
+    };
+    ($trait:ident, $method:ident $(, $more:item)?) => {
+        compound!($trait {
+            fn $method<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
+                self.element(value)
+            }
+
+            $($more)?
+        });
+    };
+    ($trait:ident) => {
+        compound!($trait {
+            fn serialize_field<T: Serialize + ?Sized>(&mut self, name: &'static str, value: &T) -> Result<(), Error> {
+                self.digester.named(name, value).map(|hash| self.add(hash))
+            }
+        });
+    };
+}
+
+compound!(SerializeSeq, serialize_element);
+compound!(SerializeTuple, serialize_element);
+compound!(SerializeTupleStruct, serialize_field);
+compound!(SerializeTupleVariant, serialize_field);
+compound!(SerializeStruct);
+compound!(SerializeStructVariant);
+compound!(
+    SerializeMap,
+    serialize_value,
+    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Error> {
+        key.serialize(&mut *self.digester).map(|hash| self.key = hash)
+    }
+);

@@ -1,0 +1,67 @@
+//! Decodes what another version wrote, and fails if that would drop a value.
+
+use std::any::type_name;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashMap};
+use std::io;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::{msgpack, plain};
+
+/// How many names are tested, at the cost of one decoding each. Only a decoder that rewrites map keys has more.
+const SUSPECTS_MAX: usize = 64;
+
+/// Decodes the first value. It may have fields that `T` lacks only if the writer marked them as defaults.
+pub(crate) fn decode_lossless<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
+    let value = plain::decode(bytes)?;
+    let written = shape(bytes);
+    if written != 0 {
+        let kept = plain::encode(&value)?;
+        if shape(&kept) != written
+            && let Some(name) = ignored_field::<T>(bytes, &kept)
+        {
+            let (name, owner) = (String::from_utf8_lossy(name), type_name::<T>());
+            return Err(io::Error::other(format!(
+                "{owner} has no field `{name}`, so its value would be lost"
+            )));
+        }
+    }
+    Ok(value)
+}
+
+/// A hash of the paths of all fields; zero without fields.
+fn shape(bytes: &[u8]) -> u64 {
+    let mut sum = 0_u64;
+    msgpack::fields(bytes, |_| true, |field| sum = sum.wrapping_add(field.path));
+    sum
+}
+
+/// Returns a field that is `written` but not `kept`, and that the decoder does not read under another name.
+///
+/// A wrapper around the decoder would miss the fields of tagged enums and flattened structs, which serde buffers.
+fn ignored_field<'a, T: DeserializeOwned>(written: &'a [u8], kept: &[u8]) -> Option<&'a [u8]> {
+    let mut missing: HashMap<u64, i32> = HashMap::new();
+    for (bytes, count) in [(written, 1), (kept, -1)] {
+        msgpack::fields(bytes, |_| true, |field| *missing.entry(field.path).or_default() += count);
+    }
+    let mut suspects: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    msgpack::fields(
+        written,
+        |_| true,
+        |field| {
+            if !field.is_default && missing[&field.path] > 0 {
+                suspects.entry((field.depth, field.name)).or_default().push(field.invalidate());
+            }
+        },
+    );
+    let mut suspects: Vec<_> = suspects.into_iter().collect();
+    // A name that occurs once may be a map key.
+    suspects.sort_by_key(|(_, edits)| Reverse(edits.len() > 1));
+    suspects.truncate(SUSPECTS_MAX);
+    suspects.sort_by_key(|(place, _)| *place);
+    suspects.into_iter().find_map(|((_, name), edits)| {
+        rmp_serde::from_slice::<T>(&msgpack::edit(written, edits)).is_ok().then_some(name)
+    })
+}

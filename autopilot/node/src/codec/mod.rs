@@ -1,0 +1,19 @@
+//! The encoding of typed commands, responses and states: `MessagePack` with field names.
+//!
+//! Two rules keep replicas equal. A value is encoded only if it decodes to the same value. And a version may ignore a
+//! field that it does not know only if the field has its default value.
+
+mod checked;
+mod defaults;
+mod digest;
+mod lossless;
+mod msgpack;
+mod plain;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use checked::{Encoder, Unverified, changed, encode_checked};
+pub(crate) use digest::{Order, difference};
+pub(crate) use lossless::decode_lossless;
+pub(crate) use msgpack::after_value;
+pub(crate) use plain::{decode, encode};

@@ -1,0 +1,185 @@
+//! Finds and rewrites the fields in `MessagePack` bytes, without their type.
+
+use std::ops::Range;
+
+use rmp::Marker;
+
+use super::digest::{mix, mix_bytes};
+
+/// Deeper values are not examined. The decoder has the same limit.
+const DEPTH_MAX: usize = 1024;
+/// Names of this length or more cannot be marked, because they need the marker anyway.
+const NAME_BYTES_MAX: usize = 256;
+
+/// An entry of a map with a text key. Structs and enum variants are such maps.
+pub(super) struct Field<'a> {
+    pub(super) name: &'a [u8],
+    /// A hash of its name and those of the fields around it.
+    pub(super) path: u64,
+    pub(super) depth: usize,
+    /// Whether the writer marked it, or a field around it, as having its default value.
+    pub(super) is_default: bool,
+    /// The number of entries in its map.
+    pub(super) siblings: u32,
+    pub(super) value: Range<usize>,
+    key_start: usize,
+    map_header: Range<usize>,
+}
+
+/// Bytes that replace a range.
+pub(super) type Edit = (Range<usize>, Vec<u8>);
+
+impl Field<'_> {
+    /// Marks the field as having its default value: its name gets a 16-bit length, which it does not need.
+    pub(super) fn mark(&self) -> Option<Edit> {
+        let length = u8::try_from(self.name.len()).ok()?;
+        Some((self.key_start..self.value.start - self.name.len(), vec![Marker::Str16.to_u8(), 0, length]))
+    }
+
+    pub(super) fn remove(&self) -> [Edit; 2] {
+        let header = [&[Marker::Map32.to_u8()][..], &(self.siblings - 1).to_be_bytes()].concat();
+        [(self.map_header.clone(), header), (self.key_start..self.value.end, Vec::new())]
+    }
+
+    /// Replaces the value with an extension type, which a decoder accepts only if it ignores the field.
+    pub(super) fn invalidate(&self) -> Edit {
+        (self.value.clone(), vec![Marker::FixExt1.to_u8(), 127, 0])
+    }
+}
+
+/// Applies edits that do not overlap.
+pub(super) fn edit(bytes: &[u8], mut edits: Vec<Edit>) -> Vec<u8> {
+    edits.sort_unstable_by_key(|(range, _)| range.start);
+    let (mut out, mut copied) = (Vec::with_capacity(bytes.len() + 2 * edits.len()), 0);
+    for (range, replacement) in edits {
+        out.extend_from_slice(&bytes[copied..range.start]);
+        out.extend_from_slice(&replacement);
+        copied = range.end;
+    }
+    out.extend_from_slice(&bytes[copied..]);
+    out
+}
+
+/// Returns the bytes that follow the first value.
+pub(crate) fn after_value(bytes: &[u8]) -> &[u8] {
+    fields(bytes, |_| false, |_| {}).map_or(&[], |end| &bytes[end..])
+}
+
+/// Visits each field of the first value whose key `is_name`, and returns the length of the value; `None` if it is
+/// malformed. Other keys do not count in paths.
+pub(super) fn fields<'a>(
+    bytes: &'a [u8],
+    is_name: impl Fn(&[u8]) -> bool,
+    visit: impl FnMut(Field<'a>),
+) -> Option<usize> {
+    Walk { bytes, is_name, visit }.value(0, Place::default())
+}
+
+#[derive(Clone, Copy, Default)]
+struct Place {
+    path: u64,
+    depth: usize,
+    is_default: bool,
+}
+
+enum Head {
+    Map(u32),
+    Array(u32),
+    Text(u32),
+    /// Any other value, with the size of its remainder.
+    Scalar(u32),
+}
+
+/// Returns the head of the value at `at`, and the position behind it.
+fn head(bytes: &[u8], at: usize) -> Option<(Head, usize)> {
+    let sized = |width: usize, head: fn(u32) -> Head| {
+        let length =
+            bytes.get(at + 1..at + 1 + width)?.iter().fold(0, |length, byte| length << 8 | u32::from(*byte));
+        Some((head(length), at + 1 + width))
+    };
+    let extension = |length: u32| Head::Scalar(length.saturating_add(1));
+    let head = match Marker::from_u8(*bytes.get(at)?) {
+        Marker::FixMap(length) => Head::Map(length.into()),
+        Marker::FixArray(length) => Head::Array(length.into()),
+        Marker::FixStr(length) => Head::Text(length.into()),
+        Marker::Map16 => return sized(2, Head::Map),
+        Marker::Map32 => return sized(4, Head::Map),
+        Marker::Array16 => return sized(2, Head::Array),
+        Marker::Array32 => return sized(4, Head::Array),
+        Marker::Str8 => return sized(1, Head::Text),
+        Marker::Str16 => return sized(2, Head::Text),
+        Marker::Str32 => return sized(4, Head::Text),
+        Marker::Bin8 => return sized(1, Head::Scalar),
+        Marker::Bin16 => return sized(2, Head::Scalar),
+        Marker::Bin32 => return sized(4, Head::Scalar),
+        Marker::Ext8 => return sized(1, extension),
+        Marker::Ext16 => return sized(2, extension),
+        Marker::Ext32 => return sized(4, extension),
+        Marker::FixPos(_) | Marker::FixNeg(_) | Marker::Null | Marker::True | Marker::False => {
+            Head::Scalar(0)
+        }
+        Marker::U8 | Marker::I8 => Head::Scalar(1),
+        Marker::U16 | Marker::I16 | Marker::FixExt1 => Head::Scalar(2),
+        Marker::FixExt2 => Head::Scalar(3),
+        Marker::U32 | Marker::I32 | Marker::F32 => Head::Scalar(4),
+        Marker::FixExt4 => Head::Scalar(5),
+        Marker::U64 | Marker::I64 | Marker::F64 => Head::Scalar(8),
+        Marker::FixExt8 => Head::Scalar(9),
+        Marker::FixExt16 => Head::Scalar(17),
+        Marker::Reserved => return None,
+    };
+    Some((head, at + 1))
+}
+
+struct Walk<'a, N, V> {
+    bytes: &'a [u8],
+    is_name: N,
+    visit: V,
+}
+
+impl<'a, N: Fn(&[u8]) -> bool, V: FnMut(Field<'a>)> Walk<'a, N, V> {
+    /// Returns the end of the value that starts at `at`.
+    fn value(&mut self, at: usize, place: Place) -> Option<usize> {
+        let (head, next) = head(self.bytes, at).filter(|_| place.depth < DEPTH_MAX)?;
+        let inner = Place { depth: place.depth + 1, ..place };
+        match head {
+            Head::Text(size) | Head::Scalar(size) => {
+                next.checked_add(size as usize).filter(|end| *end <= self.bytes.len())
+            }
+            Head::Array(length) => (0..length).try_fold(next, |start, _| self.value(start, inner)),
+            Head::Map(length) => {
+                (0..length).try_fold(next, |start, _| self.entry(start, inner, at..next, length))
+            }
+        }
+    }
+
+    fn entry(
+        &mut self,
+        key_start: usize,
+        place: Place,
+        map_header: Range<usize>,
+        siblings: u32,
+    ) -> Option<usize> {
+        let start = self.value(key_start, place)?;
+        let name = match head(self.bytes, key_start)? {
+            (Head::Text(_), text) => Some(&self.bytes[text..start]).filter(|name| (self.is_name)(name)),
+            _ => None,
+        };
+        let Some(name) = name else { return self.value(start, Place { path: mix(place.path, 0), ..place }) };
+        let is_marked = self.bytes[key_start] == Marker::Str16.to_u8() && name.len() < NAME_BYTES_MAX;
+        let place =
+            Place { path: mix_bytes(place.path, name), is_default: place.is_default || is_marked, ..place };
+        let (end, Place { path, depth, is_default }) = (self.value(start, place)?, place);
+        (self.visit)(Field {
+            name,
+            path,
+            depth,
+            is_default,
+            siblings,
+            value: start..end,
+            key_start,
+            map_header,
+        });
+        Some(end)
+    }
+}

@@ -1,0 +1,27 @@
+//! `MessagePack` with field names, without further checks.
+
+use std::any::type_name;
+use std::io;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+pub(crate) fn encode<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
+    rmp_serde::to_vec_named(value).map_err(not_encoded::<T>)
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "as map_err gives it")]
+pub(super) fn not_encoded<T>(error: rmp_serde::encode::Error) -> io::Error {
+    io::Error::other(format!("{} cannot be encoded: {error}", type_name::<T>()))
+}
+
+/// Decodes the first value, and ignores the fields that `T` does not have. An error names the type and the field.
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
+    rmp_serde::from_slice(bytes).map_err(|error| {
+        let traced =
+            serde_path_to_error::deserialize::<_, T>(&mut rmp_serde::Deserializer::from_read_ref(bytes));
+        let path = traced.err().map(|error| error.path().to_string()).filter(|path| path != ".");
+        let place = path.map_or_else(String::new, |path| format!(" at {path}"));
+        io::Error::other(format!("{}{place}: {error}", type_name::<T>()))
+    })
+}

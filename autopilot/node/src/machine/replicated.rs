@@ -1,0 +1,70 @@
+//! The trait of a typed state machine.
+
+use std::time::SystemTime;
+
+use raft::{LogIndex, Term};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// A state that is kept in memory and changed by commands. Implement [`apply`](Self::apply) or
+/// [`apply_with`](Self::apply_with).
+///
+/// Commands, responses and snapshots are `MessagePack` with field names. A value that would not decode to itself is
+/// refused. A new field needs `#[serde(default)]`, and a changed rule needs a new [format](crate::Builder::format);
+/// `docs/node.md` explains upgrades.
+///
+/// # Cost
+/// A snapshot serializes the whole state into memory while no command is applied, so writes pause for that long. For a
+/// state of more than some tens of megabytes, use [`Node::raw_builder`](crate::Node::raw_builder).
+pub trait Replicated: Serialize + DeserializeOwned + Send + Sync + 'static {
+    /// A change of the state.
+    type Command: Serialize + DeserializeOwned;
+    /// What the proposer of a command gets.
+    type Response: Serialize + DeserializeOwned;
+
+    /// Applies a command. It must be deterministic and must not panic, because every server runs it: reject an invalid
+    /// command in the response.
+    ///
+    /// # Panics
+    /// By default. The node calls it only if `apply_with` is not implemented.
+    fn apply(&mut self, command: Self::Command) -> Self::Response {
+        drop(command);
+        panic!("{} must implement `apply` or `apply_with`", std::any::type_name::<Self>())
+    }
+
+    /// Like [`apply`](Self::apply), with the command's position, format and time. By default it calls `apply`.
+    fn apply_with(&mut self, command: Self::Command, context: &Context) -> Self::Response {
+        let _ = context;
+        self.apply(command)
+    }
+
+    /// Returns the [format](crate::Builder::format) that introduced this command; 0 by default. `propose` refuses the
+    /// command until that format is in force, even while an older server is down.
+    fn required_format(command: &Self::Command) -> u32 {
+        let _ = command;
+        0
+    }
+}
+
+/// What every server knows about a command. It is the same on all of them, and when the log is replayed.
+///
+/// In a unit test, start from `Context::default()` and set the fields.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Context {
+    /// The command's log index. It is unique and increasing, so it can serve as an id or a fencing token.
+    pub index: LogIndex,
+    /// The term of the leader that accepted the command.
+    pub term: Term,
+    /// The [format](crate::Builder::format) that was in force when the command was committed.
+    pub format: u32,
+    /// The leader's clock when it accepted the command, in whole milliseconds. It is never earlier than the time of the
+    /// previous command.
+    pub time: SystemTime,
+}
+
+impl Default for Context {
+    fn default() -> Self {
+        Self { index: LogIndex::ZERO, term: Term::default(), format: 0, time: SystemTime::UNIX_EPOCH }
+    }
+}

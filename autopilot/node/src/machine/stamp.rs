@@ -1,0 +1,41 @@
+//! What a typed command carries at the end of its extensions. Release 17c2dac ignores it.
+//!
+//! ```text
+//! build:u32le unix_ms:u64le "APt1"
+//! ```
+
+use bytes::Bytes;
+
+const MAGIC: &[u8; 4] = b"APt1";
+const BYTES: usize = 16;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Stamp {
+    /// The build that encoded the command; 0 if it is unknown.
+    pub(crate) build: u32,
+    /// The leader's clock.
+    pub(crate) unix_ms: u64,
+}
+
+impl Stamp {
+    /// Returns the extensions without their stamp, and the stamp.
+    pub(crate) fn split(extensions: &[u8]) -> (&[u8], Option<Self>) {
+        let split = || {
+            let (rest, unix_ms) = extensions.strip_suffix(MAGIC)?.split_last_chunk()?;
+            let (rest, build) = rest.split_last_chunk()?;
+            Some((
+                rest,
+                Some(Self { build: u32::from_le_bytes(*build), unix_ms: u64::from_le_bytes(*unix_ms) }),
+            ))
+        };
+        split().unwrap_or((extensions, None))
+    }
+
+    pub(crate) fn append_to(self, extensions: &[u8]) -> Bytes {
+        let mut out = Vec::with_capacity(extensions.len() + BYTES);
+        for part in [extensions, &self.build.to_le_bytes(), &self.unix_ms.to_le_bytes(), MAGIC] {
+            out.extend_from_slice(part);
+        }
+        out.into()
+    }
+}

@@ -1,0 +1,49 @@
+//! What the leader of an application knows about the programs that the other members run.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
+
+use parking_lot::Mutex;
+use raft::ServerId;
+use serde_json::Value;
+
+/// A member's report in `/v1/agent/self`.
+#[derive(Clone, Debug)]
+pub(crate) struct Status {
+    /// The highest format that it supports.
+    pub(crate) format: u32,
+    /// `None` for release 17c2dac, which can neither check a command nor read a format entry.
+    pub(crate) build: Option<u32>,
+    /// Why its application makes no progress.
+    pub(crate) stall: Option<String>,
+    pub(crate) snapshot_failure: Option<String>,
+    /// The term whose leader it cannot reach over HTTP.
+    pub(crate) unreachable_term: Option<u64>,
+}
+
+impl Status {
+    pub(super) fn parse(description: &Value) -> Self {
+        let text =
+            |path: &str| description.pointer(path).and_then(Value::as_str).filter(|text| !text.is_empty());
+        Self {
+            format: text("/DebugConfig/Format").and_then(|text| text.parse().ok()).unwrap_or(0),
+            build: text("/DebugConfig/Build").and_then(|text| text.parse().ok()),
+            stall: text("/Stats/application/stalled").map(str::to_owned),
+            snapshot_failure: text("/Stats/raft/snapshot_failure").map(str::to_owned),
+            unreachable_term: text("/Stats/application/leader_unreachable_in_term")
+                .and_then(|text| text.parse().ok()),
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Statuses {
+    /// For each member, the gossip generation that was asked, and its report if it responded.
+    pub(crate) members: Mutex<BTreeMap<ServerId, (u64, Option<Status>)>>,
+    /// Whether no responding member runs another build, so that commands need no check.
+    pub(crate) is_uniform: AtomicBool,
+    /// Whether this leader has tried to store the initial state.
+    pub(crate) is_prepared: AtomicBool,
+    /// What keeps this program's format out of force.
+    pub(crate) format_obstacle: Mutex<Option<String>>,
+}

@@ -1,0 +1,85 @@
+//! The leader of an application asks each member for its [`Status`], once per second.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use raft::ServerId;
+use serde_json::Value;
+
+use super::Membership;
+use super::statuses::Status;
+use crate::gossip::{Liveness, MemberView};
+use crate::peer_client::cluster_of;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Returns `None` if the server does not respond.
+pub(super) async fn ask(membership: &Membership, id: &ServerId) -> Option<Status> {
+    let peer = membership.leader.http_of(&membership.members.member(id.as_str())?)?;
+    let body = membership.peers.ask(cluster_of(&membership.raft), &peer, "/v1/agent/self", TIMEOUT).await?;
+    let description: Value = serde_json::from_slice(&body).ok()?;
+    (description["Config"]["NodeID"] == id.as_str()).then(|| Status::parse(&description))
+}
+
+fn live_members(membership: &Membership) -> Vec<(ServerId, MemberView)> {
+    let metrics = membership.raft.current_metrics();
+    let others = metrics.configuration.everyone().filter(|server| server.id != membership.id);
+    let members = others.filter_map(|it| Some((it.id.clone(), membership.members.member(it.id.as_str())?)));
+    members.filter(|(_, member)| member.liveness == Liveness::Alive).collect()
+}
+
+/// Returns the members that run another build, or have not been asked since their start.
+pub(crate) fn other_builds(membership: &Membership) -> Vec<(ServerId, MemberView)> {
+    let (mut members, own) = (live_members(membership), membership.application.build);
+    let statuses = membership.statuses.members.lock();
+    members.retain(|(id, member)| match statuses.get(id) {
+        Some((life, status)) if *life == member.life => {
+            status.as_ref().and_then(|status| status.build).is_some_and(|build| build != own)
+        }
+        _ => true,
+    });
+    members
+}
+
+/// Call it after the members have changed.
+pub(super) fn reconsider(membership: &Membership) {
+    membership.statuses.is_uniform.store(other_builds(membership).is_empty(), Ordering::Release);
+}
+
+async fn refresh(membership: &Membership) {
+    let asked = live_members(membership).into_iter().map(async |(id, member)| {
+        let status = ask(membership, &id).await;
+        (id, (member.life, status))
+    });
+    let statuses = join_all(asked).await.into_iter().collect();
+    *membership.statuses.members.lock() = statuses;
+    reconsider(membership);
+}
+
+/// Runs while this server leads.
+pub(super) async fn run(membership: &Membership) {
+    let poll = async {
+        loop {
+            refresh(membership).await;
+            tokio::time::sleep(INTERVAL).await;
+        }
+    };
+    let follow_gossip = async {
+        let mut list = membership.members.watch();
+        while list.changed().await.is_ok() {
+            reconsider(membership);
+        }
+    };
+    tokio::join!(poll, follow_gossip);
+}
+
+/// Forgets everything, because this server no longer leads.
+pub(super) fn clear(membership: &Membership) {
+    let statuses = &membership.statuses;
+    statuses.is_uniform.store(false, Ordering::Release);
+    statuses.is_prepared.store(false, Ordering::Release);
+    statuses.members.lock().clear();
+    *statuses.format_obstacle.lock() = None;
+}

@@ -1,0 +1,115 @@
+//! Notices when a server cannot serve proposals although Raft runs. The server is then not ready, and if it leads, it
+//! transfers leadership to a voter that is.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use raft::{LogIndex, Role, ServerId};
+use tokio::runtime::Handle;
+use tokio::time::Instant;
+
+use super::{Membership, survey};
+use crate::peer_client::cluster_of;
+
+const TICK: Duration = Duration::from_millis(250);
+/// Five seconds. Counting ticks leaves out the time in which the whole process is paused.
+const STALLED_TICKS: u32 = 20;
+/// How long a follower fails to reach the leader before it reports that.
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
+const PING_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after an attempt to transfer leadership.
+const TRANSFER_PAUSE: Duration = Duration::from_secs(2);
+
+/// `runtime` is the application's.
+pub(crate) async fn run(membership: Arc<Membership>, runtime: Handle) {
+    tokio::join!(detect_stalls(&membership, &runtime), ping_leader(&membership), give_way(&membership));
+}
+
+async fn detect_stalls(membership: &Membership, runtime: &Handle) {
+    let (mut pulse, mut applied) = (runtime.spawn(async {}), LogIndex::ZERO);
+    let (mut blocked_ticks, mut stalled_ticks) = (0_u32, 0_u32);
+    loop {
+        tokio::time::sleep(TICK).await;
+        blocked_ticks = blocked_ticks.saturating_add(1);
+        if pulse.is_finished() {
+            (pulse, blocked_ticks) = (runtime.spawn(async {}), 0);
+        }
+        let metrics = membership.raft.current_metrics();
+        let is_restoring = metrics.snapshot_index > metrics.applied_index;
+        let is_waiting = metrics.applied_index == applied && metrics.commit_index > applied && !is_restoring;
+        (applied, stalled_ticks) =
+            (metrics.applied_index, if is_waiting { stalled_ticks.saturating_add(1) } else { 0 });
+        let problems = [
+            (blocked_ticks >= STALLED_TICKS, "the application's runtime is blocked"),
+            (stalled_ticks >= STALLED_TICKS, "the state machine applies no commands"),
+            (is_unreachable(membership), "the other voters cannot reach its HTTP port"),
+        ];
+        let stall = problems.into_iter().find_map(|(holds, problem)| holds.then_some(problem));
+        let before = std::mem::replace(&mut *membership.found.stall.lock(), stall);
+        match stall {
+            _ if stall == before => {}
+            Some(problem) => tracing::warn!("this server cannot serve proposals: {problem}"),
+            None => tracing::info!("this server serves proposals again"),
+        }
+    }
+}
+
+/// Whether this server leads, and every voter that responds says that it cannot forward to it.
+fn is_unreachable(membership: &Membership) -> bool {
+    let (metrics, statuses) = (membership.raft.current_metrics(), membership.statuses.members.lock());
+    let voters = statuses.iter().filter(|(id, _)| metrics.configuration.is_voter(id));
+    let mut reports = voters.filter_map(|(_, (_, status))| status.as_ref()).peekable();
+    reports.peek().is_some() && reports.all(|status| status.unreachable_term == Some(metrics.term.0))
+}
+
+async fn ping_leader(membership: &Membership) {
+    // Only the leader of an application reads the result.
+    if membership.application.is_agent() {
+        return;
+    }
+    let mut failing_since = None;
+    loop {
+        tokio::time::sleep(PING_INTERVAL).await;
+        let (metrics, began) = (membership.raft.current_metrics(), Instant::now());
+        let leader = metrics.leader.as_ref().filter(|leader| leader.id != membership.id);
+        let has_failed = match leader {
+            Some(leader) => !responds(membership, &leader.id, "/livez").await,
+            None => false,
+        };
+        let since = failing_since.filter(|(term, _)| *term == metrics.term).map_or(began, |(_, since)| since);
+        failing_since = has_failed.then_some((metrics.term, since));
+        let term = if has_failed && since.elapsed() >= UNREACHABLE_AFTER { metrics.term.0 } else { 0 };
+        membership.found.unreachable_term.store(term, Ordering::Release);
+    }
+}
+
+async fn responds(membership: &Membership, id: &ServerId, path: &str) -> bool {
+    let peer = membership.members.member(id.as_str()).and_then(|member| membership.leader.http_of(&member));
+    let Some(peer) = peer else { return false };
+    membership.peers.ask(cluster_of(&membership.raft), &peer, path, survey::TIMEOUT).await.is_some()
+}
+
+/// Leadership stays if no other voter is ready, as when one slow command occupies all servers.
+async fn give_way(membership: &Membership) {
+    loop {
+        tokio::time::sleep(TICK).await;
+        let (metrics, stall) = (membership.raft.current_metrics(), *membership.found.stall.lock());
+        let Some(problem) = stall.filter(|_| metrics.role == Role::Leader) else { continue };
+        let mut voters: Vec<_> =
+            metrics.configuration.voters().filter(|voter| voter.id != membership.id).collect();
+        if let Some(autopilot) = membership.supervisor.current() {
+            voters.sort_by_key(|voter| autopilot.hand().holds_back(&voter.id, autopilot.now()));
+        }
+        for voter in voters {
+            // Autopilot's own transfer would first wait for this server to apply a probe.
+            if responds(membership, &voter.id, "/readyz").await
+                && membership.raft.transfer_leadership(Some(voter.id.clone())).await.is_ok()
+            {
+                tracing::warn!(to = %voter.id, "transferred leadership, because {problem}");
+                break;
+            }
+        }
+        tokio::time::sleep(TRANSFER_PAUSE).await;
+    }
+}

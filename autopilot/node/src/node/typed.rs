@@ -1,0 +1,102 @@
+//! Proposals and reads of a typed state.
+
+use autopilot_operator::http::ApiError;
+use bytes::Bytes;
+use raft::LogIndex;
+
+use super::Node;
+use crate::machine::Replicated;
+use crate::machine::typed::{CommandEncoder, decode_response, index_of_response};
+
+impl<S: Replicated> Node<S> {
+    /// Replicates a command and returns the response. It works on any server, retries across a failover for up to 15 s, and
+    /// applies the command at most once. Dropping the future leaves the outcome unknown.
+    ///
+    /// On a follower the command may not be applied locally yet; [`Node::read`] waits for it.
+    ///
+    /// # Errors
+    /// After [`OutcomeUnknown`](ApiError::OutcomeUnknown) the command may still be applied, and the text of
+    /// [`Failed`](ApiError::Failed) says if it was. After any other error it was not and will not be.
+    pub async fn propose(&self, command: &S::Command) -> Result<S::Response, ApiError> {
+        response::<S>(&self.propose_typed(command).await?)
+    }
+
+    /// Like [`Node::propose`], and also returns the command's log index, for [`Node::wait_for_index`] on any server.
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn propose_with_index(
+        &self,
+        command: &S::Command,
+    ) -> Result<(S::Response, LogIndex), ApiError> {
+        let bytes = self.propose_typed(command).await?;
+        let index = match index_of_response(&bytes) {
+            Some(index) => index,
+            // A later index is as good to wait for.
+            None => self.read_index().await.map_err(|error| {
+                ApiError::Failed(format!("the command was applied once, but its index is unknown: {error}"))
+            })?,
+        };
+        Ok((response::<S>(&bytes)?, index))
+    }
+
+    async fn propose_typed(&self, command: &S::Command) -> Result<Bytes, ApiError> {
+        let encoder: &CommandEncoder<S> =
+            self.encoder.downcast_ref().expect("the builder of a typed state sets it");
+        let bytes = encoder
+            .0
+            .encode(command)
+            .map_err(|error| ApiError::BadRequest(format!("the command was not proposed: {error}")))?;
+        let required = S::required_format(command);
+        // The format never falls, so only a refusal needs the latest state.
+        if required > self.format() {
+            self.linearizable_read().await?;
+            let in_force = self.format();
+            if required > in_force {
+                return Err(ApiError::Conflict(format!(
+                    "the command was not proposed: it needs format {required}, and format {in_force} is in force until every server supports a higher one"
+                )));
+            }
+        }
+        self.propose_bytes(bytes.into()).await
+    }
+
+    /// Returns the [format](crate::Builder::format) in force, as far as this server has applied the log.
+    #[must_use]
+    pub fn format(&self) -> u32 {
+        self.server.membership.progress.format()
+    }
+
+    /// Reads the state once it includes every command that was acknowledged before this call, on any server. No command is
+    /// applied while `look` runs.
+    ///
+    /// # Errors
+    /// As [`Node::linearizable_read`].
+    pub async fn read<T>(&self, look: impl FnOnce(&S) -> T) -> Result<T, ApiError> {
+        self.linearizable_read().await?;
+        Ok(self.read_stale(look))
+    }
+
+    /// Reads the state as this server has it, which may be out of date.
+    pub fn read_stale<T>(&self, look: impl FnOnce(&S) -> T) -> T {
+        look(&self.state.read())
+    }
+
+    /// Waits until `look` returns a value, on any server. It first sees the state as [`Node::read`] does, and then after
+    /// each batch of commands, so it may miss a short-lived condition. For a time limit, use `tokio::time::timeout`.
+    ///
+    /// # Errors
+    /// The server has stopped or failed, or has had no contact with a leader for 15 s. A retry is safe.
+    pub async fn wait_for<T>(&self, mut look: impl FnMut(&S) -> Option<T>) -> Result<T, ApiError> {
+        self.linearizable_read().await?;
+        self.wait(|| self.read_stale(&mut look)).await
+    }
+}
+
+fn response<S: Replicated>(bytes: &[u8]) -> Result<S::Response, ApiError> {
+    decode_response(bytes).map_err(|error| {
+        ApiError::Failed(format!(
+            "the command was applied once, but its response cannot be returned: {error}"
+        ))
+    })
+}

@@ -1,0 +1,94 @@
+//! Waits for the cluster or for the local state. Every wait ends when the server stops or fails.
+
+use std::pin::pin;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use autopilot_operator::http::ApiError;
+use raft::LogIndex;
+
+use super::Node;
+use crate::membership::readiness;
+use crate::proposer::{DEADLINE, RETRY_PAUSE};
+
+/// How often a wait checks that this server still follows its cluster.
+const CONTACT_INTERVAL: Duration = Duration::from_secs(1);
+
+impl<S> Node<S> {
+    async fn unless_halted<T>(&self, wait: impl Future<Output = Result<T, ApiError>>) -> Result<T, ApiError> {
+        let membership = &self.server.membership;
+        membership.halted.run_until_cancelled(wait).await.unwrap_or_else(|| Err(membership.halted_error()))
+    }
+
+    /// Waits, without a time limit, until this server is a member of a cluster that has a leader and has caught up with it.
+    ///
+    /// # Errors
+    /// The server has stopped or failed.
+    pub async fn ready(&self) -> Result<(), ApiError> {
+        let is_member = || self.raft().configuration().configuration.server(self.id()).is_some();
+        let is_configured = || self.server.membership.control.state().autopilot.is_some();
+        self.unless_halted(async {
+            while !(is_member() && is_configured() && self.raft().linearizable_read().await.is_ok()) {
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Waits until the local state includes every command that was acknowledged before this call. It works on any server,
+    /// and retries across a failover for up to 15 s.
+    ///
+    /// # Errors
+    /// No leader confirmed the read in time, or the server has stopped or failed. A retry is safe.
+    pub async fn linearizable_read(&self) -> Result<(), ApiError> {
+        self.read_index().await.map(drop)
+    }
+
+    pub(crate) async fn read_index(&self) -> Result<LogIndex, ApiError> {
+        let mut last_error = ApiError::NoLeader;
+        let wait = tokio::time::timeout(DEADLINE, async {
+            loop {
+                match self.raft().linearizable_read().await {
+                    Ok(index) => return index,
+                    Err(error) => last_error = error.into(),
+                }
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+        });
+        self.unless_halted(async { Ok(wait.await) }).await?.map_err(|_| self.explained(last_error))
+    }
+
+    /// Waits until this server has applied the command at a log index. It needs no leader if that has happened already. For
+    /// a time limit, use `tokio::time::timeout`.
+    ///
+    /// # Errors
+    /// The server has stopped or failed, or has had no contact with a leader for 15 s. A retry is safe.
+    pub async fn wait_for_index(&self, index: LogIndex) -> Result<(), ApiError> {
+        let last_command = &self.server.membership.progress.index;
+        let applied =
+            || self.raft().current_metrics().applied_index.0.max(last_command.load(Ordering::Acquire));
+        self.wait(|| (applied() >= index.0).then_some(())).await
+    }
+
+    /// Calls `check` after each change of the state until it returns a value.
+    pub(super) async fn wait<T>(&self, mut check: impl FnMut() -> Option<T>) -> Result<T, ApiError> {
+        let membership = &self.server.membership;
+        self.unless_halted(async {
+            loop {
+                let mut changed = pin!(membership.progress.changed.notified());
+                changed.as_mut().enable();
+                if let Some(value) = check() {
+                    return Ok(value);
+                }
+                // Without this, a server that is cut off would wait as if nothing had changed.
+                if tokio::time::timeout(CONTACT_INTERVAL, changed).await.is_err()
+                    && readiness::not_ready(membership).is_some()
+                {
+                    self.linearizable_read().await?;
+                }
+            }
+        })
+        .await
+    }
+}

@@ -1,0 +1,19 @@
+//! The servers that a test has cut off from this one. Outside tests there are none.
+
+use std::net::SocketAddr;
+
+use parking_lot::RwLock;
+
+/// The id and the gossip address of each.
+#[derive(Debug, Default)]
+pub(crate) struct Partition(pub(crate) RwLock<Vec<(String, Option<SocketAddr>)>>);
+
+impl Partition {
+    pub(crate) fn blocks(&self, id: &str) -> bool {
+        self.0.read().iter().any(|(blocked, _)| blocked == id)
+    }
+
+    pub(crate) fn blocks_gossip(&self, address: SocketAddr) -> bool {
+        self.0.read().iter().any(|(_, blocked)| *blocked == Some(address))
+    }
+}

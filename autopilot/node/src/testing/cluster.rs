@@ -1,0 +1,315 @@
+//! Starts, stops, upgrades and partitions the nodes of a test.
+
+use std::any::Any;
+use std::fmt;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use parking_lot::RwLock;
+use tempfile::TempDir;
+
+use super::replicas::Replica;
+use crate::machine::progress::Progress;
+use crate::partition::Partition;
+use crate::{Builder, Node, Replicated};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Nodes `n0`, `n1` and so on, with their data in a temporary directory.
+pub struct TestCluster<S> {
+    first_version: Version,
+    slots: Vec<Slot>,
+    founders: u32,
+    directory: TempDir,
+    state: std::marker::PhantomData<fn() -> S>,
+}
+
+/// Starts a node of one version of the application.
+type Version = Arc<dyn Fn(Placement) -> BoxFuture<'static, Running> + Send + Sync>;
+
+struct Slot {
+    version: Version,
+    running: Option<Running>,
+    /// Whether it is on the side that was named in the partition.
+    is_cut_off: bool,
+    partition: Arc<Partition>,
+}
+
+struct Running {
+    /// The `Node` with its own type.
+    typed: Box<dyn Any + Send + Sync>,
+    /// The same server without its state.
+    node: Node<()>,
+    /// Set unless the node has the cluster's first type.
+    replica: Option<Arc<dyn Replica>>,
+}
+
+/// What the cluster overrides in a builder.
+struct Placement {
+    name: String,
+    data_dir: PathBuf,
+    join: Vec<SocketAddr>,
+    bootstrap_expect: u32,
+    partition: Arc<Partition>,
+}
+
+impl Placement {
+    async fn start<S: Send + Sync + 'static>(self, mut builder: Builder<S>) -> Node<S> {
+        let Self { name, data_dir, join, bootstrap_expect, partition } = self;
+        builder.plan.partition = partition;
+        builder.plan.progress =
+            Arc::new(Progress { recording: Some(Default::default()), ..Progress::default() });
+        let builder =
+            builder.data_dir(data_dir).join(join).bootstrap_expect(bootstrap_expect).configure(|config| {
+                let free = SocketAddr::from(([127, 0, 0, 1], 0));
+                (config.raft_addr, config.http_addr, config.gossip_addr) = (free, free, free);
+                (config.node_id, config.node_name) = (Some(name.clone()), name.clone());
+                (config.update_interval, config.reconcile_interval) =
+                    (Duration::from_millis(200), Duration::from_millis(400));
+                config.autopilot.server_stabilization_time = Duration::from_secs(1);
+            });
+        builder.start().await.unwrap_or_else(|error| panic!("{name} does not start: {error}"))
+    }
+}
+
+fn version<S: Send + Sync + 'static>(
+    builder: impl Fn() -> Builder<S> + Send + Sync + 'static,
+    replica: fn(&Node<S>) -> Option<Arc<dyn Replica>>,
+) -> Version {
+    Arc::new(move |placement| {
+        let builder = builder();
+        Box::pin(async move {
+            let typed = placement.start(builder).await;
+            let Node { server, proposer, encoder, term, .. } = typed.clone();
+            let node = Node { server, proposer, state: Arc::new(RwLock::new(())), encoder, term };
+            Running { replica: replica(&typed), typed: Box::new(typed), node }
+        })
+    })
+}
+
+fn typed_version<S: Replicated>(builder: impl Fn() -> Builder<S> + Send + Sync + 'static) -> Version {
+    version(builder, |node| Some(Arc::new(node.clone())))
+}
+
+impl<S: Send + Sync + 'static> TestCluster<S> {
+    /// Starts a cluster and waits until every node is ready. It overrides the builder's identity, directory and addresses,
+    /// and shortens autopilot's intervals.
+    pub async fn start(nodes: u32, builder: impl Fn() -> Builder<S> + Send + Sync + 'static) -> Self {
+        let mut cluster = Self {
+            first_version: version(builder, |_| None),
+            slots: Vec::new(),
+            founders: nodes,
+            directory: tempfile::tempdir().expect("a temporary directory"),
+            state: std::marker::PhantomData,
+        };
+        for _ in 0..nodes {
+            cluster.add().await;
+        }
+        cluster.ready().await;
+        cluster
+    }
+
+    async fn launch(&mut self, index: usize) {
+        let name = format!("n{index}");
+        let placement = Placement {
+            data_dir: self.directory.path().join(&name),
+            name,
+            join: self.all().map(|(_, running)| running.node.addresses().gossip).collect(),
+            bootstrap_expect: if index < self.founders as usize { self.founders } else { 0 },
+            partition: Arc::clone(&self.slots[index].partition),
+        };
+        self.apply_partition();
+        self.slots[index].running = Some((self.slots[index].version)(placement).await);
+        self.apply_partition();
+    }
+
+    fn all(&self) -> impl Iterator<Item = (usize, &Running)> {
+        self.slots.iter().enumerate().filter_map(|(index, slot)| Some((index, slot.running.as_ref()?)))
+    }
+
+    /// Returns a running node of the cluster's first type.
+    #[must_use]
+    pub fn node(&self, index: usize) -> &Node<S> {
+        self.node_as(index)
+    }
+
+    /// Returns a running node of any type, as after [`TestCluster::upgrade`].
+    #[must_use]
+    pub fn node_as<T: 'static>(&self, index: usize) -> &Node<T> {
+        let running = self.slots[index].running.as_ref().unwrap_or_else(|| panic!("n{index} is stopped"));
+        running
+            .typed
+            .downcast_ref()
+            .unwrap_or_else(|| panic!("the state of n{index} is no {}", std::any::type_name::<T>()))
+    }
+
+    /// Returns the running nodes of the cluster's first type.
+    pub fn running(&self) -> impl Iterator<Item = &Node<S>> {
+        self.all().filter_map(|(_, running)| running.typed.downcast_ref())
+    }
+
+    /// Waits until every running node is ready.
+    pub async fn ready(&self) {
+        for (index, Running { node, .. }) in self.all() {
+            let ready = tokio::time::timeout(PATIENCE, node.ready()).await;
+            assert!(matches!(ready, Ok(Ok(()))), "n{index} is not ready: {ready:?}");
+        }
+    }
+
+    /// Waits for a leader that has a quorum, and returns its index.
+    pub async fn leader(&self) -> usize {
+        let find = async {
+            loop {
+                for (index, Running { node, .. }) in self.all() {
+                    if node.is_leader() && node.raft().verify_leader().await.is_ok() {
+                        return index;
+                    }
+                }
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(PATIENCE, find).await.expect("a leader")
+    }
+
+    /// Adds a node of the first version, which joins as a non-voter, and returns its index.
+    pub async fn add(&mut self) -> usize {
+        self.push(Arc::clone(&self.first_version)).await
+    }
+
+    /// Like [`TestCluster::add`], with another version, which may have another type.
+    pub async fn add_with<T: Replicated>(
+        &mut self,
+        builder: impl Fn() -> Builder<T> + Send + Sync + 'static,
+    ) -> usize {
+        self.push(typed_version(builder)).await
+    }
+
+    async fn push(&mut self, version: Version) -> usize {
+        self.slots.push(Slot { version, running: None, is_cut_off: false, partition: Arc::default() });
+        self.launch(self.slots.len() - 1).await;
+        self.slots.len() - 1
+    }
+
+    /// Stops a node in order; a leader transfers leadership first.
+    pub async fn stop(&mut self, index: usize) {
+        if let Some(running) = self.slots[index].running.take() {
+            running.node.stop().await;
+        }
+    }
+
+    /// Stops a node without a leadership transfer or a snapshot, so that the others see a failure.
+    pub async fn crash(&mut self, index: usize) {
+        let running = self.slots[index].running.as_ref().unwrap_or_else(|| panic!("n{index} is stopped"));
+        running.node.raft().shutdown().await;
+        self.stop(index).await;
+    }
+
+    /// Starts a node again with its data and version, on new ports. It does not wait until the node is ready.
+    pub async fn restart(&mut self, index: usize) {
+        self.stop(index).await;
+        self.launch(index).await;
+    }
+
+    /// Like [`TestCluster::restart`], with another version from now on, which may have another type.
+    pub async fn upgrade<T: Replicated>(
+        &mut self,
+        index: usize,
+        builder: impl Fn() -> Builder<T> + Send + Sync + 'static,
+    ) {
+        self.slots[index].version = typed_version(builder);
+        self.restart(index).await;
+    }
+
+    /// Cuts Raft, gossip and forwarding between these nodes and the others. It replaces an earlier partition.
+    pub fn partition(&mut self, nodes: &[usize]) {
+        assert!(nodes.iter().all(|index| *index < self.slots.len()), "not all of {nodes:?} exist");
+        self.slots.iter_mut().enumerate().for_each(|(index, slot)| slot.is_cut_off = nodes.contains(&index));
+        self.apply_partition();
+    }
+
+    /// Ends the partition.
+    pub fn heal(&mut self) {
+        self.partition(&[]);
+    }
+
+    fn apply_partition(&self) {
+        for slot in &self.slots {
+            let others =
+                self.slots.iter().enumerate().filter(|(_, other)| other.is_cut_off != slot.is_cut_off);
+            let gossip = |other: &Slot| other.running.as_ref().map(|running| running.node.addresses().gossip);
+            *slot.partition.0.write() =
+                others.map(|(index, other)| (format!("n{index}"), gossip(other))).collect();
+        }
+    }
+
+    /// Stops all nodes and deletes their data.
+    pub async fn shutdown(mut self) {
+        for index in 0..self.slots.len() {
+            self.stop(index).await;
+        }
+    }
+}
+
+impl<S: Replicated> TestCluster<S> {
+    /// Panics unless all running nodes have the same state at one log index. Different versions must agree on the fields
+    /// of one of them.
+    ///
+    /// It also replays each node's commands, up to 10,000, a second later and with other hash seeds. So it panics if
+    /// `apply` reads the clock or depends on the order of a hash map, even where the replicas agree by chance.
+    pub async fn assert_replicas_agree(&self) {
+        let replica = |index, running: &Running| {
+            running.replica.clone().unwrap_or_else(|| Arc::new(self.node(index).clone()))
+        };
+        let replicas: Vec<_> = self.all().map(|(index, running)| (index, replica(index, running))).collect();
+        let states =
+            tokio::time::timeout(PATIENCE, self.states(&replicas)).await.expect("a pause in the writes");
+        for (position, ((one, replica), state)) in replicas.iter().zip(&states).enumerate() {
+            for ((other, other_replica), other_state) in replicas.iter().zip(&states).take(position) {
+                let differences =
+                    (replica.difference(state, other_state), other_replica.difference(other_state, state));
+                if let (Some(place), Some(_)) = differences {
+                    panic!("n{other} and n{one} differ in {place}");
+                }
+            }
+        }
+        for (index, replica) in replicas {
+            let replayed = tokio::task::spawn_blocking(move || replica.replay()).await.expect("a replay");
+            if let Some(result) = replayed {
+                panic!("apply is not deterministic: a replay on n{index} gives {result}");
+            }
+        }
+    }
+
+    /// Returns the encoded states at one log index.
+    async fn states(&self, replicas: &[(usize, Arc<dyn Replica>)]) -> Vec<Vec<u8>> {
+        let indexes = async || {
+            let mut indexes = Vec::new();
+            for (index, Running { node, .. }) in self.all() {
+                indexes.push(
+                    node.read_index()
+                        .await
+                        .unwrap_or_else(|error| panic!("n{index} cannot catch up: {error}")),
+                );
+            }
+            indexes
+        };
+        loop {
+            let before = indexes().await;
+            let states = replicas.iter().map(|(_, replica)| replica.encode()).collect();
+            if indexes().await.iter().all(|index| Some(index) == before.first()) {
+                return states;
+            }
+        }
+    }
+}
+
+impl<S> fmt::Debug for TestCluster<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let nodes: Vec<_> =
+            self.slots.iter().map(|slot| slot.running.as_ref().map(|running| &running.node)).collect();
+        f.debug_struct("TestCluster").field("nodes", &nodes).finish_non_exhaustive()
+    }
+}

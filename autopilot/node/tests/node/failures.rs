@@ -1,0 +1,246 @@
+//! Faults of the application: values that do not survive their encoding, panics, and blocked threads.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use autopilot_node::raft::core::Entry;
+use autopilot_node::raft::{SnapshotWriter, StateMachine};
+use autopilot_node::testing::TestCluster;
+use autopilot_node::{Context, Error, Node, Replicated, RunError};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::{Command, assert_error, counter, http, placed, text, until, until_note};
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Tags(Vec<Tagged>);
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Tagged {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    tags: Vec<u8>,
+}
+
+impl Replicated for Tags {
+    type Command = Option<Option<u8>>;
+    type Response = Option<()>;
+
+    /// `None` adds an entry without tags, and any other command removes all entries.
+    fn apply(&mut self, command: Self::Command) -> Option<()> {
+        match command {
+            None => self.0.push(Tagged { tags: Vec::new() }),
+            Some(_) => self.0.clear(),
+        }
+        command.map(drop)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_command_or_response_that_would_change_is_an_error() {
+    let cluster = TestCluster::start(1, || Node::builder("tags", Tags::default())).await;
+    let node = cluster.node(0);
+    assert_eq!(node.propose(&None).await, Ok(None));
+    assert_error(
+        node.propose(&Some(None)).await,
+        "was not proposed: core::option::Option<core::option::Option<u8>>",
+    );
+    assert_eq!(node.read(|tags| tags.0.len()).await, Ok(1));
+    assert_error(
+        node.propose(&Some(Some(1))).await,
+        "applied once, but its response cannot be returned: core::option::Option<()>",
+    );
+    assert_eq!(node.read(|tags| tags.0.len()).await, Ok(0));
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_undecodable_snapshot_keeps_the_log_and_is_a_finding() {
+    let mut cluster = TestCluster::start(2, || Node::builder("tags", Tags::default())).await;
+    let follower = 1 - cluster.leader().await;
+    assert_eq!(cluster.node(0).propose(&None).await, Ok(None));
+    let node = cluster.node(follower);
+    node.linearizable_read().await.expect("it catches up");
+    assert_error(node.raft().snapshot().await, "Tags at [0]: missing field `tags`");
+    until_note(node, "snapshots-fail", &format!("n{follower} cannot take a snapshot")).await;
+    let metrics = async |node: &Node<Tags>| {
+        text(&http(node.addresses().http, "GET /v1/agent/metrics?format=prometheus", b"").await.1)
+    };
+    assert!(metrics(node).await.contains("\nautopilot_snapshot_failing 1\n"));
+    let (status, body) = http(node.addresses().http, "GET /v1/snapshot", b"").await;
+    assert!(status == 500 && text(&body).contains("missing field `tags`"), "{}", text(&body));
+
+    cluster.restart(follower).await;
+    let node = cluster.node(follower);
+    assert_eq!(node.read(|tags| tags.0.len()).await, Ok(1));
+    assert!(node.raft().snapshot().await.is_err() && node.propose(&Some(Some(1))).await.is_err());
+    node.linearizable_read().await.expect("it catches up");
+    node.raft().snapshot().await.expect("the state can be decoded again");
+    assert!(metrics(node).await.contains("\nautopilot_snapshot_failing 0\n"));
+    cluster.shutdown().await;
+}
+
+/// The sum of 100 divided by each command. The fixed version ignores 0.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Shares<const FIXED: bool>(u64);
+
+impl<const FIXED: bool> Replicated for Shares<FIXED> {
+    type Command = u64;
+    type Response = u64;
+
+    fn apply_with(&mut self, workers: u64, _: &Context) -> u64 {
+        if workers > 0 || !FIXED {
+            self.0 += 100 / workers;
+        }
+        self.0
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_panic_names_its_command_and_a_fixed_version_recovers() {
+    let mut cluster = TestCluster::start(3, || Node::builder("shares", Shares::<false>(0))).await;
+    let leader = cluster.node(cluster.leader().await).clone();
+    let (_, before) = leader.propose_with_index(&4).await.expect("a write");
+    let poll = tokio::spawn({
+        let leader = leader.clone();
+        async move { leader.wait_for(|_| None::<()>).await }
+    });
+    assert!(matches!(leader.propose(&0).await, Err(Error::OutcomeUnknown(_))));
+    let Err(RunError::ApplicationFailed(reason)) = leader.run_until(std::future::pending()).await else {
+        panic!("the application has failed");
+    };
+    let index =
+        reason.split("log index ").nth(1).and_then(|rest| rest.split(':').next()?.parse::<u64>().ok());
+    assert!(index > Some(before.0) && reason.contains("attempt to divide by zero"), "{reason}");
+    assert_error(poll.await.expect("it ends"), &reason);
+    assert_error(leader.ready().await, &reason);
+    assert_error(leader.read(|_| ()).await, &reason);
+    assert_error(leader.propose(&1).await, &reason);
+
+    for index in 0..3 {
+        cluster.upgrade(index, || Node::builder("shares", Shares::<true>(0))).await;
+    }
+    assert_eq!(cluster.node_as::<Shares<true>>(0).propose(&2).await, Ok(75));
+    cluster.assert_replicas_agree().await;
+    cluster.shutdown().await;
+}
+
+struct Panics;
+
+impl StateMachine for Panics {
+    fn apply(&mut self, _: &[Entry]) -> Vec<Bytes> {
+        panic!("out of stock")
+    }
+
+    fn snapshot(&self) -> SnapshotWriter {
+        Box::new(|out| out.write_all(b"state"))
+    }
+
+    fn restore(&mut self, _: &mut dyn io::Read) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_raw_state_machine_has_its_backups_checked_and_its_panic_named() {
+    let builder = || {
+        Node::raw_builder("raw", |_| Ok((Panics, ()))).check_snapshot(|_| Err(io::Error::other("bad row")))
+    };
+    let cluster = TestCluster::start(1, builder).await;
+    let node = cluster.node(0);
+    let (status, body) = http(node.addresses().http, "GET /v1/snapshot", b"").await;
+    assert!(status == 500 && text(&body).contains("bad row"), "{}", text(&body));
+    assert!(node.propose("take").await.is_err());
+    let ended = node.run_until(std::future::pending()).await;
+    assert!(
+        matches!(&ended, Err(RunError::ApplicationFailed(text)) if text.contains("out of stock")),
+        "{ended:?}"
+    );
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn a_leader_whose_state_is_locked_gives_way() {
+    let cluster = TestCluster::start(3, counter).await;
+    let index = cluster.leader().await;
+    let (leader, follower) = (cluster.node(index).clone(), cluster.node((index + 1) % 3));
+    let ((release, released), (hold, held)) = (mpsc::channel::<()>(), mpsc::channel());
+    let reader = std::thread::spawn(move || leader.read_stale(|_| (hold.send(()), released.recv())));
+    held.recv().expect("the read has begun");
+    until("a write is applied", async || follower.propose(&Command::Add).await.is_ok()).await;
+    assert_ne!(cluster.leader().await, index);
+    assert_eq!(http(cluster.node(index).addresses().http, "GET /readyz", b"").await.0, 503);
+    until_note(follower, "application-stalled", &format!("n{index} cannot serve")).await;
+    drop(release);
+    let _ = reader.join();
+    until("it is ready", async || {
+        http(cluster.node(index).addresses().http, "GET /readyz", b"").await.0 == 200
+    })
+    .await;
+    cluster.assert_replicas_agree().await;
+    cluster.shutdown().await;
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_leader_whose_runtime_is_blocked_serves_probes_and_gives_way() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let runtime = || {
+        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime")
+    };
+    let (own, mut servers) = (runtime(), Vec::<(tokio::runtime::Runtime, Node<_>)>::new());
+    for name in ["a", "b", "c"] {
+        let builder =
+            placed(counter(), &directory.path().join(name)).configure(|it| it.node_name = name.to_owned());
+        let builder =
+            builder.bootstrap_expect(3).join(servers.iter().map(|(_, node)| node.addresses().gossip));
+        let runtime = runtime();
+        let node = runtime.block_on(builder.start()).expect("it starts");
+        servers.push((runtime, node));
+    }
+    let is_blocked = Arc::new(AtomicBool::new(true));
+    let index = own.block_on(async {
+        for (_, node) in &servers {
+            node.ready().await.expect("a cluster");
+        }
+        let index = servers.iter().position(|(_, node)| node.is_leader()).expect("a leader");
+        let ((runtime, leader), (_, follower), blocks) =
+            (&servers[index], &servers[(index + 1) % 3], Arc::clone(&is_blocked));
+        runtime.spawn(async move {
+            while blocks.load(Ordering::SeqCst) {
+                std::thread::sleep(Duration::from_millis(10));
+            }
+        });
+        assert_eq!(follower.propose(&Command::Add).await, Ok(1));
+        until("it gives way", async || !leader.is_leader()).await;
+        let address = leader.addresses().http;
+        let (status, body) = http(address, "GET /readyz", b"").await;
+        assert!(status == 503, "{}", text(&body));
+        assert_eq!(http(address, "GET /v1/agent/members", b"").await.0, 200);
+        until_note(follower, "application-stalled", "runtime is blocked").await;
+        index
+    });
+    is_blocked.store(false, Ordering::SeqCst);
+
+    // A server ends with its application's runtime.
+    let (runtime, node) = servers.remove(index);
+    drop(runtime);
+    own.block_on(async {
+        node.stopping().await;
+        for node in servers.iter().map(|(_, node)| node).chain([&node]) {
+            node.stop().await;
+        }
+    });
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn an_idle_server_stays_ready() {
+    let cluster = TestCluster::start(1, counter).await;
+    assert_eq!(cluster.node(0).propose(&Command::Add).await, Ok(1));
+    tokio::time::sleep(Duration::from_secs(7)).await;
+    assert_eq!(http(cluster.node(0).addresses().http, "GET /readyz", b"").await.0, 200);
+    cluster.shutdown().await;
+}

@@ -1,0 +1,226 @@
+//! What a service is built from: the context, waits, leader tasks, routes, and the checks of a test cluster.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use autopilot_node::axum::Router;
+use autopilot_node::axum::http::Method;
+use autopilot_node::axum::routing::{get, post};
+use autopilot_node::operator::http::{Permission, Place, Reply, Routes};
+use autopilot_node::testing::TestCluster;
+use autopilot_node::{Context, Error, Node, Replicated};
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
+
+use crate::{Command, Counter, assert_error, counter, http, placed, until};
+
+/// The index, term and time of each command.
+#[derive(Default, Serialize, Deserialize)]
+struct Contexts(Vec<(u64, u64, SystemTime)>);
+
+impl Replicated for Contexts {
+    type Command = ();
+    type Response = (u64, u64, SystemTime);
+
+    fn apply_with(&mut self, (): (), context: &Context) -> Self::Response {
+        self.0.push((context.index.0, context.term.0, context.time));
+        self.0[self.0.len() - 1]
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_context_has_index_term_and_the_leaders_time() {
+    let mut cluster = TestCluster::start(3, || Node::builder("contexts", Contexts::default())).await;
+    for server in 0..3 {
+        let before = SystemTime::now() - Duration::from_millis(1);
+        let ((index, term, time), returned) =
+            cluster.node(server).propose_with_index(&()).await.expect("a write");
+        assert!(index == returned.0 && term > 0 && (before..=SystemTime::now()).contains(&time));
+        let other = cluster.node((server + 1) % 3);
+        other.wait_for_index(returned).await.expect("it applies the command");
+        assert_eq!(other.read_stale(|contexts| contexts.0.last().copied()), Some((index, term, time)));
+    }
+    // A leader whose clock is behind. The time of the last command comes from a snapshot on one server.
+    cluster.restart(0).await;
+    cluster.ready().await;
+    let early = [&1_u32.to_le_bytes()[..], &5_u64.to_le_bytes(), b"APt1"].concat();
+    let leader = cluster.node(cluster.leader().await);
+    leader.raft().propose_with(vec![0xc0], early.into()).await.expect("a write");
+    let times = cluster.node(0).read(|contexts| (contexts.0[2].2, contexts.0[3].2)).await.expect("a read");
+    assert_eq!(times.0, times.1);
+    cluster.assert_replicas_agree().await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn a_long_poll_ends_with_its_condition_or_a_partition() {
+    let mut cluster = TestCluster::start(3, counter).await;
+    let leader = cluster.leader().await;
+    let poll = |server: usize, count| {
+        let node = cluster.node(server).clone();
+        tokio::spawn(async move { node.wait_for(|counter| (counter.0 >= count).then_some(counter.0)).await })
+    };
+    let (second, cut_off) = (poll((leader + 1) % 3, 2), poll(leader, 2));
+    assert_eq!(cluster.node(leader).propose(&Command::Add).await, Ok(1));
+    cluster.partition(&[leader]);
+    assert_ne!(cluster.leader().await, leader);
+    assert_eq!(cluster.node((leader + 2) % 3).propose(&Command::Add).await, Ok(2));
+    assert_eq!(second.await.expect("it ends"), Ok(2));
+    assert!(cut_off.await.expect("it ends").is_err_and(|error| error.may_be_retried()));
+    assert_eq!(cluster.node(leader).read_stale(|counter| counter.0), 1);
+    cluster.heal();
+    cluster.ready().await;
+    cluster.assert_replicas_agree().await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_task_is_cancelled_and_fenced_after_its_term() {
+    let (started, mut starts) = mpsc::channel(16);
+    let builder = move || {
+        let started = started.clone();
+        counter().leader_task(move |node| {
+            let started = started.clone();
+            async move {
+                let (_running, ended) = tokio::sync::oneshot::channel::<()>();
+                let _ = started.send((node.read_stale(|counter| counter.0), node, ended)).await;
+                std::future::pending().await
+            }
+        })
+    };
+    let cluster = TestCluster::start(2, builder).await;
+    let (_, first, ended): (_, Node<Counter>, _) = starts.recv().await.expect("a task");
+    assert_eq!(first.propose(&Command::Add).await, Ok(1));
+
+    first.raft().transfer_leadership(None).await.expect("a transfer");
+    assert!(ended.await.is_err());
+    let (seen, second, _) = starts.recv().await.expect("a task");
+    assert!(seen == 1 && second.id() != first.id());
+    assert!(matches!(first.propose(&Command::Add).await, Err(Error::Conflict(_))));
+
+    second.raft().transfer_leadership(None).await.expect("a transfer");
+    let (_, third, _) = starts.recv().await.expect("a task");
+    assert_eq!(third.id(), first.id());
+    assert_error(first.propose(&Command::Add).await, "was not applied");
+    assert_eq!(third.propose(&Command::Add).await, Ok(2));
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_task_restarts_after_a_panic() {
+    let task = async |node: Node<Counter>| {
+        assert!(node.propose(&Command::Add).await? > 1, "the first run panics");
+        Ok(())
+    };
+    let cluster = TestCluster::start(1, move || counter().leader_task(task)).await;
+    until("it has run twice", async || cluster.node(0).read_stale(|counter| counter.0) == 2).await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_route_with_a_path_of_the_node_is_refused() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let start = |router: Router| placed(counter(), directory.path()).routes(|_| router).start();
+    let handler = async || "mine";
+    for (router, path) in [
+        (Router::new().route("/readyz", get(handler)), "/readyz"),
+        (Router::new().nest("/v1", Router::new().route("/snapshot", post(handler))), "/v1/snapshot"),
+        (Router::new().route("/ui", get(handler)), "/ui"),
+        (Router::new().route("/v1/agent/autopilot/rounds/{file}", get(handler)), "rounds/{name}"),
+    ] {
+        assert_error(start(router).await, &format!("{path}, so the route"));
+    }
+    let livez = |_| {
+        let handler = async |_, _| Ok(Reply::empty());
+        Routes::new(Arc::new(()))
+            .route(Method::GET, "/livez", Place::Local, Permission::None, handler)
+            .finish()
+    };
+    assert_error(
+        placed(counter(), directory.path()).endpoints(livez).start().await,
+        "GET /livez exists already",
+    );
+
+    let node = start(Router::new().route("/{key}", get(handler)).fallback(handler)).await.expect("it starts");
+    assert_eq!(http(node.addresses().http, "GET /key", b"").await, (200, b"mine".to_vec()));
+    node.stop().await;
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Careless {
+    workers: HashMap<u8, HashSet<u8>>,
+    seconds: u64,
+    order: Vec<u8>,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Step {
+    Add,
+    Pick,
+    List,
+    Stamp,
+}
+
+impl Replicated for Careless {
+    type Command = Step;
+    type Response = u8;
+
+    fn apply(&mut self, step: Step) -> u8 {
+        match step {
+            Step::Add => self.workers.extend([(1, (0..20).collect()), (2, HashSet::new())]),
+            Step::Pick => return self.workers.keys().next().copied().unwrap_or(0),
+            Step::List => self.order = self.workers.keys().copied().collect(),
+            Step::Stamp => self.seconds = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_secs()),
+        }
+        0
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_test_cluster_finds_clocks_and_hash_order() {
+    let checks = [
+        (Step::Add, None),
+        (Step::Pick, Some("another response")),
+        (Step::List, Some(".order")),
+        (Step::Stamp, Some(".seconds")),
+    ];
+    let checks = checks.map(async |(step, expected)| {
+        let cluster = TestCluster::start(1, || Node::builder("careless", Careless::default())).await;
+        for step in [Step::Add, step] {
+            cluster.node(0).propose(&step).await.expect("a write");
+        }
+        let checked = tokio::spawn(async move { cluster.assert_replicas_agree().await }).await;
+        match expected {
+            Some(part) => assert_error(checked, part),
+            None => checked.expect("hash maps and sets alone are no difference"),
+        }
+    });
+    futures_util::future::join_all(checks).await;
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Doubling(u64);
+
+impl Replicated for Doubling {
+    type Command = Command;
+    type Response = u64;
+
+    fn apply(&mut self, _: Command) -> u64 {
+        self.0 += 2;
+        self.0
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_test_cluster_finds_versions_that_disagree() {
+    let mut cluster = TestCluster::start(1, counter).await;
+    cluster.add_with(|| Node::builder("counter", Doubling::default())).await;
+    cluster.ready().await;
+    cluster.node(0).propose(&Command::Add).await.expect("a write");
+    assert_error(
+        tokio::spawn(async move { cluster.assert_replicas_agree().await }).await,
+        "n0 and n1 differ",
+    );
+}
