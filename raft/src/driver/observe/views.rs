@@ -18,6 +18,8 @@ use crate::telemetry;
 
 /// The interval of routine metrics updates.
 const METRICS_INTERVAL: Duration = Duration::from_millis(20);
+/// The interval at which a busy server updates the metrics that callers poll. That wakes no watcher, so it is cheap.
+const POLLED_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The state that the handle reads without a request to the actor.
 pub(in crate::driver) struct Views {
@@ -81,8 +83,14 @@ impl Actor {
 
     pub(in crate::driver) fn publish(&mut self) {
         let now = self.now();
-        if !self.metrics_now && now < self.metrics_due {
+        let is_routine = !self.metrics_now && now < self.metrics_due;
+        if is_routine && now < self.polled_metrics_due {
             return;
+        }
+        let metrics = metrics_of(&self.core, &self.observers, self.duty.failure.as_deref());
+        self.polled_metrics_due = now + POLLED_INTERVAL;
+        if is_routine {
+            return self.metrics.replace_quietly(metrics);
         }
         let changed = std::mem::take(&mut self.metrics_now);
         if changed {
@@ -94,7 +102,7 @@ impl Actor {
             });
         }
         self.report(now);
-        self.metrics.publish(metrics_of(&self.core, &self.observers, self.duty.failure.as_deref()), changed);
+        self.metrics.publish(metrics, changed);
         self.metrics_due = now + METRICS_INTERVAL;
     }
 

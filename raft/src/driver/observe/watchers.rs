@@ -260,6 +260,11 @@ impl Publisher {
         self.update(due, |state| state.newest = Arc::new(metrics));
     }
 
+    /// Updates only what [`Raft::current_metrics`](crate::Raft::current_metrics) returns.
+    pub(in crate::driver) fn replace_quietly(&self, metrics: Metrics) {
+        self.watchers.0.lock().newest = Arc::new(metrics);
+    }
+
     fn update(&self, due: bool, change: impl FnOnce(&mut State)) {
         let shared = &self.watchers.0;
         let mut state = shared.lock();
