@@ -57,7 +57,7 @@ impl Replicated for Queue {
 
     // Ids and times come from the context, so they are the same on every server.
     fn apply_with(&mut self, command: Command, context: &Context) -> Outcome {
-        let index = context.index.0;
+        let index = context.index.get();
         match command {
             Command::Enqueue { payload } => {
                 self.jobs.insert(index, Job { payload, lease: None });

@@ -88,7 +88,7 @@ pub use self::application::Application;
 pub use self::builder::Builder;
 pub use self::config::Setup;
 pub use self::http::ApiServer;
-pub use self::machine::{Context, Controlled, Raw, Replicated};
+pub use self::machine::{CommandIndex, Context, Controlled, Raw, Replicated};
 pub use self::node::{Node, RunError};
 pub use self::proposer::COMMAND_BYTES_MAX;
 pub use self::server::StartError;

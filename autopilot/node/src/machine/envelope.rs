@@ -1,7 +1,7 @@
 //! Wraps an application's state machine with the control state and with sessions.
 //!
 //! ```text
-//! log entry    extensions "APc1": a control command; anything else goes to the sessions
+//! log entry    extensions "APc1": a control command; "APb1": packed commands; anything else goes to the sessions
 //! snapshot     "APNSNAP1" length:u32le control; then the sessions; then the application's state
 //! checkpoint   the record "APc1": control
 //! control      its records, each behind its length:u32le
@@ -19,6 +19,7 @@ use raft::sessions::SessionStateMachine;
 use raft::{Checkpoint, Configuration, LogIndex, SnapshotWriter, StateMachine};
 
 use super::SnapshotCheck;
+use super::packed::{self, PACKED};
 use super::progress::Progress;
 use crate::control::codec::{DecodeError, Reader, put_bytes};
 use crate::control::{ControlCommand, ControlState, ControlStore, MARK, StagedBackup, StateError};
@@ -63,6 +64,7 @@ impl Envelope {
             )));
         }
         self.progress.format.store(in_force, Ordering::Release);
+        self.progress.has_format_entry.store(control.format.is_some(), Ordering::Release);
         Ok(())
     }
 
@@ -98,9 +100,14 @@ impl StateMachine for Envelope {
 
     fn try_apply(&mut self, commands: &[Entry]) -> io::Result<Vec<Bytes>> {
         let mut responses = Vec::with_capacity(commands.len());
-        for run in commands.chunk_by(|one, next| one.extensions != MARK && next.extensions != MARK) {
+        let is_plain = |entry: &Entry| entry.extensions != MARK && entry.extensions != PACKED;
+        for run in commands.chunk_by(|one, next| is_plain(one) && is_plain(next)) {
             match run {
                 [entry] if entry.extensions == MARK => responses.push(self.apply_control(entry)?),
+                [entry] if entry.extensions == PACKED => {
+                    let commands = packed::unpack(entry).map_err(io::Error::other)?;
+                    responses.push(packed::join_responses(&self.apply_commands(&commands)?));
+                }
                 _ => responses.append(&mut self.apply_commands(run)?),
             }
         }

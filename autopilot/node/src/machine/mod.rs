@@ -1,6 +1,7 @@
 //! The three kinds of state machine that a node runs.
 
 pub(crate) mod envelope;
+pub(crate) mod packed;
 pub(crate) mod progress;
 pub(crate) mod stamp;
 pub(crate) mod typed;
@@ -10,7 +11,7 @@ mod replicated;
 use std::io::{self, Read};
 use std::sync::Arc;
 
-pub use replicated::{Context, Replicated};
+pub use replicated::{CommandIndex, Context, Replicated};
 
 /// Marks a [`Node`](crate::Node) with a byte-level state machine, which the application reads through an `R`.
 #[derive(Debug)]

@@ -18,10 +18,12 @@ const RECORDED_MAX: usize = 10_000;
 pub(crate) struct Progress {
     /// Notified after each change of the state.
     pub(crate) changed: Notify,
-    /// The index of the last command that was applied since the start.
+    /// The log index of the last command that was applied since the start.
     pub(crate) index: AtomicU64,
     /// The format in force.
     pub(crate) format: AtomicU32,
+    /// Whether an entry has set it, so that no member runs release 17c2dac.
+    pub(crate) has_format_entry: AtomicBool,
     /// Whether the state comes from the log or a snapshot, and no longer from this program's initial value.
     pub(crate) is_initialized: AtomicBool,
     /// Why the application's code stopped this server.

@@ -1,10 +1,13 @@
 //! The trait of a typed state machine.
 
+use std::fmt;
 use std::time::SystemTime;
 
 use raft::{LogIndex, Term};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::packed::COMMANDS_MAX;
 
 /// A state that is kept in memory and changed by commands. Implement [`apply`](Self::apply) or
 /// [`apply_with`](Self::apply_with).
@@ -52,8 +55,8 @@ pub trait Replicated: Serialize + DeserializeOwned + Send + Sync + 'static {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Context {
-    /// The command's log index. It is unique and increasing, so it can serve as an id or a fencing token.
-    pub index: LogIndex,
+    /// Unique and increasing, so it can serve as an id or a fencing token.
+    pub index: CommandIndex,
     /// The term of the leader that accepted the command.
     pub term: Term,
     /// The [format](crate::Builder::format) that was in force when the command was committed.
@@ -65,6 +68,43 @@ pub struct Context {
 
 impl Default for Context {
     fn default() -> Self {
-        Self { index: LogIndex::ZERO, term: Term::default(), format: 0, time: SystemTime::UNIX_EPOCH }
+        Self { index: CommandIndex(0), term: Term::default(), format: 0, time: SystemTime::UNIX_EPOCH }
+    }
+}
+
+/// The position of a command in the log. Commands that are proposed at the same time may share a log entry, so this is the
+/// log index times 1,000, plus the position in the entry.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct CommandIndex(u64);
+
+impl CommandIndex {
+    /// Returns the first index in a log entry.
+    pub(crate) const fn first_in(entry: LogIndex) -> Self {
+        Self(entry.0.saturating_mul(COMMANDS_MAX as u64))
+    }
+
+    /// Returns the number.
+    #[must_use]
+    pub const fn get(self) -> u64 {
+        self.0
+    }
+
+    /// Returns the index of the command's log entry.
+    #[must_use]
+    pub const fn log_index(self) -> LogIndex {
+        LogIndex(self.0 / COMMANDS_MAX as u64)
+    }
+}
+
+impl From<u64> for CommandIndex {
+    fn from(number: u64) -> Self {
+        Self(number)
+    }
+}
+
+impl fmt::Display for CommandIndex {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
     }
 }

@@ -17,11 +17,11 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use parking_lot::RwLock;
 use raft::core::Entry;
-use raft::{LogIndex, SnapshotWriter, StateMachine};
+use raft::{SnapshotWriter, StateMachine};
 use serde::de::DeserializeOwned;
 
 use super::progress::{Progress, Recording};
-use super::replicated::{Context, Replicated};
+use super::replicated::{CommandIndex, Context, Replicated};
 use super::stamp::Stamp;
 use crate::codec::{self, Encoder, Order, Unverified};
 
@@ -37,13 +37,21 @@ pub(crate) struct Typed<S> {
     encoder: Arc<Encoder<S>>,
     progress: Arc<Progress>,
     build: u32,
-    /// The time of the last command.
+    /// The time and the index of the last command.
     unix_ms: u64,
+    index: CommandIndex,
 }
 
 impl<S: Replicated> Typed<S> {
     pub(crate) fn new(state: Arc<RwLock<S>>, progress: Arc<Progress>, build: u32) -> Self {
-        let typed = Self { state, encoder: Arc::default(), progress, build, unix_ms: 0 };
+        let typed = Self {
+            state,
+            encoder: Arc::default(),
+            progress,
+            build,
+            unix_ms: 0,
+            index: CommandIndex::default(),
+        };
         typed.restart_recording(&typed.state.read());
         typed
     }
@@ -81,13 +89,13 @@ impl<S: Replicated> Typed<S> {
     }
 
     fn apply_command(&mut self, state: &mut S, entry: &Entry) -> io::Result<Bytes> {
-        let (index, stamp) = (entry.id.index, Stamp::split(&entry.extensions).1);
+        let (index, stamp) = (self.index, Stamp::split(&entry.extensions).1);
         let is_own = stamp.is_some_and(|stamp| stamp.build == self.build);
         let command = if is_own { codec::decode(&entry.data) } else { codec::decode_lossless(&entry.data) };
         // Skipping it would make this replica differ from the others for ever.
         let command = command.map_err(|error| {
             self.progress.fail(format!(
-                "this version cannot decode the command at log index {index} ({error}); the data is intact: upgrade this server"
+                "this version cannot decode the command at log index {} ({error}); the data is intact: upgrade this server", entry.id.index
             ))
         })?;
         self.unix_ms = self.unix_ms.max(stamp.map_or(0, |stamp| stamp.unix_ms));
@@ -103,11 +111,14 @@ impl<S: Replicated> Typed<S> {
     }
 }
 
-fn encode_response<R: serde::Serialize + DeserializeOwned>(response: &R, index: Option<LogIndex>) -> Bytes {
+fn encode_response<R: serde::Serialize + DeserializeOwned>(
+    response: &R,
+    index: Option<CommandIndex>,
+) -> Bytes {
     match codec::encode_checked(response) {
         Ok(mut bytes) => {
             if let Some(index) = index {
-                bytes.extend_from_slice(&index.0.to_le_bytes());
+                bytes.extend_from_slice(&index.get().to_le_bytes());
             }
             bytes.into()
         }
@@ -124,8 +135,8 @@ pub(crate) fn decode_response<R: DeserializeOwned>(bytes: &[u8]) -> io::Result<R
 }
 
 /// Returns the index of the command that has this response; `None` if the leader runs release 17c2dac.
-pub(crate) fn index_of_response(bytes: &[u8]) -> Option<LogIndex> {
-    codec::after_value(bytes).try_into().ok().map(u64::from_le_bytes).map(LogIndex)
+pub(crate) fn index_of_response(bytes: &[u8]) -> Option<CommandIndex> {
+    codec::after_value(bytes).try_into().ok().map(u64::from_le_bytes).map(CommandIndex::from)
 }
 
 impl<S: Replicated> StateMachine for Typed<S> {
@@ -137,12 +148,18 @@ impl<S: Replicated> StateMachine for Typed<S> {
         let state = Arc::clone(&self.state);
         let (mut state, mut responses) = (state.write(), Vec::with_capacity(commands.len()));
         for entry in commands {
+            let shares_entry = self.index.log_index() == entry.id.index;
+            self.index = if shares_entry {
+                (self.index.get() + 1).into()
+            } else {
+                CommandIndex::first_in(entry.id.index)
+            };
             // After a panic the server stops, and the next start rebuilds the state.
             let response = catch_unwind(AssertUnwindSafe(|| match entry.extensions == INITIAL_STATE {
                 true => self.initialize(&mut state, entry).map(|()| Bytes::new()),
                 false => self.apply_command(&mut state, entry),
             }));
-            let place = || format!("the command at log index {}", entry.id.index);
+            let place = || format!("command {} at log index {}", self.index, entry.id.index);
             responses.push(response.map_err(|panic| self.progress.panicked(&place(), &*panic))??);
             self.progress.is_initialized.store(true, Ordering::Release);
         }
@@ -166,6 +183,7 @@ impl<S: Replicated> StateMachine for Typed<S> {
         snapshot.read_to_end(&mut bytes)?;
         let restored = self.decode_state(&bytes)?;
         let trailer = codec::after_value(&bytes).strip_prefix(TRAILER).and_then(<[u8]>::split_first_chunk);
+        self.index = CommandIndex::default();
         self.unix_ms = trailer.map_or(0, |(unix_ms, _)| u64::from_le_bytes(*unix_ms));
         self.progress.is_initialized.store(trailer.is_none_or(|(_, rest)| rest != [0]), Ordering::Release);
         let mut state = self.state.write();

@@ -1,12 +1,13 @@
 //! Proposals and reads of a typed state.
 
+use std::sync::atomic::Ordering;
+
 use autopilot_operator::http::ApiError;
 use bytes::Bytes;
-use raft::LogIndex;
 
 use super::Node;
-use crate::machine::Replicated;
 use crate::machine::typed::{CommandEncoder, decode_response, index_of_response};
+use crate::machine::{CommandIndex, Replicated};
 
 impl<S: Replicated> Node<S> {
     /// Replicates a command and returns the response. It works on any server, retries across a failover for up to 15 s, and
@@ -21,19 +22,19 @@ impl<S: Replicated> Node<S> {
         response::<S>(&self.propose_typed(command).await?)
     }
 
-    /// Like [`Node::propose`], and also returns the command's log index, for [`Node::wait_for_index`] on any server.
+    /// Like [`Node::propose`], and also returns the command's index, for [`Node::wait_for_index`] on any server.
     ///
     /// # Errors
     /// As there.
     pub async fn propose_with_index(
         &self,
         command: &S::Command,
-    ) -> Result<(S::Response, LogIndex), ApiError> {
+    ) -> Result<(S::Response, CommandIndex), ApiError> {
         let bytes = self.propose_typed(command).await?;
         let index = match index_of_response(&bytes) {
             Some(index) => index,
             // A later index is as good to wait for.
-            None => self.read_index().await.map_err(|error| {
+            None => self.read_index().await.map(CommandIndex::first_in).map_err(|error| {
                 ApiError::Failed(format!("the command was applied once, but its index is unknown: {error}"))
             })?,
         };
@@ -50,7 +51,7 @@ impl<S: Replicated> Node<S> {
         let required = S::required_format(command);
         // The format never falls, so only a refusal needs the latest state.
         if required > self.format() {
-            self.linearizable_read().await?;
+            self.catch_up().await?;
             let in_force = self.format();
             if required > in_force {
                 return Err(ApiError::Conflict(format!(
@@ -80,6 +81,18 @@ impl<S: Replicated> Node<S> {
     /// Reads the state as this server has it, which may be out of date.
     pub fn read_stale<T>(&self, look: impl FnOnce(&S) -> T) -> T {
         look(&self.state.read())
+    }
+
+    /// Waits until this server has applied a command. It needs no leader if that has happened already. For a time limit, use
+    /// `tokio::time::timeout`.
+    ///
+    /// # Errors
+    /// As [`Node::wait_for`].
+    pub async fn wait_for_index(&self, index: CommandIndex) -> Result<(), ApiError> {
+        let last_command = &self.server.membership.progress.index;
+        let applied =
+            || self.raft().current_metrics().applied_index.0.max(last_command.load(Ordering::Acquire));
+        self.wait(|| (applied() >= index.log_index().0).then_some(())).await
     }
 
     /// Waits until `look` returns a value, on any server. It first sees the state as [`Node::read`] does, and then after

@@ -1,7 +1,6 @@
 //! Waits for the cluster or for the local state. Every wait ends when the server stops or fails.
 
 use std::pin::pin;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use autopilot_operator::http::ApiError;
@@ -45,6 +44,13 @@ impl<S> Node<S> {
         self.read_index().await.map(drop)
     }
 
+    /// Like [`Node::linearizable_read`], and in a new cluster also waits for the first leader to store the format.
+    pub(super) async fn catch_up(&self) -> Result<(), ApiError> {
+        tokio::time::timeout(DEADLINE, self.ready())
+            .await
+            .unwrap_or_else(|_| Err(self.explained(ApiError::NoLeader)))
+    }
+
     pub(crate) async fn read_index(&self) -> Result<LogIndex, ApiError> {
         let mut last_error = ApiError::NoLeader;
         let wait = tokio::time::timeout(DEADLINE, async {
@@ -57,18 +63,6 @@ impl<S> Node<S> {
             }
         });
         self.unless_halted(async { Ok(wait.await) }).await?.map_err(|_| self.explained(last_error))
-    }
-
-    /// Waits until this server has applied the command at a log index. It needs no leader if that has happened already. For
-    /// a time limit, use `tokio::time::timeout`.
-    ///
-    /// # Errors
-    /// The server has stopped or failed, or has had no contact with a leader for 15 s. A retry is safe.
-    pub async fn wait_for_index(&self, index: LogIndex) -> Result<(), ApiError> {
-        let last_command = &self.server.membership.progress.index;
-        let applied =
-            || self.raft().current_metrics().applied_index.0.max(last_command.load(Ordering::Acquire));
-        self.wait(|| (applied() >= index.0).then_some(())).await
     }
 
     /// Calls `check` after each change of the state until it returns a value.

@@ -8,11 +8,12 @@ use autopilot_operator::http::ApiError;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use raft::sessions::Session;
-use raft::{ProposeError, Term};
+use raft::{Applied, ProposeError, Raft, Term};
 
 use super::batch::{self, Outbox, Outcome};
 use crate::disk::DiskGuard;
 use crate::machine::CommandCheck;
+use crate::machine::packed::{self, PACKED};
 use crate::machine::stamp::Stamp;
 use crate::membership::{Membership, survey};
 use crate::server::Server;
@@ -20,23 +21,50 @@ use crate::server::Server;
 /// The largest encoded command, in bytes.
 pub const COMMAND_BYTES_MAX: usize = 1 << 20;
 
+/// Enough that a command does not wait for earlier ones on a slow disk or link.
+const ENTRIES_IN_FLIGHT_MAX: usize = 256;
+/// A larger command gains nothing from sharing an entry.
+const PACKED_BYTES_MAX: usize = 4096;
+
+#[derive(Clone, Copy)]
+pub(super) enum Origin {
+    Own,
+    /// The command may be appended only in this term.
+    LeaderTask(Term),
+    /// From a server with this build; 0 if that is unknown.
+    Forwarded {
+        build: u32,
+    },
+}
+
 pub(super) struct Appender {
     membership: Arc<Membership>,
     disk: Arc<DiskGuard>,
     check: CommandCheck,
     /// Commands for the members that run another build.
     to_check: Outbox,
+    /// Commands that may share a log entry: those proposed here, and forwarded ones.
+    own_to_pack: Outbox,
+    forwarded_to_pack: Outbox,
 }
 
 impl Appender {
     pub(super) fn start(server: &Server, check: CommandCheck) -> Self {
         let membership = Arc::clone(&server.membership);
-        let (to_check, task) = Outbox::new({
+        let (to_check, task) = Outbox::new(batch::REQUESTS_MAX, {
             let membership = Arc::clone(&membership);
             move |body, length| check_on_members(Arc::clone(&membership), body, length)
         });
         server.spawn(task);
-        Self { membership, disk: Arc::clone(&server.disk), check, to_check }
+        let packer = || {
+            let raft = membership.raft.clone();
+            Outbox::new(ENTRIES_IN_FLIGHT_MAX, move |body, length| append_packed(raft.clone(), body, length))
+        };
+        let ((own_to_pack, own), (forwarded_to_pack, forwarded)) = (packer(), packer());
+        // Each runs beside its callers, so that they fill its batch while it yields.
+        server.runtimes.application.spawn(membership.halted.clone().run_until_cancelled_owned(own));
+        server.spawn(forwarded);
+        Self { membership, disk: Arc::clone(&server.disk), check, to_check, own_to_pack, forwarded_to_pack }
     }
 
     /// Fails unless this server can apply the command.
@@ -52,26 +80,22 @@ impl Appender {
 
     /// Appends an entry that another server has forwarded.
     pub(super) async fn accept(&self, data: Bytes, extensions: Bytes) -> Outcome {
-        if extensions == crate::control::MARK || extensions == crate::machine::typed::INITIAL_STATE {
+        if [crate::control::MARK, crate::machine::typed::INITIAL_STATE, PACKED].contains(&&*extensions) {
             return Err(ApiError::BadRequest("only commands of the application are forwarded".to_owned()));
         }
         let (session, stamp) = Stamp::split(&extensions);
         let build = stamp.map_or(0, |stamp| stamp.build);
-        if !Session::is_opening(session) {
+        if build != 0 && build == self.membership.application.build {
+            check_size(&data)?;
+        } else if !Session::is_opening(session) {
             self.validate(&data)?;
         }
-        self.append(data, session, build, None).await
+        self.append(data, session, Origin::Forwarded { build }).await
     }
 
-    /// Appends a command that `build` has encoded and this server can apply, if it leads in `term` or else in any term.
-    pub(super) async fn append(
-        &self,
-        data: Bytes,
-        session: &[u8],
-        build: u32,
-        term: Option<Term>,
-    ) -> Outcome {
-        let Membership { application, progress, statuses, raft, .. } = &*self.membership;
+    /// Appends a command that this server can apply.
+    pub(super) async fn append(&self, data: Bytes, session: &[u8], origin: Origin) -> Outcome {
+        let Membership { application, config, progress, statuses, raft, .. } = &*self.membership;
         self.disk.check()?;
         if application.is_typed()
             && !progress.is_initialized.load(Ordering::Acquire)
@@ -86,23 +110,47 @@ impl Appender {
             let checked = self.to_check.send(data.clone(), Bytes::new()).await;
             checked.unwrap_or_else(|| Err(self.membership.halted_error()))?;
         }
+        let (build, to_pack) = match origin {
+            Origin::Forwarded { build } => (build, &self.forwarded_to_pack),
+            Origin::Own | Origin::LeaderTask(_) => (application.build, &self.own_to_pack),
+        };
         let extensions = match application.is_typed() {
             true => Stamp { build, unix_ms: unix_ms() }.append_to(session),
             false => Bytes::copy_from_slice(session),
         };
-        let applied = match term {
-            Some(term) => raft.propose_in_term(term, data, extensions).await,
-            None => raft.propose_with(data, extensions).await,
-        };
-        match applied {
-            Ok(applied) => Ok(applied.response),
-            Err(error @ ProposeError::TooLarge { .. }) => Err(ApiError::BadRequest(error.to_string())),
-            // Another leader may accept it.
-            Err(error) => Err(match error.into() {
-                ApiError::Failed(text) => ApiError::Unavailable(text),
-                error => error,
-            }),
+        let may_pack = progress.has_format_entry.load(Ordering::Acquire)
+            && data.len() <= PACKED_BYTES_MAX
+            && config.raft.command_bytes_max >= batch::BODY_BYTES_MAX;
+        match origin {
+            Origin::LeaderTask(term) => outcome(raft.propose_in_term(term, data, extensions).await),
+            // The index of its entry identifies a new session.
+            _ if may_pack && !Session::is_opening(session) => {
+                let outcome = to_pack.send(data, extensions).await;
+                outcome.unwrap_or_else(|| {
+                    Err(ApiError::OutcomeUnknown(self.membership.halted_error().to_string()))
+                })
+            }
+            _ => outcome(raft.propose_with(data, extensions).await),
         }
+    }
+}
+
+async fn append_packed(raft: Raft, body: Bytes, length: usize) -> Vec<Outcome> {
+    match outcome(raft.propose_with(body, Bytes::from_static(PACKED)).await) {
+        Ok(joined) => packed::split_responses(joined).map(Ok).collect(),
+        Err(error) => vec![Err(error); length],
+    }
+}
+
+fn outcome(applied: Result<Applied, ProposeError>) -> Outcome {
+    match applied {
+        Ok(applied) => Ok(applied.response),
+        Err(error @ ProposeError::TooLarge { .. }) => Err(ApiError::BadRequest(error.to_string())),
+        // Another leader may accept it.
+        Err(error) => Err(match error.into() {
+            ApiError::Failed(text) => ApiError::Unavailable(text),
+            error => error,
+        }),
     }
 }
 

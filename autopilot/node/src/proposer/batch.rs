@@ -17,13 +17,16 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
 use crate::control::codec::{DecodeError, Reader, put_bytes};
+use crate::machine::packed::COMMANDS_MAX;
 
 /// A batch takes no further entry once it has this size or length.
 const BATCH_BYTES: usize = 1 << 20;
-const BATCH_ENTRIES: usize = 1024;
+const BATCH_ENTRIES: usize = COMMANDS_MAX;
+/// Release 17c2dac sends longer batches.
+const RECEIVED_ENTRIES_MAX: usize = 1024;
 pub(super) const BODY_BYTES_MAX: usize = 4 * BATCH_BYTES;
-/// Batches in flight. While that many are, the next one grows.
-const IN_FLIGHT_MAX: usize = 2;
+/// Batches in flight to another server.
+pub(super) const REQUESTS_MAX: usize = 2;
 /// How often a batch yields to the runtime while further entries keep arriving.
 const YIELDS_MAX: usize = 4;
 
@@ -46,11 +49,13 @@ pub(super) struct Outbox(mpsc::Sender<Queued>);
 
 impl Outbox {
     /// Returns it with its task. `send` gets the body and length of each batch, and returns an outcome for each entry.
+    /// While `in_flight_max` batches are being sent, the next one grows.
     pub(super) fn new<F: Future<Output = Vec<Outcome>> + Send + 'static>(
+        in_flight_max: usize,
         send: impl Fn(Bytes, usize) -> F,
     ) -> (Self, impl Future<Output = ()>) {
         let (sender, queue) = mpsc::channel(BATCH_ENTRIES);
-        (Self(sender), run(queue, send))
+        (Self(sender), run(queue, in_flight_max, send))
     }
 
     /// Returns `None` if the task has ended. The command may have been sent.
@@ -63,11 +68,12 @@ impl Outbox {
 
 async fn run<F: Future<Output = Vec<Outcome>> + Send + 'static>(
     mut queue: mpsc::Receiver<Queued>,
+    in_flight_max: usize,
     send: impl Fn(Bytes, usize) -> F,
 ) {
     let mut in_flight = JoinSet::new();
     while let Some(first) = queue.recv().await {
-        if in_flight.len() >= IN_FLIGHT_MAX {
+        if in_flight.len() >= in_flight_max {
             in_flight.join_next().await;
         }
         // The responses to one batch wake many clients at once. Let them join this one.
@@ -88,6 +94,9 @@ async fn run<F: Future<Output = Vec<Outcome>> + Send + 'static>(
             if body.len() < BATCH_BYTES && replies.len() < BATCH_ENTRIES {
                 next = queue.try_recv().ok();
             }
+        }
+        if replies.is_empty() {
+            continue;
         }
         let outcomes = send(body.into(), replies.len());
         in_flight.spawn(async move {
@@ -144,7 +153,7 @@ pub(super) async fn serve<F: Future<Output = Outcome>>(
 
 fn read_batch(body: Bytes) -> Result<Vec<(Bytes, Bytes)>, DecodeError> {
     let (mut reader, mut entries) = (Reader::new(body), Vec::new());
-    while !reader.is_empty() && entries.len() < BATCH_ENTRIES {
+    while !reader.is_empty() && entries.len() < RECEIVED_ENTRIES_MAX {
         // Copies, because a slice in the log would keep the whole batch alive.
         let extensions = Bytes::copy_from_slice(&reader.bytes("extensions", 256)?);
         entries.push((Bytes::copy_from_slice(&reader.bytes("command", BODY_BYTES_MAX)?), extensions));

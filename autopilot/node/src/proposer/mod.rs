@@ -18,8 +18,8 @@ use raft::{Metrics, Role, Term};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
-use self::appender::Appender;
 pub use self::appender::COMMAND_BYTES_MAX;
+use self::appender::{Appender, Origin};
 use self::batch::{Outbox, Outcome};
 use crate::machine::CommandCheck;
 use crate::machine::stamp::Stamp;
@@ -65,8 +65,9 @@ impl Proposer {
     pub(crate) fn start(server: &Server, check: CommandCheck) -> (Arc<Self>, Vec<Endpoint>) {
         let membership = Arc::clone(&server.membership);
         let (leader, metrics) = (membership.leader.clone(), membership.raft.metrics());
-        let (to_forward, task) =
-            Outbox::new(move |body, length| forward(leader.clone(), metrics.clone(), body, length));
+        let (to_forward, task) = Outbox::new(batch::REQUESTS_MAX, move |body, length| {
+            forward(leader.clone(), metrics.clone(), body, length)
+        });
         server.spawn(task);
         let proposer = Arc::new(Self {
             metrics: membership.raft.metrics(),
@@ -124,7 +125,7 @@ impl Proposer {
 
     /// Needs no session, because it sends nothing again that may have been appended.
     async fn in_term(&self, command: Bytes, term: Term, attempts: &mut Attempts) -> Outcome {
-        let Membership { raft, application, halted, .. } = &*self.membership;
+        let Membership { raft, halted, .. } = &*self.membership;
         let _permit = self.permits.acquire().await;
         while !halted.is_cancelled() {
             let metrics = raft.current_metrics();
@@ -134,7 +135,7 @@ impl Proposer {
                 )));
             }
             attempts.uncertain = true;
-            let result = self.appender.append(command.clone(), &[], application.build, Some(term)).await;
+            let result = self.appender.append(command.clone(), &[], Origin::LeaderTask(term)).await;
             attempts.uncertain = matches!(result, Err(ApiError::OutcomeUnknown(_)));
             match result {
                 Err(error) if error.may_be_retried() => attempts.last_error = Some(error),
@@ -208,7 +209,7 @@ impl Proposer {
     async fn send(&self, data: Bytes, session: &Bytes) -> Outcome {
         let application = &self.membership.application;
         if self.metrics.borrow().role == Role::Leader {
-            return self.appender.append(data, session, application.build, None).await;
+            return self.appender.append(data, session, Origin::Own).await;
         }
         let extensions = match application.is_typed() {
             true => Stamp { build: application.build, unix_ms: 0 }.append_to(session),

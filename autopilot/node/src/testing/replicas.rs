@@ -64,10 +64,7 @@ fn replay<S: Replicated>(recording: &Recording, after: &S) -> Option<String> {
     for (command, context, response) in &recording.commands {
         let replayed = state.apply_with(decode(command), context);
         if let Some(place) = decode_response(response).ok().and_then(|first| difference(&first, &replayed)) {
-            return Some(format!(
-                "another response to the command at log index {}, in {place}",
-                context.index
-            ));
+            return Some(format!("another response to command {}, in {place}", context.index));
         }
     }
     difference(after, &state).map(|place| format!("another state, in {place}"))

@@ -112,7 +112,7 @@ async fn a_panic_names_its_command_and_a_fixed_version_recovers() {
     };
     let index =
         reason.split("log index ").nth(1).and_then(|rest| rest.split(':').next()?.parse::<u64>().ok());
-    assert!(index > Some(before.0) && reason.contains("attempt to divide by zero"), "{reason}");
+    assert!(index > Some(before.log_index().0) && reason.contains("attempt to divide by zero"), "{reason}");
     assert_error(poll.await.expect("it ends"), &reason);
     assert_error(leader.ready().await, &reason);
     assert_error(leader.read(|_| ()).await, &reason);

@@ -52,7 +52,7 @@ impl Replicated for Queue {
     type Response = Outcome;
 
     fn apply_with(&mut self, command: Command, context: &Context) -> Outcome {
-        let index = context.index.0;
+        let index = context.index.get();
         match command {
             Command::Enqueue { payload, priority } => {
                 self.jobs.insert(index, Job { payload, lease: None, priority, attempts: 0 });

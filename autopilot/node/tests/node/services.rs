@@ -24,7 +24,7 @@ impl Replicated for Contexts {
     type Response = (u64, u64, SystemTime);
 
     fn apply_with(&mut self, (): (), context: &Context) -> Self::Response {
-        self.0.push((context.index.0, context.term.0, context.time));
+        self.0.push((context.index.get(), context.term.0, context.time));
         self.0[self.0.len() - 1]
     }
 }
@@ -36,7 +36,7 @@ async fn the_context_has_index_term_and_the_leaders_time() {
         let before = SystemTime::now() - Duration::from_millis(1);
         let ((index, term, time), returned) =
             cluster.node(server).propose_with_index(&()).await.expect("a write");
-        assert!(index == returned.0 && term > 0 && (before..=SystemTime::now()).contains(&time));
+        assert!(index == returned.get() && term > 0 && (before..=SystemTime::now()).contains(&time));
         let other = cluster.node((server + 1) % 3);
         other.wait_for_index(returned).await.expect("it applies the command");
         assert_eq!(other.read_stale(|contexts| contexts.0.last().copied()), Some((index, term, time)));
@@ -49,6 +49,24 @@ async fn the_context_has_index_term_and_the_leaders_time() {
     leader.raft().propose_with(vec![0xc0], early.into()).await.expect("a write");
     let times = cluster.node(0).read(|contexts| (contexts.0[2].2, contexts.0[3].2)).await.expect("a read");
     assert_eq!(times.0, times.1);
+    cluster.assert_replicas_agree().await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn commands_that_share_an_entry_have_their_own_indexes() {
+    let cluster = TestCluster::start(3, || Node::builder("contexts", Contexts::default())).await;
+    let proposals = (0..600).map(|client| cluster.node(client % 3).propose_with_index(&()));
+    let mut entries = HashSet::new();
+    for proposal in futures_util::future::join_all(proposals).await {
+        let ((seen, ..), index) = proposal.expect("a write");
+        assert_eq!(seen, index.get());
+        entries.insert(index.log_index());
+    }
+    let is_increasing =
+        |contexts: &Contexts| contexts.0.len() == 600 && contexts.0.is_sorted_by(|a, b| a.0 < b.0);
+    assert_eq!(cluster.node(0).read(is_increasing).await, Ok(true));
+    assert!(entries.len() < 600, "no entry is shared");
     cluster.assert_replicas_agree().await;
     cluster.shutdown().await;
 }

@@ -1,6 +1,10 @@
-//! How the settings of builder calls and files merge.
+//! How the settings of builder calls, files and flags merge.
+
+use std::process::ExitCode;
 
 use autopilot_node::Setup;
+use autopilot_node::process::Args;
+use clap::{Args as _, FromArgMatches};
 use serde_json::json;
 
 use crate::{counter, http, placed};
@@ -36,4 +40,28 @@ async fn later_settings_override_only_what_they_name() {
     assert_eq!((raft.snapshot_threshold, raft.trailing_logs), (200, 7));
     assert_eq!(http(address, "PUT /v1/agent/reload", b"").await.0, 403);
     node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn flags_override_the_builder_and_keep_its_tokens() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let tokens =
+        json!({ "zone": "code", "datacenter": "east", "token": [{ "name": "admin", "hash": HASH }] });
+    let (started, node) = tokio::sync::oneshot::channel();
+    let builder = placed(counter(), directory.path()).setup(Setup::from_settings(&tokens).expect("valid"));
+    let builder = builder.endpoints(|node| {
+        let _ = started.send(node);
+        Vec::new()
+    });
+    let flags = ["counter", "--zone", "flag", "--bootstrap-expect", "1", "--log-level", "error"];
+    let matches = Args::augment_args(clap::Command::new("counter")).get_matches_from(flags);
+    let args = Args::from_arg_matches(&matches).expect("valid");
+    let process = std::thread::spawn(move || builder.run(&args));
+
+    let node = node.await.expect("it starts");
+    assert_eq!((node.config().zone.as_str(), node.config().datacenter.as_str()), ("flag", "east"));
+    assert_eq!(node.config().data_dir, directory.path());
+    assert_eq!(http(node.addresses().http, "GET /v1/snapshot", b"").await.0, 403);
+    node.stop().await;
+    assert_eq!(process.join().expect("it ends"), ExitCode::SUCCESS);
 }

@@ -1,0 +1,39 @@
+//! Several commands in one log entry. Each keeps its own session, so packing changes no outcome.
+//!
+//! ```text
+//! extensions   "APb1"
+//! data         for each command: extensions, data
+//! response     for each command: its response
+//! ```
+//! Each byte string follows its length:u32le.
+
+use bytes::Bytes;
+use raft::core::Entry;
+
+use crate::control::codec::{DecodeError, Reader, put_bytes};
+
+pub(crate) const PACKED: &[u8] = b"APb1";
+/// The most commands in an entry.
+pub(crate) const COMMANDS_MAX: usize = 1000;
+
+/// Returns the commands as entries with the same id.
+pub(super) fn unpack(entry: &Entry) -> Result<Vec<Entry>, DecodeError> {
+    let (mut reader, mut commands) = (Reader::new(entry.data.clone()), Vec::new());
+    while !reader.is_empty() && commands.len() < COMMANDS_MAX {
+        let (extensions, data) =
+            (reader.bytes("extensions", usize::MAX)?, reader.bytes("command", usize::MAX)?);
+        commands.push(Entry { id: entry.id, kind: entry.kind.clone(), data, extensions });
+    }
+    reader.finish().map(|()| commands)
+}
+
+pub(super) fn join_responses(responses: &[Bytes]) -> Bytes {
+    let mut out = Vec::with_capacity(responses.iter().map(|response| 4 + response.len()).sum());
+    responses.iter().for_each(|response| put_bytes(&mut out, response));
+    out.into()
+}
+
+pub(crate) fn split_responses(joined: Bytes) -> impl Iterator<Item = Bytes> {
+    let mut reader = Reader::new(joined);
+    std::iter::from_fn(move || reader.bytes("response", usize::MAX).ok())
+}
