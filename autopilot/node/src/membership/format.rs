@@ -83,8 +83,15 @@ pub(crate) async fn refusal(membership: &Membership, id: &ServerId) -> Option<&'
 
 /// Makes a server of another build start from the current state, so that it replays no command with other rules.
 pub(super) async fn prepare_for(membership: &Membership, id: &ServerId) {
-    let application = &membership.application;
-    if application.is_typed()
+    let Membership { application, members, statuses, .. } = membership;
+    let Some(member) = members.member(id.as_str()).filter(|_| application.is_typed()) else { return };
+    // A server that cannot be added must not cause a snapshot at each attempt.
+    let is_first_attempt = {
+        let mut newcomers = statuses.newcomers.lock();
+        newcomers.retain(|id, _| members.member(id.as_str()).is_some());
+        newcomers.insert(id.clone(), member.life) != Some(member.life)
+    };
+    if is_first_attempt
         && survey::ask(membership, id).await.and_then(|it| it.build) != Some(application.build)
     {
         replace_log(membership).await;

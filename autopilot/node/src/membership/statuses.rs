@@ -44,6 +44,8 @@ pub(crate) struct Statuses {
     pub(crate) is_uniform: AtomicBool,
     /// Whether this leader has tried to store the initial state.
     pub(crate) is_prepared: AtomicBool,
+    /// The newcomers for which this leader has replaced its log, each with its gossip generation.
+    pub(crate) newcomers: Mutex<BTreeMap<ServerId, u64>>,
     /// What keeps this program's format out of force.
     pub(crate) format_obstacle: Mutex<Option<String>>,
 }

@@ -81,5 +81,6 @@ pub(super) fn clear(membership: &Membership) {
     statuses.is_uniform.store(false, Ordering::Release);
     statuses.is_prepared.store(false, Ordering::Release);
     statuses.members.lock().clear();
+    statuses.newcomers.lock().clear();
     *statuses.format_obstacle.lock() = None;
 }

@@ -57,10 +57,10 @@ async fn run<S: Send + Sync + 'static>(
         match ended {
             Ok(Ok(())) => return,
             Ok(Err(error)) => {
-                tracing::warn!(%error, "the leader task failed; it restarts if this server still leads")
+                tracing::warn!(%error, "the leader task failed; it restarts if this server still leads");
             }
             Err(error) => {
-                tracing::error!(%error, "the leader task panicked; it restarts if this server still leads")
+                tracing::error!(%error, "the leader task panicked; it restarts if this server still leads");
             }
         }
         tokio::time::sleep(RESTART_PAUSE).await;

@@ -171,7 +171,11 @@ impl<S: Send + Sync + 'static> Builder<S> {
 }
 
 fn with_sources(error: &dyn Error) -> String {
-    error.source().map_or_else(|| error.to_string(), |source| format!("{error}: {}", with_sources(source)))
+    let text = error.to_string();
+    match error.source().map(with_sources) {
+        Some(source) if !text.contains(&source) => format!("{text}: {source}"),
+        _ => text,
+    }
 }
 
 /// Prints `agent ready: http=ADDRESS raft=ADDRESS gossip=ADDRESS id=ID` on standard output, unless that is closed or

@@ -61,9 +61,10 @@ impl Appender {
             Outbox::new(ENTRIES_IN_FLIGHT_MAX, move |body, length| append_packed(raft.clone(), body, length))
         };
         let ((own_to_pack, own), (forwarded_to_pack, forwarded)) = (packer(), packer());
-        // Each runs beside its callers, so that they fill its batch while it yields.
-        server.runtimes.application.spawn(membership.halted.clone().run_until_cancelled_owned(own));
-        server.spawn(forwarded);
+        // Each runs beside its callers, so that they fill its batch while it yields. Both outlast a stop, so that
+        // the commands in flight get their responses.
+        server.runtimes.application.spawn(own);
+        server.runtimes.node.handle.spawn(forwarded);
         Self { membership, disk: Arc::clone(&server.disk), check, to_check, own_to_pack, forwarded_to_pack }
     }
 
@@ -118,7 +119,8 @@ impl Appender {
             true => Stamp { build, unix_ms: unix_ms() }.append_to(session),
             false => Bytes::copy_from_slice(session),
         };
-        let may_pack = progress.has_format_entry.load(Ordering::Acquire)
+        let may_pack = application.is_typed()
+            && progress.has_format_entry.load(Ordering::Acquire)
             && data.len() <= PACKED_BYTES_MAX
             && config.raft.command_bytes_max >= batch::BODY_BYTES_MAX;
         match origin {

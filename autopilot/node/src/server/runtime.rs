@@ -12,7 +12,7 @@ const RAFT_THREADS: usize = 2;
 pub(crate) struct Runtimes {
     /// The one that started the server. The application's handlers and leader tasks run there.
     pub(crate) application: Handle,
-    pub(super) node: OwnRuntime,
+    pub(crate) node: OwnRuntime,
     pub(super) raft: OwnRuntime,
 }
 

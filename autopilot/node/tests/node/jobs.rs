@@ -162,7 +162,7 @@ async fn the_queue_is_upgraded_under_writes_with_a_crash() {
                 match server.write().await {
                     Ok(id) => acknowledged.lock()[index].push(id),
                     Err(error) => {
-                        assert!(error.to_string().contains("this server has stopped"), "n{index}: {error}")
+                        assert!(error.to_string().contains("this server has stopped"), "n{index}: {error}");
                     }
                 }
                 tokio::time::sleep(Duration::from_millis(10)).await;
