@@ -89,6 +89,22 @@ fn data_of_1dd91e5_opens_whole() {
     opens_whole("1dd91e5");
 }
 
+/// The counter example of that release wrote the directory and the backup: 70 increments, the backup, 30 more and SIGKILL.
+#[test]
+fn a_typed_state_and_backup_of_17c2dac_open_whole() {
+    let release = Path::new(env!("CARGO_MANIFEST_DIR")).join("released/17c2dac-counter");
+    let folder = tempfile::TempDir::new().expect("a temporary folder");
+    copy(&release, folder.path());
+    let mut agent = Agent::new(folder.path(), "n1");
+    agent.example = Some("counter");
+    agent.start(&[]);
+    let counter = |method| wait("the counter", || agent.ask(method, "/counter", b"")?.ok());
+    assert_eq!([counter("GET"), counter("POST")], ["100", "101"]);
+    let backup = std::fs::read(release.join("backup.snap")).expect("the backup");
+    wait("the restore", || agent.ask("PUT", "/v1/snapshot", &backup)?.ok());
+    assert_eq!([counter("GET"), counter("POST")], ["70", "71"]);
+}
+
 #[test]
 fn an_answer_may_only_gain() {
     let old = serde_json::json!({"a": [1, {"b": null}]});
