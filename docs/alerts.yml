@@ -72,6 +72,13 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} is out of disk space'
           action: Delete keys, or other files on its disk.
+      - alert: SnapshotsFail
+        expr: autopilot_snapshot_failing == 1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: '{{ $labels.instance }} cannot take a snapshot, so its log grows until writes stop'
+          action: Read the reason in its log, or in the output of autopilot info.
       # Counted as in LeadersChangeOften: each series first appears with its first event.
       - alert: AutopilotFails
         expr: |

@@ -262,6 +262,18 @@ tests:
         eval_time: 2m
         exp_samples: [{ labels: '{job="autopilot",severity="critical",instance="n1"}', value: 1 }]
 
+  - name: snapshots keep failing
+    interval: 1m
+    input_series:
+      - { series: 'autopilot_snapshot_failing{job="autopilot",instance="n1"}', values: 0 1x9 }
+    promql_expr_test:
+      - expr: group without (alertname, alertstate) (ALERTS{alertname="SnapshotsFail",alertstate="firing"})
+        eval_time: 5m
+        exp_samples: []
+      - expr: group without (alertname, alertstate) (ALERTS{alertname="SnapshotsFail",alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{ labels: '{job="autopilot",severity="critical",instance="n1"}', value: 1 }]
+
   - name: gossip with a wrong key keeps arriving
     interval: 1m
     input_series:
