@@ -119,7 +119,7 @@ fn maintenance_is_shown_as_scheduled_until_it_starts() {
     let cluster = Cluster::start(3);
     for window in ["server=n2&in=2h&for=30m", "in=5h&for=1h"] {
         let path = format!("/v1/operator/autopilot/maintenance?{window}");
-        assert_eq!(cluster.agents[0].ask("PUT", &path, b"").map(|response| response.status), Ok(200));
+        cluster.agents[0].ask("PUT", &path, b"").and_then(|response| response.ok()).expect("scheduled");
     }
     let mut browser = open(&cluster.agents[0]);
     wait_for_text(

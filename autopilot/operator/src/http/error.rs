@@ -134,6 +134,7 @@ impl From<RequestError> for ApiError {
             | RequestError::LedgerUnread { .. }
             | RequestError::Cluster(
                 ClusterError::NotReady
+                | ClusterError::Unavailable { .. }
                 | ClusterError::ChangeInProgress { .. }
                 | ClusterError::ConfigurationMoved { .. },
             ) => Self::Unavailable(error.to_string()),
@@ -145,5 +146,17 @@ impl From<RequestError> for ApiError {
             }
             _ => Self::Failed(error.to_string()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_may_be_retried_after_a_query_to_the_engine_timed_out() {
+        let error =
+            RequestError::Cluster(ClusterError::Unavailable { reason: "timed out after 1s".to_owned() });
+        assert!(ApiError::from(error).may_be_retried());
     }
 }
