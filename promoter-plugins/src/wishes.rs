@@ -34,8 +34,10 @@ pub(crate) fn changes(policies: &Policies, input: &PromoterInput<'_>) -> Changes
     let (healthy, failed): (Vec<_>, Vec<_>) = needless.partition(|voter| voter.health.healthy);
     // An unhealthy leader, or a server in maintenance, keeps its vote. A surplus voter covers for it, where its
     // demotion would not lower the quorum.
-    let is_unhealthy = |server: &ServerState| server.is_voter() && !server.health.healthy;
-    let covers = view.state.voters.len() % 2 == 1 && view.state.servers.values().any(is_unhealthy);
+    let is_kept = |server: &ServerState| server.is_leader() || view.is_maintained(server);
+    let kept = view.state.servers.values().filter(|server| server.is_voter() && is_kept(server));
+    let mut seated = goal.chosen().map(|it| it.server).chain(kept);
+    let covers = view.state.voters.len() % 2 == 1 && seated.any(|server| !server.health.healthy);
     let losers = match (settled, failed.is_empty()) {
         (true, true) if covers => Vec::new(),
         (true, true) => healthy,

@@ -423,3 +423,14 @@ fn surplus_voters_cover_for_one_in_maintenance() {
     });
     assert_eq!(maintained.round(&policies).plan.step, None);
 }
+
+#[test]
+fn a_read_replica_loses_its_vote_although_a_voter_is_dead_for_good() {
+    let mut policies = Policies::default();
+    policies.read_replicas = true;
+    let five = ["n2", "n3", "n4", "n5"].into_iter().fold(Situation::new("n1"), Situation::voter);
+    let situation = five.meta("n2", ReadReplicas::META_KEY, "true").failed("n3");
+    let situation = situation.config(|config| config.cleanup_dead_servers = false);
+    let step = situation.round(&policies).plan.step.map(|it| it.step);
+    assert_eq!(step, Some(autopilot::Step::Demote { id: "n2".into() }));
+}
