@@ -1,8 +1,7 @@
 //! Faults of the application: values that do not survive their encoding, panics, and blocked threads.
 
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, mpsc};
+use std::sync::mpsc;
 use std::time::Duration;
 
 use autopilot_node::raft::core::Entry;
@@ -200,19 +199,15 @@ fn a_leader_whose_runtime_is_blocked_serves_probes_and_gives_way() {
         let node = runtime.block_on(builder.start()).expect("it starts");
         servers.push((runtime, node));
     }
-    let is_blocked = Arc::new(AtomicBool::new(true));
+    // Dropped before the runtimes, also if the test fails.
+    let (release, released) = mpsc::channel::<()>();
     let index = own.block_on(async {
         for (_, node) in &servers {
             node.ready().await.expect("a cluster");
         }
         let index = servers.iter().position(|(_, node)| node.is_leader()).expect("a leader");
-        let ((runtime, leader), (_, follower), blocks) =
-            (&servers[index], &servers[(index + 1) % 3], Arc::clone(&is_blocked));
-        runtime.spawn(async move {
-            while blocks.load(Ordering::SeqCst) {
-                std::thread::sleep(Duration::from_millis(10));
-            }
-        });
+        let ((runtime, leader), (_, follower)) = (&servers[index], &servers[(index + 1) % 3]);
+        runtime.spawn(async move { released.recv() });
         assert_eq!(follower.propose(&Command::Add).await, Ok(1));
         until("it gives way", async || !leader.is_leader()).await;
         let address = leader.addresses().http;
@@ -222,7 +217,7 @@ fn a_leader_whose_runtime_is_blocked_serves_probes_and_gives_way() {
         until_note(follower, "application-stalled", "runtime is blocked").await;
         index
     });
-    is_blocked.store(false, Ordering::SeqCst);
+    drop(release);
 
     // A server ends with its application's runtime.
     let (runtime, node) = servers.remove(index);
