@@ -21,7 +21,9 @@ pub use autopilot_operator::duration::Span;
 pub use autopilot_operator::settings::PromoterKind;
 pub use error::ConfigError;
 pub(crate) use extra::ExtraConfig;
-pub(crate) use layers::{Layer, SetupArgs};
+pub(crate) use layers::Layer;
+#[cfg(feature = "cli")]
+pub(crate) use layers::SetupArgs;
 pub(crate) use security::SecurityConfig;
 pub use settings::{AgentArgs, AutopilotSection, LogLevel, RaftSection, Settings};
 pub use setup::Setup;
