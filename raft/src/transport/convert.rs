@@ -65,6 +65,8 @@ pub(crate) enum InvalidMessage {
     NotHere { asked: String, here: String },
     #[error("the sender claims to be {claimed} but is authenticated as {proven}")]
     NotProven { claimed: ServerId, proven: String },
+    #[error("this server does not know {0} as a server of its cluster")]
+    NotAccepted(ServerId),
     #[error("the response comes from {found}, not from {asked}")]
     WrongServer { asked: String, found: String },
     #[error("{0}")]
@@ -430,6 +432,10 @@ impl Asked {
             }
             _ => Ok(self),
         }
+    }
+
+    pub(crate) fn check_accepted(self, accepts: &dyn Fn(&Peer) -> bool) -> Result<Self, InvalidMessage> {
+        if accepts(&self.from) { Ok(self) } else { Err(InvalidMessage::NotAccepted(self.from.id)) }
     }
 }
 

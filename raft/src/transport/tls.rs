@@ -495,6 +495,9 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
         let text = format!("larger than {PEM_BYTES_MAX} bytes");
         return Err(unreadable(io::Error::new(io::ErrorKind::FileTooLarge, text)));
     }
+    if matches!(bytes[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
+        return Err(unreadable(io::Error::new(io::ErrorKind::InvalidData, "it is UTF-16; save it as UTF-8")));
+    }
     // Editors on Windows add byte-order marks, and concatenating files moves them to any line.
     Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', "").into_bytes())
 }

@@ -139,7 +139,18 @@ pub struct TcpTransport {
     stop: CancellationToken,
     tasks: TaskTracker,
     reach: Reach,
+    senders: SenderFilter,
     state: Mutex<State>,
+}
+
+/// Decides whose requests are accepted.
+#[derive(Clone)]
+struct SenderFilter(Arc<dyn Fn(&Peer) -> bool + Send + Sync>);
+
+impl std::fmt::Debug for SenderFilter {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("SenderFilter")
+    }
 }
 
 #[derive(Debug)]
@@ -155,6 +166,7 @@ struct State {
 struct Context {
     options: TcpOptions,
     reach: Reach,
+    senders: SenderFilter,
     local: Local,
     inbox: Inbox,
     stop: CancellationToken,
@@ -248,6 +260,7 @@ impl TcpTransport {
             stop: CancellationToken::new(),
             tasks: TaskTracker::new(),
             reach: Reach { layer: Arc::new(layer), provider: None },
+            senders: SenderFilter(Arc::new(|_| true)),
             state: Mutex::new(State { started: false, context: None, peers: BTreeMap::new() }),
         })
     }
@@ -257,6 +270,13 @@ impl TcpTransport {
     #[must_use]
     pub fn with_address_provider(mut self, provider: impl ServerAddressProvider) -> Self {
         self.reach.provider = Some(Arc::new(provider));
+        self
+    }
+
+    /// Refuses the requests of each sender for which `accepts` returns false. It runs for every request, and must not block.
+    #[must_use]
+    pub fn with_sender_filter(mut self, accepts: impl Fn(&Peer) -> bool + Send + Sync + 'static) -> Self {
+        self.senders = SenderFilter(Arc::new(accepts));
         self
     }
 
@@ -298,6 +318,7 @@ impl Transport for TcpTransport {
         let context = Arc::new(Context {
             options: self.options.clone(),
             reach: self.reach.clone(),
+            senders: self.senders.clone(),
             local: Local::new(&local),
             inbox,
             stop: self.stop.clone(),

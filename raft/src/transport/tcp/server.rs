@@ -321,6 +321,7 @@ impl<'a> Requests<'a> {
         };
         let asked = convert::read_request(frame, &self.context.options.limits);
         let asked = asked.and_then(|asked| asked.check_sender(self.proven.as_deref()));
+        let asked = asked.and_then(|asked| asked.check_accepted(&*self.context.senders.0));
         match asked.and_then(|asked| self.context.local.check_target(asked)) {
             Ok(Asked { from, request, regard, .. }) => match request {
                 Request::InstallSnapshot { ref meta, .. } => {
