@@ -11,7 +11,7 @@ use super::hash::fnv;
 use super::inputs::Inputs;
 use super::{flaps, progress};
 use crate::model::{
-    CHANGES_REMEMBERED_MAX, Config, Hand, Ledger, LedgerError, Memory, Order, ServerMemory, State,
+    CHANGES_REMEMBERED_MAX, Config, ExportTime, Hand, Ledger, LedgerError, Memory, Order, ServerMemory, State,
 };
 use raft_types::{ServerId, Time};
 
@@ -53,6 +53,7 @@ impl Ledger {
             voters: state.voters.clone(),
             memory,
             hand,
+            exported_at: ExportTime(now),
         }
     }
 
@@ -62,8 +63,11 @@ impl Ledger {
     pub fn adds_only_health_to(&self, earlier: &Self) -> bool {
         let lasting =
             |it: &Self| (it.term, it.configuration_index, it.memory.stable_size, it.memory.tombstones.len());
+        // The times in a ledger are relative to its export.
+        let mut overrides = self.hand.clone();
+        shift_hand(&mut overrides, earlier.exported_at.0, self.exported_at.0);
         lasting(self) == lasting(earlier)
-            && self.hand == earlier.hand
+            && overrides == earlier.hand
             && self.memory.changes.len() <= earlier.memory.changes.len()
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raft_types::{LogIndex, ServerId, Term};
+use raft_types::{LogIndex, ServerId, Term, Time};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -21,6 +21,18 @@ pub struct Ledger {
     pub(crate) voters: Vec<ServerId>,
     pub(crate) memory: Memory,
     pub(crate) hand: Hand,
+    #[serde(skip)]
+    pub(crate) exported_at: ExportTime,
+}
+
+/// When a ledger was exported, on its leader's clock. It is neither stored nor compared.
+#[derive(Clone, Copy, Debug, Default, Eq)]
+pub(crate) struct ExportTime(pub(crate) Time);
+
+impl PartialEq for ExportTime {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
 }
 
 /// A rejected ledger. The leader starts without history, and nothing else was changed. A retry fails again.

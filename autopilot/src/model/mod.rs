@@ -35,6 +35,7 @@ pub use finding::Finding;
 pub use health::{HealthReason, ServerHealth, Severity};
 pub(crate) use latency::Measured;
 pub use latency::{Latency, Links};
+pub(crate) use ledger::ExportTime;
 pub use ledger::{Ledger, LedgerError};
 pub use memory::{Memory, Performed, Refusal, ServerMemory, Suspension};
 pub use orders::{Actor, Hand, HandError, Instruction, LeaveAnswer, Order, Pause, StopAnswer, Window};
