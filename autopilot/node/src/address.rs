@@ -211,6 +211,20 @@ fn ip_of(host: &str) -> Result<IpAddr, AddressError> {
     }
 }
 
+/// Returns what to do about a port that cannot be opened. `key` is its setting.
+pub(crate) fn bind_advice(error: &std::io::Error, key: &str) -> String {
+    match error.kind() {
+        std::io::ErrorKind::AddrInUse => format!("stop the other process or choose another {key}"),
+        std::io::ErrorKind::AddrNotAvailable => {
+            format!(
+                "no interface of this machine has that address; start again once it is up, or correct bind or {key}"
+            )
+        }
+        std::io::ErrorKind::PermissionDenied => format!("choose a port above 1023 in {key}"),
+        _ => format!("check {key}"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -9,6 +9,7 @@ use raft::transport::tls::rustls::pki_types::ServerName;
 
 use super::error::ConfigError;
 use super::extra::ExtraFile;
+use super::name::{NAME_BYTES_MAX, check_name};
 use super::settings::{self, AgentArgs, AutopilotSection, LogLevel, RaftSection, Settings};
 
 use crate::address::{self, GOSSIP_PORT, HTTP_PORT, RAFT_PORT};
@@ -17,9 +18,7 @@ use crate::security::certificates::{Section, TlsConfig};
 use autopilot_operator::settings::{AutopilotSettings, PromoterKind};
 use autopilot_operator::typed::plain;
 
-/// Maximum bytes in a name, id, zone or datacenter; every gossip datagram carries them all.
-const NAME_BYTES_MAX: usize = 64;
-/// Maximum total bytes of metadata, for the same reason.
+/// Maximum total bytes of metadata, which every gossip datagram carries.
 const META_BYTES_MAX: usize = 256;
 /// Maximum `bootstrap_expect`; a larger value is assumed to be a typo.
 const BOOTSTRAP_EXPECT_MAX: u32 = 99;
@@ -415,17 +414,6 @@ fn check_new_folder(path: &Path) -> Result<(), ConfigError> {
         let text =
             format!("{text:?} does not exist and is not expanded; use the full path without ~ or quotes");
         return wrong("data_dir", text);
-    }
-    Ok(())
-}
-
-/// Names appear in gossip, logs and tables, so they must be short, printable and non-empty.
-fn check_name(key: &'static str, name: &str) -> Result<(), ConfigError> {
-    if name.is_empty() || name.len() > NAME_BYTES_MAX {
-        return wrong(key, format!("must have 1 to {NAME_BYTES_MAX} bytes, has {}", name.len()));
-    }
-    if name.chars().any(|c| c.is_control() || c.is_whitespace()) {
-        return wrong(key, format!("{name:?} contains whitespace or a control character"));
     }
     Ok(())
 }

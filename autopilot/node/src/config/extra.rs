@@ -1,6 +1,9 @@
 //! Settings that cannot be added to [`AgentConfig`](super::AgentConfig) or [`Settings`](super::Settings), because
 //! those structs are public and exhaustive.
 
+use std::time::Duration;
+
+use autopilot_operator::duration::Span;
 use autopilot_operator::settings::Policy;
 use serde::Deserialize;
 use toml::Spanned;
@@ -8,6 +11,7 @@ use toml::de::{DeTable, DeValue};
 
 use super::error::ConfigError;
 use super::gossip::GossipSection;
+use super::name::check_name;
 use super::security::{SecurityConfig, SecuritySections, TlsArgs};
 use crate::gossip::Keyring;
 
@@ -22,15 +26,18 @@ pub(crate) struct ExtraConfig {
     pub(crate) security: SecurityConfig,
     /// Whether the process logs JSON.
     pub(crate) log_json: bool,
+    /// Keeps a server without data out of clusters with another name.
+    pub(crate) cluster_name: Option<String>,
+    /// How long a stop waits until it is safe for the quorum.
+    pub(crate) shutdown_wait: Option<Duration>,
 }
 
 /// The arguments of `autopilot agent` that [`AgentArgs`](super::AgentArgs) does not have.
 #[derive(Clone, Debug, Default)]
 #[cfg_attr(feature = "cli", derive(clap::Args))]
 pub(crate) struct ExtraArgs {
-    /// Log one JSON object per line [default: false]
-    #[cfg_attr(feature = "cli", arg(long, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL"))]
-    log_json: Option<bool>,
+    #[cfg_attr(feature = "cli", command(flatten))]
+    keys: TopLevelKeys,
     /// `[gossip]`
     #[cfg_attr(feature = "cli", command(flatten))]
     pub(super) gossip: GossipSection,
@@ -45,13 +52,34 @@ pub(crate) struct ExtraFile {
     pub(super) policy: PolicySection,
     gossip: GossipSection,
     pub(super) security: SecuritySections,
-    log: LogKeys,
+    keys: TopLevelKeys,
 }
 
 /// The top-level keys that are not in [`Settings`](super::Settings).
 #[derive(Clone, Debug, Default, Deserialize)]
-struct LogKeys {
+#[cfg_attr(feature = "cli", derive(clap::Args))]
+struct TopLevelKeys {
+    /// Log one JSON object per line [default: false]
+    #[cfg_attr(feature = "cli", arg(long, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL"))]
     log_json: Option<bool>,
+    /// Name of the cluster; a new server joins no cluster with another name [default: none]
+    #[cfg_attr(feature = "cli", arg(long, value_name = "NAME"))]
+    cluster_name: Option<String>,
+    /// After SIGTERM or SIGINT, keep serving for up to this long, until stopping is safe for the quorum [default: stop at once]
+    #[cfg_attr(feature = "cli", arg(long, value_name = "DURATION"))]
+    shutdown_wait: Option<Span>,
+}
+
+impl TopLevelKeys {
+    const KEYS: [&str; 3] = ["log_json", "cluster_name", "shutdown_wait"];
+
+    fn under(self, higher: Self) -> Self {
+        Self {
+            log_json: higher.log_json.or(self.log_json),
+            cluster_name: higher.cluster_name.or(self.cluster_name),
+            shutdown_wait: higher.shutdown_wait.or(self.shutdown_wait),
+        }
+    }
 }
 
 impl ExtraFile {
@@ -60,9 +88,10 @@ impl ExtraFile {
         let policy = PolicySection::take_out_of(file)?;
         let gossip = GossipSection::take_out_of(file)?;
         let security = SecuritySections::take_out_of(file)?;
-        let log: DeTable<'_> = file.get_mut().remove_entry("log_json").into_iter().collect();
-        let log = LogKeys::deserialize(toml::Deserializer::from(Spanned::new(file.span(), log)))?;
-        Ok(Self { policy, gossip, security, log })
+        let keys: DeTable<'_> =
+            TopLevelKeys::KEYS.iter().filter_map(|key| file.get_mut().remove_entry(*key)).collect();
+        let keys = TopLevelKeys::deserialize(toml::Deserializer::from(Spanned::new(file.span(), keys)))?;
+        Ok(Self { policy, gossip, security, keys })
     }
 
     /// Applies a higher source over this one.
@@ -71,22 +100,25 @@ impl ExtraFile {
             policy: if higher.policy.policy.is_default() { self.policy } else { higher.policy },
             gossip: self.gossip.with(&higher.gossip),
             security: self.security.under(higher.security),
-            log: LogKeys { log_json: higher.log.log_json.or(self.log.log_json) },
+            keys: self.keys.under(higher.keys),
         }
     }
 
     pub(super) fn under_flags(self, args: &ExtraArgs) -> Self {
-        let (gossip, log) = (args.gossip.clone(), LogKeys { log_json: args.log_json });
-        self.under(Self { gossip, security: args.security.clone().into(), log, ..Self::default() })
+        let (gossip, keys) = (args.gossip.clone(), args.keys.clone());
+        self.under(Self { gossip, security: args.security.clone().into(), keys, ..Self::default() })
     }
 
     /// Reads the files that the settings name.
     pub(super) fn validate(self) -> Result<ExtraConfig, ConfigError> {
+        self.keys.cluster_name.iter().try_for_each(|name| check_name("cluster_name", name))?;
         Ok(ExtraConfig {
             policy: self.policy.policy,
             gossip: self.gossip.keyring()?,
             security: self.security.validate()?,
-            log_json: self.log.log_json.unwrap_or(false),
+            log_json: self.keys.log_json.unwrap_or(false),
+            cluster_name: self.keys.cluster_name,
+            shutdown_wait: self.keys.shutdown_wait.map(|Span(wait)| wait),
         })
     }
 }

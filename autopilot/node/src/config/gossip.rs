@@ -72,13 +72,8 @@ impl GossipSection {
                 );
             }
             (Some(keys), None) => Ok(keys),
-            (None, Some(file)) => match std::fs::read_to_string(&file) {
-                Ok(text) => text
-                    .trim_start_matches('\u{feff}')
-                    .lines()
-                    .filter(|line| !line.trim().is_empty())
-                    .map(Key::parse)
-                    .collect(),
+            (None, Some(file)) => match autopilot_operator::typed::read_text(&file) {
+                Ok(text) => text.lines().filter(|line| !line.trim().is_empty()).map(Key::parse).collect(),
                 Err(error) => {
                     return wrong("gossip.keys_file", format!("cannot read {}: {error}", file.display()));
                 }

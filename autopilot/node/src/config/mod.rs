@@ -11,6 +11,7 @@ mod error;
 mod extra;
 mod gossip;
 mod layers;
+mod name;
 mod security;
 mod settings;
 mod setup;

@@ -268,9 +268,9 @@ fn known_hash(name: &str, text: &str) -> Result<Hash, ConfigError> {
 /// Reads the token with which servers authenticate each other without certificates.
 fn read_token(file: &Path) -> Result<Secret, ConfigError> {
     refuse_public("token.file", file)?;
-    let text = std::fs::read_to_string(file);
+    let text = autopilot_operator::typed::read_text(file);
     let text = match &text {
-        Ok(text) => text.trim_start_matches('\u{feff}').trim(),
+        Ok(text) => text.trim(),
         Err(error) => return wrong("token.file", format!("cannot read {}: {error}", file.display())),
     };
     if text.len() < 32 || !text.chars().all(|c| c.is_ascii_graphic()) {

@@ -247,7 +247,7 @@ pub(super) fn read_file(path: &Path) -> Result<(Settings, ExtraFile), ConfigErro
     if std::fs::metadata(path).map_err(unreadable)?.len() > FILE_BYTES_MAX {
         return Err(ConfigError::TooLarge { path: path.to_owned() });
     }
-    let text = std::fs::read_to_string(path).map_err(unreadable)?;
+    let text = autopilot_operator::typed::read_text(path).map_err(unreadable)?;
     parse_file(path, &text)
 }
 

@@ -109,6 +109,7 @@ impl AddressBook {
                 gossip: member.gossip,
                 raft: member.profile.raft,
                 http: member.profile.http,
+                format: self.entries.get(id).and_then(|entry| entry.place.format),
             };
             let before = self.entries.len();
             if alive {
@@ -146,6 +147,20 @@ impl AddressBook {
                 self.guesses.insert(id.clone(), known.unwrap_or((gossip, Retry::at(now))));
             }
         }
+    }
+
+    /// Records the data format that a server advertises. Returns whether it changed.
+    pub(super) fn set_format(&mut self, id: &str, format: Option<u32>) -> bool {
+        self.entries
+            .get_mut(id)
+            .is_some_and(|entry| std::mem::replace(&mut entry.place.format, format) != format)
+    }
+
+    /// Returns whether this is the server that was last at its address. One with an empty disk may have a new id.
+    pub(super) fn expects(&self, address: SocketAddr, id: &str, name: &str) -> bool {
+        let mut places = self.entries.values().map(|entry| &entry.place);
+        places.any(|place| place.gossip == address && (place.id == id || place.name == name))
+            || self.guesses.get(id).is_some_and(|(guess, _)| *guess == address)
     }
 
     /// Removes a server and returns whether it had an entry.
@@ -194,11 +209,12 @@ mod tests {
             gossip: at(host, 8301),
             raft: Some(at(host, 8300)),
             http: Some(at(host, 8500)),
+            format: None,
         }
     }
 
     fn member(host: u8, liveness: Liveness) -> MemberView {
-        let Place { id, name, gossip, raft, http } = place(host);
+        let Place { id, name, gossip, raft, http, .. } = place(host);
         let profile = Profile { id, name, raft, http, ..Profile::default() };
         MemberView { gossip, life: 1, liveness, since: Instant::now(), profile }
     }

@@ -11,6 +11,7 @@ use std::net::SocketAddr;
 use raft::ClusterId;
 
 use super::identity::{IDENTITY_BYTES_MAX, Identity, Profile};
+use super::labels;
 
 /// The reserved metadata key. Configured keys cannot contain spaces.
 const KEY: &str = "cluster id";
@@ -49,10 +50,11 @@ pub(super) fn keep_only(profile: &mut Profile) {
     profile.meta.retain(|key, _| key == KEY);
 }
 
-/// Returns the profile without the cluster id.
+/// Returns the profile without the cluster id and the labels.
 pub(super) fn shown(profile: &Profile) -> Profile {
     let mut profile = profile.clone();
     profile.meta.remove(KEY);
+    labels::remove(&mut profile);
     profile
 }
 

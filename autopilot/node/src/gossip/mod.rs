@@ -11,6 +11,7 @@ mod driver;
 mod forgotten;
 mod greetings;
 mod identity;
+pub(crate) mod labels;
 mod member;
 mod places;
 mod seal;
@@ -37,6 +38,7 @@ use swim::{Gossip, Published, Request};
 
 use autopilot_operator::clock::unix_ms;
 
+use crate::address::bind_advice;
 use crate::partition::Partition;
 
 /// Capacity of the gossip task's request queue.
@@ -54,7 +56,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 pub enum GossipError {
     /// The port cannot be bound.
     #[error(
-        "cannot open the gossip port {address} (UDP): {cause}; stop the other process or choose another gossip_addr"
+        "cannot open the gossip port {address} (UDP): {cause}; {}", bind_advice(.cause, "gossip_addr")
     )]
     Bind {
         /// The bind address.
@@ -64,7 +66,7 @@ pub enum GossipError {
     },
     /// The identity does not fit into a datagram.
     #[error(
-        "node_id, node_name, zone, datacenter and meta together take {size} bytes, the limit is {IDENTITY_BYTES_MAX}; shorten them"
+        "node_id, node_name, zone, datacenter, cluster_name and meta together take {size} bytes, the limit is {IDENTITY_BYTES_MAX}; shorten them"
     )]
     TooLarge {
         /// The encoded size in bytes.
@@ -100,7 +102,7 @@ pub enum JoinError {
     },
     /// No server responded in time.
     #[error("no server responded at {address} within {} s; check that it is the gossip address (UDP) of a running \
-         server of the same application in datacenter {datacenter}, with the same gossip keys", JOIN_TIMEOUT.as_secs())]
+         server of the same application in datacenter {datacenter}, with the same gossip keys and cluster_name", JOIN_TIMEOUT.as_secs())]
     NoAnswer {
         /// The target address.
         address: SocketAddr,
@@ -224,7 +226,8 @@ impl Members {
         let life = next_life(past.life_file)?;
         let id: Arc<str> = profile.id.as_str().into();
         let datacenter: Arc<str> = profile.datacenter.as_str().into();
-        let identity = Identity { address: socket.advertised, life, version: 0, left: false, profile };
+        let mut identity = Identity { address: socket.advertised, life, version: 0, left: false, profile };
+        labels::fit(&mut identity);
         let size = identity.size();
         if size > IDENTITY_BYTES_MAX {
             return Err(GossipError::TooLarge { size });

@@ -16,7 +16,7 @@ pub(super) const PLACES_MAX: usize = 128;
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 const FORMAT: u32 = 1;
 
-/// The last known addresses of a server.
+/// What was last known about a server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct Place {
@@ -28,6 +28,9 @@ pub(crate) struct Place {
     pub(crate) raft: Option<SocketAddr>,
     #[serde(rename = "HTTP")]
     pub(crate) http: Option<SocketAddr>,
+    /// The highest data format that it supported when it was last seen.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) format: Option<u32>,
 }
 
 /// The file format.
@@ -103,7 +106,7 @@ mod tests {
     fn place(port: u16) -> Place {
         let at = SocketAddr::from(([127, 0, 0, 1], port));
         let id = format!("n{port}");
-        Place { name: id.to_uppercase(), id, gossip: at, raft: Some(at), http: None }
+        Place { name: id.to_uppercase(), id, gossip: at, raft: Some(at), http: None, format: Some(2) }
     }
 
     #[tokio::test]

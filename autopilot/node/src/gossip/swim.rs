@@ -2,6 +2,7 @@
 //! driver supplies datagrams and the time, and sends the output.
 
 mod receive;
+mod reconnect;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -21,6 +22,7 @@ use super::cluster::{self, Apart, Strangers};
 use super::forgotten;
 use super::greetings::Greetings;
 use super::identity::{DatagramCodec, Identity};
+use super::labels;
 use super::member::{Liveness, MemberList, MemberView};
 use super::places::Place;
 use super::seal::INSIDE_BYTES_MAX;
@@ -119,6 +121,8 @@ pub(super) struct Gossip {
     /// This server's cluster, even if the id does not fit into its identity.
     cluster: Option<ClusterId>,
     strangers: Strangers,
+    /// The addresses at which another server than the expected one was reported.
+    reused: BTreeSet<SocketAddr>,
     /// The ids in the Raft configuration.
     raft: BTreeMap<String, SocketAddr>,
     book: AddressBook,
@@ -168,6 +172,7 @@ impl Gossip {
             joining: Vec::new(),
             cluster,
             strangers: Strangers::default(),
+            reused: BTreeSet::new(),
             raft: BTreeMap::new(),
             book,
             greetings: Greetings::default(),
@@ -231,7 +236,7 @@ impl Gossip {
     pub(super) fn greet(&mut self, now: Instant) {
         let (due, forgotten) = self.book.due(now);
         for address in due {
-            self.announce(Identity::at(address, 0, 0));
+            self.reconnect(address);
         }
         if forgotten {
             self.places.send_replace(self.book.places().into());
@@ -360,6 +365,21 @@ impl Gossip {
         }
     }
 
+    fn publish_twin(&self, twin: Option<MemberView>) {
+        self.twin.send_if_modified(|known| {
+            let place = |twin: &Option<MemberView>| twin.as_ref().map(|twin| (twin.gossip, twin.life));
+            let changed = place(known) != place(&twin);
+            if let Some(twin) = twin.as_ref().filter(|_| changed) {
+                tracing::warn!(
+                    id = %twin.profile.id, name = %twin.profile.name, gossip = %twin.gossip,
+                    "another server has the same id; if both are running, the one that started later stops"
+                );
+            }
+            *known = twin;
+            changed
+        });
+    }
+
     fn publish_list(&mut self, now: Instant) {
         let own = self.foca.identity();
         let mut members: BTreeMap<&str, (&Identity, MemberView)> = BTreeMap::new();
@@ -399,24 +419,19 @@ impl Gossip {
             }
         }
         members.insert(&own.profile.id, (own, own_view(now, own)));
-        self.twin.send_if_modified(|known| {
-            let place = |twin: &Option<MemberView>| twin.as_ref().map(|twin| (twin.gossip, twin.life));
-            let changed = place(known) != place(&twin);
-            if let Some(twin) = twin.as_ref().filter(|_| changed) {
-                tracing::warn!(
-                    id = %twin.profile.id, name = %twin.profile.name, gossip = %twin.gossip,
-                    "another server has the same id; if both are running, the one that started later stops"
-                );
-            }
-            *known = twin;
-            changed
-        });
+        self.publish_twin(twin);
         self.clusters.send_replace(Arc::new(clusters_of(members.values().map(|(identity, _)| *identity))));
+        let formats: Vec<_> =
+            members.iter().map(|(id, (identity, _))| (*id, labels::format(identity))).collect();
         let mut list: Vec<MemberView> = members.into_values().map(|(_, member)| member).collect();
         list.sort_by(|a, b| (&a.profile.name, &a.profile.id).cmp(&(&b.profile.name, &b.profile.id)));
         log_changes(&before, &list);
         forgotten.retain(|id| list.iter().all(|member| member.profile.id != *id) && self.book.forget(id));
-        if self.book.hear(now, &list) || !forgotten.is_empty() {
+        let mut changed = self.book.hear(now, &list) || !forgotten.is_empty();
+        for (id, format) in formats {
+            changed |= self.book.set_format(id, format);
+        }
+        if changed {
             self.places.send_replace(self.book.places().into());
         }
         self.publish.send_replace(list.into());

@@ -15,6 +15,7 @@ use tokio::runtime::Handle;
 use tower_service::Service;
 
 use super::access::{admit, while_permitted};
+use super::unsupported;
 use crate::membership::Membership;
 use crate::peer_client::hops;
 use crate::read::staleness;
@@ -54,9 +55,15 @@ impl NodeGateway {
     }
 
     async fn dispatch(&self, call: &Arc<Call>, endpoint: &Endpoint) -> Result<Reply, ApiError> {
-        let Membership { leader, raft, config, .. } = &*self.membership;
+        let Membership { application, leader, raft, config, .. } = &*self.membership;
         leader.refuse_other_clusters(call)?;
-        if let Some(wanted) = call.params.get("dc").filter(|dc| !dc.is_empty() && *dc != config.datacenter) {
+        let follows_consul = application.is_agent() || unsupported::is_built_in(call);
+        if follows_consul {
+            unsupported::refuse(call)?;
+        }
+        let mut datacenters =
+            call.params.all("dc").chain(call.params.all("datacenter").filter(|_| follows_consul));
+        if let Some(wanted) = datacenters.find(|dc| !dc.is_empty() && *dc != config.datacenter) {
             return Err(ApiError::Failed(format!(
                 "No path to datacenter: {wanted:?}; this is {:?}",
                 config.datacenter

@@ -6,6 +6,7 @@ mod connection_limit;
 mod gateway;
 mod server;
 mod standalone;
+mod unsupported;
 
 pub(crate) use gateway::NodeGateway;
 pub(crate) use server::serve;

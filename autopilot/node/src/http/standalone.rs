@@ -8,6 +8,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use super::access::{admit, while_permitted};
+use super::unsupported;
 use crate::config::{ApiArgs, ConfigError};
 use crate::security::Security;
 use crate::security::certificates::Certificates;
@@ -83,6 +84,9 @@ struct Authorizing(Arc<Security>);
 impl Gateway for Authorizing {
     async fn serve(&self, mut call: Call, endpoint: &Endpoint) -> Result<Reply, ApiError> {
         admit(&self.0, &mut call, endpoint.permission)?;
+        if unsupported::is_built_in(&call) {
+            unsupported::refuse(&call)?;
+        }
         let call = Arc::new(call);
         let reply = endpoint.handle(Arc::clone(&call));
         if call.is_read() {

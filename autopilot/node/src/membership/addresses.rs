@@ -3,9 +3,12 @@
 //! A wrong address is harmless: any server but the intended one rejects the request.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
+use raft::core::Peer;
 use raft::transport::ServerAddressProvider;
 use raft::{ServerAddress, ServerId};
 
@@ -17,11 +20,28 @@ pub(crate) struct GossipAddresses {
     members: Arc<OnceLock<Members>>,
     /// The address that Raft last dialled for each member of gossip.
     dialled: Arc<Mutex<BTreeMap<ServerId, ServerAddress>>>,
+    /// Whether this server has the data of a cluster, whose id then keeps other clusters away.
+    has_state: Arc<AtomicBool>,
 }
 
 impl GossipAddresses {
     pub(crate) fn follow(&self, members: &Members) {
         let _ = self.members.set(members.clone());
+    }
+
+    pub(crate) fn set_has_state(&self) {
+        self.has_state.store(true, Ordering::Relaxed);
+    }
+
+    /// An empty server accepts only senders that gossip has admitted. It may have both the id and the address of another
+    /// cluster's dead member, and that cluster's leader would then send it its data.
+    pub(crate) fn accepts(&self, from: &Peer) -> bool {
+        let is_in_gossip = || {
+            let seen = self.members.get()?.member(from.id.as_str())?.profile.raft?;
+            let claimed: SocketAddr = from.address.as_str().parse().ok()?;
+            Some(seen.ip() == claimed.ip() && [0, seen.port()].contains(&claimed.port()))
+        };
+        self.has_state.load(Ordering::Relaxed) || is_in_gossip() == Some(true)
     }
 
     /// Returns whether Raft's latest connection to the server goes to this address.

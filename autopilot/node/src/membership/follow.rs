@@ -23,6 +23,9 @@ pub(crate) async fn run(membership: Arc<Membership>) {
             },
             () = membership.stopping.cancelled() => return,
         }
+        if !told.servers().is_empty() {
+            membership.resolver.set_has_state();
+        }
         let servers = told.servers().iter().filter_map(|server| {
             let address: SocketAddr = server.address.as_str().parse().ok()?;
             Some((server.id.to_string(), address))

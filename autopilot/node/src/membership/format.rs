@@ -29,9 +29,13 @@ fn others(membership: &Membership) -> Vec<(String, ServerId)> {
     ids.map(|id| (membership.members.name(id.as_str()).unwrap_or_else(|| id.to_string()), id)).collect()
 }
 
-async fn ask_all(membership: &Membership) -> Reports {
+async fn ask(membership: &Membership, members: Vec<(String, ServerId)>) -> Reports {
     let ask = |(name, id): (String, ServerId)| async move { (name, survey::ask(membership, &id).await) };
-    join_all(others(membership).into_iter().map(ask)).await
+    join_all(members.into_iter().map(ask)).await
+}
+
+async fn ask_all(membership: &Membership) -> Reports {
+    ask(membership, others(membership)).await
 }
 
 fn last_reports(membership: &Membership) -> Reports {
@@ -56,7 +60,21 @@ pub(crate) async fn obstacle(membership: &Membership, format: u32) -> Option<Str
     if format == 0 {
         return None;
     }
-    remedy(&ask_all(membership).await, |status| status.format >= format)
+    let unconfirmed = others(membership).into_iter().filter(|(_, id)| advertised(membership, id) < format);
+    remedy(&ask(membership, unconfirmed.collect()).await, |status| status.format >= format)
+}
+
+/// The format that a member advertised when gossip last saw it, even in an earlier run of this server; 0 if unknown.
+fn advertised(membership: &Membership, id: &ServerId) -> u32 {
+    membership.members.place(id.as_str()).and_then(|place| place.format).unwrap_or(0)
+}
+
+/// The highest format that every member is known to support, without asking any.
+pub(crate) fn known_to_all(membership: &Membership) -> u32 {
+    others(membership)
+        .iter()
+        .map(|(_, id)| advertised(membership, id))
+        .fold(membership.application.format, u32::min)
 }
 
 /// Like [`obstacle`], for a snapshot of a typed state machine that holds this format.

@@ -24,8 +24,17 @@ pub(super) async fn to_remove(membership: &Membership) -> Result<(), ApiError> {
 
 /// Asks for this server's removal as soon as that is safe, within `wait`.
 pub(super) async fn to_let_go(membership: &Membership, wait: Duration) -> Result<(), LeaveError> {
+    let_go(membership, &format!("wait={}ms", wait.as_millis())).await
+}
+
+/// Like [`to_let_go`], without waiting. `urgent` says that this server will soon stop in any case.
+pub(super) async fn to_let_go_now(membership: &Membership, urgent: bool) -> Result<(), LeaveError> {
+    let_go(membership, &format!("urgent={urgent}")).await
+}
+
+async fn let_go(membership: &Membership, options: &str) -> Result<(), LeaveError> {
     // A leader of the first release ignores `leave` and removes the server at once.
-    let query = format!("{}&leave&wait={}ms", me(membership), wait.as_millis());
+    let query = format!("{}&leave&{options}", me(membership));
     let reply = membership.leader.call(Method::DELETE, PEER, &query).await.map_err(|error| match error {
         ApiError::NoLeader => LeaveError::NoLeader {
             why: no_leader::why(membership).map_or_else(String::new, |why| format!(": {why}")),

@@ -1,19 +1,25 @@
 //! Delays a shutdown until the cluster can do without this server.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::{Membership, requests, transfer};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// How long other voters have to return from a restart.
+const PATIENCE_MAX: Duration = Duration::from_secs(30);
 
 /// Returns once the leader has approved the stop or removed this server, or after `limit`.
 pub(crate) async fn wait_until_safe(membership: &Membership, limit: Duration) {
-    if tokio::time::timeout(limit, until_safe(membership)).await.is_err() {
+    if tokio::time::timeout(limit, until_safe(membership, Instant::now() + PATIENCE_MAX.min(limit / 2)))
+        .await
+        .is_err()
+    {
         tracing::warn!("stopping without approval after {limit:?}; the cluster may lose its quorum");
     }
 }
 
-async fn until_safe(membership: &Membership) {
+/// From `urgent_at`, the stopped voters that only `min_quorum` keeps are no longer waited for.
+async fn until_safe(membership: &Membership, urgent_at: Instant) {
     let mut logged = false;
     loop {
         let configuration = membership.raft.configuration().configuration;
@@ -33,7 +39,7 @@ async fn until_safe(membership: &Membership) {
             }
             // Too many voters are stopping at once. A smaller configuration needs a smaller quorum.
             Ok(stop) if stop.reasons.iter().any(|reason| reason.code == "quorum-after") => {
-                match requests::to_let_go(membership, Duration::ZERO).await {
+                match requests::to_let_go_now(membership, Instant::now() >= urgent_at).await {
                     Ok(()) => {
                         return tracing::info!(
                             "left the cluster, so that the remaining voters keep their quorum"

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use autopilot::Autopilot;
 use autopilot_operator::api::autopilot::{Health, Pruned};
-use autopilot_operator::http::ApiError;
-use autopilot_operator::http::params::encode;
+use autopilot_operator::http::params::{decode, encode};
+use autopilot_operator::http::{ApiError, Call};
 use autopilot_operator::{Metrics, Operator};
 use axum::http::{Method, StatusCode};
 use bytes::Bytes;
@@ -25,7 +25,7 @@ use crate::gossip::Members;
 
 use crate::machine::{Controlled, Raw};
 use crate::membership::departure::Stage;
-use crate::membership::duplicate_id;
+use crate::membership::{duplicate_id, format};
 use crate::proposer::Proposer;
 use crate::server::Server;
 use crate::server::reload::log_refusal;
@@ -279,20 +279,38 @@ impl<S> Node<S> {
     /// byte-level state machine, before the first command in that format.
     ///
     /// # Errors
-    /// Names the members that must be upgraded, or that do not respond.
+    /// Names the members that must be upgraded. One that is down counts with the format that it last advertised.
     pub async fn check_format(&self) -> Result<(), String> {
-        let obstacle =
-            crate::membership::format::obstacle(&self.server.membership, self.application().format);
-        obstacle.await.map_or(Ok(()), Err)
+        self.check_support(self.application().format).await
+    }
+
+    /// Like [`Node::check_format`], for this or an earlier format.
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn check_support(&self, format: u32) -> Result<(), String> {
+        format::obstacle(&self.server.membership, format).await.map_or(Ok(()), Err)
+    }
+
+    /// Returns the highest format that every member has advertised. Unlike [`Node::check_support`], it asks no server.
+    #[must_use]
+    pub fn advertised_format(&self) -> u32 {
+        format::known_to_all(&self.server.membership)
     }
 
     /// Returns the name of the server to which the client sent this request. A client can forge it.
     #[must_use]
-    pub fn receiver(&self, call: &autopilot_operator::http::Call) -> String {
-        let via = call
-            .header(crate::headers::VIA)
-            .and_then(|id| autopilot_operator::http::params::decode(id, false).ok());
-        via.and_then(|id| self.members().name(&id)).unwrap_or_else(|| self.config().node_name.clone())
+    pub fn receiver(&self, call: &Call) -> String {
+        self.members()
+            .name(self.receiver_id(call).as_str())
+            .unwrap_or_else(|| self.config().node_name.clone())
+    }
+
+    /// Like [`Node::receiver`], and returns the server's id.
+    #[must_use]
+    pub fn receiver_id(&self, call: &Call) -> ServerId {
+        let via = call.header(crate::headers::VIA).and_then(|id| decode(id, false).ok());
+        via.map_or_else(|| self.id().clone(), ServerId::from)
     }
 
     /// Waits up to `limit` until stopping this server keeps the quorum. Call it before [`Node::stop`].
@@ -304,6 +322,7 @@ impl<S> Node<S> {
     }
 
     /// Runs until `shutdown` resolves, the server has left at an operator's request, or it must stop. Then stops it.
+    /// After `shutdown`, it first waits as the setting `shutdown_wait` says.
     ///
     /// # Errors
     /// See [`RunError`].
@@ -320,7 +339,13 @@ impl<S> Node<S> {
         shutdown: impl Future<Output = ()>,
         mut reloads: mpsc::Receiver<Setup>,
     ) -> Result<(), RunError> {
-        let mut shutdown = pin!(shutdown);
+        let mut shutdown = pin!(async {
+            shutdown.await;
+            let limit = *self.server.reloader.shutdown_wait.lock();
+            if let Some(limit) = limit {
+                self.wait_until_safe_to_stop(limit).await;
+            }
+        });
         loop {
             tokio::select! {
                 () = &mut shutdown => {

@@ -29,6 +29,8 @@ const LEADER_WAIT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// How long a former leader has to respond once its successor is known.
 const SUPERSEDED_WAIT: Duration = Duration::from_secs(1);
+/// How long a forwarded read waits after this server has lost its leader.
+const ABANDON_AFTER: Duration = Duration::from_secs(3);
 /// Attempts without a leader before another server is asked: this one may be removed or not added yet.
 const LOOKS_ALONE: usize = 10;
 /// A request passes at most this many servers after the first.
@@ -189,7 +191,7 @@ impl LeaderClient {
                 found => found,
             };
             let failed = match found {
-                Leader::Here => match endpoint.handle(Arc::clone(&call)).await {
+                Leader::Here => match self.handle_as_leader(&call, endpoint).await {
                     Err(error) if error.may_be_retried() => error,
                     answer => return answer,
                 },
@@ -199,6 +201,7 @@ impl LeaderClient {
                     let response = tokio::select! {
                         response = self.forward(&peer, &call, Body::from(call.body.clone()), within) => response,
                         () = self.superseded(&peer) => Err(lost(&call, peer.http, "another server leads now")),
+                        () = self.abandoned(&peer), if call.method == Method::GET => Err(ApiError::NoLeader),
                     };
                     match response {
                         Err(error) if error.may_be_retried() => error,
@@ -217,6 +220,31 @@ impl LeaderClient {
                 call = Arc::new(call.waiting(search.wait.saturating_sub(started.elapsed()))?);
             }
         }
+    }
+
+    /// Ends a blocking query when this server stops leading, since it may then miss changes.
+    async fn handle_as_leader(&self, call: &Arc<Call>, endpoint: &Endpoint) -> Result<Reply, ApiError> {
+        let response = endpoint.handle(Arc::clone(call));
+        if !call.is_read() || !call.wait().is_ok_and(|wait| !wait.is_zero()) {
+            return response.await;
+        }
+        let mut metrics = self.raft.metrics();
+        let deposed = async { drop(metrics.wait_for(|now| now.role != Role::Leader).await) };
+        tokio::select! {
+            biased;
+            response = response => response,
+            () = deposed => Err(ApiError::NoLeader),
+        }
+    }
+
+    /// Resolves once this server has not followed `peer` for [`ABANDON_AFTER`]. If it is cut off, no response arrives.
+    async fn abandoned(&self, peer: &Peer) {
+        let follows =
+            |now: &Arc<raft::Metrics>| now.leader.as_ref().map(|it| it.id.as_str()) == peer.id.as_deref();
+        let mut metrics = self.raft.metrics();
+        while metrics.wait_for(|now| !follows(now)).await.is_ok()
+            && tokio::time::timeout(ABANDON_AFTER, metrics.wait_for(follows)).await.is_ok()
+        {}
     }
 
     /// Resolves a moment after another server has taken over from this one, which may be frozen or partitioned.
@@ -268,7 +296,9 @@ impl LeaderClient {
             Some(token) => request.header(TOKEN, token.reveal()),
             None => request,
         };
-        let request = of_cluster(request, cluster_of(&self.raft)).body(body).map_err(|error| {
+        // A server without a cluster must not pass on a request from one cluster to another.
+        let cluster = cluster_of(&self.raft).or_else(|| call.header(CLUSTER).and_then(ClusterId::parse));
+        let request = of_cluster(request, cluster).body(body).map_err(|error| {
             ApiError::BadRequest(format!("cannot forward the request to the leader: {error}"))
         })?;
         let exchange = async {

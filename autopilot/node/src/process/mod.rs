@@ -38,9 +38,6 @@ pub struct Args {
     /// Shut down gracefully when standard input closes, so that the server does not outlive its parent process
     #[arg(long)]
     exit_on_stdin_close: bool,
-    /// After SIGTERM or SIGINT, keep serving for up to this long, until stopping is safe for the quorum [default: stop at once]
-    #[arg(long, value_name = "DURATION", value_parser = autopilot_operator::duration::parse)]
-    shutdown_wait: Option<Duration>,
 }
 
 impl Args {
@@ -154,15 +151,9 @@ impl<S: Send + Sync + 'static> Builder<S> {
         );
         let closed = args.exit_on_stdin_close.then(stdin_closed);
         let result = application.block_on(self.start()).map_err(Box::from).and_then(|node| {
-            let shutdown = async {
-                shutdown(interrupts, terminations, closed).await;
-                if let Some(limit) = args.shutdown_wait {
-                    node.wait_until_safe_to_stop(limit).await;
-                }
-            };
             signals.spawn(reload_at(hangups, node.clone()));
             signals.block_on(announce(&node));
-            Ok(signals.block_on(node.run_until(shutdown))?)
+            Ok(signals.block_on(node.run_until(shutdown(interrupts, terminations, closed)))?)
         });
         signals.shutdown_background();
         application.shutdown_timeout(LINGER);

@@ -9,6 +9,7 @@ use raft::storage::StorageError;
 use raft::transport::tls::TlsError;
 use thiserror::Error;
 
+use crate::address::bind_advice;
 use crate::config::ConfigError;
 use crate::gossip::GossipError;
 use crate::security::certificates::Unfit;
@@ -38,7 +39,7 @@ pub enum StartError {
     },
     /// A TCP port cannot be opened.
     #[error(
-        "cannot open the {what} port {address} (TCP): {cause}; stop the other process or choose another {key}"
+        "cannot open the {what} port {address} (TCP): {cause}; {}", bind_advice(.cause, .key)
     )]
     Port {
         /// The port's purpose.

@@ -2,7 +2,9 @@
 
 use std::fmt::{Debug, Display};
 use std::sync::Arc;
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use raft::{ReloadError, ReloadableConfig};
 
 use crate::config::{AgentConfig, ExtraConfig, Layer, RaftTls, Setup};
@@ -26,6 +28,8 @@ pub(crate) struct Reloader {
     pub(super) config: Arc<AgentConfig>,
     /// The sources that a reload reads again.
     pub(super) layers: Vec<Layer>,
+    pub(super) cluster_name: Option<String>,
+    pub(crate) shutdown_wait: Mutex<Option<Duration>>,
     pub(super) monitor: Arc<SecurityMonitor>,
     pub(crate) logger: Option<Arc<dyn Logger>>,
 }
@@ -59,6 +63,7 @@ impl Reloader {
             if running != extra.security.tls.as_ref().map(identity) {
                 waits.push("tls");
             }
+            waits.extend((extra.cluster_name != self.cluster_name).then_some("cluster_name"));
             let (monitor, config, extra) = (Arc::clone(monitor), config.clone(), extra.clone());
             let checked = tokio::task::spawn_blocking(move || check_security(&monitor, &config, &extra));
             certificates = checked.await.map_err(refused)??;
@@ -79,8 +84,12 @@ impl Reloader {
             changed.push(format!("the certificate expires on {}", date(loaded.expires)));
             running.replace(loaded);
         }
-        if let Some(ExtraConfig { security, gossip, .. }) = extra {
+        if let Some(ExtraConfig { security, gossip, shutdown_wait, .. }) = extra {
             let replaced = [
+                (
+                    std::mem::replace(&mut *self.shutdown_wait.lock(), shutdown_wait) != shutdown_wait,
+                    "shutdown_wait changed",
+                ),
                 (monitor.security.renew_tokens(security.tokens), "tokens changed"),
                 (monitor.security.limits.renew(security.limits), "limits changed"),
                 (monitor.members.set_keyring(gossip), "gossip keys changed"),

@@ -25,10 +25,10 @@ use super::running::Server;
 use super::runtime::{OwnRuntime, Runtimes};
 use crate::address::Addresses;
 use crate::application::Application;
-use crate::config::{AgentConfig, Setup};
+use crate::config::{AgentConfig, ExtraConfig, Setup};
 use crate::control::{Control, ControlStore};
 use crate::disk::DiskGuard;
-use crate::gossip::{GossipSocket, Keyring, Members, Past, Profile};
+use crate::gossip::{GossipSocket, Members, Past, Profile, labels};
 use crate::log::Logger;
 use crate::machine::progress::Progress;
 use crate::membership::Membership;
@@ -129,6 +129,8 @@ fn assemble(plan: Plan, replica: Replica, metrics: Metrics, runtimes: Runtimes) 
     let reloader = Arc::new(Reloader {
         config: Arc::clone(config),
         layers,
+        cluster_name: setup.extra.cluster_name,
+        shutdown_wait: Mutex::new(setup.extra.shutdown_wait),
         monitor: Arc::clone(&monitor),
         logger: logger.clone(),
     });
@@ -154,19 +156,22 @@ async fn start_replica<T>(
     let (directory, id, security) = data_dir::open(config, application, extra.security.clone())?;
     let provider = GossipAddresses::default();
     let Ports { raft: transport, http, gossip, addresses } =
-        bind(config, &security, extra.gossip.clone(), runtime, &provider).await?;
+        bind(config, &security, extra, runtime, &provider).await?;
     let (Machine { machine, store, extensions, initial_state }, state) =
         opening.await.map_err(|cause| StartError::State { path: config.data_dir.clone(), cause })?;
     let shared = SharedTransport::new(Arc::clone(&transport), Arc::clone(partition));
     let starting =
         data_dir::start_raft(Arc::new(config.clone()), (directory, id), machine, shared, metrics.clone());
     let raft = runtime.run(starting).await?;
+    if raft.has_state() {
+        provider.set_has_state();
+    }
     if application.is_typed() {
         // Another version may have applied the entries in the snapshot. No server may replay them with this one.
         raft.compact_log().await;
     }
     let gossip = gossip.with_partition(Arc::clone(partition));
-    let members = start_gossip(config, application, &raft, gossip, addresses).await?;
+    let members = start_gossip(config, extra, application, &raft, gossip, addresses).await?;
     provider.follow(&members);
     let control = Control { raft, store, extensions, promoter: config.promoter };
     Ok((Replica { control, initial_state, security, transport, addresses, members, provider }, http, state))
@@ -188,17 +193,20 @@ fn monitor(membership: &Membership, security: Arc<Security>) -> SecurityMonitor 
 async fn bind(
     config: &AgentConfig,
     security: &Arc<Security>,
-    keyring: Keyring,
+    extra: &ExtraConfig,
     runtime: &OwnRuntime,
     provider: &GossipAddresses,
 ) -> Result<Ports, StartError> {
     let raft = runtime.run(bind_raft(config.clone(), Arc::clone(security))).await;
     let raft =
         raft.map_err(closed("Raft", "raft_addr", config.raft_addr))?.with_address_provider(provider.clone());
+    let (provider, is_named) = (provider.clone(), extra.cluster_name.is_some());
+    let raft = raft.with_sender_filter(move |from| !is_named || provider.accepts(from));
     let http =
         TcpListener::bind(config.http_addr).await.and_then(|listener| Ok((listener.local_addr()?, listener)));
     let (http_address, http) = http.map_err(closed("HTTP", "http_addr", config.http_addr))?;
-    let gossip = GossipSocket::bind(config.gossip_addr, config.advertise).await?.with_keyring(keyring);
+    let gossip =
+        GossipSocket::bind(config.gossip_addr, config.advertise).await?.with_keyring(extra.gossip.clone());
     let advertised =
         |bound: SocketAddr| SocketAddr::new(config.advertise.unwrap_or(bound.ip()), bound.port());
     let addresses = Addresses {
@@ -212,12 +220,13 @@ async fn bind(
 /// Shuts Raft down if gossip does not start.
 async fn start_gossip(
     config: &AgentConfig,
+    extra: &ExtraConfig,
     application: &Application,
     raft: &Raft,
     socket: GossipSocket,
     addresses: Addresses,
 ) -> Result<Members, StartError> {
-    let profile = Profile {
+    let mut profile = Profile {
         id: raft.id().to_string(),
         name: config.node_name.clone(),
         datacenter: application.gossip_datacenter(&config.datacenter),
@@ -230,6 +239,9 @@ async fn start_gossip(
         http: Some(addresses.http),
         meta: config.meta.clone(),
     };
+    // The leader of a typed application surveys the formats itself.
+    let format = if application.is_typed() { 0 } else { application.format };
+    labels::add(&mut profile, extra.cluster_name.as_deref(), format);
     let [life_file, places_file] = [GENERATION_FILE, PLACES_FILE].map(|name| config.data_dir.join(name));
     let past = Past { cluster: cluster_of(raft), life_file: &life_file, places_file: Some(&places_file) };
     let started = Members::start_again(socket, profile, &config.join, past).await;

@@ -194,3 +194,60 @@ fn a_server_that_answers_a_suspicion_stays_who_it_is() {
     let seen = seen.map(|member| (member.state(), member.incarnation(), member.id().version));
     assert_eq!(seen, Some((State::Alive, 1, 0)), "it was suspected once");
 }
+
+impl Crowd {
+    /// Starts a server at a numbered address, in place of any other, with no join addresses.
+    fn replace(&mut self, number: u16, (id, name): (&str, &str), cluster_name: Option<&str>) {
+        let mut profile =
+            Profile { id: id.into(), name: name.into(), datacenter: "dc1".into(), ..Profile::default() };
+        labels::add(&mut profile, cluster_name, 0);
+        let identity = Identity { profile, ..Identity::at(at(number), 1_800_000_000_000 + self.sent, 0) };
+        let gossip = Gossip::new(self.now, identity, None, Vec::new());
+        self.servers.insert(at(number), Server { gossip, greets: self.now });
+    }
+
+    fn request(&mut self, number: u16, request: Request) {
+        self.servers.get_mut(&at(number)).expect("it runs").gossip.handle(self.now, request);
+        self.carry(at(number));
+    }
+}
+
+#[test]
+fn reconnecting_recruits_only_the_same_server() {
+    let (shop, trial) = (Some("shop"), Some("trial"));
+    for (cluster_name, successor, successor_cluster, joins, is_member) in [
+        (None, ("other", "other"), None, false, false),
+        (None, ("other", "other"), None, true, true),
+        (None, ("new id", "n2"), None, false, true),
+        (None, ("id2", "renamed"), None, false, true),
+        (shop, ("id2", "n2"), shop, false, true),
+        (shop, ("id2", "n2"), trial, false, false),
+        (shop, ("id2", "n2"), trial, true, false),
+        (shop, ("id2", "n2"), None, false, false),
+        (None, ("id2", "n2"), trial, false, false),
+        (None, ("id2", "n2"), shop, true, true),
+    ] {
+        // The address is taken before or after the others notice the failure.
+        for vacancy in [Duration::ZERO, Duration::from_secs(10)] {
+            let mut crowd = Crowd::new(0);
+            for number in 0..3 {
+                crowd.replace(number, (&format!("id{number}"), &format!("n{number}")), cluster_name);
+                crowd.request(number, Request::Join((number > 0).then(|| at(0)).into_iter().collect()));
+                crowd.request(
+                    number,
+                    Request::FollowRaft { cluster: Some(ClusterId(7)), servers: Vec::new() },
+                );
+            }
+            crowd.run(Duration::from_secs(5));
+            assert_eq!(crowd.servers[&at(2)].sees(), 3);
+            crowd.servers.remove(&at(2));
+            crowd.run(vacancy);
+            crowd.replace(2, successor, successor_cluster);
+            crowd.request(2, Request::Join(joins.then(|| at(0)).into_iter().collect()));
+            crowd.run(Duration::from_secs(20));
+            let seen = [0, 2].map(|number| crowd.servers[&at(number)].sees());
+            let case = (cluster_name, successor, successor_cluster, joins, vacancy);
+            assert_eq!(seen, if is_member { [3, 3] } else { [2, 1] }, "{case:?}");
+        }
+    }
+}

@@ -25,6 +25,9 @@ impl Gossip {
         }
         self.strangers.forget(&[header.src.address, from]);
         self.outlive(&header.dst);
+        if !self.admits(&header) {
+            return;
+        }
         let known = self.known(header.src.address);
         if let Some(later) = known.filter(|known| known.life > header.src.life) {
             // The sender lost its disk and its clock is behind. Send it the generation that it must exceed.
@@ -94,17 +97,21 @@ impl Gossip {
         // Never reply to a reply, which would loop, or without a cluster id, which would signal acceptance.
         let says = cluster::told(self.foca.identity()).is_some();
         if says && matches!(header.message, Message::Announce | Message::Ping(_)) {
-            let answer = Header {
-                src: self.foca.identity().clone(),
-                src_incarnation: 0,
-                dst: header.src.clone(),
-                message: Message::Feed,
-            };
-            let mut bytes = Vec::new();
-            if DatagramCodec.encode_header(&answer, &mut bytes).is_ok() {
+            self.reply(&header.src, Message::Feed);
+        }
+    }
+
+    /// Sends this server's identity without any updates, and without adding the recipient as a member.
+    pub(super) fn reply(&mut self, to: &Identity, message: Message<Identity>) {
+        let has_updates = message == Message::Feed;
+        let header =
+            Header { src: self.foca.identity().clone(), src_incarnation: 0, dst: to.clone(), message };
+        let mut bytes = Vec::new();
+        if DatagramCodec.encode_header(&header, &mut bytes).is_ok() {
+            if has_updates {
                 bytes.put_u16(0);
-                self.outbox.datagrams.push_back((address, bytes.into()));
             }
+            self.outbox.datagrams.push_back((to.address, bytes.into()));
         }
     }
 

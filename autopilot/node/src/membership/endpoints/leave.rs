@@ -3,7 +3,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use autopilot::{Autopilot, ClusterError, LeaveAnswer, Reason, RequestError, Server, ServerId, Topic};
+use autopilot::{
+    Action, Actor, Autopilot, ClusterError, Decision, LeaveAnswer, Reason, RequestError, Server, ServerId,
+    Topic,
+};
 use autopilot_operator::api::{self, autopilot::Stop};
 use autopilot_operator::http::{ApiError, Call, Reply};
 use axum::http::StatusCode;
@@ -11,6 +14,7 @@ use raft::Metrics;
 
 use crate::gossip::{Liveness, MemberView};
 use crate::membership::Membership;
+use crate::membership::admission::ACTOR;
 
 /// How often the leader checks whether the leaving server has been replaced.
 const LOOK_PAUSE: Duration = Duration::from_millis(250);
@@ -60,9 +64,36 @@ pub(super) async fn let_go(membership: &Membership, call: &Call, id: ServerId) -
         if !soon || Instant::now() >= deadline {
             // The server counts as available again, and may lead.
             let _ = autopilot.stay(id.clone()).await;
+            if call.params.flag("urgent") {
+                remove_kept_by_min_quorum(&autopilot).await;
+            }
             return Ok(needed(call, &autopilot, &id, &reason));
         }
         tokio::time::sleep(LOOK_PAUSE).await;
+    }
+}
+
+/// Removes the dead voters that only `min_quorum` keeps, if three voters remain. The next stop would otherwise cost the
+/// quorum, which that setting exists to protect. They rejoin when they return.
+async fn remove_kept_by_min_quorum(autopilot: &Autopilot) {
+    let (state, plan) = (autopilot.state(), autopilot.last_plan());
+    let kept = plan.decisions.iter().filter(|decision| {
+        decision.action == Action::Remove
+            && matches!(decision.reason, Reason::MinQuorum { .. })
+            && state.server(&decision.server).is_some_and(|server| !server.health.healthy)
+    });
+    if state.voters.iter().filter(|id| state.server(id).is_some_and(|server| server.health.healthy)).count()
+        < 3
+    {
+        return;
+    }
+    for Decision { server, .. } in kept {
+        match autopilot.acting_as(Actor::named(ACTOR)).remove_server(server.clone()).await {
+            Ok(_) => {
+                tracing::warn!(id = %server, "removed a dead voter in spite of min_quorum, because another must stop");
+            }
+            Err(error) => return tracing::warn!(id = %server, %error, "cannot remove a dead voter"),
+        }
     }
 }
 

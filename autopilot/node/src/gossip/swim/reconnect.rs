@@ -1,0 +1,75 @@
+//! Keeps a server out of a cluster whose dead member had its address.
+//!
+//! Members keep probing the address of a dead one. A server that receives such a probe from an unknown sender does not
+//! act on it, and replies with only its identity. The sender contacts it again only if it is the expected server.
+
+use std::net::SocketAddr;
+
+use foca::{Header, Message};
+
+use super::super::identity::Identity;
+use super::super::{cluster, labels};
+use super::Gossip;
+
+/// The recipient's version in a reconnection attempt. A join has version 0, and both have generation 0.
+const RECONNECT: u32 = 1;
+/// The reply that carries only an identity. The message has no other use, and older versions take it for a sign of life.
+const IDENTIFY: Message<Identity> = Message::Broadcast;
+/// Limit on the addresses that are tracked to log each only once.
+const REUSED_MAX: usize = 64;
+
+impl Gossip {
+    /// Looks for the server that was last at this address.
+    pub(super) fn reconnect(&mut self, address: SocketAddr) {
+        self.announce(Identity::at(address, 0, RECONNECT));
+    }
+
+    /// Returns whether to process a datagram from a server that has no different cluster id.
+    pub(super) fn admits(&mut self, Header { src, dst, message, .. }: &Header<Identity>) -> bool {
+        if self.cluster.is_some() && self.cluster == cluster::told(src) {
+            return true;
+        }
+        let own = self.foca.identity();
+        let names = (labels::cluster_name(own), labels::cluster_name(src));
+        if let (Some(own), Some(theirs)) = names
+            && own != theirs
+        {
+            let why = format!("its cluster_name is {theirs:?}, and this server's is {own:?}");
+            self.report(src, &why);
+            return false;
+        }
+        if *message == IDENTIFY {
+            if names.0 == names.1 && self.book.expects(src.address, &src.profile.id, &src.profile.name) {
+                self.announce(src.clone());
+            } else {
+                self.report(src, "it has the address of a former member; to add it, start it with join");
+            }
+            return false;
+        }
+        let is_known = self.known(src.address).is_some_and(|known| known.profile.id == src.profile.id);
+        let is_join_target = self.join.contains(&src.address)
+            || self.joining.iter().any(|(target, waiting)| *target == src.address && !waiting.is_closed());
+        if is_known || is_join_target || dst.life == own.life {
+            return true;
+        }
+        // An older version's reconnection attempt looks like a join.
+        if names.0.is_some() && names.1.is_none() && cluster::told(src).is_some() {
+            self.report(src, "its cluster has no cluster_name, and this server was not started to join it");
+            return false;
+        }
+        let is_join = *message == Message::Announce && dst.age() == (0, 0);
+        if !is_join {
+            self.reply(src, IDENTIFY);
+        }
+        is_join
+    }
+
+    fn report(&mut self, other: &Identity, why: &str) {
+        if self.reused.len() >= REUSED_MAX {
+            self.reused.clear();
+        }
+        if self.reused.insert(other.address) {
+            tracing::warn!(name = %other.profile.name, gossip = %other.address, "ignored a server: {why}");
+        }
+    }
+}
