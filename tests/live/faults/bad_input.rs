@@ -102,7 +102,7 @@ fn bad_requests_get_a_status_and_a_line() {
     refused_request(c, "PUT", "/v1/operator/autopilot/configuration", b"{\"Colour\": 1}", &[400]);
     refused_request(c, "PUT", "/v1/operator/autopilot/configuration", &vec![b' '; 1 << 17], &[413]);
     refused_request(c, "PUT", "/v1/kv/large", &vec![b'x'; 1 << 20], &[413]);
-    refused_request(c, "PUT", &format!("/v1/kv/{}", "k".repeat(3000)), b"x", &[400, 414]);
+    refused_request(c, "PUT", &format!("/v1/kv/{}", "k".repeat(9000)), b"x", &[400, 414]);
     refused_request(c, "DELETE", "/v1/operator/raft/peer?id=nobody", b"", &[400, 404, 500]);
     refused_request(c, "POST", "/v1/operator/raft/transfer-leader?id=nobody", b"", &[400, 404, 500]);
     refused_request(c, "GET", "/v1/kv/x?index=minus", b"", &[400]);

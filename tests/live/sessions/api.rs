@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use live_tests::agent::{binary, run};
-use live_tests::{Cluster, wait};
+use live_tests::{Agent, Cluster, wait};
 use serde_json::json;
 
 use super::{acquire, ask, create, entry};
@@ -23,7 +23,7 @@ fn locks_work_through_a_follower() {
     let renewed = ask(agent, "PUT", &format!("session/renew/{first}"), "").json();
     assert_eq!(
         (&renewed[0]["TTL"], &renewed[0]["Node"], &renewed[0]["LockDelay"]),
-        (&json!("1m30s"), &json!(agent.name), &json!(60_000_000_000_u64))
+        (&json!("90s"), &json!(agent.name), &json!(60_000_000_000_u64))
     );
     assert_eq!(ask(agent, "GET", &format!("session/info/{first}"), "").json(), renewed);
     let count = |path: &str| ask(agent, "GET", path, "").json().as_array().map(Vec::len);
@@ -168,18 +168,55 @@ fn sessions_survive_a_restart_from_a_snapshot_and_come_back_with_a_backup() {
 }
 
 #[test]
-fn the_first_session_waits_until_every_server_is_known_to_support_it() {
+fn the_first_session_is_granted_while_a_server_is_down() {
     let mut cluster = Cluster::start(3);
-    let down = cluster.follower();
-    cluster.agents[down].kill();
-    let refused = ask(&cluster.agents[cluster.leader()], "PUT", "session/create", "");
-    assert!(
-        refused.status == 409
-            && refused.body.contains(&format!("start or remove {}", cluster.agents[down].name)),
-        "{refused:?}"
-    );
-    cluster.restart(down);
-    wait("a session", || cluster.agents[down].ask("PUT", "/v1/session/create", b"")?.ok());
-    cluster.agents[down].kill();
-    create(&cluster.agents[cluster.leader()], "");
+    wait("the formats to be stored", || {
+        let stored = |agent: &Agent| {
+            std::fs::read_to_string(agent.data.join("known-servers.json")).unwrap_or_default()
+        };
+        cluster
+            .agents
+            .iter()
+            .all(|agent| stored(agent).matches("\"Format\": 2").count() == 2)
+            .then_some(())
+            .ok_or_else(String::new)
+    });
+    cluster.agents.iter_mut().for_each(Agent::kill);
+    (0..2).for_each(|which| cluster.restart(which));
+    let (agent, name) = (&cluster.agents[cluster.leader()], "n".repeat(1000));
+    let session = create(agent, &json!({ "Name": name }).to_string());
+    assert!(acquire(agent, &"deep/".repeat(1000), &session));
+
+    cluster.restart(2);
+    wait("the session to be replicated", || {
+        let info = ask(&cluster.agents[2], "GET", &format!("session/info/{session}?stale"), "");
+        if info.json()[0]["Name"] == name { Ok(()) } else { Err(info.body) }
+    });
+}
+
+#[test]
+fn unsupported_scopes_are_refused() {
+    let mut cluster = Cluster::start(1);
+    let agent = &mut cluster.agents[0];
+    ask(agent, "PUT", "kv/app?ns=default&partition=", "production");
+    for (method, path, body, status) in [
+        ("PUT", "kv/app?ns=staging", "staging", 400),
+        ("PUT", "kv/app?ns=&ns=staging", "staging", 400),
+        ("PUT", "kv/app?datacenter=staging", "staging", 500),
+        ("DELETE", "kv/?recurse&partition=staging", "", 400),
+        ("GET", "kv/app?peer=other", "", 400),
+        ("GET", "agent/members?filter=Name==a", "", 400),
+        ("PUT", "agent/force-leave/n1?wan=1", "", 400),
+        ("PUT", "session/create?ns=staging", "", 400),
+        ("PUT", "txn", r#"[{"KV":{"Verb":"lock","Key":"app"}}]"#, 409),
+    ] {
+        assert_eq!(ask(agent, method, path, body).status, status, "{path}");
+    }
+    let mut delete = Command::new(binary());
+    delete.args(["kv", "delete", "--http-addr", &agent.http, "app"]).env("CONSUL_NAMESPACE", "staging");
+    assert_eq!(run(&mut delete).status.code(), Some(1));
+    agent.access.headers = vec![("x-consul-namespace", "staging".to_owned())];
+    assert_eq!(ask(agent, "DELETE", "kv/app", "").status, 400);
+    agent.access.headers.clear();
+    assert_eq!(ask(agent, "GET", "kv/app?raw", "").body, "production");
 }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use live_tests::{Cluster, wait};
 
 use super::{acquire, ask, create, entry};
+use crate::linearizable::namespaces::Namespaces;
 
 const TTL: Duration = Duration::from_secs(10);
 
@@ -61,4 +62,45 @@ fn a_leader_without_a_quorum_confirms_no_renewal() {
             Ok(())
         }
     });
+}
+
+#[test]
+#[ignore = "slow"]
+fn only_sessions_tied_to_a_dead_server_end() {
+    let mut cluster = Cluster::start(3);
+    let (leader, home) = (cluster.leader(), cluster.follower());
+    let named = format!(r#"{{"Node":"{}"}}"#, cluster.agents[home].name);
+    let sessions =
+        [(home, ""), (leader, &named), (home, r#"{"Checks":[]}"#), (home, r#"{"TTL":"1h"}"#), (leader, "")]
+            .map(|(server, body)| create(&cluster.agents[server], body));
+    cluster.agents[home].kill();
+    wait("the tied sessions to end", || {
+        let list = ask(&cluster.agents[leader], "GET", "session/list", "").body;
+        let exist = sessions.each_ref().map(|id| list.contains(id));
+        if exist == [false, false, true, true, true] { Ok(()) } else { Err(list) }
+    });
+}
+
+#[test]
+#[ignore = "needs network namespaces"]
+fn a_partition_ends_blocking_queries() {
+    let namespaces = Namespaces::create(3).expect("network namespaces");
+    let cluster = Cluster::start_placed(3, |number, agent| namespaces.place(number, agent));
+    for pick in [Cluster::leader, Cluster::follower] {
+        let isolated = pick(&cluster);
+        let agent = &cluster.agents[isolated];
+        let path = format!("/v1/kv/lock?index={}&wait=10m", ask(agent, "GET", "kv/lock", "").index);
+        let mut query = live_tests::http::begin(&agent.http, &path).expect("sent");
+        // The query was sent first, so by the end of this one it is waiting.
+        ask(agent, "GET", &path[4..].replace("10m", "1s"), "");
+        for other in (0..3).filter(|other| *other != isolated) {
+            namespaces.cut(isolated, other);
+            namespaces.cut(other, isolated);
+        }
+        let mut status = [0; 12];
+        std::io::Read::read_exact(&mut query, &mut status).expect("a response");
+        assert_eq!(&status, b"HTTP/1.1 500");
+        namespaces.heal();
+        cluster.settle();
+    }
 }

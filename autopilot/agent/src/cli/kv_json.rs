@@ -109,7 +109,7 @@ fn export_from(client: &Client, prefix: &str) -> Result<Outcome, VerbError> {
 /// Runs `kv import`.
 pub(crate) fn import(args: &ImportArgs) -> Result<Outcome, VerbError> {
     let (what, data) = match args.data.strip_prefix('@') {
-        Some(file) => (file, std::fs::read_to_string(file)),
+        Some(file) => (file, autopilot_operator::typed::read_text(file)),
         None if args.data == "-" => ("standard input", io::read_to_string(io::stdin().lock().by_ref())),
         None => ("the data", Ok(args.data.clone())),
     };

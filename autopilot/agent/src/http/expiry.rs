@@ -1,8 +1,11 @@
 //! The task that ends sessions and lock delays on the leader, each by a log entry.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use autopilot::{NodeStatus, ServerState};
+use autopilot_node::gossip::Liveness;
 use parking_lot::MutexGuard;
 use raft::{Leadership, Term};
 
@@ -12,6 +15,9 @@ use crate::kv::session_command::{BATCH_MAX, SessionCommand};
 
 /// How often the timers are checked. A timer may start and fire late by this much.
 const TICK: Duration = Duration::from_millis(250);
+
+/// How long a server must not have responded to Raft to count as dead. A restart takes less.
+const SILENCE: Duration = Duration::from_secs(5);
 
 /// Locks the timers of this term, or of a later one.
 pub(super) fn timers(service: &Service, term: Term) -> MutexGuard<'_, Timers> {
@@ -48,12 +54,27 @@ pub(super) async fn run(service: Arc<Service>) {
     }
 }
 
-/// Ends what is due. Returns whether any timer is running.
+/// Returns whether gossip and Raft agree that a server is gone. An unknown status is not a death.
+fn is_dead(service: &Service, id: &str) -> bool {
+    let Some(state) = service.node.autopilot().map(|autopilot| autopilot.state()) else { return false };
+    let is_gossiping = service.node.members().member(id).is_some_and(|it| it.liveness == Liveness::Alive);
+    let is_gone = |server: &ServerState| {
+        (!server.known || matches!(server.node_status, NodeStatus::Failed | NodeStatus::Left))
+            && server.stats.last_contact.is_none_or(|silence| silence >= SILENCE)
+    };
+    !state.is_empty() && !is_gossiping && state.server(&id.into()).is_none_or(is_gone)
+}
+
+/// Ends what is due. Returns whether anything can become due without a change of the sessions.
 async fn expire(service: &Service, term: Term) -> bool {
     let Due { sessions, delays } = {
-        let mut timers = timers(service, term);
-        let due = timers.due(&service.store.sessions(), Instant::now());
-        if timers.is_empty() {
+        let (mut timers, sessions, mut verdicts) =
+            (timers(service, term), service.store.sessions(), BTreeMap::new());
+        let due = timers.due(&sessions, Instant::now(), |server| match verdicts.get(server) {
+            Some(verdict) => *verdict,
+            None => *verdicts.entry(server.to_owned()).or_insert(is_dead(service, server)),
+        });
+        if timers.is_empty() && sessions.tied().next().is_none() {
             return false;
         }
         due

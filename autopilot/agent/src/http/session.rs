@@ -11,6 +11,7 @@ use super::service::Service;
 use super::session_body::{self, SessionEntry};
 use super::{blocking, expiry};
 use crate::kv::Outcome;
+use crate::kv::limits::{FORMAT_SESSION_DETAILS, FORMAT_SESSIONS};
 use crate::kv::session::{SESSIONS_MAX, Session, Sessions};
 use crate::kv::session_command::{INVALID_SESSION, Locking, SessionCommand};
 
@@ -47,14 +48,22 @@ pub(super) async fn create(service: Arc<Service>, call: Arc<Call>) -> Result<Rep
     }
     let mut session = session_body::parse(&call.body)?;
     session.owner = call.principal.clone().unwrap_or_default();
-    if session.node.is_empty() {
-        session.node = service.node.receiver(&call);
-    }
+    tie_to_server(&service, &call, &mut session);
     service.node.check_disk_space()?;
+    let refusal = |feature: &str, remedy| {
+        ApiError::Conflict(format!(
+            "no session was created: {feature} need support on every server; {remedy}"
+        ))
+    };
     if current(&service).await?.index == 0 {
-        let refusal =
-            |remedy| format!("no session was created: sessions need support on every server; {remedy}");
-        service.node.check_format().await.map_err(|remedy| ApiError::Conflict(refusal(remedy)))?;
+        service.node.check_support(FORMAT_SESSIONS).await.map_err(|remedy| refusal("sessions", remedy))?;
+    }
+    // Replicas must agree, so the details are stored only if every server keeps them.
+    if session.details.as_ref().is_some_and(|details| !details.rest_of_name.is_empty()) {
+        let supported = service.node.check_support(FORMAT_SESSION_DETAILS).await;
+        supported.map_err(|remedy| refusal("long names", remedy))?;
+    } else if service.node.advertised_format() < FORMAT_SESSION_DETAILS {
+        session.details = None;
     }
     let id = new_id();
     match Outcome::decode(
@@ -64,6 +73,22 @@ pub(super) async fn create(service: Arc<Service>, call: Arc<Call>) -> Result<Rep
         _ => Err(ApiError::Busy(format!(
             "no session was created: the limit of {SESSIONS_MAX} sessions is reached; destroy some, or retry later"
         ))),
+    }
+}
+
+/// Defaults `Node` to the server that the client asked. A session without a TTL ends with the server of that name.
+fn tie_to_server(service: &Service, call: &Call, session: &mut Session) {
+    let receiver = service.node.receiver(call);
+    let server = if session.node.is_empty() || session.node == receiver {
+        session.node = receiver;
+        Some(service.node.receiver_id(call).to_string())
+    } else {
+        let members = service.node.members().list();
+        let named = members.iter().filter(|member| member.profile.name == session.node);
+        named.min_by_key(|member| member.liveness).map(|member| member.profile.id.clone())
+    };
+    if let Some(details) = session.details.as_mut().filter(|it| it.has_node_check && session.ttl.is_zero()) {
+        details.server = server.unwrap_or_default();
     }
 }
 

@@ -7,13 +7,13 @@ use autopilot_operator::http::ApiError;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use crate::kv::session::{Session, TEXT_BYTES_MAX};
+use crate::kv::session::{Details, Session, TEXT_BYTES_MAX};
 
 pub(crate) const TTL_MIN: Duration = Duration::from_secs(10);
 const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
 const LOCK_DELAY: Duration = Duration::from_secs(15);
 const LOCK_DELAY_MAX: Duration = Duration::from_secs(60);
-/// The check that Consul's clients ask for by default. It has no effect: a session does not depend on any server.
+/// The check that Consul's clients ask for by default. It ties a session without a TTL to a server.
 const NODE_CHECK: &str = "serfHealth";
 
 /// A session in a response.
@@ -29,7 +29,7 @@ pub(super) struct SessionEntry {
     behavior: &'static str,
     #[serde(rename = "TTL")]
     ttl: String,
-    node_checks: [(); 0],
+    node_checks: Vec<&'static str>,
     service_checks: Option<()>,
     create_index: u64,
     modify_index: u64,
@@ -37,14 +37,18 @@ pub(super) struct SessionEntry {
 
 impl SessionEntry {
     pub(super) fn new(id: &str, session: Session, index: u64) -> Self {
+        let details = session.details.unwrap_or_else(|| Details {
+            ttl_text: if session.ttl.is_zero() { String::new() } else { duration::format(session.ttl) },
+            ..Details::default()
+        });
         Self {
             id: id.to_owned(),
-            name: session.name,
+            name: session.name + &details.rest_of_name,
             node: session.node,
             lock_delay: session.lock_delay.as_nanos(),
             behavior: if session.deletes { "delete" } else { "release" },
-            ttl: if session.ttl.is_zero() { String::new() } else { duration::format(session.ttl) },
-            node_checks: [],
+            ttl: details.ttl_text,
+            node_checks: details.has_node_check.then_some(NODE_CHECK).into_iter().collect(),
             service_checks: None,
             create_index: index,
             modify_index: index,
@@ -60,39 +64,55 @@ fn invalid(problem: impl std::fmt::Display) -> ApiError {
 pub(super) fn parse(body: &[u8]) -> Result<Session, ApiError> {
     let given: Option<Map<String, Value>> =
         if body.trim_ascii().is_empty() { None } else { serde_json::from_slice(body).map_err(invalid)? };
-    let field = |name: &str| {
-        given
-            .iter()
-            .flatten()
-            .find(|(key, _)| key.eq_ignore_ascii_case(name))
-            .map_or(&Value::Null, |(_, value)| value)
-    };
+    let find =
+        |name: &str| given.iter().flatten().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|it| it.1);
+    let field = |name: &str| find(name).unwrap_or(&Value::Null);
     let text = |name: &str| match field(name) {
         Value::Null => Ok(""),
-        Value::String(text) if text.len() <= TEXT_BYTES_MAX => Ok(text.as_str()),
-        _ => Err(invalid(format!("{name} must be a string of at most {TEXT_BYTES_MAX} bytes"))),
+        Value::String(text) if name == "Name" || text.len() <= TEXT_BYTES_MAX => Ok(text.as_str()),
+        Value::String(_) => Err(invalid(format!("{name} must have at most {TEXT_BYTES_MAX} bytes"))),
+        _ => Err(invalid(format!("{name} must be a string"))),
     };
     for name in ["Checks", "NodeChecks", "ServiceChecks"] {
         let checks = field(name);
         if !checks.is_null()
             && !checks.as_array().is_some_and(|checks| checks.iter().all(|check| check == NODE_CHECK))
         {
-            return Err(invalid(format!("{name}: there are no health checks; use a TTL")));
+            return Err(invalid(format!("{name}: the only health check is {NODE_CHECK}; use a TTL")));
         }
     }
+    for name in ["Namespace", "Partition"] {
+        if !["", "default"].contains(&text(name)?) {
+            return Err(invalid(format!("{name}: namespaces and partitions are not supported")));
+        }
+    }
+    // As in Consul, either list turns the default check off by being empty or null.
+    let mut lists = ["Checks", "NodeChecks"].into_iter().filter_map(find);
+    let has_node_check = lists.all(|list| list.as_array().is_some_and(|list| !list.is_empty()));
     let deletes = match text("Behavior")? {
         "" | "release" => false,
         "delete" => true,
         other => return Err(invalid(format!("Behavior must be release or delete, not {other:?}"))),
     };
-    let (name, node) = (text("Name")?.to_owned(), text("Node")?.to_owned());
+    let (name, ttl_text) = (text("Name")?, text("TTL")?);
+    let (name, rest) = (0..=TEXT_BYTES_MAX.min(name.len()))
+        .rev()
+        .find_map(|at| name.split_at_checked(at))
+        .unwrap_or_default();
+    let details = Details {
+        rest_of_name: rest.to_owned(),
+        ttl_text: ttl_text.to_owned(),
+        has_node_check,
+        ..Details::default()
+    };
     Ok(Session {
-        name,
-        node,
+        name: name.to_owned(),
+        node: text("Node")?.to_owned(),
         owner: String::new(),
-        ttl: ttl(text("TTL")?)?,
+        ttl: ttl(ttl_text)?,
         lock_delay: lock_delay(field("LockDelay"))?,
         deletes,
+        details: Some(details),
     })
 }
 
@@ -106,22 +126,29 @@ fn ttl(text: &str) -> Result<Duration, ApiError> {
     }
 }
 
+/// Clamps the delay to its range, as Consul does.
 fn lock_delay(given: &Value) -> Result<Duration, ApiError> {
     let delay = match given {
         Value::Null => Some(LOCK_DELAY),
-        Value::String(text) => duration::parse(text).ok(),
+        Value::String(text) => match text.strip_prefix('-') {
+            Some(negative) => duration::parse(negative).ok().map(|_| Duration::ZERO),
+            None => duration::parse(text).ok(),
+        },
         // As in Consul, a small number is seconds, and a large one nanoseconds.
-        _ => given.as_u64().map(|number| {
-            if number < 1000 { Duration::from_secs(number) } else { Duration::from_nanos(number) }
+        _ => given.as_f64().map(|number| {
+            let seconds = if number < 1000.0 { number } else { number / 1e9 };
+            Duration::from_secs_f64(seconds.clamp(0.0, LOCK_DELAY_MAX.as_secs_f64()))
         }),
     };
     delay
-        .filter(|delay| *delay <= LOCK_DELAY_MAX)
-        .ok_or_else(|| invalid("LockDelay must be a duration from 0s to 60s"))
+        .map(|delay| delay.min(LOCK_DELAY_MAX))
+        .ok_or_else(|| invalid("LockDelay must be a duration, such as \"15s\""))
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -138,6 +165,11 @@ mod tests {
                 false,
             ),
             (r#"{"LockDelay":2000000000}"#, 0, 2000, false),
+            (r#"{"LockDelay":"120s"}"#, 0, 60_000, false),
+            (r#"{"LockDelay":1e300}"#, 0, 60_000, false),
+            (r#"{"LockDelay":15.0}"#, 0, 15_000, false),
+            (r#"{"LockDelay":-5}"#, 0, 0, false),
+            (r#"{"LockDelay":"-5s"}"#, 0, 0, false),
             ("", 0, 15_000, false),
             ("null", 0, 15_000, false),
         ] {
@@ -151,13 +183,30 @@ mod tests {
     }
 
     #[test]
+    fn name_ttl_and_checks_are_echoed() {
+        let name = "€".repeat(200);
+        for (body, key, echoed) in [
+            (json!({ "Name": name }), "Name", json!(name)),
+            (json!({ "TTL": "90.0s" }), "TTL", json!("90.0s")),
+            (json!({}), "NodeChecks", json!([NODE_CHECK])),
+            (json!({ "Checks": [NODE_CHECK] }), "NodeChecks", json!([NODE_CHECK])),
+            (json!({ "Checks": [] }), "NodeChecks", json!([])),
+            (json!({ "NodeChecks": null }), "NodeChecks", json!([])),
+        ] {
+            let session = parse(body.to_string().as_bytes()).expect("valid");
+            assert_eq!(json!(SessionEntry::new("id", session, 1))[key], echoed, "{body}");
+        }
+    }
+
+    #[test]
     fn what_cannot_be_honoured_is_refused() {
         for (body, status, text) in [
             (r#"{"TTL":"9s"}"#, 500, "Invalid Session TTL"),
             (r#"{"TTL":"25h"}"#, 500, "Invalid Session TTL"),
             (r#"{"TTL":15}"#, 400, "TTL must be a string"),
-            (r#"{"LockDelay":"61s"}"#, 400, "LockDelay"),
-            (r#"{"Checks":["service:web"]}"#, 400, "no health checks"),
+            (r#"{"LockDelay":"soon"}"#, 400, "LockDelay"),
+            (r#"{"Namespace":"staging"}"#, 400, "not supported"),
+            (r#"{"Checks":["service:web"]}"#, 400, "the only health check"),
             (r#"{"Behavior":"keep"}"#, 400, "Behavior"),
             ("[", 400, "decode"),
         ] {

@@ -9,6 +9,10 @@ use crate::kv::session::Sessions;
 /// A session lasts this many TTLs. Consul documents only one, but Patroni relies on its two.
 const TTL_FACTOR: u32 = 2;
 
+/// The time from a server's confirmed death to the end of its sessions. If it is only cut off, its clients' blocking
+/// queries fail first.
+const DEATH_NOTICE: Duration = Duration::from_secs(15);
+
 /// The Raft term, and the number of snapshot restores.
 pub(super) type Epoch = (u64, u64);
 
@@ -44,18 +48,27 @@ impl Timers {
     }
 
     /// Starts the missing timers, and returns those that have run out, until the state no longer has them.
-    pub(super) fn due(&mut self, state: &Sessions, now: Instant) -> Due {
+    pub(super) fn due(
+        &mut self,
+        state: &Sessions,
+        now: Instant,
+        mut is_dead: impl FnMut(&str) -> bool,
+    ) -> Due {
         let (mut due, mut timed) = (Due::default(), 0);
-        for (id, ttl) in state.ttls() {
-            timed += 1;
+        let by_ttl = state.ttls().map(|(id, ttl)| (id, ttl * TTL_FACTOR, None));
+        for (id, lasts, server) in
+            by_ttl.chain(state.tied().map(|(id, server)| (id, DEATH_NOTICE, Some(server))))
+        {
             match self.sessions.get_mut(id) {
-                None => drop(self.renew(id, ttl, now)),
+                None if server.is_some_and(|server| !is_dead(server)) => continue,
+                None => drop(self.sessions.insert(id.to_owned(), Some(now + lasts))),
                 Some(Some(deadline)) if *deadline > now => {}
                 Some(timer) => {
                     *timer = None;
                     due.sessions.push(id.to_owned());
                 }
             }
+            timed += 1;
         }
         if self.sessions.len() > timed {
             self.sessions.retain(|id, _| state.exists(id));
@@ -78,7 +91,7 @@ impl Timers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::session::Session;
+    use crate::kv::session::{Details, Session};
 
     #[test]
     fn a_session_lasts_two_ttls_from_its_last_renewal_or_from_a_new_term() {
@@ -88,17 +101,35 @@ mod tests {
         state.create(1, "timed", &Session { ttl, ..Session::default() });
         state.create(2, "unlimited", &Session::default());
 
-        assert_eq!(timers.due(&state, at(0)), Due::default());
+        assert_eq!(timers.due(&state, at(0), |_| true), Due::default());
         assert!(timers.renew("timed", ttl, at(19)));
-        assert_eq!(timers.due(&state, at(38)), Due::default());
-        assert_eq!(timers.due(&state, at(39)).sessions, ["timed"]);
+        assert_eq!(timers.due(&state, at(38), |_| true), Due::default());
+        assert_eq!(timers.due(&state, at(39), |_| true).sessions, ["timed"]);
         assert!(!timers.renew("timed", ttl, at(39)), "its end may already be in the log");
-        assert_eq!(timers.due(&state, at(40)).sessions, ["timed"], "a failed proposal is repeated");
+        assert_eq!(timers.due(&state, at(40), |_| true).sessions, ["timed"], "a failed proposal is repeated");
 
         timers.enter((2, 0));
-        assert_eq!((timers.due(&state, at(100)), timers.due(&state, at(119))), Default::default());
-        assert_eq!(timers.due(&state, at(120)).sessions, ["timed"]);
-        timers.due(&Sessions::default(), at(121));
+        assert_eq!(
+            (timers.due(&state, at(100), |_| true), timers.due(&state, at(119), |_| true)),
+            Default::default()
+        );
+        assert_eq!(timers.due(&state, at(120), |_| true).sessions, ["timed"]);
+        timers.due(&Sessions::default(), at(121), |_| true);
         assert!(timers.is_empty());
+    }
+
+    #[test]
+    fn a_tied_session_ends_after_its_server_died() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let (mut state, mut timers) = (Sessions::default(), Timers::default());
+        for server in ["n1", "n2"] {
+            let details = Some(Details { server: server.to_owned(), ..Details::default() });
+            state.create(1, &format!("of {server}"), &Session { details, ..Session::default() });
+        }
+        assert_eq!(timers.due(&state, at(0), |_| false), Due::default());
+        assert_eq!(timers.due(&state, at(100), |server| server == "n1"), Due::default());
+        assert_eq!(timers.due(&state, at(114), |_| false), Due::default());
+        assert_eq!(timers.due(&state, at(115), |_| false).sessions, ["of n1"], "a reboot does not save it");
     }
 }

@@ -249,9 +249,6 @@ fn operation(wanted: WantedOperation) -> Result<Step, ApiError> {
         return bad(format!("namespaces and partitions are not supported: {space:?}"));
     }
     let session = session.unwrap_or_default();
-    if session.is_empty() && matches!(verb.as_str(), "lock" | "unlock" | "check-session") {
-        return bad(format!("{verb} needs a Session"));
-    }
     if key.len() > KEY_BYTES_MAX {
         return bad(format!("the key has {} bytes, the limit is {KEY_BYTES_MAX}", key.len()));
     }
@@ -285,7 +282,7 @@ fn operation(wanted: WantedOperation) -> Result<Step, ApiError> {
 
 fn decoded(value: Option<String>) -> Result<Bytes, ApiError> {
     let value = BASE64
-        .decode(value.unwrap_or_default())
+        .decode(value.unwrap_or_default().replace(['\r', '\n'], ""))
         .map_err(|error| ApiError::BadRequest(format!("the value is not base64: {error}")))?;
     if value.len() > VALUE_BYTES_MAX {
         return Err(ApiError::TooLarge { limit: VALUE_BYTES_MAX });
@@ -300,7 +297,7 @@ mod tests {
     #[test]
     fn every_verb_is_read() {
         let body = br#"[
-            {"KV": {"Verb": "set", "Key": "a", "Value": "aGVsbG8=", "Flags": 7}, "Node": null},
+            {"KV": {"Verb": "set", "Key": "a", "Value": "aGVs\r\nbG8=\n", "Flags": 7}, "Node": null},
             {"KV": {"Verb": "cas", "Key": "a", "Value": null, "Index": 3, "Session": ""}},
             {"KV": {"Verb": "delete", "Key": "a"}},
             {"KV": {"Verb": "delete-cas", "Key": "a", "Index": 4}},
@@ -367,11 +364,10 @@ mod tests {
             (r#"[{"Node": {"Verb": "get"}}]"#.to_owned(), "operation 0: only KV"),
             (one(r#"{"Key": "a"}"#), "Verb"),
             (one(r#"{"Verb": "gett", "Key": "a"}"#), "operation 1: unknown verb \"gett\""),
-            (one(r#"{"Verb": "lock", "Key": "a"}"#), "operation 1: lock needs a Session"),
             (one(r#"{"Verb": "get", "Key": ""}"#), "operation 1: Missing key name"),
             (one(r#"{"Verb": "set", "Key": "a", "Value": "?"}"#), "operation 1: the value is not base64"),
             (one(r#"{"Verb": "set", "Key": "a", "Index": -1}"#), "-1"),
-            (one(&long), "1024"),
+            (one(&long), "8192"),
         ] {
             let Err(ApiError::BadRequest(text)) = parse(body.as_bytes()) else { panic!("{body} passed") };
             assert!(text.contains(said), "{body}: {text}");

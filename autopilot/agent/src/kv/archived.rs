@@ -9,7 +9,8 @@ use std::io::{self, Read, Write};
 use autopilot_node::control::codec::DecodeError;
 use autopilot_node::control::{ControlState, StagedBackup, StateError};
 
-use super::session::{RECORD_SESSION, SESSIONS_FORMAT, Sessions};
+use super::limits::{FORMAT_LONG_KEYS, FORMAT_SESSIONS};
+use super::session::{RECORD_SESSION, Sessions};
 use super::snapshot::{Records, invalid, misplaced, read_records, restore_record};
 use super::state::State;
 
@@ -27,8 +28,8 @@ pub(super) fn stage(state: &mut dyn Read, out: &mut dyn Write) -> Result<StagedB
     let mut format = 0;
     let end = read_records(state, |record| {
         let says = only(record)?;
-        if Sessions::is_record(record[0]) {
-            format = SESSIONS_FORMAT;
+        if says.has_long_keys || Sessions::is_record(record[0]) {
+            format = format.max(if says.has_long_keys { FORMAT_LONG_KEYS } else { FORMAT_SESSIONS });
             return records.copy(record).map_err(StateError::Write);
         }
         let Some((key, _)) = says.entries.iter().next() else {
@@ -89,6 +90,7 @@ pub(crate) fn count(
                 }
                 "KVS"
             }
+            None if says.has_long_keys => "Format",
             None if record[0] == RECORD_SESSION => "Session",
             None if Sessions::is_record(record[0]) => "Lock",
             None if says.control.autopilot.is_some() => "Autopilot",

@@ -131,6 +131,17 @@ impl Command {
         out.freeze()
     }
 
+    /// Returns the length of its longest key or prefix.
+    pub(crate) fn longest_key(&self) -> usize {
+        match self {
+            Self::Put { key, .. } | Self::Delete { key, .. } | Self::DeletePrefix { prefix: key } => {
+                key.len()
+            }
+            Self::Transaction(operations) => operations.iter().map(|it| it.key().len()).fold(0, usize::max),
+            Self::SetAutopilot { .. } | Self::KeepOut { .. } | Self::KeepLedger { .. } => 0,
+        }
+    }
+
     /// Returns an upper bound of the encoded size of a key-value command.
     fn size(&self) -> usize {
         /// The overhead of tags, lengths and integers.

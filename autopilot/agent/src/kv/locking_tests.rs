@@ -20,7 +20,9 @@ fn locking(acquires: bool, session: &str, key: &str) -> Locking {
 impl Log {
     fn apply(&mut self, command: &SessionCommand) -> Bytes {
         self.index += 1;
-        let decoded = SessionCommand::decode(&command.encode()).expect("decodes");
+        let decoded = SessionCommand::decode(&command.encode())
+            .and_then(|it| it.with_extensions(&command.extensions()))
+            .expect("decodes");
         assert_eq!(decoded, *command);
         self.state.apply_session(EntryId::new(TERM, self.index), decoded, 0, &mut { usize::MAX })
     }
@@ -83,7 +85,7 @@ fn a_deleted_key_leaves_its_session() {
         log.destroy("a");
         assert_eq!(log.shows("k/1"), Some(("b".to_owned(), 1, 4)));
         log.destroy("b");
-        assert_eq!((log.shows("k/1"), log.state.deletion_index), (None, 6));
+        assert_eq!((log.shows("k/1"), log.state.deletions.of_key("k/1")), (None, 6));
     }
 }
 

@@ -3,11 +3,13 @@
 //! [`command`] defines the log entries, `state` applies them to `entries`, and [`transaction`] groups operations.
 //! [`store`] holds the state machine and its read handle, `snapshot` encodes the state, and `archived` reads backups.
 //! `session` holds sessions and locks, `session_command` their log entries, and `locking` applies those.
+//! `deletions` tells blocking queries where keys were deleted.
 
 pub(crate) mod archived;
 pub mod command;
+mod deletions;
 mod entries;
-mod limits;
+pub(crate) mod limits;
 mod locking;
 pub(crate) mod session;
 pub(crate) mod session_command;

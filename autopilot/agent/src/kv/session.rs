@@ -9,8 +9,6 @@ use bytes::{BufMut, Bytes};
 
 use super::entries::{Entries, Entry};
 
-/// The format that a server must support once a session has been created.
-pub(crate) const SESSIONS_FORMAT: u32 = 1;
 /// How many sessions may exist at once.
 pub(crate) const SESSIONS_MAX: usize = 50_000;
 /// Maximum bytes in a session's id or in one of its names.
@@ -21,7 +19,7 @@ const DELAY_IGNORED: Duration = Duration::from_millis(1);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Session {
     pub(crate) name: String,
-    /// The server that the client asked. It has no effect.
+    /// The name of the server that the client asked, or the one that it gave.
     pub(crate) node: String,
     /// The name of the token that created it; empty without one.
     pub(crate) owner: String,
@@ -30,6 +28,50 @@ pub(crate) struct Session {
     pub(crate) lock_delay: Duration,
     /// Whether its keys are deleted when it ends, instead of released.
     pub(crate) deletes: bool,
+    /// `None` if a member ran an earlier version when it was created.
+    pub(crate) details: Option<Details>,
+}
+
+/// The fields that follow those of release 17c2dac, which ignores them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Details {
+    /// What does not fit into [`Session::name`].
+    pub(crate) rest_of_name: String,
+    /// The TTL as the client wrote it.
+    pub(crate) ttl_text: String,
+    /// Whether the client asked for the check `serfHealth`.
+    pub(crate) has_node_check: bool,
+    /// The id of the server whose death ends the session; empty for none.
+    pub(crate) server: String,
+}
+
+impl Details {
+    const VERSION: u8 = 1;
+    /// The limit of a request body.
+    const TEXT_BYTES_MAX: usize = 64 << 10;
+
+    pub(super) fn put(&self, out: &mut impl BufMut) {
+        out.put_u8(Self::VERSION);
+        for text in [&self.rest_of_name, &self.ttl_text, &self.server] {
+            put_bytes(out, text.as_bytes());
+        }
+        out.put_u8(self.has_node_check.into());
+    }
+
+    /// Returns `None` at the end of the input.
+    pub(super) fn read(reader: &mut Reader) -> Result<Option<Self>, DecodeError> {
+        match reader.u8() {
+            Err(DecodeError::Short) => return Ok(None),
+            Ok(Self::VERSION) => {}
+            version => return Err(DecodeError::Unknown { what: "session details", value: version? }),
+        }
+        Ok(Some(Self {
+            rest_of_name: reader.text("name", Self::TEXT_BYTES_MAX)?,
+            ttl_text: reader.text("TTL", Self::TEXT_BYTES_MAX)?,
+            server: reader.text("server", Self::TEXT_BYTES_MAX)?,
+            has_node_check: reader.flag("node check")?,
+        }))
+    }
 }
 
 fn nanos(duration: Duration) -> u64 {
@@ -54,11 +96,18 @@ impl Session {
             ttl: Duration::from_nanos(reader.u64()?),
             lock_delay: Duration::from_nanos(reader.u64()?),
             deletes: reader.flag("behavior")?,
+            details: None,
         })
     }
 
+    fn read_stored(value: &Bytes) -> Result<Self, DecodeError> {
+        let reader = &mut Reader::new(value.clone());
+        let session = Self::read(reader)?;
+        Ok(Self { details: Details::read(reader)?, ..session })
+    }
+
     fn of(entry: &Entry) -> Self {
-        Self::read(&mut Reader::new(entry.value.clone())).expect("a session is decoded before it is stored")
+        Self::read_stored(&entry.value).expect("a session is decoded before it is stored")
     }
 }
 
@@ -83,6 +132,8 @@ pub(crate) struct Sessions {
     pub(crate) index: u64,
     /// By id. The value is the encoded session, and the flags are its TTL in nanoseconds.
     by_id: Entries,
+    /// By id, the sessions that end with a server. The value is that server's id.
+    tied: Entries,
     /// By key. The value is the holder's id, and the flags are the lock index.
     locks: Entries,
     /// The keys of `locks` that have a holder, as `ID/KEY`.
@@ -113,6 +164,11 @@ impl Sessions {
             .map(|(id, entry)| (id, Duration::from_nanos(entry.flags)))
     }
 
+    /// Returns the sessions that end with a server, each with that server's id.
+    pub(crate) fn tied(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.tied.iter().filter_map(|(id, entry)| Some((id, str::from_utf8(&entry.value).ok()?)))
+    }
+
     /// Returns the keys in a lock delay, each with the log index of its start and its length.
     pub(crate) fn delays(&self) -> impl Iterator<Item = (&str, u64, Duration)> {
         self.delays.iter().map(|(key, entry)| (key, entry.create_index, Duration::from_nanos(entry.flags)))
@@ -137,11 +193,22 @@ impl Sessions {
         }
         let mut value = Vec::new();
         session.put(&mut value);
+        session.details.iter().for_each(|details| details.put(&mut value));
         let value = Bytes::copy_from_slice(&value);
-        self.by_id
-            .insert(id, Entry { value, flags: nanos(session.ttl), create_index: index, modify_index: index });
+        self.insert(
+            id,
+            session,
+            Entry { value, flags: nanos(session.ttl), create_index: index, modify_index: index },
+        );
         self.index = index;
         true
+    }
+
+    fn insert(&mut self, id: &str, session: &Session, entry: Entry) {
+        if let Some(details) = session.details.as_ref().filter(|details| !details.server.is_empty()) {
+            self.tied.insert(id, Entry { value: details.server.clone().into(), ..Entry::NONE });
+        }
+        self.by_id.insert(id, entry);
     }
 
     /// Removes a session and starts the lock delays. Returns it with the keys that it held.
@@ -160,6 +227,7 @@ impl Sessions {
             }
         }
         self.by_id.remove(id);
+        self.tied.remove(id);
         self.index = index;
         Some((session, keys))
     }
@@ -216,10 +284,7 @@ impl Sessions {
     pub(super) fn restore_record(&mut self, tag: u8, key: &str, entry: Entry) -> Result<(), DecodeError> {
         match tag {
             RECORD_INDEX => self.index = entry.modify_index,
-            RECORD_SESSION => {
-                Session::read(&mut Reader::new(entry.value.clone()))?;
-                self.by_id.insert(key, entry);
-            }
+            RECORD_SESSION => self.insert(key, &Session::read_stored(&entry.value)?, entry),
             RECORD_LOCK => {
                 let session = String::from_utf8(entry.value.to_vec())
                     .map_err(|_| DecodeError::NotUtf8 { what: "session" })?;

@@ -6,7 +6,7 @@ use autopilot_node::control::codec::{DecodeError, Reader, put_bytes};
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use super::session::{Lock, Session, TEXT_BYTES_MAX};
+use super::session::{Details, Lock, Session, TEXT_BYTES_MAX};
 use super::transaction::{self, OPERATIONS_MAX, Operation, RESULT_BYTES_MAX, TransactionOutcome};
 
 /// The format and the tag that begin each of these commands.
@@ -146,6 +146,36 @@ impl SessionCommand {
     /// Returns whether the bytes are one of these commands, and not a [`Command`](super::Command).
     pub(super) fn matches(bytes: &[u8]) -> bool {
         bytes.starts_with(&HEADER)
+    }
+
+    /// Returns the length of its longest key or prefix.
+    pub(crate) fn longest_key(&self) -> usize {
+        let of_step = |step: &Step| match step {
+            Step::Plain(operation) => operation.key().len(),
+            Step::Locking(Locking { key, .. }) | Step::CheckSession { key, .. } => key.len(),
+        };
+        match self {
+            Self::Locking(locking) => locking.key.len(),
+            Self::Transaction(steps) => steps.iter().map(of_step).fold(0, usize::max),
+            // A key in a lock delay has been written before.
+            Self::Create { .. } | Self::Destroy { .. } | Self::Expire { .. } => 0,
+        }
+    }
+
+    /// Returns the extensions of its log entry: the details of a new session, which earlier versions ignore there.
+    pub(crate) fn extensions(&self) -> Bytes {
+        let mut out = Vec::new();
+        if let Self::Create { session: Session { details: Some(details), .. }, .. } = self {
+            details.put(&mut out);
+        }
+        out.into()
+    }
+
+    pub(super) fn with_extensions(mut self, extensions: &Bytes) -> Result<Self, DecodeError> {
+        if let Self::Create { session, .. } = &mut self {
+            session.details = Details::read(&mut Reader::new(extensions.clone()))?;
+        }
+        Ok(self)
     }
 
     pub(crate) fn encode(&self) -> Bytes {

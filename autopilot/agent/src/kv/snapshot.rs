@@ -18,6 +18,8 @@ const SNAPSHOT_MAGIC: &[u8; 8] = b"APKVSNP1";
 /// Maximum record size: one key with its value and metadata.
 const RECORD_BYTES_MAX: usize = KEY_BYTES_MAX + VALUE_BYTES_MAX + 256;
 const RECORD_ENTRY: u8 = 1;
+/// Has no fields. Present once a command has had a long key.
+const RECORD_LONG_KEYS: u8 = 36;
 // All other tags are those of `ControlState::records` and `Sessions::records`.
 const RECORD_END: u8 = 3;
 
@@ -101,6 +103,9 @@ pub(super) fn write(state: &State, out: &mut dyn Write) -> io::Result<()> {
     for (key, entry) in state.entries.iter() {
         records.entry(RECORD_ENTRY, key, entry)?;
     }
+    if state.has_long_keys {
+        records.copy(&[RECORD_LONG_KEYS])?;
+    }
     state.sessions.records(|tag, key, entry| records.entry(tag, key, entry))?;
     records.control(&state.control)?;
     records.end(state.entries.len() as u64, state.kv_index).map(drop)
@@ -119,7 +124,9 @@ pub(super) fn read(input: &mut dyn Read) -> io::Result<State> {
     if end.keys != state.entries.len() as u64 {
         return Err(invalid(DecodeError::Checksum));
     }
-    (state.kv_index, state.deletion_index) = (end.kv_index, end.kv_index);
+    state.kv_index = end.kv_index;
+    // Any key may have been deleted up to then.
+    state.deletions.add_prefix("", end.kv_index);
     Ok(state)
 }
 
@@ -217,6 +224,10 @@ pub(super) fn restore_record(state: &mut State, record: &[u8]) -> Result<(), Dec
     if let Some((&tag, fields)) = record.split_first().filter(|(tag, _)| Sessions::is_record(**tag)) {
         let (key, entry) = read_entry(fields)?;
         return state.sessions.restore_record(tag, key, entry);
+    }
+    if record == [RECORD_LONG_KEYS] {
+        state.has_long_keys = true;
+        return Ok(());
     }
     state.control.restore_record(record)
 }

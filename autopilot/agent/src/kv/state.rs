@@ -5,6 +5,7 @@ use autopilot_operator::settings::Policy;
 use bytes::Bytes;
 
 use super::command::{Command, Outcome};
+use super::deletions::Deletions;
 use super::entries::{Entries, Entry};
 use super::session::{Lock, Sessions};
 use super::session_command::{LockedOutcome, Step};
@@ -18,8 +19,9 @@ pub(super) struct State {
     pub(super) sessions: Sessions,
     /// The index of the last change of any key, deletions included.
     pub(super) kv_index: u64,
-    /// An upper bound on the index of the last deletion; snapshots do not store the exact index.
-    pub(super) deletion_index: u64,
+    pub(super) deletions: Deletions,
+    /// Whether a command has had a key that earlier versions cannot decode.
+    pub(super) has_long_keys: bool,
 }
 
 /// Prepares a value from a command or record of `size` bytes for long-term storage, so that it does not keep a much
@@ -102,22 +104,23 @@ impl State {
         }
         self.entries.remove(key);
         self.sessions.forget(key);
-        (self.kv_index, self.deletion_index) = (index, index);
+        self.deletions.add_key(key, index);
+        self.kv_index = index;
         Outcome::Applied
     }
 
     pub(super) fn delete_prefix(&mut self, index: u64, prefix: &str) -> Outcome {
         if self.entries.remove_prefix(prefix) > 0 {
             self.sessions.forget_prefix(prefix);
-            (self.kv_index, self.deletion_index) = (index, index);
+            self.deletions.add_prefix(prefix, index);
+            self.kv_index = index;
         }
         Outcome::Applied
     }
 
-    /// Returns the blocking-query index of a prefix: its highest modify index, or the index of a later deletion, which
-    /// may have been under the prefix.
+    /// Returns the blocking-query index of a prefix: its highest modify index, or that of a later deletion under it.
     pub(super) fn index_below(&self, prefix: &str) -> u64 {
-        self.entries.newest(prefix).max(self.deletion_index).max(1)
+        self.entries.newest(prefix).max(self.deletions.of_prefix(prefix)).max(1)
     }
 }
 

@@ -18,7 +18,8 @@ use tokio::sync::watch;
 
 use super::command::{AutopilotSettings, Command, DecodeError};
 pub use super::entries::Entry;
-use super::session::{Lock, SESSIONS_FORMAT, Sessions};
+use super::limits::{FORMAT_LONG_KEYS, FORMAT_SESSIONS, SHORT_KEY_BYTES_MAX};
+use super::session::{Lock, Sessions};
 use super::session_command::SessionCommand;
 use super::snapshot;
 use super::state::State;
@@ -46,7 +47,7 @@ pub struct KvStore {
 }
 
 impl KvStore {
-    /// Returns one key. The index is its modify index or, if it is absent, the index of the last deletion of any key.
+    /// Returns one key. The index is its modify index or, if it is absent, an index no lower than that of its deletion.
     #[must_use]
     pub fn get(&self, key: &str) -> Reading<Option<Entry>> {
         self.get_with_lock(key).0
@@ -55,7 +56,7 @@ impl KvStore {
     pub(crate) fn get_with_lock(&self, key: &str) -> (Reading<Option<Entry>>, Lock) {
         let state = self.shown.read();
         let value = state.entries.get(key).cloned();
-        let index = value.as_ref().map_or(state.deletion_index, |entry| entry.modify_index);
+        let index = value.as_ref().map_or_else(|| state.deletions.of_key(key), |entry| entry.modify_index);
         (Reading { value, index: index.max(1) }, state.sessions.lock(key))
     }
 
@@ -151,7 +152,12 @@ impl ControlStore for KvStore {
     }
 
     fn format_in_use(&self) -> u32 {
-        if self.shown.read().sessions.index > 0 { SESSIONS_FORMAT } else { 0 }
+        let state = self.shown.read();
+        match (state.has_long_keys, state.sessions.index > 0) {
+            (true, _) => FORMAT_LONG_KEYS,
+            (false, true) => FORMAT_SESSIONS,
+            (false, false) => 0,
+        }
     }
 
     fn stage_backup(
@@ -209,10 +215,14 @@ impl KvMachine {
 
     fn apply_one(&mut self, entry: &raft::core::Entry, budget: &mut usize) -> Result<Bytes, DecodeError> {
         let (data, state) = (&entry.data, &mut self.state);
-        Ok(match SessionCommand::matches(data) {
-            true => state.apply_session(entry.id, SessionCommand::decode(data)?, data.len(), budget),
-            false => state.apply(entry.id.index.0, Command::decode_with_policy(data)?, data.len(), budget),
-        })
+        if SessionCommand::matches(data) {
+            let command = SessionCommand::decode(data)?.with_extensions(&entry.extensions)?;
+            state.has_long_keys |= command.longest_key() > SHORT_KEY_BYTES_MAX;
+            return Ok(state.apply_session(entry.id, command, data.len(), budget));
+        }
+        let (command, policy) = Command::decode_with_policy(data)?;
+        state.has_long_keys |= command.longest_key() > SHORT_KEY_BYTES_MAX;
+        Ok(state.apply(entry.id.index.0, (command, policy), data.len(), budget))
     }
 }
 
@@ -327,10 +337,23 @@ mod tests {
         assert_eq!(indexes(), 6);
         run(&mut machine, 7, &Command::DeletePrefix { prefix: "a/".into() });
         assert_eq!((indexes(), store.get("a/1").index), (7, 7));
-        run(&mut machine, 8, &put("b/1", "2", None));
+        run(&mut machine, 8, &Command::Delete { key: "b/1".into(), cas: None });
+        assert_eq!((indexes(), store.get("c").index), (7, 1), "a deletion elsewhere");
         let (mut copy, store) = KvMachine::new();
         copy.restore(&mut snapshot_bytes(&machine).as_slice()).expect("valid");
         assert_eq!(store.index_below("a/"), 8, "when a deletion was is not in a snapshot");
+    }
+
+    #[test]
+    fn a_long_key_raises_the_format_for_good() {
+        let (mut machine, store) = KvMachine::new();
+        run(&mut machine, 1, &put(&"k".repeat(SHORT_KEY_BYTES_MAX), "1", None));
+        assert_eq!(store.format_in_use(), 0);
+        run(&mut machine, 2, &put(&"k".repeat(SHORT_KEY_BYTES_MAX + 1), "1", None));
+        run(&mut machine, 3, &Command::DeletePrefix { prefix: String::new() });
+        let (mut copy, store) = KvMachine::new();
+        copy.restore(&mut snapshot_bytes(&machine).as_slice()).expect("valid");
+        assert_eq!(store.format_in_use(), FORMAT_LONG_KEYS);
     }
 
     #[test]

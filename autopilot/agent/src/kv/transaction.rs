@@ -71,17 +71,22 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// Returns the total size of its keys and values.
-    pub(super) const fn payload(&self) -> usize {
+    /// Returns its key or prefix.
+    pub(super) fn key(&self) -> &str {
         match self {
-            Self::Set { key, value, .. } => key.len() + value.len(),
-            Self::Delete { key: text, .. }
-            | Self::DeleteTree { prefix: text }
-            | Self::Get { key: text, .. }
-            | Self::GetTree { prefix: text }
-            | Self::CheckIndex { key: text, .. }
-            | Self::CheckNotExists { key: text } => text.len(),
+            Self::Set { key, .. }
+            | Self::Delete { key, .. }
+            | Self::DeleteTree { prefix: key }
+            | Self::Get { key, .. }
+            | Self::GetTree { prefix: key }
+            | Self::CheckIndex { key, .. }
+            | Self::CheckNotExists { key } => key,
         }
+    }
+
+    /// Returns the total size of its key and value.
+    pub(super) fn payload(&self) -> usize {
+        self.key().len() + if let Self::Set { value, .. } = self { value.len() } else { 0 }
     }
 }
 

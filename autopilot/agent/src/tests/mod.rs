@@ -766,7 +766,7 @@ async fn bad_requests_get_their_status_and_a_reason() {
     check("PUT", "/v1/operator/autopilot/configuration?cas=1", "{}".into(), 200, "false").await;
     check("PUT", "/v1/kv/", "x".into(), 400, "Missing key name").await;
     check("PUT", "/v1/txn", "[".into(), 400, "Failed to parse the transaction").await;
-    check("PUT", "/v1/txn", r#"[{"KV":{"Verb":"lock","Key":"a"}}]"#.into(), 400, "needs a Session").await;
+    check("PUT", "/v1/txn", r#"[{"KV":{"Verb":"lock","Key":"a"}}]"#.into(), 409, "invalid session").await;
     check("PUT", "/v1/txn", large((1 << 20) + 1), 413, "1048576").await;
     let escaped = format!(r#"[{{"KV":{{"Verb":"get","Key":"{}"}}}}]"#, r"\\".repeat(700));
     check("PUT", "/v1/txn", escaped.into(), 409, "doesn't exist").await;
