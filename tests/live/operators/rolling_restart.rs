@@ -173,3 +173,10 @@ fn the_servers_of_an_application_restart() {
     let mut run = RollingRestart::start(&cluster.agents[0].http, HANDOVER, &[]);
     assert_eq!(complete(&mut run, &mut cluster).len(), 3);
 }
+
+#[test]
+fn a_command_that_wants_the_terminal_fails() {
+    let cluster = Cluster::start(3);
+    let output = RollingRestart::start(&cluster.agents[0].http, "kill -s TTIN $$", &[]).exits(1);
+    assert!(output.contains("wants terminal input"), "{output}");
+}

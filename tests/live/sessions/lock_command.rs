@@ -3,10 +3,14 @@
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use live_tests::agent::{binary, run};
+use live_tests::agent::{binary, free_port, run, run_with};
 use live_tests::{Cluster, wait};
 
-use super::{ask, entry};
+use super::{ask, create, entry};
+
+/// Starts a process that leaves both its parent and its session, writes its id to `pid`, and waits.
+const ESCAPING: &str = "(setsid sleep 300 & echo $! > new); mv new pid; sleep 300";
+const LOCK_FLAGS: u64 = 0x2ddc_cbc0_58a5_0c18;
 
 fn lock(address: &str, flags: &[&str], command: &[&str]) -> Command {
     let mut lock = Command::new(binary());
@@ -19,9 +23,12 @@ struct Holder(Child, String);
 
 impl Holder {
     fn start(address: &str, folder: &Path) -> Self {
+        Self::run(&mut lock(address, &["--ttl", "10s"], &[ESCAPING]), folder)
+    }
+
+    fn run(command: &mut Command, folder: &Path) -> Self {
         let file = folder.join("pid");
         let _ = std::fs::remove_file(&file);
-        let mut command = lock(address, &["--ttl", "10s"], &["sleep 300 & echo $! > new; mv new pid; wait"]);
         let mut holder = Self(command.current_dir(folder).spawn().expect("the binary runs"), String::new());
         holder.1 = wait("the command", || std::fs::read_to_string(&file).map_err(|error| error.to_string()));
         holder
@@ -150,4 +157,106 @@ fn neither_ctrl_z_nor_deleting_the_key_lets_two_commands_overlap() {
     ask(agent, "DELETE", "kv/job/.lock", "");
     assert_eq!(waiter.exit_code(), Some(0), "the first command was still running");
     assert_eq!(holder.exit_code(), Some(1));
+}
+
+/// Starts `lock`, and waits until it reports this obstacle.
+fn waiter(address: &str, folder: &Path, obstacle: &str) -> Holder {
+    let log = folder.join("waiter.log");
+    let child = lock(address, &["--ttl=1h"], &["exit 7"])
+        .stderr(std::fs::File::create(&log).expect("a file"))
+        .spawn();
+    let waiter = Holder(child.expect("the binary runs"), String::new());
+    wait(obstacle, || {
+        let text = std::fs::read_to_string(&log).expect("a log");
+        if text.starts_with("Waiting for job/.lock: ") && text.contains(obstacle) {
+            Ok(())
+        } else {
+            Err(text)
+        }
+    });
+    waiter
+}
+
+#[test]
+fn mistakes_are_reported_and_change_nothing() {
+    let cluster = Cluster::start(1);
+    let agent = &cluster.agents[0];
+    let refusal = |flags: &[&str]| {
+        let output = run(&mut lock(&agent.http, flags, &["echo ran"]));
+        assert!(output.stdout.is_empty() && output.status.code() == Some(1), "{output:?}");
+        String::from_utf8_lossy(&output.stderr).into_owned()
+    };
+    assert!(refusal(&["--ttl=5s"]).contains("Invalid Session TTL"));
+    for (flags, problem) in [(0xe0f6_9a2b_aa41_4de0_u64, "semaphore"), (0, "not a lock")] {
+        ask(agent, "PUT", &format!("kv/job/.lock?flags={flags}"), "data");
+        let before = entry(agent, "job/.lock");
+        assert!(refusal(&[]).contains(problem));
+        assert_eq!(entry(agent, "job/.lock"), before);
+    }
+    let mut waiter = waiter(&format!("127.0.0.1:{}", free_port()), cluster.folder(), "cannot reach");
+    waiter.signal("INT");
+    assert_eq!(waiter.exit_code(), Some(1));
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_waiter_follows_new_servers_and_takes_a_released_key() {
+    let mut cluster = Cluster::start(1);
+    let service = create(&cluster.agents[0], r#"{"Name":"service","TTL":"1h"}"#);
+    ask(&cluster.agents[0], "PUT", &format!("kv/job/.lock?acquire={service}&flags={LOCK_FLAGS}"), "");
+    let mut waiter = waiter(&cluster.agents[0].http, cluster.folder(), "\"service\"");
+    let successor = cluster.add("n2", &[]);
+    cluster.settle();
+    // The list is refreshed every five seconds, and before the first server leaves.
+    std::thread::sleep(std::time::Duration::from_secs(8));
+    assert_eq!(ask(&cluster.agents[0], "PUT", "agent/leave", "").status, 200);
+    cluster.agents[0].ended();
+    ask(&cluster.agents[successor], "PUT", &format!("kv/job/.lock?release={service}&flags={LOCK_FLAGS}"), "");
+    assert_eq!(waiter.exit_code(), Some(7));
+}
+
+#[test]
+fn a_daemon_outlives_a_normal_exit_and_nohup_ignores_a_hangup() {
+    let cluster = Cluster::start(1);
+    let script = "sleep 300 >/dev/null 2>&1 & echo $! > new; mv new pid; until [ -e go ]; do sleep 0.1; done";
+    let mut nohup = Command::new("nohup");
+    nohup.arg(binary()).args(lock(&cluster.agents[0].http, &[], &[script]).get_args()).stdout(Stdio::null());
+    let mut holder = Holder::run(&mut nohup, cluster.folder());
+    holder.signal("HUP");
+    std::fs::write(cluster.folder().join("go"), "").expect("written");
+    assert_eq!(holder.exit_code(), Some(0));
+    assert!(holder.is_running());
+    assert!(Command::new("kill").arg(holder.1.trim()).status().expect("kill runs").success());
+}
+
+#[test]
+fn every_descendant_stops_whatever_happens_to_lock() {
+    let cluster = Cluster::start(1);
+    let agent = &cluster.agents[0];
+    for signal in ["TERM", "HUP", "USR1", "STOP"] {
+        let mut holder = Holder::start(&agent.http, cluster.folder());
+        holder.signal(signal);
+        wait(signal, || (!holder.is_running()).then_some(()).ok_or_else(String::new));
+        holder.signal("CONT");
+        assert_ne!(holder.exit_code(), Some(0));
+        ask(agent, "DELETE", "kv/job/.lock", "");
+    }
+}
+
+#[test]
+fn a_command_reads_a_password_from_the_terminal() {
+    let cluster = Cluster::start(1);
+    let (binary, address) = (binary().display(), &cluster.agents[0].http);
+    let prompt =
+        format!("'{binary}' lock --http-addr {address} job 'read word < /dev/tty; test $word = secret'");
+    let typed = cluster.folder().join("typed");
+    std::fs::write(&typed, "secret\n").expect("written");
+    // `script` provides a terminal. With job control, a background job cannot read it.
+    for (line, code) in [(prompt.clone(), 0), (format!("set -m; {prompt} & wait $!"), 1)] {
+        let mut script = Command::new("script");
+        script.env("SHELL", "/bin/sh").args(["--quiet", "--return", "--command", &line, "/dev/null"]);
+        let output = run_with(script.stdin(std::fs::File::open(&typed).expect("a file")));
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+        assert_eq!(String::from_utf8_lossy(&output.stdout).contains("needs the terminal"), code == 1);
+    }
 }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use autopilot_node::security::Secret;
-use autopilot_operator::typed::plain;
+use autopilot_operator::typed::{plain, read_text};
 use clap::Args;
 use raft::transport::tls::crypto_provider;
 use ureq::tls::{Certificate, ClientCert, PemItem, PrivateKey, RootCerts, TlsConfig, parse_pem};
@@ -106,13 +106,12 @@ fn unusable(file: &Path, problem: &str) -> FileError {
     FileError { file: file.to_owned(), problem: problem.to_owned() }
 }
 
-fn read(file: &Path) -> Result<Vec<u8>, FileError> {
-    let bytes = std::fs::read(file).map_err(|error| unusable(file, &error.to_string()))?;
-    Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec())
+fn read(file: &Path) -> Result<String, FileError> {
+    read_text(file).map_err(|error| unusable(file, &error.to_string()))
 }
 
 fn token_in(file: &Path) -> Result<Secret, FileError> {
-    let text = String::from_utf8(read(file)?).map_err(|_| unusable(file, "it is not text"))?;
+    let text = read(file)?;
     match plain(&text) {
         "" => Err(unusable(file, "it is empty")),
         token => Ok(Secret::new(token)),
@@ -122,7 +121,7 @@ fn token_in(file: &Path) -> Result<Secret, FileError> {
 /// Reads the certificates in a PEM file, and fails if there is none.
 fn certificates(file: &Path) -> Result<Vec<Certificate<'static>>, FileError> {
     let pem = read(file)?;
-    let found = parse_pem(&pem).filter_map(|item| match item {
+    let found = parse_pem(pem.as_bytes()).filter_map(|item| match item {
         Ok(PemItem::Certificate(certificate)) => Some(certificate),
         _ => None,
     });
@@ -131,7 +130,7 @@ fn certificates(file: &Path) -> Result<Vec<Certificate<'static>>, FileError> {
 }
 
 fn own(certificate: &Path, key: &Path) -> Result<ClientCert, FileError> {
-    let secret =
-        PrivateKey::from_pem(&read(key)?).map_err(|_| unusable(key, "it contains no PEM private key"))?;
+    let secret = PrivateKey::from_pem(read(key)?.as_bytes())
+        .map_err(|_| unusable(key, "it contains no PEM private key"))?;
     Ok(ClientCert::new_with_certs(&certificates(certificate)?, secret))
 }

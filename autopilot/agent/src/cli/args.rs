@@ -74,6 +74,11 @@ pub(crate) fn http_client(
     timeout: Duration,
     access: &AccessArgs,
 ) -> Result<Client, RequestError> {
+    for name in ["NAMESPACE", "PARTITION"] {
+        if let Some(value) = variable(name).filter(|value| value != "default") {
+            return Err(RequestError::Scope { name, value });
+        }
+    }
     let address = address.map(str::to_owned).or_else(|| variable("HTTP_ADDR"));
     Client::with_access(address.as_deref().unwrap_or("127.0.0.1:8500"), timeout, access.access()?)
 }

@@ -2,41 +2,29 @@
 
 use std::io;
 use std::os::unix::process::CommandExt;
-use std::process::{Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
+use rustix::process::{
+    Pid, Signal, WaitId, WaitIdOptions, kill_process_group, test_kill_process_group, waitid,
+};
 
 /// How often to check whether the command has exited.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(super) struct Child(std::process::Child);
 
-/// Kills a command's process group when it is dropped, or when this process dies in any way.
-pub(super) struct Watchdog(std::process::Child);
-
-impl Drop for Watchdog {
-    fn drop(&mut self) {
-        // Waiting closes its input.
-        let _ = self.0.wait();
-    }
-}
-
 impl Child {
     pub(super) fn spawn(command: &mut Command) -> io::Result<Self> {
         command.process_group(0).spawn().map(Self)
     }
 
-    pub(super) fn watchdog(&self) -> io::Result<Watchdog> {
-        let mut command = Command::new("sh");
-        command.args(["-c", r#"read -r _; kill -s KILL -- "-$0""#, &self.0.id().to_string()]);
-        command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .process_group(0)
-            .spawn()
-            .map(Watchdog)
+    /// Returns whether the command is suspended because it has used the terminal, which its group does not own.
+    pub(super) fn wants_terminal(&self) -> bool {
+        let options = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG;
+        let status = waitid(WaitId::Pid(Pid::from_child(&self.0)), options).ok().flatten();
+        let signal = status.and_then(|status| status.stopping_signal());
+        signal.is_some_and(|signal| [Signal::TTIN.as_raw(), Signal::TTOU.as_raw()].contains(&signal))
     }
 
     /// Returns the exit status, or `None` while the command runs.
@@ -48,6 +36,7 @@ impl Child {
     pub(super) fn stop(&mut self, grace: Duration) {
         let (group, deadline) = (Pid::from_child(&self.0), Instant::now() + grace);
         let _ = kill_process_group(group, Signal::TERM);
+        let _ = kill_process_group(group, Signal::CONT);
         while self.exited().is_none() || test_kill_process_group(group).is_ok() {
             if Instant::now() >= deadline {
                 let _ = kill_process_group(group, Signal::KILL);

@@ -37,6 +37,16 @@ pub(crate) enum RequestError {
         /// What is wrong with it.
         problem: String,
     },
+    /// The environment selects a namespace or partition. Nothing was sent.
+    #[error(
+        "CONSUL_{name} or AUTOPILOT_{name} is {value:?}, but namespaces and partitions are not supported; unset it"
+    )]
+    Scope {
+        /// The variable, without its prefix.
+        name: &'static str,
+        /// Its value.
+        value: String,
+    },
     /// A token, certificate or key file is unusable. Nothing was sent.
     #[error(transparent)]
     File(#[from] FileError),

@@ -1,64 +1,92 @@
 //! A client for long-running commands, which moves to another server when its own one fails.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use autopilot_operator::api::Member;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
 use super::client::{Answer, Client, Method, Request, RequestError};
 
+/// Clones share one list of servers, and the choice among them.
 #[derive(Clone)]
-pub(super) struct Failover {
+pub(super) struct Failover(Arc<Mutex<Servers>>);
+
+struct Servers {
     /// The user's address, then those that the servers advertise.
     clients: Vec<Client>,
     current: usize,
     /// The advertised HTTP addresses, by server id.
-    pub(super) addresses: BTreeMap<String, String>,
+    addresses: BTreeMap<String, String>,
 }
 
 impl Failover {
     /// Learns the addresses of the other servers, if the first one lists them.
     pub(super) fn new(client: Client) -> Self {
-        let mut failover = Self { clients: vec![client], current: 0, addresses: BTreeMap::new() };
+        let servers = Servers { clients: vec![client], current: 0, addresses: BTreeMap::new() };
+        let failover = Self(Arc::new(Mutex::new(servers)));
         failover.learn();
         failover
     }
 
     /// Updates the addresses. After a failure the known ones stay.
-    pub(super) fn learn(&mut self) {
-        let Ok(members) = self.json::<Vec<Member>>(&Request::new(Method::Get, "/agent/members")) else {
+    pub(super) fn learn(&self) {
+        let Ok(mut members) = self.json::<Vec<Member>>(&Request::new(Method::Get, "/agent/members")) else {
             return;
         };
-        let present = members.iter().filter(|member| member.status_name() != "left");
+        members.retain(|member| member.status_name() != "left");
+        members.sort_by_key(|member| member.status_name() != "alive");
         let address =
             |member: &Member| Some((member.tags.get("id")?.clone(), member.tags.get("http_addr")?.clone()));
-        self.addresses = present.filter_map(address).collect();
-        let first = self.clients[0].clone();
-        let others = self.addresses.values().filter_map(|address| first.elsewhere(address).ok());
-        self.clients = std::iter::once(first.clone()).chain(others).collect();
-        self.current %= self.clients.len();
+        let addresses: Vec<_> = members.iter().filter_map(address).collect();
+        let servers = &mut *self.0.lock();
+        let (first, in_use) = (servers.clients[0].clone(), servers.clients[servers.current].clone());
+        let others = addresses.iter().filter_map(|(_, address)| first.elsewhere(address).ok());
+        // A server that has just started with an empty disk knows no others yet.
+        if addresses.len() > 1 || servers.addresses.len() <= 1 {
+            let others = others.filter(|other| other.base() != first.base());
+            servers.clients = std::iter::once(first.clone()).chain(others).collect();
+            servers.current = servers.clients.iter().position(|it| it.base() == in_use.base()).unwrap_or(0);
+            servers.addresses = addresses.into_iter().collect();
+        }
+    }
+
+    /// Returns the advertised HTTP addresses, by server id.
+    pub(super) fn addresses(&self) -> BTreeMap<String, String> {
+        self.0.lock().addresses.clone()
     }
 
     /// Returns the address in use, if it is not the user's.
-    pub(super) fn fallback(&self) -> Option<&str> {
-        (self.current > 0).then(|| self.clients[self.current].base())
+    pub(super) fn fallback(&self) -> Option<String> {
+        let servers = self.0.lock();
+        (servers.current > 0).then(|| servers.clients[servers.current].base().to_owned())
+    }
+
+    fn client(&self) -> Client {
+        let servers = self.0.lock();
+        servers.clients[servers.current].clone()
     }
 
     /// Sends a request once, and returns a response with status 200 or `also`. After a failure that another server
     /// might not have, the next request goes to the next server.
-    pub(super) fn send(&mut self, request: &Request, also: Option<u16>) -> Result<Answer, RequestError> {
-        let client = &self.clients[self.current];
+    pub(super) fn send(&self, request: &Request, also: Option<u16>) -> Result<Answer, RequestError> {
+        let client = self.client();
         let response = client.send(request).and_then(|response| match response.status {
             status if status == 200 || Some(status) == also => Ok(response),
             _ => Err(client.refused(request, &response)),
         });
-        if response.as_ref().is_err_and(|error| !is_final(error)) {
-            self.current = (self.current + 1) % self.clients.len();
+        let servers = &mut *self.0.lock();
+        // Another thread may have moved on already.
+        if response.as_ref().is_err_and(|error| !is_final(error))
+            && servers.clients[servers.current].base() == client.base()
+        {
+            servers.current = (servers.current + 1) % servers.clients.len();
         }
         response
     }
 
-    pub(super) fn json<T: DeserializeOwned>(&mut self, request: &Request) -> Result<T, RequestError> {
+    pub(super) fn json<T: DeserializeOwned>(&self, request: &Request) -> Result<T, RequestError> {
         let response = self.send(request, None)?;
         self.read(request, &response)
     }
@@ -68,14 +96,16 @@ impl Failover {
         request: &Request,
         response: &Answer,
     ) -> Result<T, RequestError> {
-        self.clients[self.current].read(request, &response.body)
+        self.client().read(request, &response.body)
     }
 }
 
 /// Returns whether a retry would fail in the same way on every server.
-pub(super) const fn is_final(error: &RequestError) -> bool {
+pub(super) fn is_final(error: &RequestError) -> bool {
     match error {
         RequestError::Refused { status: 408 | 429, .. } => false,
+        // Consul's status for this mistake is 500.
+        RequestError::Refused { body, .. } if body.starts_with("Invalid Session TTL") => true,
         RequestError::Refused { status: 400..=499 | 501, .. } | RequestError::Form { .. } => true,
         _ => false,
     }

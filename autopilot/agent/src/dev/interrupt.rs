@@ -13,7 +13,9 @@ pub(crate) struct Interrupt {
 }
 
 impl Interrupt {
-    /// Listens for SIGINT, SIGTERM and SIGHUP. The first signal requests a shutdown, and the second stops waiting for
+    /// Listens for SIGINT, SIGTERM and SIGHUP, unless `nohup` has disabled that.
+    ///
+    /// The first signal requests a shutdown, and the second stops waiting for
     /// the servers. The third exits immediately with 130: the servers then stop when their standard input closes, and
     /// their data is kept.
     ///
@@ -26,7 +28,7 @@ impl Interrupt {
         let guard = runtime.enter();
         let mut interrupts = signal(SignalKind::interrupt())?;
         let mut terminations = signal(SignalKind::terminate())?;
-        let mut hangups = signal(SignalKind::hangup())?;
+        let mut hangups = (!ignores_hangups()).then(|| signal(SignalKind::hangup())).transpose()?;
         drop(guard);
         let told = interrupt.clone();
         std::thread::Builder::new().name("signals".to_owned()).spawn(move || {
@@ -35,7 +37,7 @@ impl Interrupt {
                     tokio::select! {
                         _ = interrupts.recv() => {}
                         _ = terminations.recv() => {}
-                        _ = hangups.recv() => {}
+                        Some(()) = async { hangups.as_mut()?.recv().await } => {}
                     }
                     if told.raise() > 2 {
                         std::process::exit(130);
@@ -44,14 +46,6 @@ impl Interrupt {
             });
         })?;
         Ok(interrupt)
-    }
-
-    /// Makes this process ignore Ctrl-Z. Its children keep the default action.
-    pub(crate) fn ignore_suspend() -> std::io::Result<()> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
-        let _guard = runtime.enter();
-        // tokio never removes a signal handler.
-        signal(SignalKind::from_raw(rustix::process::Signal::TSTP.as_raw())).map(drop)
     }
 
     /// Records a signal and returns the count so far.
@@ -73,6 +67,14 @@ impl Interrupt {
         let waited = self.state.1.wait_timeout_while(held, at_most, |times| *times == 0);
         *waited.expect("nobody panics while holding it").0 > 0
     }
+}
+
+/// Returns whether this process ignores SIGHUP. Only Linux reveals that without unsafe code.
+fn ignores_hangups() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask =
+        status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    mask.is_some_and(|mask| mask & 1 == 1)
 }
 
 #[cfg(test)]

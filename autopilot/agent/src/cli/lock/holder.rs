@@ -1,57 +1,74 @@
-//! Acquires a lock, renews its session, and notices its loss.
+//! Acquires and watches a key, by the protocol of Consul's locks.
 
+use std::io::Write;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use autopilot::{Clock, Time};
-use autopilot_operator::duration::{format, short};
-use parking_lot::Mutex;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 
 use super::args::LockArgs;
+use super::session::{self, RETRY_PAUSE, Session};
 use crate::cli::client::{Method, Request, RequestError};
 use crate::cli::failover::{Failover, is_final};
 use crate::cli::kv;
+use crate::cli::render::clean;
 use crate::dev::interrupt::Interrupt;
 use crate::http::entry::KvEntry;
 
-/// The flags by which Consul's clients recognize a lock.
+/// The flags by which Consul's clients recognize a lock and a semaphore.
 const LOCK_FLAGS: u64 = 0x2ddc_cbc0_58a5_0c18;
-const RETRY_PAUSE: Duration = Duration::from_millis(250);
+const SEMAPHORE_FLAGS: u64 = 0xe0f6_9a2b_aa41_4de0;
+/// The value of a key that this program holds.
+const OWN_VALUE: &str = "autopilot lock";
 /// How long a query blocks. Shorter than the request timeout.
 const WAIT: Duration = Duration::from_secs(1);
+/// Shorter waits are not reported.
+const QUIET: Duration = Duration::from_secs(1);
 
-/// What the background threads have found.
-struct Lease {
-    /// When the last confirmed renewal was sent.
-    renewed: Time,
-    lost: Option<&'static str>,
+/// Why the lock was not acquired.
+enum Obstacle {
+    Temporary(String),
+    /// A request failed, and the next server may do better.
+    Request(String),
+    Permanent(String),
 }
 
-pub(super) struct Holder {
-    cluster: Failover,
-    path: String,
+impl From<RequestError> for Obstacle {
+    fn from(error: RequestError) -> Self {
+        if is_final(&error) { Self::Permanent(error.to_string()) } else { Self::Request(error.to_string()) }
+    }
+}
+
+/// The other session that held the key when it was last read.
+struct Rival {
+    entry: KvEntry,
     name: String,
-    /// Empty until a session is created.
-    pub(super) session: String,
-    /// The other session that held the key when it was last read, and when that was.
-    predecessor: Option<(String, Instant)>,
-    ttl: Duration,
-    /// Keeps running while the machine is suspended.
-    clock: Clock,
-    lease: Arc<Mutex<Lease>>,
+    seen: Instant,
+}
+
+pub(super) struct Holder<'a> {
+    args: &'a LockArgs,
+    cluster: Failover,
+    key: String,
+    session: Option<Arc<Session>>,
+    rival: Option<Rival>,
+    /// The modify index to wait on. The end of a lock delay changes no key, so a free key is polled with 0.
+    after: u64,
+}
+
+/// Writes a line to standard error, which may be closed.
+pub(super) fn say(text: &str) {
+    let _ = writeln!(std::io::stderr(), "{}", clean(text));
 }
 
 /// Reads a key once its modify index is above `after`, or the query times out.
-fn read(
-    cluster: &mut Failover,
-    path: &str,
-    after: u64,
-    wait: Duration,
-) -> Result<Option<KvEntry>, RequestError> {
+fn read(cluster: &Failover, key: &str, after: u64, wait: Duration) -> Result<Option<KvEntry>, RequestError> {
     let wait = format!("{}ms", wait.as_millis().max(1));
-    let request =
-        Request::new(Method::Get, path).parameter("index", Some(after)).parameter("wait", Some(wait));
+    let request = Request::new(Method::Get, kv::path(key))
+        .parameter("index", Some(after))
+        .parameter("wait", Some(wait));
     let response = cluster.send(&request, Some(404))?;
     if response.status == 404 {
         Ok(None)
@@ -60,157 +77,163 @@ fn read(
     }
 }
 
-impl Holder {
-    pub(super) fn new(cluster: Failover, args: &LockArgs) -> Self {
-        let path = kv::path(&format!("{}/.lock", args.prefix.trim_end_matches('/')));
-        let (clock, name, ttl) = (Clock::system(), args.name.clone(), args.ttl);
-        let lease = Arc::new(Mutex::new(Lease { renewed: clock.now(), lost: None }));
-        Self { cluster, path, name, session: String::new(), predecessor: None, ttl, clock, lease }
+impl<'a> Holder<'a> {
+    pub(super) fn new(cluster: Failover, args: &'a LockArgs) -> Self {
+        let key = format!("{}/.lock", args.prefix.trim_end_matches('/')).trim_start_matches('/').to_owned();
+        Self { args, cluster, key, session: None, rival: None, after: 0 }
     }
 
-    /// Creates a session, and renews it until it is replaced or the process exits.
-    fn create_session(&mut self) -> Result<(), RequestError> {
-        let (sent, ttl) = (self.clock.now(), self.ttl);
-        let body = json!({ "Name": self.name, "TTL": format(ttl) }).to_string();
-        let created: Value = self.cluster.json(&Request::new(Method::Put, "/session/create").body(body))?;
-        let session = created["ID"].as_str().unwrap_or_default().to_owned();
-        self.lease = Arc::new(Mutex::new(Lease { renewed: sent, lost: None }));
-        let (mut renewer, lease, timer) =
-            (self.cluster.clone(), Arc::downgrade(&self.lease), self.clock.clone());
-        let request = Request::new(Method::Put, format!("/session/renew/{session}"));
-        std::thread::spawn(move || {
-            loop {
-                std::thread::sleep(RETRY_PAUSE);
-                let Some(shared) = lease.upgrade() else { return };
-                let sent = timer.now();
-                if sent.since(shared.lock().renewed) < ttl / 3 {
-                    continue;
-                }
-                match renewer.send(&request, Some(404)) {
-                    Ok(response) if response.status == 404 => {
-                        return shared.lock().lost = Some("its session has ended");
-                    }
-                    Ok(_) => {
-                        shared.lock().renewed = sent;
-                        renewer.learn();
-                    }
-                    Err(_) => {}
-                }
-            }
-        });
-        self.session = session;
-        Ok(())
+    pub(super) fn session_id(&self) -> &str {
+        self.session.as_ref().map_or("", |session| &session.id)
     }
 
     /// Returns why the lock must be considered lost, if so.
     pub(super) fn lost(&self) -> Option<String> {
-        let lease = self.lease.lock();
-        let silence = self.clock.now().since(lease.renewed);
-        let expired =
-            (silence > self.ttl * 3 / 2).then(|| format!("no renewal succeeded for {}", short(silence)));
-        lease.lost.map(str::to_owned).or(expired)
+        self.session.as_ref()?.lost()
     }
 
-    /// Waits for the lock, then watches its key in the background. Returns the lock index.
-    pub(super) fn acquire(
-        &mut self,
-        timeout: Option<Duration>,
-        interrupt: &Interrupt,
-    ) -> Result<u64, String> {
-        let (began, mut after, mut obstacle) = (Instant::now(), 0, "another session holds it".to_owned());
+    /// Waits for the lock and says what for, then watches its key in the background. Returns the lock index.
+    pub(super) fn acquire(&mut self, interrupt: &Interrupt) -> Result<u64, String> {
+        let (began, timeout, mut said) = (Instant::now(), self.args.timeout, None);
+        let give_up = |why: &str| Err(format!("nothing was run, because the lock was not acquired: {why}"));
         let held = loop {
             let wait = timeout.map_or(WAIT, |timeout| timeout.saturating_sub(began.elapsed()).min(WAIT));
-            match self.attempt(&mut after, wait) {
-                Ok(Some(held)) => break held,
-                Ok(None) => {}
-                Err(error) if is_final(&error) => return Err(error.to_string()),
-                Err(error) => obstacle = error.to_string(),
+            // One line for a whole outage, although each server fails in its own words.
+            let (topic, why) = match self.attempt(wait) {
+                Ok(held) => break held,
+                Err(Obstacle::Permanent(why)) => return give_up(&why),
+                Err(Obstacle::Temporary(why)) => (why.clone(), why),
+                Err(Obstacle::Request(why)) => (String::new(), why),
+            };
+            if timeout.is_some_and(|timeout| began.elapsed() >= timeout) {
+                return give_up(&format!("timed out: {why}"));
             }
-            let timed_out = timeout
-                .filter(|timeout| began.elapsed() >= *timeout)
-                .map(|_| format!("timed out: {obstacle}"));
-            let interrupted = || interrupt.wait(RETRY_PAUSE).then(|| "interrupted".to_owned());
-            if let Some(why) = timed_out.or_else(interrupted) {
-                return Err(format!("nothing was run, because the lock was not acquired: {why}"));
+            if began.elapsed() >= QUIET && said.replace(topic.clone()) != Some(topic) {
+                say(&format!("Waiting for {}: {why}", self.key));
+            }
+            if interrupt.wait(if self.after == 0 { RETRY_PAUSE } else { Duration::ZERO }) {
+                return give_up("interrupted");
             }
         };
-        let (mut cluster, path, lease, lock_index) =
-            (self.cluster.clone(), self.path.clone(), Arc::clone(&self.lease), held.lock_index);
-        std::thread::spawn(move || {
-            let mut after = held.modify_index;
-            loop {
-                match read(&mut cluster, &path, after, WAIT) {
-                    Ok(Some(entry)) if (&entry.session, entry.lock_index) == (&held.session, lock_index) => {
-                        after = entry.modify_index;
-                    }
-                    Ok(_) => return lease.lock().lost = Some("its key was released or deleted"),
-                    Err(_) => {
-                        std::thread::sleep(RETRY_PAUSE);
-                        cluster.learn();
-                    }
-                }
+        if let Some(why) =
+            self.lost().or_else(|| interrupt.wait(Duration::ZERO).then(|| "interrupted".to_owned()))
+        {
+            return give_up(&why);
+        }
+        let lock_index = held.lock_index;
+        if let Some(session) = self.session.clone() {
+            let cluster = self.cluster.clone();
+            std::thread::spawn(move || watch(&cluster, &session, held));
+        }
+        Ok(lock_index)
+    }
+
+    /// Returns the key if this session holds it.
+    fn attempt(&mut self, wait: Duration) -> Result<KvEntry, Obstacle> {
+        let after = std::mem::take(&mut self.after);
+        // A session that could not be renewed may still hold the key, if the response to its attempt was lost.
+        if self.lost().is_some() {
+            self.release()?;
+        }
+        let session = match &self.session {
+            Some(session) => session,
+            None => self.session.insert(Session::create(&self.cluster, &self.args.name, self.args.ttl)?),
+        };
+        let session = Arc::clone(session);
+        match read(&self.cluster, &self.key, after, wait)? {
+            Some(entry) if entry.session == session.id => Ok(entry),
+            Some(entry) if !entry.session.is_empty() => Err(self.wait_for(entry)?),
+            // `kv put --release` leaves a key without flags or value, which is safe to overwrite.
+            Some(entry) if entry.flags != LOCK_FLAGS && (entry.flags != 0 || entry.value.is_some()) => {
+                let what =
+                    if entry.flags == SEMAPHORE_FLAGS { "the record of a semaphore" } else { "not a lock" };
+                Err(Obstacle::Permanent(format!("the key {} is {what}; choose another prefix", self.key)))
             }
-        });
-        self.lost()
-            .map_or(Ok(lock_index), |why| Err(format!("nothing was run, because the lock was lost: {why}")))
-    }
 
-    /// Returns the key if this session holds it. Otherwise sets `after` to the version to wait on.
-    fn attempt(&mut self, after: &mut u64, wait: Duration) -> Result<Option<KvEntry>, RequestError> {
-        if self.session.is_empty() || self.lost().is_some() {
-            self.create_session()?;
-        }
-        let mut entry = read(&mut self.cluster, &self.path, *after, wait)?;
-        if entry.as_ref().is_none_or(|entry| entry.session.is_empty()) && !self.predecessor_is_stopping()? {
-            match self.cluster.json(&self.write("acquire")) {
-                Ok(true) => entry = read(&mut self.cluster, &self.path, 0, wait)?,
-                Ok(false) => {}
-                Err(_) if !self.exists(&self.session.clone())? => self.session.clear(),
-                Err(error) => return Err(error),
+            free => {
+                self.let_predecessor_stop()?;
+                self.lock(&session, free.map(|entry| entry.modify_index))
             }
         }
-        if let Some(held) = entry.as_ref().filter(|entry| !entry.session.is_empty()) {
-            self.predecessor = Some((held.session.clone(), Instant::now()));
-        }
-        // The end of a lock delay changes no key, so a free key is polled.
-        *after =
-            entry.as_ref().filter(|entry| !entry.session.is_empty()).map_or(0, |entry| entry.modify_index);
-        Ok(entry.filter(|entry| !entry.session.is_empty() && entry.session == self.session))
     }
 
-    /// Deleting or force-releasing a key starts no lock delay. The previous holder therefore gets half a TTL to stop
-    /// its command and destroy its session.
-    fn predecessor_is_stopping(&mut self) -> Result<bool, RequestError> {
-        match self.predecessor.clone() {
-            Some((session, seen)) if seen.elapsed() < self.ttl / 2 => self.exists(&session),
-            _ => Ok(false),
-        }
+    fn wait_for(&mut self, entry: KvEntry) -> Result<Obstacle, RequestError> {
+        let name = match &self.rival {
+            Some(rival) if rival.entry.session == entry.session => rival.name.clone(),
+            _ => session::info(&self.cluster, &entry.session)?.unwrap_or_default()["Name"]
+                .as_str()
+                .unwrap_or_default()
+                .to_owned(),
+        };
+        let why = format!("another session holds it: {} {name:?}", entry.session);
+        self.after = entry.modify_index;
+        self.rival = Some(Rival { entry, name, seen: Instant::now() });
+        Ok(Obstacle::Temporary(why))
     }
 
-    fn exists(&mut self, session: &str) -> Result<bool, RequestError> {
-        let found: Value =
-            self.cluster.json(&Request::new(Method::Get, format!("/session/info/{session}")))?;
-        Ok(found.as_array().is_some_and(|sessions| !sessions.is_empty()))
+    /// Deleting or force-releasing a key starts no lock delay. Another instance of this program destroys its session once
+    /// its command has stopped, and gets half a TTL for that. Other clients may keep theirs, so they are not waited for.
+    fn let_predecessor_stop(&self) -> Result<(), Obstacle> {
+        if let Some(Rival { entry, seen, .. }) = &self.rival
+            && entry.value == Some(BASE64.encode(OWN_VALUE))
+            && seen.elapsed() < self.args.ttl / 2
+            && session::info(&self.cluster, &entry.session)?.is_some()
+        {
+            return Err(Obstacle::Temporary("its last holder is stopping its command".to_owned()));
+        }
+        Ok(())
     }
 
-    fn write(&self, verb: &'static str) -> Request {
-        Request::new(Method::Put, &self.path)
-            .parameter(verb, Some(&self.session))
-            .parameter("flags", Some(LOCK_FLAGS))
+    /// Acquires the key, unless it has changed since it was read: it may have become a semaphore's.
+    fn lock(&self, session: &Session, version: Option<u64>) -> Result<KvEntry, Obstacle> {
+        let check = if version.is_some() { "check-index" } else { "check-not-exists" };
+        let (key, value) = (&self.key, BASE64.encode(OWN_VALUE));
+        let operations = json!([
+            { "KV": { "Verb": check, "Key": key, "Index": version } },
+            { "KV": { "Verb": "lock", "Key": key, "Value": value, "Flags": LOCK_FLAGS, "Session": session.id } },
+        ]);
+        let request = Request::new(Method::Put, "/txn").body(operations.to_string());
+        let response = self.cluster.send(&request, Some(409))?;
+        let Ok(outcome) = serde_json::from_slice::<Value>(&response.body) else {
+            return Err(Obstacle::Permanent(String::from_utf8_lossy(&response.body).into_owned()));
+        };
+        let result = outcome["Results"].as_array().and_then(|results| results.last());
+        if let Some(entry) = result.and_then(|result| serde_json::from_value(result["KV"].clone()).ok()) {
+            return Ok(entry);
+        }
+        let why = outcome["Errors"][0]["What"].as_str().unwrap_or("the attempt was refused");
+        if why.contains("invalid session") {
+            session.lose("its session has ended");
+        }
+        Err(Obstacle::Temporary(why.strip_prefix(&format!("key {key:?}: ")).unwrap_or(why).to_owned()))
     }
 
-    /// Releases the key, which avoids the lock delay, and destroys the session. Returns a warning if that fails.
-    pub(super) fn release(&mut self) -> Option<String> {
-        if self.session.is_empty() {
-            return None;
+    /// Releases the key, which avoids the lock delay, and destroys the session.
+    pub(super) fn release(&mut self) -> Result<(), RequestError> {
+        let Some(session) = &self.session else { return Ok(()) };
+        let release = Request::new(Method::Put, kv::path(&self.key))
+            .parameter("release", Some(&session.id))
+            .parameter("flags", Some(LOCK_FLAGS));
+        let send = |request: &Request| {
+            let send = || self.cluster.send(request, None).map(drop);
+            send().or_else(|_| send()).or_else(|_| send())
+        };
+        let _ = send(&release);
+        send(&Request::new(Method::Put, format!("/session/destroy/{}", session.id)))?;
+        self.session = None;
+        Ok(())
+    }
+}
+
+/// Returns once the key is no longer held as it was acquired.
+fn watch(cluster: &Failover, session: &Session, mut held: KvEntry) {
+    loop {
+        match read(cluster, &held.key, held.modify_index, WAIT) {
+            Ok(Some(entry)) if (&entry.session, entry.lock_index) == (&held.session, held.lock_index) => {
+                held = entry;
+            }
+            Ok(_) => return session.lose("its key was released or deleted"),
+            Err(_) => std::thread::sleep(RETRY_PAUSE),
         }
-        let requests =
-            [self.write("release"), Request::new(Method::Put, format!("/session/destroy/{}", self.session))];
-        let mut failure = None;
-        for request in requests {
-            let mut send = || self.cluster.send(&request, None);
-            failure = send().or_else(|_| send()).or_else(|_| send()).err();
-        }
-        failure.map(|error| format!("Warning: the lock stays held until its session expires: {error}"))
     }
 }

@@ -1,19 +1,29 @@
-//! `lock`: runs a command while it holds a lock. `holder` acquires and keeps the lock.
+//! `lock`: runs a command while it holds a lock.
+//!
+//! `session` renews the session, and `holder` acquires and watches the key. `supervisor` runs the command, and
+//! `descendants` finds its processes. `job_control` handles the terminal.
 
 mod args;
+mod descendants;
 mod holder;
+mod job_control;
+mod session;
+mod supervisor;
 
-use std::io::IsTerminal;
-use std::os::unix::process::ExitStatusExt;
-use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, kill_process};
 
 pub(crate) use self::args::LockArgs;
-use self::holder::Holder;
+use self::descendants::Descendants;
+use self::holder::{Holder, say};
+use self::job_control::JobControl;
 use super::args::http_client;
-use super::child::{self, Child};
+use super::child::POLL_INTERVAL;
 use super::failover::Failover;
 use super::outcome::{Outcome, VerbError};
+
 use crate::dev::interrupt::Interrupt;
 
 /// Several attempts fit into the shortest TTL.
@@ -21,52 +31,73 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Exits with the command's exit code, or with 1 if the lock was not acquired or was lost.
 pub(super) fn run(args: &LockArgs) -> Result<Outcome, VerbError> {
+    if let Some(parent) = supervisor::parent() {
+        return Ok(Outcome::default().with_code(supervisor::run(args, parent).map_err(VerbError::Stopped)?));
+    }
     if args.ttl.is_zero() {
         return Err(VerbError::Stopped(
             "--ttl must not be 0, or a crash would leave the lock held forever".to_owned(),
         ));
     }
     let cluster = Failover::new(http_client(args.http_addr.as_deref(), REQUEST_TIMEOUT, &args.access)?);
-    // Suspending this process would stop the renewals, but not the command.
-    let interrupt = Interrupt::ignore_suspend()
-        .and_then(|()| Interrupt::listen())
-        .map_err(|error| VerbError::Stopped(format!("nothing was run: {error}")))?;
+    let signals = JobControl::catch().and_then(|job_control| Ok((job_control, Interrupt::listen()?)));
+    let (job_control, interrupt) =
+        signals.map_err(|error| VerbError::Stopped(format!("nothing was run: {error}")))?;
     let mut holder = Holder::new(cluster, args);
     let outcome =
-        holder.acquire(args.timeout, &interrupt).and_then(|index| execute(args, &holder, index, &interrupt));
-    let warning = holder.release();
-    Ok(Outcome::default().with_code(outcome.map_err(VerbError::Stopped)?).with_note(warning))
+        holder.acquire(&interrupt).and_then(|index| execute(args, &holder, index, job_control, &interrupt));
+    if let Err(error) = holder.release() {
+        say(&format!("Warning: the session stays until it expires, with the lock if it has it: {error}"));
+    }
+    Ok(Outcome::default().with_code(outcome.map_err(VerbError::Stopped)?))
 }
 
-fn execute(args: &LockArgs, holder: &Holder, lock_index: u64, interrupt: &Interrupt) -> Result<u8, String> {
-    let shell = ["sh", "-c"].map(str::to_owned).into_iter().filter(|_| args.command.len() == 1);
-    let words: Vec<String> = shell.chain(args.command.iter().cloned()).collect();
-    let mut command = Command::new(&words[0]);
-    command.args(&words[1..]).env("CONSUL_LOCK_HELD", "true").env("AUTOPILOT_LOCK_SESSION", &holder.session);
-    command.env("AUTOPILOT_LOCK_INDEX", lock_index.to_string());
-    // Outside the foreground process group, reading from the terminal would suspend it.
-    if std::io::stdin().is_terminal() {
-        command.stdin(Stdio::null());
-    }
-    let mut child =
-        Child::spawn(&mut command).map_err(|error| format!("cannot run {:?}: {error}", words[0]))?;
-    let watchdog = child.watchdog();
-    let outcome = loop {
-        if let Err(error) = &watchdog {
-            break Err(format!("stopped the command, because it cannot be supervised: {error}"));
+fn execute(
+    args: &LockArgs,
+    holder: &Holder<'_>,
+    lock_index: u64,
+    mut job_control: JobControl,
+    interrupt: &Interrupt,
+) -> Result<u8, String> {
+    let start = || {
+        let mut command = supervisor::command()?;
+        command.env("CONSUL_LOCK_HELD", "true").env("AUTOPILOT_LOCK_SESSION", holder.session_id());
+        command.env("AUTOPILOT_LOCK_INDEX", lock_index.to_string());
+        if job_control::is_in_background() {
+            command.stdin(Stdio::null());
         }
+        // They must not escape if the supervisor is killed.
+        let processes = Descendants::track()?;
+        Ok::<_, std::io::Error>((command.spawn()?, processes))
+    };
+    job_control.clear();
+    let (mut child, processes) =
+        start().map_err(|error| format!("nothing was run: cannot start the supervisor: {error}"))?;
+    let why = loop {
+        let status = child.try_wait().ok().flatten();
         if let Some(why) = holder.lost() {
-            break Err(format!("stopped the command, because the lock was lost: {why}"));
+            break format!("the lock was lost: {why}");
         }
-        if let Some(status) = child.exited() {
-            let code = status.code().or(status.signal().map(|signal| 128 + signal));
-            break Ok(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1));
+        if interrupt.wait(if status.is_some() { Duration::ZERO } else { POLL_INTERVAL }) {
+            break "lock received a signal".to_owned();
         }
-        if interrupt.wait(child::POLL_INTERVAL) {
-            break Err("stopped the command after a signal".to_owned());
+        if job_control.wants_terminal(&processes) {
+            break "it needs the terminal, and lock runs in the background".to_owned();
+        }
+        match status.map(|status| status.code()) {
+            Some(Some(code)) => return Ok(u8::try_from(code).unwrap_or(1)),
+            Some(None) => break "its supervisor was killed".to_owned(),
+            None => {}
         }
     };
-    // Also stops what the command left running. The session lasts at least half a TTL longer.
-    child.stop(args.ttl / 3);
-    outcome
+    let deadline = Instant::now() + supervisor::grace(args);
+    if child.try_wait().is_ok_and(|status| status.is_none()) {
+        let _ = kill_process(Pid::from_child(&child), Signal::TERM);
+    }
+    while child.try_wait().is_ok_and(|status| status.is_none()) && Instant::now() < deadline {
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    // The command may have exited by itself and left processes behind.
+    processes.stop(deadline.saturating_duration_since(Instant::now()), || false);
+    Err(format!("stopped the command, because {why}"))
 }

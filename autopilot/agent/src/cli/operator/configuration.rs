@@ -79,9 +79,9 @@ pub(crate) struct ConfigChanges {
 }
 
 pub(super) fn json_object(text: &str) -> Result<Map<String, Value>, String> {
-    let read = text
-        .strip_prefix('@')
-        .map(|file| std::fs::read_to_string(file).map_err(|error| format!("cannot read {file}: {error}")));
+    let read = text.strip_prefix('@').map(|file| {
+        autopilot_operator::typed::read_text(file).map_err(|error| format!("cannot read {file}: {error}"))
+    });
     let text = read.transpose()?.unwrap_or_else(|| text.to_owned());
     serde_json::from_str(&text).map_err(|error| format!("not a JSON object: {error}"))
 }

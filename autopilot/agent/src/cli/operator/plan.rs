@@ -78,7 +78,9 @@ fn read(file: &Path) -> Result<Vec<u8>, VerbError> {
         let read = io::stdin().lock().read_to_end(&mut bytes);
         return read.map(|_| bytes).map_err(|error| VerbError::Input { what: what(), error });
     }
-    std::fs::read(file).map_err(|error| VerbError::Input { what: what(), error })
+    autopilot_operator::typed::read_text(file)
+        .map(String::into_bytes)
+        .map_err(|error| VerbError::Input { what: what(), error })
 }
 
 #[cfg(test)]

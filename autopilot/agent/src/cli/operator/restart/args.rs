@@ -10,8 +10,8 @@ use crate::cli::access::AccessArgs;
 /// `rolling-restart`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct RestartArgs {
-    /// Shell command that restarts one server. It gets the variables `AUTOPILOT_SERVER_ID`, `_NAME`, `_HOST` and
-    /// `_ENDPOINT`, and no terminal input
+    /// Shell command that restarts one server. It gets the variables `AUTOPILOT_SERVER_ID`, `_NAME`, `_HOST`,
+    /// `_ENDPOINT` and `_VOTER`, and no terminal input
     #[arg(long, value_name = "COMMAND", value_parser = clap::builder::NonEmptyStringValueParser::new(), required_unless_present = "dry_run")]
     pub(super) exec: Option<String>,
     /// The command restarts nothing, as with etcdctl defrag: wait only until the server is healthy

@@ -67,7 +67,7 @@ pub(super) fn run(args: &RestartArgs) -> Result<Outcome, VerbError> {
         if let Err(why) = run.restart(&server, label) {
             let left_behind = run.release_all();
             let state = run.state().unwrap_or(state);
-            let report = report(&state, &done, left_behind, run.cluster.fallback());
+            let report = report(&state, &done, left_behind, run.cluster.fallback().as_deref());
             return Err(VerbError::Stopped(format!(
                 "stopped at {}: {}\n{report}",
                 name(&server),

@@ -89,7 +89,7 @@ impl<'a> Run<'a> {
         })
     }
 
-    pub(super) fn state(&mut self) -> Result<AutopilotState, RequestError> {
+    pub(super) fn state(&self) -> Result<AutopilotState, RequestError> {
         self.cluster.json(&state_request()).or_else(|_| self.cluster.json(&state_request()))
     }
 
@@ -147,11 +147,11 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    fn status(&mut self, server: &str) -> Result<RestartStatus, RequestError> {
+    fn status(&self, server: &str) -> Result<RestartStatus, RequestError> {
         self.cluster.json(&self.request(Method::Get, "restart", server))
     }
 
-    fn safe_to_stop(&mut self, server: &str) -> Result<Stop, RequestError> {
+    fn safe_to_stop(&self, server: &str) -> Result<Stop, RequestError> {
         let request = self.request(Method::Put, "safe-to-stop", server);
         let response = self.cluster.send(&request, Some(409))?;
         self.cluster.read(&request, &response)
@@ -192,14 +192,16 @@ impl<'a> Run<'a> {
     }
 
     fn execute(&mut self, server: &ServerState) -> Result<(), String> {
-        let endpoint = server.meta.get("client_url").filter(|_| self.cluster.addresses.is_empty());
-        let endpoint = self.cluster.addresses.get(&server.id).or(endpoint).map_or("", String::as_str);
+        let addresses = self.cluster.addresses();
+        let endpoint = server.meta.get("client_url").filter(|_| addresses.is_empty());
+        let endpoint = addresses.get(&server.id).or(endpoint).map_or("", String::as_str);
         let mut command = Command::new("sh");
         command.arg("-c").args(&self.args.exec).stdin(Stdio::null()).envs([
             ("AUTOPILOT_SERVER_ID", server.id.as_str()),
             ("AUTOPILOT_SERVER_NAME", &server.name),
             ("AUTOPILOT_SERVER_HOST", host(&server.address)),
             ("AUTOPILOT_SERVER_ENDPOINT", endpoint),
+            ("AUTOPILOT_SERVER_VOTER", if server.is_voter() { "true" } else { "false" }),
         ]);
         let mut child = Child::spawn(&mut command).map_err(|error| format!("cannot run sh: {error}"))?;
         loop {
@@ -209,7 +211,10 @@ impl<'a> Run<'a> {
                     .then_some(())
                     .ok_or_else(|| format!("the command failed ({status})"));
             }
-            if let Err(why) = self.pause(child::POLL_INTERVAL) {
+            let prompt = child
+                .wants_terminal()
+                .then(|| "the command wants terminal input, such as a password".to_owned());
+            if let Some(why) = prompt.or_else(|| self.pause(child::POLL_INTERVAL).err()) {
                 child.stop(STOP_GRACE);
                 return Err(format!(
                     "{why}; the command was stopped, so check whether the server is running"

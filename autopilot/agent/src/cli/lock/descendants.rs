@@ -1,0 +1,122 @@
+//! Finds and stops all descendants of this process, in whichever process group or session they are.
+
+use std::io::Write;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, getpid, kill_process};
+
+use crate::cli::child::POLL_INTERVAL;
+
+/// How long SIGKILL may take before the remaining process is reported.
+const KILL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A line of the process table.
+#[derive(Clone, Copy)]
+struct Process {
+    id: Pid,
+    parent: i32,
+    /// 0 if its leader is outside this PID namespace.
+    group: i32,
+    /// As `ps` shows it: `T` is suspended, and `Z` has exited.
+    state: char,
+}
+
+impl Process {
+    fn parse(id: &str, rest: &str) -> Option<Self> {
+        let mut fields = rest.split_whitespace();
+        let (state, parent) = (fields.next()?.chars().next()?, fields.next()?.parse().ok()?);
+        Some(Self {
+            id: Pid::from_raw(id.parse().ok()?)?,
+            parent,
+            group: fields.next()?.parse().ok()?,
+            state,
+        })
+    }
+
+    fn read(id: &str) -> Option<Self> {
+        let stat = std::fs::read(format!("/proc/{id}/stat")).ok()?;
+        // The name before it may contain any byte.
+        Self::parse(id, String::from_utf8_lossy(&stat).rsplit_once(')')?.1)
+    }
+}
+
+fn table() -> Vec<Process> {
+    if Process::read(&std::process::id().to_string()).is_some() {
+        let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+        return entries.filter_map(|entry| Process::read(entry.file_name().to_str()?)).collect();
+    }
+    let ps = Command::new("ps")
+        .args(["-A", "-o", "pid=", "-o", "stat=", "-o", "ppid=", "-o", "pgid="])
+        .stdout(Stdio::piped())
+        .spawn();
+    let Ok((own, Ok(output))) = ps.map(|ps| (Pid::from_child(&ps), ps.wait_with_output())) else {
+        return Vec::new();
+    };
+    let text = String::from_utf8_lossy(&output.stdout);
+    let rows = text.lines().filter_map(|line| line.trim_start().split_once(' '));
+    rows.filter_map(|(id, rest)| Process::parse(id, rest)).filter(|process| process.id != own).collect()
+}
+
+/// Returns the id of a process group, or 0 if it is unknown.
+pub(super) fn group_of(id: Pid) -> i32 {
+    table().iter().find(|process| process.id == id).map_or(0, |process| process.group)
+}
+
+pub(super) fn is_suspended(id: Pid) -> bool {
+    Process::read(&id.as_raw_nonzero().to_string()).is_some_and(|process| process.state == 'T')
+}
+
+/// The processes that this one starts from now on, and their descendants.
+pub(super) struct Descendants {
+    /// The children that a shell started before it became this program, such as a `tee` for its output.
+    inherited: Vec<Pid>,
+}
+
+impl Descendants {
+    /// On Linux, this process also becomes the parent of every descendant whose own parent exits.
+    pub(super) fn track() -> std::io::Result<Self> {
+        #[cfg(target_os = "linux")]
+        rustix::process::set_child_subreaper(Some(getpid()))?;
+        Ok(Self { inherited: Self { inherited: Vec::new() }.running() })
+    }
+
+    /// Returns those that have not exited, parents first.
+    fn running(&self) -> Vec<Pid> {
+        let (mut rest, mut found) = (table(), Vec::<Process>::new());
+        rest.retain(|process| !self.inherited.contains(&process.id));
+        let (mut parent, mut next) = (Some(getpid()), 0);
+        while let Some(id) = parent {
+            found.extend(rest.extract_if(.., |process| process.parent == id.as_raw_nonzero().get()));
+            (parent, next) = (found.get(next).map(|process| process.id), next + 1);
+        }
+        found.into_iter().filter(|process| process.state != 'Z').map(|process| process.id).collect()
+    }
+
+    /// Sends a signal to each, and returns the first. A process that has just exited, or another user's, is skipped.
+    pub(super) fn signal(&self, signal: Signal) -> Option<Pid> {
+        let running = self.running();
+        for id in &running {
+            let _ = kill_process(*id, signal);
+        }
+        running.first().copied()
+    }
+
+    /// Sends SIGTERM, and SIGKILL once `grace` has passed or `hurry` says so. Returns only when all have exited.
+    pub(super) fn stop(&self, grace: Duration, hurry: impl Fn() -> bool) {
+        let began = Instant::now();
+        self.signal(Signal::TERM);
+        self.signal(Signal::CONT);
+        while began.elapsed() < grace && !hurry() && !self.running().is_empty() {
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        let mut killed = Some(Instant::now());
+        while let Some(id) = self.signal(Signal::KILL) {
+            if killed.take_if(|at| at.elapsed() >= KILL_TIMEOUT).is_some() {
+                let id = id.as_raw_nonzero();
+                let _ = writeln!(std::io::stderr(), "Waiting for process {id}, which cannot be killed");
+            }
+            std::thread::sleep(if killed.is_some() { POLL_INTERVAL } else { KILL_TIMEOUT / 4 });
+        }
+    }
+}
