@@ -4,8 +4,9 @@ use std::net::TcpListener;
 use std::process::Command;
 
 use base64::prelude::*;
-use live_tests::agent::{binary, run};
+use live_tests::agent::{binary, run, run_with};
 use live_tests::wait;
+use rcgen::ExtendedKeyUsagePurpose;
 use serde_json::json;
 
 use super::members::{Etcd, commits, url};
@@ -71,6 +72,20 @@ fn with_users_a_watcher_logs_in_and_again_when_its_token_is_gone() {
     std::fs::write(etcd.folder.path().join("password"), "se:cret\r\n").unwrap();
     let mut watcher = Watcher::start(&etcd, "--act --user root --password-file password");
     watcher.says("n3 promoted");
+    let mut change = Command::new("etcdctl");
+    change.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
+    change.args([
+        "--endpoints",
+        &etcd.members[0].client,
+        "--user=root:se:cret",
+        "user",
+        "passwd",
+        "root",
+        "--interactive=false",
+    ]);
+    let password = etcd.folder.path().join("password");
+    std::fs::write(&password, "rotated\n").unwrap();
+    assert!(run_with(change.stdin(std::fs::File::open(password).unwrap())).status.success());
     (0..4).for_each(|member| etcd.kill(member));
     watcher.says("unreachable:");
     (0..4).for_each(|member| etcd.start(member, 4, "existing"));
@@ -158,4 +173,31 @@ fn a_version_1_certificate_is_named_as_the_problem() {
     let flags = ["--cacert=old.pem", "--cert=old.pem", "--key=key.pem"];
     let error = error_with(|command| command.current_dir(folder.path()).args(flags));
     assert!(error.contains("old.pem: only X.509 version 3"), "{error}");
+}
+
+#[test]
+#[ignore = "slow: runs etcd"]
+fn a_server_only_certificate_is_explained() {
+    let mut etcd = Etcd::new();
+    let write = |name: &str, pem: String| std::fs::write(etcd.folder.path().join(name), pem).unwrap();
+    let mut authority = rcgen::CertificateParams::default();
+    authority.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    authority.distinguished_name.push(rcgen::DnType::CommonName, "ca");
+    let authority =
+        rcgen::CertifiedIssuer::self_signed(authority, rcgen::KeyPair::generate().unwrap()).unwrap();
+    write("ca.pem", authority.pem());
+    for (name, usage) in
+        [("n0", ExtendedKeyUsagePurpose::ServerAuth), ("me", ExtendedKeyUsagePurpose::ClientAuth)]
+    {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+        params.extended_key_usages = vec![usage];
+        write(&format!("{name}.pem"), params.signed_by(&key, &authority).unwrap().pem());
+        write(&format!("{name}-key.pem"), key.serialize_pem());
+    }
+    let flags = "--client-cert-auth --trusted-ca-file=ca.pem --cert-file=n0.pem --key-file=n0-key.pem";
+    etcd.members[0].flags = flags.split(' ').map(String::from).collect();
+    etcd.members[0].client = url().replace("http", "https");
+    etcd.start(0, 1, "new");
+    once(&etcd, "--cacert ca.pem --cert me.pem --key me-key.pem", 1, "extended key usage clientAuth");
 }

@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use base64::prelude::*;
 use live_tests::agent::{binary, free_port, run};
 use live_tests::http::{Access, get, request_with};
 use live_tests::rolling::{HANDOVER, RollingRestart};
@@ -66,6 +67,7 @@ fn without_act_the_api_shows_everything_and_writes_nothing() {
         "autopilot_etcd_alarm 0",
     ] {
         assert!(metrics.contains(line), "{line}: {metrics}");
+        assert!(get(&format!("http://{address}/metrics")).expect("metrics").body.contains(line), "{line}");
     }
     assert!(get(&format!("http://{address}/ui/")).expect("the page").body.contains("page.js"));
 }
@@ -119,8 +121,14 @@ fn members_are_restarted_and_defragmented_one_at_a_time() {
     restarted.sort_unstable();
     assert_eq!(restarted, [0, 1, 2]);
 
-    let defrag = r#"ETCDCTL_API=3 etcdctl --endpoints "$AUTOPILOT_SERVER_ENDPOINT" defrag"#;
+    // etcd refuses to defragment a learner.
+    expect(&address, "pause", 0, "Paused");
+    etcd.join();
+    expect(&address, "explain n3", 0, "[healthy]");
+    let documented = include_str!("../../../docs/engines.md").lines().find(|line| line.ends_with(" defrag'"));
+    let defrag = documented.and_then(|line| line.split('\'').nth(1)).expect("a command");
     let output = RollingRestart::start(&address, defrag, &["--no-restart"]).exits(0);
+    expect(&address, "resume", 0, "Resumed");
     for member in &etcd.members[..3] {
         assert!(
             output.contains(&format!("Finished defragmenting etcd member[{}]", member.client)),
@@ -170,6 +178,7 @@ fn the_api_uses_the_agents_tls_and_tokens_and_reloads_them() {
     responds("", "GET", "/readyz", 200);
     responds("", "GET", state, 403);
     responds("viewer", "GET", state, 200);
+    responds("", "GET", "/metrics", 403);
     responds("viewer", "PUT", pause, 403);
 
     std::fs::write(folder.join("api.toml"), "").expect("written");
@@ -182,4 +191,25 @@ fn the_api_uses_the_agents_tls_and_tokens_and_reloads_them() {
     make("tls init watcher");
     responds("ops", "PUT", pause, 200);
     responds("viewer", "GET", state, 403);
+}
+
+#[test]
+#[ignore = "slow: runs etcd"]
+fn a_copied_lock_is_taken_and_overrides_add_no_revisions() {
+    let etcd = Etcd::new().found(1);
+    let [key, value] =
+        ["/autopilot/lock", "a watcher of the source"].map(|text| BASE64_STANDARD.encode(text));
+    etcd.insist(0, "kv/put", &serde_json::json!({ "key": key, "value": value }));
+    let (mut watcher, address) = listen(&etcd, "--act --format json");
+    watcher.says("acting");
+    expect(&address, "cordon n0", 0, "Cordoned");
+    expect(&address, "pause", 0, "Paused");
+    wait("an idle watcher to create no revision", || {
+        let before = etcd.status(0)["header"]["revision"].clone();
+        watcher.goes_on();
+        (etcd.status(0)["header"]["revision"] == before).then_some(()).ok_or_else(String::new)
+    });
+    let before = etcd.status(0)["header"]["revision"].clone();
+    expect(&address, "pause", 0, "Paused");
+    assert_ne!(etcd.status(0)["header"]["revision"], before, "an extended pause is stored");
 }

@@ -56,6 +56,10 @@ pub(crate) enum CallError {
 /// etcd's errors for a missing or invalid token.
 const LOGIN: [&str; 3] = ["user name is empty", "invalid auth token", "revision of auth store is old"];
 
+/// What the gateway reports when its own member rejects its certificate.
+const GATEWAY_REJECTED: [&str; 5] =
+    ["connection closed", "bad certificate", "server preface", "broken pipe", "connection reset"];
+
 /// Other etcd errors that guarantee that nothing was changed.
 const REFUSALS: [&str; 11] = [
     "can only promote a learner member",
@@ -96,6 +100,13 @@ impl CallError {
             Self::NotHttp(why) => {
                 format!(
                     "{url}: {why}; if etcd runs with --listen-client-http-urls, give that URL of every member"
+                )
+            }
+            Self::Etcd(text)
+                if url.starts_with("https:") && GATEWAY_REJECTED.iter().any(|words| text.contains(words)) =>
+            {
+                format!(
+                    "{url}: {text}; etcd's JSON gateway connects to its own member with the server certificate, which therefore needs the extended key usage clientAuth"
                 )
             }
             _ => format!("{url}: {self}"),

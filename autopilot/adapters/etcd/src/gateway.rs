@@ -34,6 +34,7 @@ pub(crate) struct Access {
 
 impl Access {
     pub(crate) fn new(options: Options) -> Result<Arc<Self>, OptionsError> {
+        options.credentials()?;
         Ok(Arc::new(Self { tls: options.tls()?, options, token: Mutex::default() }))
     }
 
@@ -114,9 +115,9 @@ impl Gateway {
 
     /// Logs in again in the background. The old token stays if that fails, since a login needs a quorum.
     pub(crate) fn renew_token(&self) {
-        if let Some((name, password)) = self.access.options.user.clone() {
+        if self.access.options.user.is_some() {
             let this = self.clone();
-            tokio::task::spawn_blocking(move || this.log_in(&name, &password));
+            tokio::task::spawn_blocking(move || this.log_in());
         }
     }
 
@@ -135,19 +136,22 @@ impl Gateway {
             } else {
                 this.timeouts.lock().remove(path);
             }
-            match (response, &this.access.options.user) {
-                (Err(error), Some((name, password))) if error.wants_login() => {
+            match response {
+                Err(error) if error.wants_login() && this.access.options.user.is_some() => {
                     this.access.token.lock().take_if(|kept| Some(&*kept) == token.as_ref());
-                    this.post(path, &body, Some(&this.log_in(name, password)?), limit)
+                    this.post(path, &body, Some(&this.log_in()?), limit)
                 }
-                (answer, _) => answer,
+                response => response,
             }
         });
         serde_json::from_value(answer.await?)
             .map_err(|error| CallError::Unanswered(format!("not a valid etcd response: {error}")))
     }
 
-    fn log_in(&self, name: &str, password: &str) -> Result<String, CallError> {
+    fn log_in(&self) -> Result<String, CallError> {
+        let credentials = self.access.options.credentials();
+        let (name, password) =
+            credentials.map_err(|error| CallError::Login(error.to_string()))?.unwrap_or_default();
         let answer =
             self.post("auth/authenticate", &json!({ "name": name, "password": password }), None, WRITE_LIMIT);
         let answer = answer.map_err(|error| CallError::Login(format!("cannot log in as {name}: {error}")))?;

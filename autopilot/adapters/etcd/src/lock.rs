@@ -43,12 +43,14 @@ impl Lock {
     /// Renews the lock, or acquires it if it is free. Neither renewing nor waiting writes to etcd.
     pub(crate) async fn contend(&self, leader: &Gateway) -> Result<Holder, CallError> {
         let mut held = leader.get(KEY).await?;
-        if held.is_none() {
+        // A copy, as `etcdctl make-mirror` makes it, has no lease and would never expire.
+        if held.as_ref().is_none_or(|held| held.lease == Number(0)) {
             let Lease { id } = leader.write("lease/grant", json!({ "TTL": TTL.as_secs() })).await?;
             *self.lease.lock() = Some(id);
-            let absent = json!({ "key": base64(KEY), "target": "CREATE", "create_revision": "0" });
+            // A missing key also has lease 0.
+            let free = json!({ "key": base64(KEY), "target": "LEASE", "lease": "0" });
             let put = json!({ "key": base64(KEY), "value": base64(&self.name), "lease": id.text() });
-            put_if(leader, &absent, &put).await?;
+            put_if(leader, &free, &put).await?;
             held = leader.get(KEY).await?;
         }
         match held {

@@ -32,6 +32,8 @@ pub struct Options {
     pub identity: Option<(PathBuf, PathBuf)>,
     /// Name and password of a user with the role `root`.
     pub user: Option<(String, String)>,
+    /// A file with the password, which is read at each login and overrides the one in `user`.
+    pub password_file: Option<PathBuf>,
     /// The timeout for a read request to one member. Default: 400 ms. A hung member delays each poll by this
     /// much, so keep it below half of [`Intervals::query`](autopilot::Intervals::query).
     pub timeout: Duration,
@@ -47,7 +49,14 @@ impl Options {
     /// Creates options for plain HTTP without authentication.
     pub fn new<T: Into<String>>(endpoints: impl IntoIterator<Item = T>) -> Self {
         let endpoints = endpoints.into_iter().map(Into::into).collect();
-        Self { endpoints, authority: None, identity: None, user: None, timeout: Duration::from_millis(400) }
+        Self {
+            endpoints,
+            authority: None,
+            identity: None,
+            user: None,
+            password_file: None,
+            timeout: Duration::from_millis(400),
+        }
     }
 
     /// The endpoints as URLs.
@@ -85,6 +94,15 @@ impl Options {
         }
     }
 
+    /// Returns the user's name and current password. Blocks.
+    pub(crate) fn credentials(&self) -> Result<Option<(String, String)>, OptionsError> {
+        let (Some((name, _)), Some(file)) = (&self.user, &self.password_file) else {
+            return Ok(self.user.clone());
+        };
+        let text = String::from_utf8(read(file)?).map_err(|_| unusable(file, &"it is not UTF-8"))?;
+        Ok(Some((name.clone(), text.trim_end_matches(['\r', '\n']).to_owned())))
+    }
+
     /// Returns the contents of the TLS files, to detect a change.
     pub(crate) fn tls_files(&self) -> Vec<Option<Vec<u8>>> {
         let own = self.identity.iter().flat_map(|(certificate, key)| [certificate, key]);
@@ -115,6 +133,9 @@ fn unusable(file: &Path, problem: &impl ToString) -> OptionsError {
 
 fn read(file: &Path) -> Result<Vec<u8>, OptionsError> {
     let bytes = std::fs::read(file).map_err(|error| unusable(file, &error))?;
+    if matches!(bytes[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
+        return Err(unusable(file, &"it is UTF-16; save it as UTF-8"));
+    }
     Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec())
 }
 

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::bail;
 use autopilot::Config;
 use autopilot_etcd::{Options, Settings};
 use autopilot_node::config::{AgentConfig, ApiArgs, AutopilotSection};
@@ -69,7 +69,7 @@ pub(crate) struct EtcdArgs {
     /// Password of the user. Visible in the process list; prefer --password-file
     #[arg(long, env = unless_empty("ETCDCTL_PASSWORD"), hide_env_values = true, requires = "user")]
     password: Option<String>,
-    /// File containing the user's password
+    /// File containing the user's password, which is read at each login
     #[arg(long, value_name = "FILE", requires = "user")]
     password_file: Option<PathBuf>,
     #[command(flatten)]
@@ -110,16 +110,14 @@ impl EtcdArgs {
         options.authority.clone_from(&self.cacert);
         options.identity = self.cert.clone().zip(self.key.clone());
         options.user = self.user.as_deref().map(|user| self.login(user)).transpose()?;
+        options.password_file.clone_from(&self.password_file);
         options.timeout = (settings.intervals.query / 4).min(TIMEOUT_MAX);
         Ok(options)
     }
 
     fn login(&self, user: &str) -> anyhow::Result<(String, String)> {
-        if let Some(file) = &self.password_file {
-            let text =
-                std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
-            let password = text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
-            return Ok((user.to_owned(), password.to_owned()));
+        if self.password_file.is_some() {
+            return Ok((user.to_owned(), String::new()));
         }
         match self.password.as_deref().map(|password| (user, password)).or_else(|| user.split_once(':')) {
             Some((name, password)) => Ok((name.to_owned(), password.to_owned())),

@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use autopilot_node::ApiServer;
+use autopilot_operator::http::{Permission, Place, Reply, Routes};
 use autopilot_operator::{Host, Metrics, Operator};
 use axum::Router;
+use axum::http::{Method, StatusCode};
 use axum::routing::get;
 use tokio::net::TcpListener;
 
@@ -17,16 +19,18 @@ async fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
     TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))
 }
 
+fn scrape(host: &WatchHost) -> String {
+    host.metrics.record(|| host.report_metrics());
+    host.metrics.render()
+}
+
 /// Starts the listeners that the flags ask for. Returns the API server, if any, for reloads.
 pub(super) async fn start(args: &EtcdArgs, host: &Arc<WatchHost>) -> anyhow::Result<Option<ApiServer>> {
     let operator = Arc::new(Operator::with(Arc::clone(host), host.metrics.clone(), None));
     tokio::spawn(Arc::clone(&operator).run());
     if let Some(address) = args.metrics_addr {
         let host = Arc::clone(host);
-        let text = get(async move || {
-            host.metrics.record(|| host.report_metrics());
-            ([("content-type", Metrics::CONTENT_TYPE)], host.metrics.render())
-        });
+        let text = get(async move || ([("content-type", Metrics::CONTENT_TYPE)], scrape(&host)));
         let router = Router::new().route("/metrics", text.clone()).route("/v1/agent/metrics", text);
         tokio::spawn(axum::serve(bind(address).await?, router).into_future());
     }
@@ -37,6 +41,15 @@ pub(super) async fn start(args: &EtcdArgs, host: &Arc<WatchHost>) -> anyhow::Res
             "Warning: {address} does not require both TLS and a token; keep it inside a trusted network"
         );
     }
-    tokio::spawn(server.serve(bind(address).await?, operator.standalone_endpoints()));
+    let metrics = Routes::new(Arc::clone(host)).route(
+        Method::GET,
+        "/metrics",
+        Place::Local,
+        Permission::View,
+        async |host, _| Ok(Reply::new(StatusCode::OK, Metrics::CONTENT_TYPE, scrape(&host))),
+    );
+    tokio::spawn(
+        server.serve(bind(address).await?, [operator.standalone_endpoints(), metrics.finish()].concat()),
+    );
     Ok(Some(server))
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use anyhow::{Context, anyhow};
-use autopilot_operator::typed::plain;
+use autopilot_operator::typed::{plain, read_text};
 use clap::Args;
 
 #[derive(Debug, Args)]
@@ -23,19 +23,64 @@ fn pair(text: &str) -> Result<(String, String), String> {
         .ok_or_else(|| format!("{text:?} is not MEMBER=ZONE"))
 }
 
+/// Splits a line into entries at the commas, up to a comment. Quotes protect both.
+fn entries(line: &str) -> Vec<&str> {
+    let (mut entries, mut start, mut end, mut quote) = (Vec::new(), 0, line.len(), None);
+    for (at, c) in line.char_indices() {
+        match (quote, c) {
+            (None, '"' | '\'') => quote = Some(c),
+            (Some(open), _) if open == c => quote = None,
+            (None, ',') => entries.push(&line[std::mem::replace(&mut start, at + 1)..at]),
+            (None, _) if matches!(c, '#' | ';') || line[at..].starts_with("//") => {
+                end = at;
+                break;
+            }
+            _ => {}
+        }
+    }
+    entries.push(&line[start..end]);
+    entries.into_iter().map(str::trim).filter(|entry| !entry.is_empty()).collect()
+}
+
+/// Refuses what may be a remark or a typing error: two spellings of one zone would overstate the zone tolerance.
+fn add(zones: &mut BTreeMap<String, String>, entry: &str) -> Result<(), String> {
+    let (member, zone) = pair(entry)?;
+    for (written, name) in entry.splitn(2, '=').zip([&member, &zone]) {
+        let is_quoted = written.trim() != name;
+        let is_usual = |c: char| {
+            c.is_alphanumeric()
+                || "-_./:@+".contains(c)
+                || (is_quoted && c.is_ascii_graphic())
+                || (is_quoted && c == ' ')
+        };
+        if let Some(c) = name.chars().find(|c| !is_usual(*c)) {
+            return Err(format!("{name:?} contains {c:?}; begin a remark with #, or put the name in quotes"));
+        }
+    }
+    if let Some(other) =
+        zones.values().find(|other| **other != zone && other.to_lowercase() == zone.to_lowercase())
+    {
+        return Err(format!("the zones {other:?} and {zone:?} differ only in case"));
+    }
+    match zones.insert(member.clone(), zone.clone()) {
+        Some(other) if other != zone => Err(format!("{member} is already in the zone {other:?}")),
+        _ => Ok(()),
+    }
+}
+
 fn parse(text: &str) -> anyhow::Result<BTreeMap<String, String>> {
-    let lines = text
-        .trim_start_matches('\u{feff}')
-        .lines()
-        .map(|line| line.split('#').next().unwrap_or_default().trim());
-    let entries = lines.zip(1..).filter(|(line, _)| !line.is_empty());
-    entries.map(|(line, number)| pair(line).map_err(|error| anyhow!("line {number}: {error}"))).collect()
+    let mut zones = BTreeMap::new();
+    for (line, number) in text.replace("\r\n", "\n").split(['\n', '\r']).zip(1..) {
+        let added = entries(line).into_iter().try_for_each(|entry| add(&mut zones, entry));
+        added.map_err(|error| anyhow!("line {number}: {error}"))?;
+    }
+    Ok(zones)
 }
 
 impl ZoneArgs {
     pub(super) fn load(&self) -> anyhow::Result<BTreeMap<String, String>> {
         let read = |file: &PathBuf| {
-            let text = std::fs::read_to_string(file).map_err(anyhow::Error::from);
+            let text = read_text(file).map_err(anyhow::Error::from);
             text.and_then(|text| parse(&text)).with_context(|| format!("cannot read {}", file.display()))
         };
         let mut zones = self.zones_file.as_ref().map(read).transpose()?.unwrap_or_default();
@@ -49,12 +94,35 @@ mod tests {
     use super::parse;
 
     #[test]
-    fn a_file_may_have_comments_quotes_and_windows_line_endings() {
-        let zones = parse("\u{feff}# zones\r\nn1 = \"east\" # rack 4\r\n\r\nn2=west").expect("valid");
-        assert_eq!(
-            zones.into_iter().map(|(member, zone)| member + &zone).collect::<Vec<_>>(),
-            ["n1east", "n2west"]
-        );
-        assert_eq!(parse("n1=a\nn2").expect_err("no zone").to_string(), "line 2: \"n2\" is not MEMBER=ZONE");
+    fn remarks_commas_and_line_endings_are_not_names() {
+        for text in [
+            "# zones\r\nn1 = \"east\" # rack 4\r\n\r\nn2=west",
+            "n1=east ; Ann's rack, row 4\nn2=west // new",
+            "n1=east,\nn2=west,\n",
+            "n1=east, n2='west'",
+            "n1=east\rn2=west\r",
+        ] {
+            let zones = parse(text).expect(text);
+            assert_eq!(
+                zones.into_iter().map(|(member, zone)| member + &zone).collect::<Vec<_>>(),
+                ["n1east", "n2west"]
+            );
+        }
+        assert_eq!(parse("n1=\"us east #1\"").expect("quoted")["n1"], "us east #1");
+    }
+
+    #[test]
+    fn doubtful_entries_are_refused_with_their_line() {
+        for (second, problem) in [
+            ("n2", "not MEMBER=ZONE"),
+            ("n2=east (rack 4)", "begin a remark with #"),
+            ("n2=east n3=west", "contains ' '"),
+            ("n2=east\u{200b}", "contains"),
+            ("n2=East", "only in case"),
+            ("n1=west", "already in the zone"),
+        ] {
+            let error = parse(&format!("n1=east\n{second}")).expect_err(second).to_string();
+            assert!(error.starts_with("line 2: ") && error.contains(problem), "{error}");
+        }
     }
 }
