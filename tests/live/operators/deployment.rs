@@ -97,3 +97,20 @@ fn three_of_six_servers_are_stopped_at_once_and_the_quorum_stays() {
     });
     cluster.serves("after the scale-down");
 }
+
+#[test]
+#[ignore = "slow"]
+fn min_quorum_does_not_cost_the_quorum_after_a_scale_down() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let config = folder.path().join("agent.toml");
+    std::fs::write(&config, "shutdown_wait = \"40s\"\n[autopilot]\nmin_quorum = 5\n").expect("written");
+    let mut cluster =
+        Cluster::start_placed(5, |_, agent| agent.flags = vec![format!("--config={}", config.display())]);
+    for which in [4, 3, 2] {
+        assert!(cluster.agents[which].terminate().success());
+        assert!(!cluster.agents[which].log().contains("without approval"));
+    }
+    cluster.serves("with two of five servers");
+    (2..5).for_each(|which| cluster.restart(which));
+    cluster.settle();
+}

@@ -8,10 +8,10 @@ use std::process::{Command, Stdio};
 use live_tests::agent::{binary, free_port, run};
 use tempfile::TempDir;
 
-use super::done;
+use super::{complaint, done};
 
 /// Installs a package where there is nothing yet. What it depends on is that of this machine. Returns whether its scripts were run.
-fn install(package: &Path, root: &Path) -> bool {
+fn install(package: &Path, root: &Path, groups: &str) -> bool {
     let is_root =
         fs::metadata("/proc/self").is_ok_and(|this| std::os::unix::fs::MetadataExt::uid(&this) == 0);
     if !is_root {
@@ -22,9 +22,10 @@ fn install(package: &Path, root: &Path) -> bool {
     for folder in ["var/lib/dpkg/info", "var/lib/dpkg/updates", "etc"] {
         fs::create_dir_all(root.join(folder)).expect("a folder");
     }
-    for file in ["var/lib/dpkg/status", "etc/passwd", "etc/group", "etc/shadow"] {
+    for file in ["var/lib/dpkg/status", "etc/passwd", "etc/shadow"] {
         fs::write(root.join(file), "").expect("a file");
     }
+    fs::write(root.join("etc/group"), groups).expect("a file");
     let mut dpkg = Command::new("dpkg");
     dpkg.arg(format!("--root={}", root.display())).args(["--force-script-chrootless", "--force-depends"]);
     done(&run(dpkg.arg("--install").arg(package)));
@@ -79,13 +80,25 @@ fn the_package_installs_a_server_that_does_its_work() {
     let root = folder.path().join("root");
     fs::create_dir(&root).expect("a folder");
     let built = folder.path().join("package");
-    let whole = install(&built.join("autopilot.deb"), &root);
+    let whole = install(&built.join("autopilot.deb"), &root, "");
+    let with_group = folder.path().join("with group");
+    if whole && install(&built.join("autopilot.deb"), &with_group, "autopilot:x:990:\n") {
+        let user = fs::read_to_string(with_group.join("etc/passwd")).expect("users");
+        assert_eq!(user.split(':').nth(3), Some("990"));
+    }
 
     let program = root.join("usr/bin/autopilot");
     let settings = root.join("etc/autopilot/agent.toml");
     done(&run(Command::new(&program).arg("validate").arg(settings)));
     let unit = fs::read_to_string(root.join("usr/lib/systemd/system/autopilot.service")).expect("a unit");
     assert!(unit.contains("ExecStart=/usr/bin/autopilot agent --config /etc/autopilot/agent.toml"), "{unit}");
+    assert!(unit.contains("\nStartLimitIntervalSec=0\n") && unit.contains("\nRestartSec="), "{unit}");
+    // An address that is reserved for documentation, and so is on no interface.
+    let mut early = Command::new(&program);
+    let error = complaint(&run(early
+        .args(["agent", "--bind=192.0.2.1", "--data-dir"])
+        .arg(folder.path().join("early"))));
+    assert!(error.contains("no interface of this machine has that address"), "{error}");
     // A cluster of three loses a server, and gets another one. It has limits of its own.
     done(&Command::new(&program).args(["dev", "--story"]).output().expect("it runs"));
     if whole {

@@ -7,6 +7,10 @@ image:
   # Names of image pull Secrets.
   pullSecrets: []
 
+# The name of the objects is RELEASE-autopilot. These replace its second part, or all of it. Set them at installation.
+nameOverride: ""
+fullnameOverride: ""
+
 # The number of servers, 3 to 99. Change it with "helm upgrade", which also updates the bootstrap size.
 replicas: 3
 
@@ -20,6 +24,10 @@ maxUnavailable: 1
 # After SIGTERM a server keeps serving for up to this long, until it can stop without costing the quorum. The pod's
 # termination grace period is 30 seconds longer.
 shutdownWaitSeconds: 120
+
+# The StatefulSet's update strategy. Without a type, the chart uses RollingUpdate if it sees that the quorum survives
+# that, and otherwise OnDelete, as it does in "helm template".
+updateStrategy: {}
 
 # Existing Secrets. An empty name disables the feature.
 tls:
@@ -52,20 +60,25 @@ service:
   type: ClusterIP
   annotations: {}
 
-# What the scheduler does if it cannot spread the pods evenly: DoNotSchedule or ScheduleAnyway.
+# What the scheduler does if it cannot spread the pods evenly: DoNotSchedule or ScheduleAnyway. For hosts,
+# DoNotSchedule needs three nodes.
 spread:
   zones: ScheduleAnyway
   hosts: DoNotSchedule
 
-# The numeric user and group of the server, which also own the volume.
+# The numeric user of the server, and the group that owns the volume. The group defaults to the user. With a null user,
+# the platform assigns them, as OpenShift does.
 user: 10001
+group: null
 
 resources:
   requests:
     cpu: 100m
     memory: 128Mi
 
+podLabels: {}
 podAnnotations: {}
+affinity: {}
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""

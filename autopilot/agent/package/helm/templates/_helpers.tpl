@@ -1,6 +1,15 @@
 {{/* The name of the StatefulSet and the client Service. Pod names, which are the server ids, start with it. */}}
 {{- define "autopilot.name" -}}
-{{- if contains "autopilot" .Release.Name }}{{ .Release.Name }}{{ else }}{{ .Release.Name }}-autopilot{{ end }}
+{{- $name := .Values.nameOverride | default "autopilot" }}
+{{- if .Values.fullnameOverride }}{{ .Values.fullnameOverride }}
+{{- else if contains $name .Release.Name }}{{ .Release.Name }}
+{{- else }}{{ .Release.Name }}-{{ $name }}{{ end }}
+{{- end }}
+
+{{/* Tells this release from every other one in the Kubernetes cluster, in at most 64 bytes. */}}
+{{- define "autopilot.clusterName" -}}
+{{- $full := printf "%s/%s" .Release.Namespace .Release.Name }}
+{{- if le (len $full) 64 }}{{ $full }}{{ else }}{{ trunc 47 $full }}-{{ sha256sum $full | trunc 16 }}{{ end }}
 {{- end }}
 
 {{- define "autopilot.selector" -}}
@@ -25,13 +34,23 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
   {{- fail "maxUnavailable must be less than half of replicas, or evictions can cost the quorum" }}
 {{- end }}
 {{- if gt (int .Values.minQuorum) $replicas }}
-  {{- fail "minQuorum must not exceed replicas, or stopped servers remain voters" }}
+  {{- fail "minQuorum must not exceed replicas, or stopped servers remain voters; to scale down, first run \"autopilot operator autopilot set-config --min-quorum N\", then lower both values" }}
 {{- end }}
 {{- if and .Values.tokens.secretName (not .Values.tls.secretName) }}
   {{- fail "tokens.secretName requires tls.secretName, or tokens travel in plaintext" }}
 {{- end }}
 {{- if and (ne .Values.service.type "ClusterIP") (not .Values.tokens.secretName) }}
   {{- fail (printf "service.type %s requires tokens.secretName, or every client has full access" .Values.service.type) }}
+{{- end }}
+{{- range $key, $_ := .Values.podLabels }}
+  {{- if has $key (list "app.kubernetes.io/name" "app.kubernetes.io/instance") }}
+    {{- fail (printf "podLabels must not contain %s: the chart selects its pods by it" $key) }}
+  {{- end }}
+{{- end }}
+{{- with (include "autopilot.current" . | fromJson).name }}
+  {{- if ne . $name }}
+    {{- fail (printf "this release runs as %s, and %s would start with empty volumes; keep nameOverride and fullnameOverride as they were" . $name) }}
+  {{- end }}
 {{- end }}
 {{- $managed := list "config" "node-name" "node-id" "data-dir" "bind" "advertise" "raft-addr" "http-addr" "gossip-addr"
   "bootstrap-expect" "join" "shutdown-wait" "autopilot-min-quorum" "log-level" "log-json" "tls-cert" "tls-key" "tls-ca"

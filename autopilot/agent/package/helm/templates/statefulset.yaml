@@ -1,5 +1,7 @@
 {{- include "autopilot.validate" . }}
 {{- $name := include "autopilot.name" . }}
+{{- $current := include "autopilot.current" . | fromJson }}
+{{- $strategy := include "autopilot.strategy" . }}
 {{- $repository := required "image.repository is required: build the package's Dockerfile and push the image" .Values.image.repository }}
 {{- $scheme := empty .Values.tls.secretName | ternary "HTTP" "HTTPS" }}
 {{- $secrets := dict }}
@@ -18,6 +20,14 @@ spec:
   serviceName: {{ $name }}-headless
   # No pod is ready without a quorum, so they must start together.
   podManagementPolicy: Parallel
+  updateStrategy:
+    type: {{ $strategy }}
+    {{- if eq $strategy "RollingUpdate" }}
+    rollingUpdate:
+      {{- merge (dict) (dig "rollingUpdate" dict (.Values.updateStrategy | default dict)) (dict "partition" 0) | toYaml | nindent 6 }}
+    {{- else }}
+    rollingUpdate: null
+    {{- end }}
   selector:
     matchLabels:
       {{- include "autopilot.selector" . | nindent 6 }}
@@ -25,6 +35,9 @@ spec:
     metadata:
       labels:
         {{- include "autopilot.selector" . | nindent 8 }}
+      {{- with .Values.podLabels }}
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
       {{- with .Values.podAnnotations }}
       annotations:
         {{- toYaml . | nindent 8 }}
@@ -36,9 +49,14 @@ spec:
       enableServiceLinks: false
       securityContext:
         runAsNonRoot: true
-        runAsUser: {{ int .Values.user }}
-        runAsGroup: {{ int .Values.user }}
-        fsGroup: {{ int .Values.user }}
+        {{- with .Values.user }}
+        runAsUser: {{ int . }}
+        {{- end }}
+        {{- $group := kindIs "invalid" .Values.group | ternary .Values.user .Values.group }}
+        {{- if not (kindIs "invalid" $group) }}
+        runAsGroup: {{ int $group }}
+        fsGroup: {{ int $group }}
+        {{- end }}
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile:
           type: RuntimeDefault
@@ -49,10 +67,18 @@ spec:
           whenUnsatisfiable: {{ $action }}
           # Otherwise a tainted node, such as a control plane node, counts as empty and blocks scheduling.
           nodeTaintsPolicy: Honor
+          {{- if and (eq $key "kubernetes.io/hostname") (eq $action "DoNotSchedule") (not $current.crowded) }}
+          # While one of three nodes is drained, its pod waits instead of joining another voter for good.
+          minDomains: 3
+          {{- end }}
           labelSelector:
             matchLabels:
               {{- include "autopilot.selector" $ | nindent 14 }}
         {{- end }}
+      {{- with .Values.affinity }}
+      affinity:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
       {{- with .Values.nodeSelector }}
       nodeSelector:
         {{- toYaml . | nindent 8 }}
@@ -104,6 +130,9 @@ spec:
             - name: AUTOPILOT_AGENT_NODE_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            # A variable, because earlier images would refuse the flag.
+            - name: AUTOPILOT_AGENT_CLUSTER_NAME
+              value: {{ include "autopilot.clusterName" . | quote }}
             - name: AUTOPILOT_AGENT_ADVERTISE
               valueFrom:
                 fieldRef: {fieldPath: status.podIP}

@@ -1,0 +1,200 @@
+//! The Helm chart, against a real Kubernetes control plane. No containers run.
+
+mod kubernetes;
+mod release;
+mod scheduling;
+
+use std::fs;
+use std::path::Path;
+
+use live_tests::http::{Access, request_with};
+use live_tests::wait;
+use serde_json::json;
+use tempfile::TempDir;
+
+use self::kubernetes::{CHART, IMAGE, Kubernetes, NAME, tool};
+use self::release::Release;
+use super::{complaint, done};
+
+/// Writes a values file that changes every value, and returns the flag that names it.
+fn all_options(folder: &Path) -> &'static str {
+    let values = json!({
+        "image": {"repository": "autopilot", "tag": "1", "pullPolicy": "Always", "pullSecrets": ["pull"]},
+        "replicas": 7,
+        "minQuorum": 5,
+        "maxUnavailable": 2,
+        "shutdownWaitSeconds": 300,
+        "tls": {"secretName": "tls"},
+        "gossip": {"secretName": "gossip"},
+        "tokens": {"secretName": "tokens"},
+        "log": {"level": "debug", "json": false},
+        "bind": "::",
+        "extraArgs": ["--datacenter=eu", "--meta", "rack=a"],
+        "storage": {"size": "1Gi", "className": "fast"},
+        "service": {"type": "LoadBalancer", "annotations": {"team": "storage"}},
+        "spread": {"zones": "DoNotSchedule", "hosts": "ScheduleAnyway"},
+        "user": 1_000_680_000,
+        "group": 2000,
+        "nameOverride": "kv",
+        "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"partition": 2}},
+        "podLabels": {"team": "storage"},
+        "affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": "rack"}]}},
+        "resources": {"limits": {"memory": "1Gi"}},
+        "podAnnotations": {"team": "storage"},
+        "nodeSelector": {"disk": "ssd"},
+        "tolerations": [{"key": "dedicated", "operator": "Exists"}],
+        "priorityClassName": "high",
+    });
+    fs::write(folder.join("all.json"), values.to_string()).expect("a file");
+    "--values=all.json"
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn the_chart_passes_lint_and_refuses_unsafe_values() {
+    let folder = TempDir::new().expect("a temporary folder");
+    let helm = |args: &[&str]| tool(folder.path(), "helm", args);
+    for values in [IMAGE, all_options(folder.path())] {
+        done(&helm(&["lint", "--strict", CHART, values]));
+    }
+    let chart = done(&helm(&["show", "chart", CHART]));
+    assert!(chart.contains(concat!("appVersion: ", env!("CARGO_PKG_VERSION"), "\n")), "{chart}");
+
+    for (value, reason) in [
+        ("image.repository=", "image.repository is required"),
+        ("replica=5", "replica"),
+        ("replicas=2", "replicas"),
+        ("podLabels.app\\.kubernetes\\.io/name=a", "selects its pods"),
+        ("user=0", "user"),
+        ("shutdownWaitSeconds=0", "shutdownWaitSeconds"),
+        ("minQuorum=5", "must not exceed replicas"),
+        ("replicas=4,maxUnavailable=2", "less than half"),
+        ("tokens.secretName=tokens", "requires tls.secretName"),
+        ("service.type=LoadBalancer", "requires tokens.secretName"),
+        ("extraArgs={--bootstrap-expect=1}", "the chart sets it"),
+        ("extraArgs={-node-id,n1}", "the chart sets it"),
+        ("extraArgs={--tls-verify-clients}", "no client certificate"),
+    ] {
+        let error = complaint(&helm(&["template", NAME, CHART, IMAGE, "--set", value]));
+        assert!(error.contains(reason), "{value}: {error}");
+    }
+    let rendered = done(&helm(&["template", "test", CHART, all_options(folder.path())]));
+    for line in
+        ["name: test-kv\n", "fsGroup: 2000", "partition: 2", "topologyKey: rack", "        team: storage"]
+    {
+        assert!(rendered.contains(line), "{line}: {rendered}");
+    }
+    let rendered = done(&helm(&["template", NAME, CHART, IMAGE, "--set=user=null"]));
+    assert!(
+        rendered.contains("type: OnDelete")
+            && !rendered.contains("runAsUser")
+            && !rendered.contains("fsGroup:")
+    );
+    let error = complaint(&helm(&["template", &"a".repeat(43), CHART, IMAGE]));
+    assert!(error.contains("at most 52"), "{error}");
+}
+
+#[test]
+#[ignore = "needs helm, kubectl, kube-apiserver and etcd"]
+fn the_api_server_accepts_the_manifests_and_refuses_a_misspelt_field() {
+    let kubernetes = Kubernetes::start();
+    for values in [IMAGE, all_options(kubernetes.folder.path())] {
+        let manifests = kubernetes.helm(&["template", "test", CHART, values]);
+        let accepted = done(&kubernetes.dry_run(&manifests));
+        assert_eq!(accepted.matches("created (server dry run)").count(), 5, "{accepted}");
+
+        let error = complaint(&kubernetes.dry_run(&manifests.replace("readinessProbe", "readynessProbe")));
+        assert!(error.contains("unknown field") && error.contains("readynessProbe"), "{error}");
+        let error = complaint(&kubernetes.dry_run(&manifests.replace("drop: [ALL]", "drop: []")));
+        assert!(error.contains("would violate PodSecurity"), "{error}");
+    }
+}
+
+#[test]
+#[ignore = "needs helm, kubectl, kube-apiserver and etcd"]
+fn a_secured_release_scales_up_and_down_without_losing_the_quorum() {
+    let kubernetes = Kubernetes::start();
+    let mut release = Release::install(&kubernetes, "store", 0, true);
+    release.start(0..3);
+    release.settle();
+    release.write();
+    let anonymous = Access { token: None, ..release.access.clone() };
+    let refused = request_with(&anonymous, "PUT", &release.url(0, "/v1/kv/key"), b"value");
+    assert_eq!(refused.expect("a response").status, 403);
+
+    release.scale(6);
+    release.start(3..6);
+    release.settle();
+
+    release.scale(3);
+    release.terminate(&[3, 4, 5]);
+    release.settle();
+    release.assert_no_write_is_lost();
+
+    // The stopped servers no longer count, so the three that remain tolerate a crash.
+    release.pods.remove(&2);
+    release.write();
+
+    // These pods find the volumes that they left behind.
+    release.scale(6);
+    release.start(2..6);
+    release.settle();
+    release.assert_no_write_is_lost();
+}
+
+#[test]
+#[ignore = "needs helm, kubectl, kube-apiserver and etcd"]
+fn the_pods_of_a_scale_up_form_no_second_cluster_while_the_old_ones_are_down() {
+    let kubernetes = Kubernetes::start();
+    let mut release = Release::install(&kubernetes, "store", 1, false);
+    release.start(0..3);
+    release.settle();
+    release.write();
+    release.pods.clear();
+
+    release.scale(6);
+    release.start(3..6);
+    for (&ordinal, pod) in &release.pods {
+        wait("the new pods to see each other and keep waiting", || {
+            let log = fs::read_to_string(&pod.log).expect("a log");
+            let waits = log.contains("bootstrap needs 6 servers") && log.contains("start 3 more");
+            if waits { Ok(()) } else { Err(log) }
+        });
+        assert_eq!(release.probe(ordinal, "livenessProbe").expect("a response").status, 200);
+        assert_eq!(release.probe(ordinal, "readinessProbe").expect("a response").status, 503);
+    }
+
+    release.start(0..3);
+    release.settle();
+    release.assert_no_write_is_lost();
+}
+
+#[test]
+#[ignore = "needs helm, kubectl, kube-apiserver and etcd"]
+fn a_reused_address_merges_no_releases() {
+    let kubernetes = Kubernetes::start();
+    let mut production = Release::install(&kubernetes, "store", 2, false);
+    production.start(0..3);
+    production.settle();
+    production.write();
+
+    // The new pod has both the name and the address of the stopped one, and waits alone for a while.
+    let mut staging = Release::install(&kubernetes, "staging", 3, false);
+    production.pods.remove(&2);
+    std::mem::swap(&mut production.addresses[2], &mut staging.addresses[2]);
+    staging.start(2..3);
+    wait("the new pod to refuse the other release", || {
+        let log = fs::read_to_string(&staging.pods[&2].log).expect("a log");
+        let refused = log.contains("its cluster_name is") && log.contains("as a server of its cluster");
+        if refused { Ok(()) } else { Err(log) }
+    });
+    staging.start(0..2);
+    production.start(2..3);
+    staging.settle();
+    production.settle();
+    production.assert_no_write_is_lost();
+    for ordinal in 0..3 {
+        let read = request_with(&staging.access, "GET", &staging.url(ordinal, "/v1/kv/written/0?stale"), b"");
+        assert_eq!(read.expect("a response").status, 404);
+    }
+}
