@@ -774,7 +774,7 @@ async fn bad_requests_get_their_status_and_a_reason() {
     check("PUT", "/v1/kv/a?acquire=s&cas=0", "x".into(), 400, "Conflicting flags").await;
     check("PUT", "/v1/session/renew/s", none(), 404, "not found").await;
     check("PUT", "/v1/kv/a?cas=-1", "x".into(), 400, "cas").await;
-    check("PUT", &format!("/v1/kv/{}", "k".repeat(1025)), "x".into(), 400, "1024").await;
+    check("PUT", &format!("/v1/kv/{}", "k".repeat(8193)), "x".into(), 400, "8192").await;
     check("DELETE", "/v1/kv/a?recurse&cas=1", none(), 400, "recurse").await;
     check("GET", "/v1/kv/a?stale&consistent", none(), 400, "conflicting").await;
     check("GET", "/v1/kv/a?index=1&wait=soon", none(), 400, "Invalid wait time").await;

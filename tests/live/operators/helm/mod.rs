@@ -38,7 +38,9 @@ fn all_options(folder: &Path) -> &'static str {
         "nameOverride": "kv",
         "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"partition": 2}},
         "podLabels": {"team": "storage"},
-        "affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": "rack"}]}},
+        "affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [
+            {"topologyKey": "rack", "labelSelector": {"matchLabels": {"team": "storage"}}},
+        ]}},
         "resources": {"limits": {"memory": "1Gi"}},
         "podAnnotations": {"team": "storage"},
         "nodeSelector": {"disk": "ssd"},
