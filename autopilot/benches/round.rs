@@ -9,8 +9,9 @@
 
 #![allow(missing_docs, reason = "a benchmark")]
 
+use autopilot::core::{History, Inputs, Mode, Round, RoundBuffers};
 use autopilot::testing::Situation;
-use autopilot::{Changes, Inputs, Memory, Mode, Promoter, PromoterInput, Round, Spare, StablePromoter};
+use autopilot::{Changes, Promoter, PromoterInput, StablePromoter};
 use criterion::{Bencher, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 
 /// So many voters, one in the middle leading; the others stand by without a vote. The configuration has them
@@ -22,16 +23,16 @@ fn cluster(servers: usize, voters: usize) -> Inputs {
     for number in (0..servers).filter(|number| *number != leader) {
         let id = format!("n{number:05}");
         // One configuration in the end, not one for each.
-        situation.inputs.view.configuration = autopilot::Configuration::default();
+        situation.inputs.view.configuration = autopilot::membership::Configuration::default();
         situation = if number < voters { situation.voter(&id) } else { situation.nonvoter(&id) };
         situation = situation.meta(&id, "zone", "a");
         members.extend_from_slice(situation.inputs.view.configuration.servers());
     }
     let mut inputs = situation.inputs;
     members.sort_by_key(|member| member.id.as_str().bytes().rev().collect::<Vec<_>>());
-    inputs.view.configuration = autopilot::Configuration::new(members);
+    inputs.view.configuration = autopilot::membership::Configuration::new(members);
     inputs.mode = Mode::Reconcile;
-    inputs.hand = autopilot::Hand::default();
+    inputs.hand = autopilot::Overrides::default();
     inputs
 }
 
@@ -48,7 +49,7 @@ fn rounds(criterion: &mut Criterion) {
         group.bench_with_input(BenchmarkId::new("voters", servers), &voters, |bencher, inputs| {
             again_and_again(bencher, inputs, &StablePromoter);
         });
-        let new = Inputs { memory: Memory::default(), ..few };
+        let new = Inputs { memory: History::default(), ..few };
         group.bench_with_input(BenchmarkId::new("first", servers), &new, |bencher, inputs| {
             bencher.iter(|| Round::run(inputs, &Watcher));
         });
@@ -64,7 +65,7 @@ fn after_a_round(inputs: &Inputs, promoter: &dyn Promoter) -> Inputs {
 }
 
 fn again_and_again(bencher: &mut Bencher<'_>, inputs: &Inputs, promoter: &dyn Promoter) {
-    let mut spare = Spare::default();
+    let mut spare = RoundBuffers::default();
     bencher.iter(|| {
         let round = Round::run_with(inputs, promoter, &mut spare);
         assert_eq!(round.plan.step, None);

@@ -4,8 +4,9 @@
 use std::error::Error;
 use std::time::Duration;
 
+use autopilot::overrides::Actor;
 use autopilot::testing::{FakeApplication, FakeCluster, runtime_clock};
-use autopilot::{Actor, Autopilot, EventKind, Server, Term};
+use autopilot::{Autopilot, EventKind, Server, Term};
 
 #[tokio::main(flavor = "current_thread", start_paused = true)]
 async fn main() -> Result<(), Box<dyn Error>> {

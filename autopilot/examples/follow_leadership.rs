@@ -3,8 +3,9 @@
 use std::error::Error;
 use std::io::{self, Read, Write};
 
+use autopilot::membership::Configuration;
 use autopilot::testing::FakeApplication;
-use autopilot::{Autopilot, Configuration, Server, supervise};
+use autopilot::{Autopilot, Server, supervise};
 use bytes::Bytes;
 use raft::storage::{MemoryLog, MemorySnapshots};
 use raft::transport::MemoryNetwork;

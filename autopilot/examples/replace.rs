@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use autopilot::StablePromoter;
+use autopilot::plan::DryRunPlan;
 use autopilot::testing::Situation;
-use autopilot::{Proposal, StablePromoter};
 
 fn main() {
     let alone = Situation::new("n1").voter("n2").voter("n3").failed("n3");
@@ -15,6 +16,6 @@ fn main() {
         let mut situation = alone.clone().nonvoter("n4").healthy_for("n4", Duration::from_secs(60));
         situation.inputs.capabilities.atomic = atomic;
         println!("{}", if atomic { "In one step." } else { "One by one." });
-        println!("{}", Proposal::compute(&situation.inputs, &StablePromoter));
+        println!("{}", DryRunPlan::compute(&situation.inputs, &StablePromoter));
     }
 }

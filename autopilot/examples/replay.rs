@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use autopilot::core::{Record, Round, replay};
 use autopilot::testing::Situation;
-use autopilot::{Config, Record, Round, StablePromoter, replay};
+use autopilot::{Config, StablePromoter};
 
 fn main() {
     // One of three voters dies. In production, `Autopilot::records` returns these records.

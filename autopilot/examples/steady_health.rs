@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
+use autopilot::core::Mode;
 use autopilot::testing::Situation;
-use autopilot::{Mode, NodeStatus, ServerState, StablePromoter};
+use autopilot::{NodeStatus, ServerState, StablePromoter};
 
 /// One observation, two seconds after the previous one, with n4's last contact in milliseconds.
 fn look(situation: &mut Situation, late_by: u64) -> ServerState {

@@ -106,7 +106,7 @@
 //! ```
 //! # #[cfg(feature = "tokio")]
 //! # #[tokio::main(flavor = "current_thread", start_paused = true)]
-//! # async fn main() -> Result<(), autopilot::PruneError> {
+//! # async fn main() -> Result<(), autopilot::error::PruneError> {
 //! # use autopilot::testing::{FakeApplication, FakeCluster};
 //! # use autopilot::{Autopilot, NodeStatus, Server, Term};
 //! # let servers = ["n1", "n2", "n3"].map(|id| Server::voter(id, format!("{id}:8300")));
@@ -128,8 +128,9 @@
 //! # fn main() {}
 //! ```
 
+mod deprecated;
 mod model;
-mod promoter;
+pub mod promoter;
 
 pub mod core;
 mod ports;
@@ -140,31 +141,66 @@ mod adapters;
 mod driver;
 pub mod testing;
 
-pub use core::{
-    CoolDown, Explanation, Fact, Inputs, KnownServers, Mode, News, Preview, Proposal, ProposedStep, Record,
-    RecordedRound, Replay, ReplayedRound, Round, SilentPromoter, Spare, Takeover, Topic, explain, replay,
-    safe_to_stop,
-};
+pub use deprecated::root::*;
 #[cfg(feature = "tokio")]
 pub use driver::{
-    AddServerError, ApplyError, Autopilot, Builder, Intervals, Leadership, LeadershipSource, OrderError,
-    PruneError, RemoveServerError, RequestError, Status, Supervisor, WatchedLeadership, supervise,
+    Autopilot, Builder, Leadership, LeadershipSource, RequestError, Status, Supervisor, WatchedLeadership,
+    supervise,
 };
 pub use model::{
-    Action, Actor, AddServerOutcome, AppliedStep, ApplyReport, BlockedBy, Capabilities, ChangePolicy,
-    ClusterError, ClusterView, Config, ConfigError, CopyOnWrite, DeadClass, Decision, DomainState,
-    DomainTolerance, Event, EventKind, Finding, Hand, HandError, HealthPolicy, HealthReason, InputsHash,
-    Instruction, KeptServer, KnownServer, Latency, LeaveAnswer, Ledger, LedgerError, Links, Memory, Metadata,
-    NodeStatus, NodeType, Order, Pause, Performed, Plan, PlannedStep, PruneReport, RaftState, Reason,
-    Refusal, RemovalPolicy, RemovedServer, ServerHealth, ServerMemory, ServerState, ServerStats, Severity,
-    State, Step, StopAnswer, Suspension, SuspensionCause, Tombstone, Verdict, Window, Witnesses,
-    server_order,
+    Capabilities, ClusterError, ClusterView, Config, Event, EventKind, Finding, HealthReason, KnownServer,
+    NodeStatus, Overrides, PruneReport, Reason, ServerHealth, ServerState, Severity, State, Step,
 };
-pub use ports::{ApplicationError, ApplicationIntegration, Cluster, StoredLedger};
-pub use promoter::{Changes, DeadServers, Description, Promoter, PromoterInput, StablePromoter, Wish};
+pub use ports::{ApplicationError, ApplicationIntegration, Cluster};
+#[doc(inline)]
+pub use promoter::{Changes, Promoter, PromoterInput, StablePromoter};
+pub use raft_types::{LogIndex, Server, ServerAddress, ServerId, Term, Time};
+
+/// The groups of [`Config`] and the intervals of the loops.
+pub mod config {
+    #[cfg(feature = "tokio")]
+    pub use crate::driver::Intervals;
+    pub use crate::model::{ChangePolicy, ConfigError, HealthPolicy, RemovalPolicy};
+    #[cfg(feature = "tokio")]
+    pub use raft_types::Clock;
+}
+
+/// The errors of [`Autopilot`]'s requests.
 #[cfg(feature = "tokio")]
-pub use raft_types::Clock;
-pub use raft_types::{
-    Configuration, ConfigurationChange, ConfigurationError, EntryId, LogIndex, Server, ServerAddress,
-    ServerId, Suffrage, Term, Time,
-};
+pub mod error {
+    pub use crate::driver::{AddServerError, ApplyError, OverrideError, PruneError, RemoveServerError};
+}
+
+/// The parts of a [`State`], and the measurements behind it.
+pub mod health {
+    pub use crate::model::{
+        BlockedBy, DomainState, DomainTolerance, Latency, Links, Metadata, NodeType, RaftState, ServerStats,
+        SuspensionCause, Witnesses, server_order,
+    };
+}
+
+/// What one leader passes to the next through the application.
+pub mod ledger {
+    pub use crate::model::{Ledger, LedgerError};
+    pub use crate::ports::StoredLedger;
+}
+
+/// The Raft configuration, and the results of changing it.
+pub mod membership {
+    pub use crate::model::{AddServerOutcome, DeadClass, KeptServer, RemovedServer, Tombstone};
+    pub use raft_types::{Configuration, ConfigurationChange, ConfigurationError, EntryId, Suffrage};
+}
+
+/// Operator overrides: cordons, drains, pauses and maintenance windows.
+pub mod overrides {
+    pub use crate::model::{
+        Actor, InvalidOverride, LeaveResponse, MaintenanceWindow, Override, OverrideRequest, Pause,
+        StopResponse,
+    };
+}
+
+/// Decisions, their explanations, and dry runs.
+pub mod plan {
+    pub use crate::core::{DryRunPlan, Explanation, Fact, Preview, ProposedStep, Topic};
+    pub use crate::model::{Action, AppliedStep, ApplyReport, Decision, Plan, PlannedStep, Verdict};
+}

@@ -198,7 +198,7 @@ pub trait ApplicationIntegration: Send + Sync + 'static {
     }
 
     /// Returns whether other servers can reach these servers, which the leader considers dead. Called only if
-    /// [`HealthPolicy::witnesses`](crate::HealthPolicy::witnesses) is not 0. The default returns no witnesses,
+    /// [`HealthPolicy::witnesses`](crate::config::HealthPolicy::witnesses) is not 0. The default returns no witnesses,
     /// so no dead server is removed under that setting.
     async fn witnesses(&self, silent: &[ServerId]) -> BTreeMap<ServerId, Witnesses> {
         let _ = silent;

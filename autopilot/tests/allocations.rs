@@ -1,11 +1,10 @@
 //! A round in which nothing changes allocates nothing for any server: it allocates as often for ten thousand
 //! as for ten.
 
+use autopilot::core::{Inputs, Mode, Round, RoundBuffers};
+use autopilot::health::NodeType;
 use autopilot::testing::Situation;
-use autopilot::{
-    Changes, Inputs, Mode, NodeStatus, NodeType, Promoter, PromoterInput, Round, ServerState, Spare,
-    StablePromoter, State, Step,
-};
+use autopilot::{Changes, NodeStatus, Promoter, PromoterInput, ServerState, StablePromoter, State, Step};
 
 /// Wants nothing, and says of everybody what can be said without allocating.
 struct Watcher {
@@ -54,7 +53,7 @@ fn cluster(servers: usize, layout: Layout) -> Inputs {
     for number in 1..servers {
         let id = format!("n{number:05}");
         // One configuration in the end, not one for each.
-        situation.inputs.view.configuration = autopilot::Configuration::default();
+        situation.inputs.view.configuration = autopilot::membership::Configuration::default();
         let votes = number < layout.voters;
         situation = if votes { situation.voter(&id) } else { situation.nonvoter(&id) };
         if layout.zones {
@@ -68,7 +67,7 @@ fn cluster(servers: usize, layout: Layout) -> Inputs {
     }
     members.reverse();
     let mut inputs = situation.inputs;
-    inputs.view.configuration = autopilot::Configuration::new(members);
+    inputs.view.configuration = autopilot::membership::Configuration::new(members);
     inputs.mode = Mode::Watch;
     inputs
 }
@@ -76,7 +75,7 @@ fn cluster(servers: usize, layout: Layout) -> Inputs {
 /// How often a round allocates once the rounds before it have left something to fill again.
 fn allocations(servers: usize, layout: Layout, promoter: &dyn Promoter) -> u64 {
     let mut inputs = cluster(servers, layout);
-    let mut spare = Spare::default();
+    let mut spare = RoundBuffers::default();
     let mut last = None;
     for _ in 0..4 {
         let mut round = None;

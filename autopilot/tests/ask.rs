@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use autopilot::core::{Inputs, Mode, Record, Round, explain, replay};
+use autopilot::error::ApplyError;
+use autopilot::plan::{DryRunPlan, Explanation, Topic};
 use autopilot::testing::{Behaviour, FakeApplication, FakeCluster, Situation, runtime_clock};
 use autopilot::{
-    ApplicationIntegration, ApplyError, Autopilot, Builder, Cluster, Config, Explanation, Inputs, Mode,
-    NodeStatus, Proposal, Record, Round, Server, ServerId, StablePromoter, Step, Term, Topic, explain,
-    replay,
+    ApplicationIntegration, Autopilot, Builder, Cluster, Config, NodeStatus, Server, ServerId,
+    StablePromoter, Step, Term,
 };
 
 /// By the clock of the runtime, which is paused.
@@ -62,7 +64,7 @@ fn a_dead_server_is_told_every_broken_rule_and_why_it_stays() {
 fn a_proposal_follows_every_step_and_wait_to_the_goal() {
     let mut situation = Situation::plain("n1").voter("n2").voter("n3").failed("n3");
     situation = situation.nonvoter("n4").healthy_for("n4", Duration::from_secs(3));
-    let proposal = Proposal::compute(&situation.inputs, &StablePromoter);
+    let proposal = DryRunPlan::compute(&situation.inputs, &StablePromoter);
     assert!(proposal.complete);
     assert_eq!(proposal.configuration_index, situation.inputs.view.configuration_index);
     let steps: Vec<_> =
@@ -75,8 +77,8 @@ fn a_proposal_follows_every_step_and_wait_to_the_goal() {
         proposal.steps.iter().map(|s| (s.tolerance_before, s.tolerance_during, s.tolerance_after)).collect();
     assert_eq!(tolerances, [(0, 0, 0), (0, 0, 1)]);
     let text = serde_json::to_string(&proposal).unwrap();
-    assert_eq!(serde_json::from_str::<Proposal>(&text).unwrap(), proposal);
-    let healthy = Proposal::compute(&Situation::plain("n1").inputs, &StablePromoter);
+    assert_eq!(serde_json::from_str::<DryRunPlan>(&text).unwrap(), proposal);
+    let healthy = DryRunPlan::compute(&Situation::plain("n1").inputs, &StablePromoter);
     assert!(healthy.complete && healthy.steps.is_empty());
 }
 
@@ -86,7 +88,7 @@ fn a_proposal_comes_true_if_nothing_else_happens() {
     let mut situation =
         Situation::plain("n1").voter("n2").voter("n3").voter("n6").voter("n7").failed("n3").stale("n2");
     situation = situation.nonvoter("n4").nonvoter("n5").stale("n5");
-    let proposal = Proposal::compute(&situation.inputs, &StablePromoter);
+    let proposal = DryRunPlan::compute(&situation.inputs, &StablePromoter);
     assert_eq!(proposal.steps.len(), 4);
     for proposed in &proposal.steps {
         let planned = situation.round(&StablePromoter).plan.step.unwrap();
@@ -114,7 +116,7 @@ async fn an_approved_proposal_is_performed_and_a_stale_one_is_refused() {
     let proposal = autopilot.plan().await.unwrap();
     assert_eq!(proposal.steps.len(), 2);
     assert_eq!(cluster.performed(), [], "asking changes nothing");
-    let other = Proposal { term: Term(2), ..proposal.clone() };
+    let other = DryRunPlan { term: Term(2), ..proposal.clone() };
     let refused = autopilot.apply(other).await.unwrap_err();
     assert_eq!(refused, ApplyError::OtherTerm { proposed: Term(2), current: Term(1) });
     let report = autopilot.apply(proposal.clone()).await.unwrap();

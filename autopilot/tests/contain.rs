@@ -8,12 +8,18 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use autopilot::config::Intervals;
+use autopilot::core::{History, ReplayedRound};
+use autopilot::health::{ServerStats, Witnesses};
+use autopilot::ledger::{Ledger, StoredLedger};
+use autopilot::membership::ConfigurationChange;
+use autopilot::plan::DryRunPlan;
+use autopilot::promoter::DeadServers;
 use autopilot::testing::{FakeApplication, FakeCluster};
 use autopilot::{
     ApplicationError, ApplicationIntegration, Autopilot, Capabilities, Changes, Cluster, ClusterError,
-    ClusterView, Config, ConfigurationChange, DeadServers, Event, Hand, Intervals, KnownServer, Ledger,
-    LogIndex, Memory, Promoter, PromoterInput, Proposal, ReplayedRound, RequestError, Server, ServerAddress,
-    ServerId, ServerState, ServerStats, StablePromoter, State, Status, StoredLedger, Term, Time, Witnesses,
+    ClusterView, Config, Event, KnownServer, LogIndex, Overrides, Promoter, PromoterInput, RequestError,
+    Server, ServerAddress, ServerId, ServerState, StablePromoter, State, Status, Term, Time,
 };
 use parking_lot::{Condvar, Mutex};
 
@@ -289,7 +295,7 @@ fn settled(cluster: &FakeCluster) -> bool {
 
 /// What it proposes. The engine and the application have so little time here that a busy machine may miss it: then it is asked
 /// again.
-async fn proposed(autopilot: &Autopilot) -> Result<Proposal, RequestError> {
+async fn proposed(autopilot: &Autopilot) -> Result<DryRunPlan, RequestError> {
     let asking = async {
         loop {
             match autopilot.plan().await {
@@ -364,7 +370,8 @@ async fn a_promoter_that_blocks_its_thread_is_reported_and_not_asked_again_befor
         let proposal = proposed(&autopilot).await;
         assert!(matches!(proposal, Err(RequestError::Promoter { .. })), "{proposal:?}");
         // Of a round in which nobody was asked it is no difference that somebody would answer now.
-        let again = autopilot::replay(autopilot.records().await.unwrap(), Config::clone, &StablePromoter);
+        let again =
+            autopilot::core::replay(autopilot.records().await.unwrap(), Config::clone, &StablePromoter);
         assert!(!again.is_empty() && !again.iter().any(ReplayedRound::differs), "{again:?}");
         open.0.set(false);
         until("it works again", || settled(&cluster)).await;
@@ -425,7 +432,7 @@ impl ApplicationIntegration for Babble {
     }
 
     async fn load_ledger(&self) -> Result<Option<StoredLedger>, ApplicationError> {
-        let (state, memory, hand) = (State::default(), Memory::default(), Hand::default());
+        let (state, memory, hand) = (State::default(), History::default(), Overrides::default());
         let ledger = Ledger::export(&state, &memory, &hand, &Config::default(), Time::NEVER);
         Ok(Some(StoredLedger { ledger: ledger.encode(), age: Duration::MAX, age_min: Duration::MAX }))
     }

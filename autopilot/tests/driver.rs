@@ -4,12 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use autopilot::config::Clock;
+use autopilot::error::{AddServerError, RemoveServerError};
+use autopilot::membership::{AddServerOutcome, Configuration, DeadClass};
 use autopilot::testing::{Behaviour, FakeApplication, FakeCluster, runtime_clock};
 use autopilot::{
-    AddServerError, AddServerOutcome, ApplicationIntegration, Autopilot, Builder, Capabilities, Clock,
-    Cluster, ClusterError, ClusterView, Config, Configuration, DeadClass, EventKind, KnownServer, Leadership,
-    LogIndex, NodeStatus, RemoveServerError, RequestError, Server, ServerAddress, ServerId, Status, Term,
-    WatchedLeadership, supervise,
+    ApplicationIntegration, Autopilot, Builder, Capabilities, Cluster, ClusterError, ClusterView, Config,
+    EventKind, KnownServer, Leadership, LogIndex, NodeStatus, RequestError, Server, ServerAddress, ServerId,
+    Status, Term, WatchedLeadership, supervise,
 };
 use tokio::sync::{broadcast, watch};
 use tokio::time::{sleep, timeout};
@@ -503,7 +505,7 @@ async fn every_request_is_told_with_what_it_was_decided_on_also_if_it_fails() {
     assert_eq!(kinds, [(Added, "n4"), (Removed, "n4"), (Failed, "n3"), (Failed, "n5"), (Transferred, "n3")]);
     let records = autopilot.records().await.unwrap();
     for event in &audit {
-        let of = |record: &Arc<autopilot::Record>| Some(record.inputs.hash_of_all()) == event.inputs;
+        let of = |record: &Arc<autopilot::core::Record>| Some(record.inputs.hash_of_all()) == event.inputs;
         let record = records.iter().find(|record| of(record)).expect("the hash finds the record");
         assert_eq!(event.decided_on, Some(record.inputs.view.configuration_index), "{event:?}");
     }
@@ -528,7 +530,7 @@ async fn a_removal_of_unknown_outcome_is_recorded_once_it_shows() {
         }
         assert_eq!(autopilot.tombstones().await.unwrap(), []);
         cluster.edit(|view| {
-            let gone = autopilot::ConfigurationChange::RemoveServer { id: id("n5") };
+            let gone = autopilot::membership::ConfigurationChange::RemoveServer { id: id("n5") };
             view.configuration = view.configuration.apply(&gone).unwrap();
             view.configuration_index = LogIndex(view.configuration_index.0 + 50);
         });
@@ -652,7 +654,7 @@ async fn who_hands_leadership_over_is_told_although_that_ends_the_run() {
     let builder = autopilot_for(engine, knowing(&["n1", "n2", "n3"]));
     let supervisor = supervise(WatchedLeadership::from(watched), builder);
     let autopilot = supervisor.changes().wait_for(Option::is_some).await.unwrap().clone().unwrap();
-    let bob = autopilot.acting_as(autopilot::Actor::named("bob"));
+    let bob = autopilot.acting_as(autopilot::overrides::Actor::named("bob"));
     assert_eq!(bob.transfer_leadership(None).await, Ok(id("n2")));
     supervisor.stop().await;
 }
@@ -813,7 +815,7 @@ async fn measurements_of_the_application_replace_those_of_the_engine() {
         async fn fetch_server_stats(
             &self,
             servers: &[KnownServer],
-        ) -> Option<std::collections::BTreeMap<ServerId, autopilot::ServerStats>> {
+        ) -> Option<std::collections::BTreeMap<ServerId, autopilot::health::ServerStats>> {
             assert!(servers.iter().all(|server| server.node_status != NodeStatus::Left));
             Some(std::collections::BTreeMap::new())
         }
@@ -886,7 +888,7 @@ impl ApplicationIntegration for Slow {
     async fn fetch_server_stats(
         &self,
         servers: &[KnownServer],
-    ) -> Option<std::collections::BTreeMap<ServerId, autopilot::ServerStats>> {
+    ) -> Option<std::collections::BTreeMap<ServerId, autopilot::health::ServerStats>> {
         sleep(self.answers).await;
         self.knows.fetch_server_stats(servers).await
     }
@@ -899,10 +901,12 @@ impl ApplicationIntegration for Slow {
 #[tokio::test(start_paused = true)]
 async fn a_slow_application_delays_steps_and_prevents_none() {
     let half = Duration::from_millis(500);
-    let brief = autopilot::Intervals { update: half, ..autopilot::Intervals::default() };
+    let brief = autopilot::config::Intervals { update: half, ..autopilot::config::Intervals::default() };
     let slow = Duration::from_millis(700);
-    let cases =
-        [(autopilot::Intervals::default(), slow, slow), (brief, Duration::ZERO, Duration::from_secs(3_600))];
+    let cases = [
+        (autopilot::config::Intervals::default(), slow, slow),
+        (brief, Duration::ZERO, Duration::from_secs(3_600)),
+    ];
     for (intervals, answers, listens) in cases {
         let cluster = cluster(&["n1"], &["n2"]);
         let application = Slow { knows: knowing(&["n1", "n2"]), answers, listens };
@@ -923,8 +927,11 @@ async fn a_step_that_comes_too_late_is_not_taken_and_says_so() {
     let application = Slow { knows: application, answers, listens };
     // A look takes longer than an interval, and two in a row are no pause yet.
     let brief = Duration::from_secs(1);
-    let intervals =
-        autopilot::Intervals { update: brief, reconcile: brief, ..autopilot::Intervals::default() };
+    let intervals = autopilot::config::Intervals {
+        update: brief,
+        reconcile: brief,
+        ..autopilot::config::Intervals::default()
+    };
     let autopilot = autopilot_for(cluster.clone(), application).intervals(intervals).start(TERM).await;
     let late = async {
         loop {
@@ -968,7 +975,7 @@ async fn a_change_that_is_made_at_the_second_or_third_try_is_told_once() {
 async fn intervals_without_end_are_as_long_as_timers_go() {
     let longest = Duration::MAX;
     let intervals =
-        autopilot::Intervals { update: longest, reconcile: longest, query: longest, change: longest };
+        autopilot::config::Intervals { update: longest, reconcile: longest, query: longest, change: longest };
     let autopilot =
         autopilot_for(cluster(&["n1"], &[]), knowing(&["n1"])).intervals(intervals).start(TERM).await;
     seconds(60).await;

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use autopilot::membership::Configuration;
+use autopilot::overrides::LeaveResponse;
 use autopilot::testing::{FakeApplication, FakeCluster, runtime_clock};
 use autopilot::{
-    Autopilot, Cluster, ClusterError, ClusterView, Config, Configuration, Finding, HealthReason, KnownServer,
-    LeaveAnswer, LogIndex, NodeStatus, Reason, Server, ServerAddress, ServerId, Severity, StablePromoter,
-    Term,
+    Autopilot, Cluster, ClusterError, ClusterView, Config, Finding, HealthReason, KnownServer, LogIndex,
+    NodeStatus, Reason, Server, ServerAddress, ServerId, Severity, StablePromoter, Term,
 };
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
@@ -64,7 +65,7 @@ impl Cluster for Engine {
     }
 
     async fn finish_joint_change(&self) -> Result<(), ClusterError> {
-        self.inner.edit(|view| view.configuration = view.configuration.settled());
+        self.inner.edit(|view| view.configuration = view.configuration.leave_joint());
         Ok(())
     }
 
@@ -152,7 +153,7 @@ async fn no_request_relies_on_a_disk_that_hung_a_moment_ago() {
     assert_eq!(objections(&hung().await, "n3").await, ["quorum-after"]);
     assert!(objections(&hung().await, "n2").await.is_empty());
     let left = hung().await.leave("n3").await.unwrap();
-    assert!(matches!(left, LeaveAnswer::Needed { reason: Reason::Unproven { .. }, .. }), "{left:?}");
+    assert!(matches!(left, LeaveResponse::Needed { reason: Reason::Unproven { .. }, .. }), "{left:?}");
     let refusal = hung().await.transfer_leadership(Some("n2".into())).await.unwrap_err();
     assert!(refusal.to_string().contains("n2 did not persist"), "{refusal}");
     assert_eq!(hung().await.transfer_leadership(None).await, Ok("n3".into()));
@@ -165,7 +166,8 @@ async fn a_standby_whose_disk_hangs_just_before_its_promotion_is_passed_over() {
     engine.disk("n4", HUNG);
     seconds(30).await;
     assert_eq!(engine.inner.voters(), ["n1", "n2", "n3", "n5"].map(ServerId::from));
-    let replayed = autopilot::replay(autopilot.records().await.unwrap(), Config::clone, &StablePromoter);
+    let replayed =
+        autopilot::core::replay(autopilot.records().await.unwrap(), Config::clone, &StablePromoter);
     assert!(replayed.iter().all(|round| !round.differs()));
 }
 
@@ -251,7 +253,7 @@ async fn a_hold_ends_with_a_restart_and_not_with_a_network_fault() {
     seconds(7).await;
     engine.inner.in_contact("n3");
     seconds(8).await;
-    assert!(autopilot.hand().leaving.is_empty());
+    assert!(autopilot.last_overrides().leaving.is_empty());
 }
 
 #[tokio::test(start_paused = true)]

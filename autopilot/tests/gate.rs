@@ -4,10 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use autopilot::error::{AddServerError, RemoveServerError};
+use autopilot::health::ServerStats;
+use autopilot::membership::Configuration;
 use autopilot::testing::FakeApplication;
 use autopilot::{
-    AddServerError, ApplicationError, ApplicationIntegration, Autopilot, Config, Configuration, EventKind,
-    KnownServer, LogIndex, NodeStatus, Reason, RemoveServerError, Server, ServerId, ServerStats, Term,
+    ApplicationError, ApplicationIntegration, Autopilot, Config, EventKind, KnownServer, LogIndex,
+    NodeStatus, Reason, Server, ServerId, Term,
 };
 use raft::Raft;
 use raft::transport::MemoryNetwork;
@@ -189,6 +192,6 @@ async fn latencies_reach_the_state_and_replay() {
     .await;
     let record = autopilot.records().await.unwrap().pop().unwrap();
     let recorded = serde_json::from_str(&serde_json::to_string(&record.inputs).unwrap()).unwrap();
-    let state = autopilot::Round::run(&recorded, &autopilot::StablePromoter).state;
+    let state = autopilot::core::Round::run(&recorded, &autopilot::StablePromoter).state;
     assert!(state.servers.values().all(|it| is_measured(it) && it.meta.is_empty()), "{state:?}");
 }

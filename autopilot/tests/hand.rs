@@ -3,12 +3,15 @@
 use std::time::Duration;
 
 use autopilot::core::may_evict;
+use autopilot::core::{History, Round, safe_to_stop};
+use autopilot::error::{AddServerError, OverrideError};
+use autopilot::ledger::StoredLedger;
+use autopilot::overrides::{Actor, InvalidOverride, LeaveResponse, OverrideRequest};
+use autopilot::plan::{Action, Decision, Verdict};
 use autopilot::testing::{Behaviour, FakeApplication, FakeCluster, Situation, runtime_clock};
 use autopilot::{
-    Action, Actor, AddServerError, ApplicationIntegration, Autopilot, Builder, Cluster, ClusterError, Config,
-    Decision, EventKind, Hand, HandError, Instruction, KnownServer, LeaveAnswer, Memory, NodeStatus,
-    OrderError, Reason, RequestError, Round, Server, ServerId, StablePromoter, Step, StoredLedger, Term,
-    Time, Verdict, safe_to_stop,
+    ApplicationIntegration, Autopilot, Builder, Cluster, ClusterError, Config, EventKind, KnownServer,
+    NodeStatus, Overrides, Reason, RequestError, Server, ServerId, StablePromoter, Step, Term, Time,
 };
 use tokio::time::sleep;
 
@@ -94,7 +97,7 @@ fn a_drain_never_costs_the_quorum_or_the_configured_minimum() {
 #[test]
 fn in_a_maintenance_window_a_server_is_left_alone_and_a_cluster_too() {
     let mut one = Situation::plain("n1").voter("n2").voter("n3").failed("n3").nonvoter("n4");
-    one.order(Instruction::Schedule {
+    one.apply_override(OverrideRequest::Schedule {
         server: Some(id("n3")),
         starts_in: Duration::ZERO,
         lasts: Duration::from_secs(60),
@@ -107,7 +110,7 @@ fn in_a_maintenance_window_a_server_is_left_alone_and_a_cluster_too() {
     let later = one.clone().with(|inputs| inputs.now = inputs.now + Duration::from_secs(60));
     assert_ne!(decision(&run(&later), "n3", Action::Remove).reason.code(), "maintenance");
     let mut all = Situation::plain("n1").nonvoter("n4");
-    all.order(Instruction::Schedule {
+    all.apply_override(OverrideRequest::Schedule {
         server: None,
         starts_in: Duration::from_secs(60),
         lasts: Duration::from_secs(60),
@@ -122,14 +125,17 @@ fn in_a_maintenance_window_a_server_is_left_alone_and_a_cluster_too() {
 #[test]
 fn a_pause_ends_by_itself_and_serves_requests() {
     let mut paused = Situation::plain("n1").voter("n2").voter("n3").failed("n3").nonvoter("n4");
-    paused.order(Instruction::Pause { lasts: Duration::from_secs(90), why: String::from("audit") });
+    paused.apply_override(OverrideRequest::Pause {
+        lasts: Duration::from_secs(90),
+        why: String::from("audit"),
+    });
     let round = run(&paused);
     assert_eq!(round.plan.step, None);
     let waits = decision(&round, "n4", Action::Promote);
     assert_eq!((waits.verdict, waits.reason.code()), (Verdict::Deferred, "paused"));
     assert_eq!(waits.reason.to_string(), "paused by somebody (audit), 90.0s left");
     assert_eq!(round.next_wake, Some(paused.inputs.now + Duration::from_secs(90)));
-    let asked = paused.clone().with(|inputs| inputs.mode = autopilot::Mode::Prune);
+    let asked = paused.clone().with(|inputs| inputs.mode = autopilot::core::Mode::Prune);
     assert!(matches!(step(&asked), Some(Step::Remove { .. })), "somebody asked");
     let over = paused.with(|inputs| inputs.now = inputs.now + Duration::from_secs(90));
     assert!(step(&over).is_some());
@@ -178,12 +184,12 @@ fn whether_a_server_may_stop_depends_on_who_stays() {
     });
     assert_eq!(ask(&leaving, "n2").0, ["quorum-after", "stop-hold"], "another was let go a moment ago");
     let full = three().with(|inputs| {
-        let leaving = (0..Hand::ORDERS_MAX).map(|number| id(&format!("gone{number}")));
+        let leaving = (0..Overrides::OVERRIDES_MAX).map(|number| id(&format!("gone{number}")));
         inputs.hand.leaving.extend(leaving.map(|id| (id, inputs.now + Duration::from_secs(1))));
     });
     assert_eq!(ask(&full, "n2").0, ["too-many-leaving"], "a yes would not be remembered");
     assert_eq!(ask(&full, "gone7").0, [""; 0], "this one was");
-    let empty = safe_to_stop(&autopilot::State::default(), &Hand::default(), &id("n2"), Time::ZERO);
+    let empty = safe_to_stop(&autopilot::State::default(), &Overrides::default(), &id("n2"), Time::ZERO);
     assert_eq!(empty.reasons, [Reason::NoState]);
 }
 
@@ -192,13 +198,13 @@ fn whether_a_server_may_stop_depends_on_who_stays() {
 fn nobody_is_let_go_who_cannot_be_remembered() {
     let mut situation = three();
     let until = situation.inputs.now + Duration::from_secs(30);
-    for number in 0..Hand::ORDERS_MAX {
+    for number in 0..Overrides::OVERRIDES_MAX {
         situation.inputs.hand.leaving.insert(id(&format!("gone{number}")), until);
     }
     let state = run(&situation).state;
-    let ask = |hand: &Hand, server| safe_to_stop(&state, hand, &id(server), situation.inputs.now);
+    let ask = |hand: &Overrides, server| safe_to_stop(&state, hand, &id(server), situation.inputs.now);
     let refused = ask(&situation.inputs.hand, "n2");
-    assert_eq!(refused.reasons, [Reason::TooManyLeaving { leaving: Hand::ORDERS_MAX }]);
+    assert_eq!(refused.reasons, [Reason::TooManyLeaving { leaving: Overrides::OVERRIDES_MAX }]);
     let mut known = situation.inputs.hand.clone();
     known.leaving.remove(&id("gone7"));
     assert!(ask(&known, "n2").safe);
@@ -251,49 +257,49 @@ fn those_who_make_room_for_a_newcomer_are_counted_one_after_the_other() {
 #[test]
 fn a_window_that_is_ordered_again_is_one_window() {
     let mut situation = three();
-    let window = |starts_in, why: &str| Instruction::Schedule {
+    let window = |starts_in, why: &str| OverrideRequest::Schedule {
         server: Some(id("n2")),
         starts_in: Duration::from_secs(starts_in),
         lasts: Duration::from_secs(600),
         why: String::from(why),
     };
-    situation.order(window(0, "disk"));
+    situation.apply_override(window(0, "disk"));
     situation.inputs.now = situation.inputs.now + Duration::from_secs(5);
-    situation.order(window(0, "disk"));
+    situation.apply_override(window(0, "disk"));
     let windows = &situation.inputs.hand.windows;
     assert_eq!(windows.len(), 1);
     assert_eq!(windows[0].until, situation.inputs.now + Duration::from_secs(600), "the newest counts");
     // Another time and another reason are windows of their own.
-    situation.order(window(3_600, "disk"));
-    situation.order(window(0, "memory"));
+    situation.apply_override(window(3_600, "disk"));
+    situation.apply_override(window(0, "memory"));
     assert_eq!(situation.inputs.hand.windows.len(), 3);
 }
 
 #[test]
 fn orders_are_bounded() {
-    let (mut hand, now) = (Hand::default(), Time::ZERO);
+    let (mut hand, now) = (Overrides::default(), Time::ZERO);
     let by = Actor::named("alice");
-    let cordon = |number: usize, why: &str| Instruction::Cordon {
+    let cordon = |number: usize, why: &str| OverrideRequest::Cordon {
         server: format!("n{number}").as_str().into(),
         why: why.to_owned(),
     };
-    assert_eq!(hand.follow(cordon(0, ""), &by, now), Ok(true));
-    assert_eq!(hand.follow(cordon(0, "again"), &by, now), Ok(false), "the first order stands");
+    assert_eq!(hand.apply(cordon(0, ""), &by, now), Ok(true));
+    assert_eq!(hand.apply(cordon(0, "again"), &by, now), Ok(false), "the first order stands");
     assert_eq!(hand.cordoned[&id("n0")].why, "");
-    for number in 1..Hand::ORDERS_MAX {
-        assert_eq!(hand.follow(cordon(number, ""), &by, now), Ok(true));
+    for number in 1..Overrides::OVERRIDES_MAX {
+        assert_eq!(hand.apply(cordon(number, ""), &by, now), Ok(true));
     }
-    assert_eq!(hand.follow(cordon(Hand::ORDERS_MAX, ""), &by, now), Err(HandError::TooMany));
-    let long = "x".repeat(Hand::TEXT_BYTES_MAX + 1);
-    let refused = hand.follow(Instruction::Drain { server: id("n1"), why: long }, &by, now);
-    assert_eq!(refused, Err(HandError::TooLong { bytes: Hand::TEXT_BYTES_MAX + 1 }));
-    for lasts in [Duration::ZERO, Hand::SPAN_MAX + Duration::from_secs(1)] {
-        let refused = hand.follow(Instruction::Pause { lasts, why: String::new() }, &by, now);
-        assert_eq!(refused, Err(HandError::Span));
+    assert_eq!(hand.apply(cordon(Overrides::OVERRIDES_MAX, ""), &by, now), Err(InvalidOverride::TooMany));
+    let long = "x".repeat(Overrides::TEXT_BYTES_MAX + 1);
+    let refused = hand.apply(OverrideRequest::Drain { server: id("n1"), why: long }, &by, now);
+    assert_eq!(refused, Err(InvalidOverride::TooLong { bytes: Overrides::TEXT_BYTES_MAX + 1 }));
+    for lasts in [Duration::ZERO, Overrides::SPAN_MAX + Duration::from_secs(1)] {
+        let refused = hand.apply(OverrideRequest::Pause { lasts, why: String::new() }, &by, now);
+        assert_eq!(refused, Err(InvalidOverride::Span));
     }
     let json = serde_json::to_string(&cordon(1, "why")).unwrap();
     assert_eq!(json, r#"{"order":"cordon","server":"n1","why":"why"}"#);
-    assert_eq!(serde_json::from_str::<Instruction>(&json).unwrap(), cordon(1, "why"));
+    assert_eq!(serde_json::from_str::<OverrideRequest>(&json).unwrap(), cordon(1, "why"));
 }
 
 fn cluster(voters: &[&str], nonvoters: &[&str]) -> FakeCluster {
@@ -320,7 +326,7 @@ async fn a_drain_is_carried_out_audited_and_lifted() {
     assert_eq!(cluster.voters(), [id("n1"), id("n2")]);
     let answer = alice.safe_to_stop("n3").await.unwrap();
     assert!(answer.safe, "{answer:?}");
-    assert_eq!(autopilot.hand().drained.len(), 1);
+    assert_eq!(autopilot.last_overrides().drained.len(), 1);
     seconds(30).await;
     assert_eq!(cluster.voters().len(), 2, "it does not get its vote back");
     alice.undrain("n3").await.unwrap();
@@ -352,7 +358,7 @@ async fn a_drain_is_carried_out_audited_and_lifted() {
     assert_eq!(numbers, (1..=u64::try_from(numbers.len()).unwrap()).collect::<Vec<_>>(), "without gaps");
     assert!(application.events().iter().any(|event| event.what == EventKind::DrainDone));
     autopilot.stop().await;
-    assert!(autopilot.hand().is_empty());
+    assert!(autopilot.last_overrides().is_empty());
     assert!(alice.cordon("n1", "").await.is_err());
 }
 
@@ -377,14 +383,14 @@ async fn a_pause_expires_and_says_so() {
     autopilot.pause(Duration::from_secs(60), "release").await.unwrap();
     seconds(55).await;
     assert_eq!(cluster.performed(), []);
-    assert_eq!(autopilot.hand().paused.as_ref().unwrap().order.why, "release");
+    assert_eq!(autopilot.last_overrides().paused.as_ref().unwrap().order.why, "release");
     seconds(20).await;
     assert_eq!(cluster.voters().len(), 2);
     let audit = autopilot.audit().await.unwrap();
     let kinds: Vec<_> = audit.iter().map(|event| event.what).collect();
     assert_eq!(kinds, [EventKind::Paused, EventKind::Resumed, EventKind::Promoted]);
     let refused = autopilot.pause(Duration::ZERO, "").await.unwrap_err();
-    assert_eq!(refused, OrderError::Refused(HandError::Span));
+    assert_eq!(refused, OverrideError::Refused(InvalidOverride::Span));
     autopilot.stop().await;
 }
 
@@ -397,7 +403,7 @@ async fn two_who_ask_at_once_are_not_both_let_go() {
     assert!(first.unwrap().safe);
     assert_eq!(second.unwrap().reasons[0].code(), "quorum-after");
     assert!(autopilot.safe_to_stop("n2").await.unwrap().safe, "asking again changes nothing");
-    sleep(Hand::LEAVING).await;
+    sleep(Overrides::LEAVING).await;
     assert!(autopilot.safe_to_stop("n3").await.unwrap().safe, "n2 stayed");
     autopilot.stop().await;
 }
@@ -413,7 +419,7 @@ async fn whoever_was_let_go_counts_as_gone_under_the_next_leader_too() {
     cluster.edit(|view| view.term = Term(2));
     let next = builder.start(Term(2)).await;
     assert_eq!(next.safe_to_stop("n3").await.unwrap().reasons[0].code(), "quorum-after");
-    sleep(Hand::LEAVING).await;
+    sleep(Overrides::LEAVING).await;
     assert!(next.safe_to_stop("n3").await.unwrap().safe, "n2 stayed");
     next.stop().await;
 }
@@ -426,7 +432,7 @@ async fn who_is_let_in_again_is_not_taken_for_one_that_stops() {
     assert!(autopilot.safe_to_stop("n3").await.unwrap().safe);
     autopilot.remove_server("n3").await.unwrap();
     autopilot.add_server("n3", "n3.test:8300").await.unwrap();
-    sleep(Hand::LEAVING / 2).await;
+    sleep(Overrides::LEAVING / 2).await;
     assert_eq!(cluster.voters().len(), 3);
     autopilot.stop().await;
 }
@@ -474,7 +480,7 @@ async fn servers_removed_as_dead_are_told_too_also_by_the_next_leader() {
     let error = next.admit("n4", "n4.test:8300", None).await.unwrap_err();
     let AddServerError::Removed { tombstone } = error else { panic!("{error}") };
     assert_eq!((tombstone.by, tombstone.why.code()), (Actor::AUTOPILOT, "failed"));
-    assert_eq!(next.hand().cordoned.len(), 1, "orders stand across leaders");
+    assert_eq!(next.last_overrides().cordoned.len(), 1, "orders stand across leaders");
     let told = application.events();
     let taken = told.iter().rfind(|event| event.what == EventKind::LedgerTaken).expect("it was taken over");
     assert_eq!((taken.reason.code(), taken.term), ("ledger-taken", Term(2)));
@@ -491,7 +497,7 @@ async fn an_application_that_hangs_or_panics_on_events_and_ledgers_delays_and_ne
         application.set_config(Some(Config::default()));
         application.behave(behaviour);
         autopilot.cordon("n2", "").await.expect_err("it is not stored");
-        assert!(autopilot.hand().cordoned.contains_key(&id("n2")));
+        assert!(autopilot.last_overrides().cordoned.contains_key(&id("n2")));
         tokio::time::timeout(Duration::from_secs(10), autopilot.stop()).await.expect("stop is bounded");
     }
 }
@@ -522,7 +528,7 @@ async fn orders_stand_however_late_the_ledger_can_be_read() {
         let waits = state.servers[&id("n4")].blocked_by.as_ref().unwrap();
         assert_eq!(waits.reason.code(), "orders-unread");
         for refused in [next.cordon("n2", "").await, next.uncordon("n4").await] {
-            let Err(OrderError::Request(error)) = refused else { panic!("{refused:?}") };
+            let Err(OverrideError::Request(error)) = refused else { panic!("{refused:?}") };
             assert!(error.to_string().contains("retry"), "{error}");
         }
         assert!(next.safe_to_stop("n2").await.is_err(), "who was let go is not known");
@@ -531,7 +537,7 @@ async fn orders_stand_however_late_the_ledger_can_be_read() {
         assert_eq!(application.ledger(), kept, "nothing is stored over it");
         application.behave_on_load(Behaviour::Answer);
         seconds(15).await;
-        assert_eq!(next.hand().cordoned[&id("n4")].why, "bad disk");
+        assert_eq!(next.last_overrides().cordoned[&id("n4")].why, "bad disk");
         assert_eq!(cluster.performed(), [], "it is forbidden");
         next.uncordon("n4").await.expect("orders are taken again");
         seconds(15).await;
@@ -548,7 +554,7 @@ async fn who_was_removed_before_the_ledger_was_read_is_not_forgotten_with_it() {
     next.remove_server("n4").await.expect("somebody says so");
     application.behave_on_load(Behaviour::Answer);
     seconds(5).await;
-    assert_eq!(next.hand().cordoned.len(), 1);
+    assert_eq!(next.last_overrides().cordoned.len(), 1);
     let stones = next.tombstones().await.unwrap();
     assert_eq!(stones.iter().map(|stone| &stone.id).collect::<Vec<_>>(), [&id("n4")]);
     next.stop().await;
@@ -581,7 +587,7 @@ async fn no_order_is_taken_and_no_ledger_given_while_the_cluster_cannot_be_seen(
     blind(&next).await;
     cluster.views(Behaviour::Answer);
     next.cordon("n2", "").await.expect("it looks, and takes the order");
-    assert_eq!(next.hand().cordoned.len(), 2, "beside the one that stood");
+    assert_eq!(next.last_overrides().cordoned.len(), 2, "beside the one that stood");
     let ledger = next.ledger().await.unwrap();
     assert_eq!(application.ledger(), Some(ledger));
     next.stop().await;
@@ -597,18 +603,18 @@ async fn an_order_is_acknowledged_once_it_is_stored_and_not_before() {
         application.behave_on_store(behaviour);
         for _ in 0..2 {
             let error = autopilot.cordon("n2", "bad disk").await.unwrap_err();
-            assert!(matches!(error, OrderError::Request(RequestError::NotStored { .. })), "{error}");
+            assert!(matches!(error, OverrideError::Request(RequestError::NotStored { .. })), "{error}");
             let error = autopilot.safe_to_stop("n3").await.unwrap_err();
             assert!(matches!(error, RequestError::NotStored { .. }), "{error}");
         }
-        assert_eq!(autopilot.hand().cordoned[&id("n2")].why, "bad disk", "it stands here");
+        assert_eq!(autopilot.last_overrides().cordoned[&id("n2")].why, "bad disk", "it stands here");
         application.behave_on_store(Behaviour::Answer);
         autopilot.cordon("n2", "").await.expect("given again, it is stored, although nothing is new");
         autopilot.stop().await;
         cluster.edit(|view| view.term = Term(2));
         let next = builder.start(Term(2)).await;
-        assert_eq!(next.hand().cordoned[&id("n2")].why, "bad disk");
-        assert_eq!(next.hand().leaving.len(), 1);
+        assert_eq!(next.last_overrides().cordoned[&id("n2")].why, "bad disk");
+        assert_eq!(next.last_overrides().leaving.len(), 1);
         next.stop().await;
     }
 }
@@ -650,7 +656,7 @@ async fn a_ledger_that_cannot_be_read_pauses_autopilot_until_somebody_says_so() 
     let mut autopilot = builder.start(TERM).await;
     for term in [2, 3] {
         seconds(60).await;
-        let pause = autopilot.hand().paused.clone().expect("what was ordered is not known");
+        let pause = autopilot.last_overrides().paused.clone().expect("what was ordered is not known");
         assert_eq!(pause.order.by, Actor::AUTOPILOT);
         assert!(pause.order.why.contains("failed to decode the ledger"), "{}", pause.order.why);
         assert_eq!(cluster.performed(), []);
@@ -682,17 +688,17 @@ async fn a_run_that_does_not_lead_leaves_orders_and_the_ledger_to_the_one_that_d
     leads.cordon("n4", "bad disk").await.unwrap();
     let refused = watches.cordon("n2", "").await.unwrap_err();
     let not_leader = RequestError::Cluster(ClusterError::NotLeader { leader: Some(id("n1")) });
-    assert_eq!(refused, OrderError::Request(not_leader));
+    assert_eq!(refused, OverrideError::Request(not_leader));
     seconds(15).await;
     leads.stop().await;
     leading.edit(|view| view.term = Term(2));
     let next = builder.start(Term(2)).await;
-    assert_eq!(next.hand().cordoned.keys().collect::<Vec<_>>(), [&id("n4")]);
+    assert_eq!(next.last_overrides().cordoned.keys().collect::<Vec<_>>(), [&id("n4")]);
     next.stop().await;
     // One that was started a moment before it leads knows what was ordered until then.
     following.edit(|view| view.is_leader = true);
     seconds(3).await;
-    assert_eq!(watches.hand().cordoned.keys().collect::<Vec<_>>(), [&id("n4")]);
+    assert_eq!(watches.last_overrides().cordoned.keys().collect::<Vec<_>>(), [&id("n4")]);
     watches.stop().await;
 }
 
@@ -719,7 +725,7 @@ async fn what_happened_under_an_earlier_leader_is_as_old_as_it_is() {
     dies("n5");
     seconds(120).await;
     assert_eq!(cluster.ids().len(), 3, "the budget is free again ten minutes after the removal");
-    let age = next.now().since(next.hand().cordoned[&id("n5")].at);
+    let age = next.now().since(next.last_overrides().cordoned[&id("n5")].at);
     assert!(age > Duration::from_secs(640), "the order was given {age:?} ago");
     next.stop().await;
 }
@@ -728,7 +734,7 @@ async fn what_happened_under_an_earlier_leader_is_as_old_as_it_is() {
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn orders_about_removed_servers_end_when_those_are_forgotten() {
-    let names: Vec<String> = (0..Memory::TOMBSTONES_MAX + 9).map(|number| format!("old{number}")).collect();
+    let names: Vec<String> = (0..History::TOMBSTONES_MAX + 9).map(|number| format!("old{number}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     let (cluster, application) = (cluster(&["n1"], &names), FakeApplication::knowing(&["n1"]));
     let builder = autopilot_for(cluster.clone(), application.clone()).reconciliation(false);
@@ -739,8 +745,8 @@ async fn orders_about_removed_servers_end_when_those_are_forgotten() {
         autopilot.remove_server(name).await.unwrap();
         sleep(Duration::from_millis(1)).await;
     }
-    let hand = autopilot.hand();
-    assert_eq!((hand.cordoned.len(), hand.drained.len()), (1, Memory::TOMBSTONES_MAX));
+    let hand = autopilot.last_overrides();
+    assert_eq!((hand.cordoned.len(), hand.drained.len()), (1, History::TOMBSTONES_MAX));
     assert!(!hand.drained.contains_key(&id("old8")) && hand.drained.contains_key(&id("old9")));
     let lifted = autopilot.audit().await.unwrap().iter().filter(|e| e.what == EventKind::Undrained).count();
     assert_eq!(lifted, 9, "and that is told");
@@ -748,7 +754,7 @@ async fn orders_about_removed_servers_end_when_those_are_forgotten() {
     autopilot.stop().await;
     cluster.edit(|view| view.term = Term(2));
     let next = builder.start(Term(2)).await;
-    assert_eq!(next.hand().drained.len(), Memory::TOMBSTONES_MAX);
+    assert_eq!(next.last_overrides().drained.len(), History::TOMBSTONES_MAX);
     let told = next.audit().await.unwrap();
     assert!(told.iter().all(|event| event.what != EventKind::DrainDone), "the first leader has told");
     next.stop().await;
@@ -792,13 +798,13 @@ async fn a_member_that_leaves_is_replaced_where_it_is_missed_and_stays_where_nob
     cluster.silent("n3", Duration::from_secs(5));
     application.status("n3", NodeStatus::Failed);
     let needed = Reason::QuorumAfter { healthy: 1, quorum: 2 };
-    let stays = LeaveAnswer::Needed { reason: needed, soon: false };
+    let stays = LeaveResponse::Needed { reason: needed, soon: false };
     assert_eq!(autopilot.leave("n2").await.unwrap(), stays);
     assert_eq!(cluster.performed(), []);
     autopilot.uncordon("n4").await.unwrap();
-    assert_eq!(autopilot.leave("n2").await.unwrap(), LeaveAnswer::Left);
+    assert_eq!(autopilot.leave("n2").await.unwrap(), LeaveResponse::Left);
     assert_eq!(cluster.voters(), [id("n1"), id("n3"), id("n4")], "without a probation");
-    assert_eq!(autopilot.leave("n2").await.unwrap(), LeaveAnswer::Left, "asking again changes nothing");
+    assert_eq!(autopilot.leave("n2").await.unwrap(), LeaveResponse::Left, "asking again changes nothing");
     autopilot.stop().await;
 }
 
@@ -807,10 +813,11 @@ async fn a_leader_that_leaves_is_not_given_leadership_back_unless_it_stays() {
     let cluster = cluster(&["n1", "n2", "n3"], &[]);
     let application = FakeApplication::knowing(&["n1", "n2", "n3"]);
     let autopilot = autopilot_for(cluster.clone(), application).start(TERM).await;
-    assert_eq!(autopilot.leave("n1").await.unwrap(), LeaveAnswer::Leads);
-    let held_back = || autopilot.hand().held_back(&id("n1"), autopilot.now()).map(|reason| reason.code());
+    assert_eq!(autopilot.leave("n1").await.unwrap(), LeaveResponse::Leads);
+    let held_back =
+        || autopilot.last_overrides().blocked_by(&id("n1"), autopilot.now()).map(|reason| reason.code());
     assert_eq!(held_back(), Some("leaving"));
-    autopilot.stay("n1").await.unwrap();
+    autopilot.cancel_leave("n1").await.unwrap();
     assert_eq!((held_back(), cluster.performed().len()), (None, 0));
     autopilot.stop().await;
 }

@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
+use autopilot::ledger::StoredLedger;
+use autopilot::overrides::{Actor, OverrideRequest};
 use autopilot::testing::{Behaviour, FakeApplication, FakeCluster, runtime_clock};
 use autopilot::{
-    Actor, ApplicationIntegration, Autopilot, Builder, Cluster, ClusterError, Config, Instruction,
-    Leadership, LogIndex, NodeStatus, Server, ServerId, Status, StoredLedger, Term, WatchedLeadership,
-    supervise,
+    ApplicationIntegration, Autopilot, Builder, Cluster, ClusterError, Config, Leadership, LogIndex,
+    NodeStatus, Server, ServerId, Status, Term, WatchedLeadership, supervise,
 };
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -95,7 +96,7 @@ async fn call(chance: &mut Chance, autopilot: &Autopilot) {
         12 => {
             let (starts_in, why) = (Duration::from_secs(chance.below(9)), String::from("chance"));
             let server = (chance.below(2) == 0).then_some(server);
-            drop(autopilot.order(Instruction::Schedule { server, starts_in, lasts, why }).await);
+            drop(autopilot.apply_override(OverrideRequest::Schedule { server, starts_in, lasts, why }).await);
         }
         13 => drop(autopilot.safe_to_stop(server).await),
         14 => drop((autopilot.audit().await, autopilot.tombstones().await)),
@@ -105,10 +106,12 @@ async fn call(chance: &mut Chance, autopilot: &Autopilot) {
             0 => autopilot.enable_reconciliation(),
             _ => autopilot.disable_reconciliation(),
         },
-        18 => drop((autopilot.explain(&server), autopilot.server_health(&server), autopilot.hand())),
+        18 => {
+            drop((autopilot.explain(&server), autopilot.server_health(&server), autopilot.last_overrides()))
+        }
         19 => {
             let server = (chance.below(2) == 0).then_some(server);
-            drop(autopilot.order(Instruction::Unschedule { server }).await);
+            drop(autopilot.apply_override(OverrideRequest::Unschedule { server }).await);
         }
         20 => {
             let to = (chance.below(2) == 0).then_some(server);
@@ -126,7 +129,7 @@ async fn in_time<T>(what: impl Future<Output = T>, about: &str) -> T {
 async fn stop(autopilot: &Autopilot, about: &str) {
     in_time(autopilot.stop(), about).await;
     assert_eq!(autopilot.status(), Status::NotRunning);
-    assert!(autopilot.state().is_empty() && autopilot.hand().is_empty(), "{about}");
+    assert!(autopilot.state().is_empty() && autopilot.last_overrides().is_empty(), "{about}");
 }
 
 /// This server leads, perhaps again, and the next run begins, with what an earlier one left or without.

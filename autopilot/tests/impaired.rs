@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use autopilot::core::Conditions;
+use autopilot::plan::Preview;
 use autopilot::testing::Situation;
 use autopilot::{
-    Changes, Config, LogIndex, NodeStatus, Preview, Promoter, PromoterInput, ServerState, StablePromoter,
+    Changes, Config, LogIndex, NodeStatus, Promoter, PromoterInput, ServerState, StablePromoter,
 };
 
 const fn ms(count: u64) -> Duration {

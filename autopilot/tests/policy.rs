@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use autopilot::core::Replay;
 use autopilot::testing::{FakeApplication, FakeCluster, runtime_clock};
 use autopilot::{
     ApplicationError, ApplicationIntegration, Autopilot, Changes, Config, KnownServer, Promoter,
-    PromoterInput, Replay, Server, StablePromoter, Term,
+    PromoterInput, Server, StablePromoter, Term,
 };
 use parking_lot::Mutex;
 use tokio::time::sleep;
@@ -101,7 +102,8 @@ async fn the_next_round_is_decided_under_the_policy_that_is_in_force_then() {
         let promoter = under(round.settings.as_deref());
         assert!(!replay.decide(&round.record, Config::clone, &promoter).differs(), "{round:?}");
     }
-    let others = autopilot::replay(rounds.iter().map(|round| &*round.record), Config::clone, &Group("n1 n2"));
+    let others =
+        autopilot::core::replay(rounds.iter().map(|round| &*round.record), Config::clone, &Group("n1 n2"));
     assert_eq!(others.iter().filter(|round| round.differs()).count(), 1, "n3 would have no vote");
     autopilot.stop().await;
 }

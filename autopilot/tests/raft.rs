@@ -5,11 +5,15 @@ use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use autopilot::config::RemovalPolicy;
+use autopilot::error::OverrideError;
+use autopilot::ledger::{Ledger, StoredLedger};
+use autopilot::membership::{Configuration, ConfigurationChange};
+use autopilot::plan::Plan;
 use autopilot::testing::{FakeApplication, TestCluster, cluster_conformance};
 use autopilot::{
-    ApplicationError, ApplicationIntegration, Autopilot, Cluster, Config, Configuration, ConfigurationChange,
-    EventKind, KnownServer, Ledger, NodeStatus, OrderError, Plan, RemovalPolicy, RequestError, Server,
-    ServerId, State, Status, StoredLedger, Supervisor, supervise,
+    ApplicationError, ApplicationIntegration, Autopilot, Cluster, Config, EventKind, KnownServer, NodeStatus,
+    RequestError, Server, ServerId, State, Status, Supervisor, supervise,
 };
 use bytes::Bytes;
 use raft::storage::{MemoryLog, MemorySnapshots};
@@ -337,11 +341,11 @@ async fn an_order_outlives_its_leader_however_far_the_next_state_machine_is_behi
     nodes[0].1.raft.transfer_leadership(Some("n2".into())).await.unwrap();
     let second = run(heir).await;
     let early = second.cordon("n1", "").await;
-    assert!(matches!(early, Err(OrderError::Request(RequestError::LedgerUnread { .. }))), "{early:?}");
+    assert!(matches!(early, Err(OverrideError::Request(RequestError::LedgerUnread { .. }))), "{early:?}");
     drop(close);
     keeper.join().unwrap();
     let known = async {
-        while !second.hand().cordoned.contains_key(&ServerId::from("n3")) {
+        while !second.last_overrides().cordoned.contains_key(&ServerId::from("n3")) {
             sleep(Duration::from_millis(10)).await;
         }
     };

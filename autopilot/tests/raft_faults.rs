@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use autopilot::membership::Configuration;
 use autopilot::testing::{FaultScenario, FaultyCluster, TestCluster, fault_conformance};
-use autopilot::{Cluster, Configuration, Server, ServerAddress, ServerId};
+use autopilot::{Cluster, Server, ServerAddress, ServerId};
 use raft::storage::{MemoryLog, MemorySnapshots};
 use raft::transport::MemoryNetwork;
 use raft::{Executor, Operation, Raft};

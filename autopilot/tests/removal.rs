@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use autopilot::core::{History, Inputs, Performed, Round};
+use autopilot::health::Witnesses;
+use autopilot::membership::{DeadClass, Suffrage};
+use autopilot::overrides::Actor;
+use autopilot::plan::{Action, Decision, PlannedStep, Verdict};
 use autopilot::testing::Situation;
-use autopilot::{
-    Action, Actor, ClusterView, Config, DeadClass, Decision, Inputs, Memory, NodeStatus, Performed,
-    PlannedStep, Promoter, Reason, Round, ServerId, StablePromoter, Step, Suffrage, Verdict, Witnesses,
-};
+use autopilot::{ClusterView, Config, NodeStatus, Promoter, Reason, ServerId, StablePromoter, Step};
 
 fn id(text: &str) -> ServerId {
     text.into()
@@ -67,7 +69,7 @@ fn go_on(situation: &mut Situation, time: Duration, promoter: &dyn Promoter) -> 
     steps
 }
 
-fn edit_stats(view: &mut ClusterView, server: &str, edit: impl FnOnce(&mut autopilot::ServerStats)) {
+fn edit_stats(view: &mut ClusterView, server: &str, edit: impl FnOnce(&mut autopilot::health::ServerStats)) {
     edit(view.stats.get_mut(&id(server)).unwrap());
 }
 
@@ -133,7 +135,7 @@ fn whoever_leaves_on_purpose_or_is_asked_to_go_lowers_the_floor() {
     // By hand, whatever the floor says.
     let asked = five().failed("n5").with(|inputs| {
         inputs.memory.stable_size = Some(5);
-        inputs.mode = autopilot::Mode::Prune;
+        inputs.mode = autopilot::core::Mode::Prune;
     });
     assert!(matches!(step(&asked), Some(Step::Remove { .. })));
 }
@@ -166,7 +168,7 @@ fn dead_voters_go_one_after_the_other_and_only_so_many_within_the_window() {
     let steps = go_on(&mut situation, Duration::from_secs(100), &StablePromoter);
     assert_eq!(steps.len(), 1, "{steps:?}");
     assert_eq!(why_it_stays(&situation, "n7"), (Verdict::Deferred, "removal-budget"));
-    let asked = situation.clone().with(|inputs| inputs.mode = autopilot::Mode::Prune);
+    let asked = situation.clone().with(|inputs| inputs.mode = autopilot::core::Mode::Prune);
     assert!(matches!(step(&asked), Some(Step::Remove { .. })), "a person is not limited");
     let steps = go_on(&mut situation, Duration::from_secs(600), &StablePromoter);
     assert_eq!(steps.len(), 1, "the window has passed");
@@ -229,7 +231,10 @@ fn a_server_that_still_installs_its_snapshot_is_not_removed() {
         inputs.memory.servers.remove(&id("n4"));
         // It answers now and then; one that never does is dead, whatever is sent to it.
         let seldom = Some(Duration::from_secs(15));
-        let stats = autopilot::ServerStats { last_contact: seldom, ..autopilot::ServerStats::default() };
+        let stats = autopilot::health::ServerStats {
+            last_contact: seldom,
+            ..autopilot::health::ServerStats::default()
+        };
         inputs.view.stats.insert(id("n4"), stats);
         inputs.view.installing.insert(id("n4"));
     });
@@ -253,9 +258,9 @@ fn entries_that_arrive_are_progress_and_a_proven_server_is_an_ordinary_one() {
     }
     let round = run(&situation);
     assert!(round.state.servers[&id("n4")].joining_until.is_some());
-    let told = autopilot::explain(&round.state, &round.plan, &id("n4")).unwrap();
+    let told = autopilot::core::explain(&round.state, &round.plan, &id("n4")).unwrap();
     let joining = told.facts.iter().find(|fact| fact.reason.code() == "joining").unwrap();
-    assert_eq!(joining.topic, autopilot::Topic::Health);
+    assert_eq!(joining.topic, autopilot::plan::Topic::Health);
     assert!(joining.text.starts_with("Joining: still catching up"), "{}", joining.text);
     assert_eq!(go_on(&mut situation, Duration::from_secs(40), &StablePromoter).len(), 1);
 }
@@ -300,7 +305,7 @@ fn a_dead_voter_is_replaced_in_one_step_where_the_engine_can() {
     assert_eq!((after.voters_count(), after.is_voter(&id("n6"))), (5, true));
     assert!(after.server(&id("n5")).is_none());
     // Told in the timeline of a server.
-    let explained = autopilot::explain(&round.state, &round.plan, &id("n6")).unwrap();
+    let explained = autopilot::core::explain(&round.state, &round.plan, &id("n6")).unwrap();
     assert!(explained.to_string().contains("Next step: replace failed voter n5 with standby n6."));
 }
 
@@ -324,7 +329,7 @@ fn a_swap_waits_for_a_fit_newcomer_and_for_a_certain_death() {
     let swap = step(&refused).unwrap();
     let mut refused = refused.with(|inputs| {
         let until = inputs.now + Duration::from_secs(60);
-        inputs.cool_downs = vec![autopilot::CoolDown { step: swap, until, error: "old peer".into() }];
+        inputs.cool_downs = vec![autopilot::core::CoolDown { step: swap, until, error: "old peer".into() }];
     });
     let steps = go_on(&mut refused, Duration::from_secs(30), &StablePromoter);
     assert!(matches!(steps[0], Step::Promote { .. }), "{steps:?}");
@@ -394,7 +399,7 @@ fn nobody_gives_up_a_vote_while_those_in_doubt_are_needed_for_the_quorum() {
     assert_eq!(refused.reason, Reason::QuorumAfter { healthy: 2, quorum: 3 });
     let drained = dying.clone().drained("n3");
     assert_eq!(step(&drained), None);
-    let answer = autopilot::safe_to_stop(&state, &dying.inputs.hand, &id("n3"), dying.inputs.now);
+    let answer = autopilot::core::safe_to_stop(&state, &dying.inputs.hand, &id("n3"), dying.inputs.now);
     assert_eq!(answer.reasons, [Reason::QuorumAfter { healthy: 2, quorum: 3 }]);
     // A vote that changes hands costs none.
     let swap = drained.nonvoter("n6").with(|inputs| inputs.capabilities.atomic = true);
@@ -450,7 +455,7 @@ fn an_unhealthy_voter_loses_its_vote_by_the_promoter_within_the_limits_on_remova
 #[test]
 fn a_removal_counts_whoever_asked_for_it() {
     let alice = Actor::named("alice");
-    let mut memory = Memory::default();
+    let mut memory = History::default();
     let mut how = Performed {
         at: autopilot::Time::from_millis(5),
         term: autopilot::Term(1),
@@ -472,8 +477,8 @@ fn a_removal_counts_whoever_asked_for_it() {
 
 #[test]
 fn removed_servers_are_remembered_up_to_a_bound() {
-    let mut memory = Memory::default();
-    for number in 0..Memory::TOMBSTONES_MAX as u64 + 10 {
+    let mut memory = History::default();
+    for number in 0..History::TOMBSTONES_MAX as u64 + 10 {
         let how = Performed {
             at: autopilot::Time::from_millis(number),
             term: autopilot::Term(1),
@@ -484,7 +489,7 @@ fn removed_servers_are_remembered_up_to_a_bound() {
         };
         memory.removed(&id(&format!("n{number}")), true, &how);
     }
-    assert_eq!(memory.tombstones.len(), Memory::TOMBSTONES_MAX);
+    assert_eq!(memory.tombstones.len(), History::TOMBSTONES_MAX);
     assert!(!memory.tombstones.contains_key(&id("n9")), "the oldest go first");
     assert!(memory.tombstones.contains_key(&id("n10")));
 }
@@ -511,7 +516,7 @@ fn come_back(situation: &mut Situation, server: &str) {
     let inputs = &mut situation.inputs;
     let mut servers = inputs.view.configuration.servers().to_vec();
     servers.push(autopilot::Server::nonvoter(server, format!("{server}.test:8300")));
-    inputs.view.configuration = autopilot::Configuration::new(servers);
+    inputs.view.configuration = autopilot::membership::Configuration::new(servers);
     assert!(inputs.memory.readmitted(&id(server)));
     revive(situation, server);
 }
@@ -554,7 +559,7 @@ fn with_an_odd_number_of_voters_one_that_is_back_waits_and_two_vote_at_once() {
     lose(&mut situation, "n4");
     come_back(&mut situation, "n4");
     let round = run(&situation);
-    let blocked = round.state.servers[&id("n4")].blocked_by.as_ref().map(autopilot::BlockedBy::code);
+    let blocked = round.state.servers[&id("n4")].blocked_by.as_ref().map(autopilot::health::BlockedBy::code);
     assert_eq!(
         (round.plan.step, blocked),
         (None, Some("probation")),
@@ -577,7 +582,7 @@ fn a_flapping_voter_does_not_skip_probation_on_return() {
     lose(&mut situation, "n5");
     come_back(&mut situation, "n5");
     let round = run(&situation);
-    let blocked = round.state.servers[&id("n5")].blocked_by.as_ref().map(autopilot::BlockedBy::code);
+    let blocked = round.state.servers[&id("n5")].blocked_by.as_ref().map(autopilot::health::BlockedBy::code);
     assert_eq!((round.plan.step, blocked), (None, Some("probation")));
 }
 

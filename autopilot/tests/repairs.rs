@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use autopilot::core::{Conditions, Run};
+use autopilot::core::{CoolDown, Performed};
+use autopilot::health::Witnesses;
+use autopilot::membership::DeadClass;
+use autopilot::overrides::{Actor, OverrideRequest};
 use autopilot::testing::Situation;
-use autopilot::{
-    Actor, Changes, CoolDown, DeadClass, Instruction, NodeStatus, Performed, Promoter, PromoterInput, Reason,
-    StablePromoter, Step, Witnesses,
-};
+use autopilot::{Changes, NodeStatus, Promoter, PromoterInput, Reason, StablePromoter, Step};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -100,7 +101,7 @@ fn a_server_counts_once_against_the_budget() {
 #[test]
 fn a_low_tolerance_is_reported_with_cause_and_remedy() {
     let mut paused = three().failed("n3").nonvoter("n4");
-    paused.order(Instruction::Pause { lasts: MINUTE, why: String::new() });
+    paused.apply_override(OverrideRequest::Pause { lasts: MINUTE, why: String::new() });
     let four = three().voter("n4").failed("n4").with(|inputs| inputs.memory.stable_size = Some(4));
     for (situation, remedy) in [
         (paused, "resume autopilot"),

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use autopilot::config::RemovalPolicy;
+use autopilot::error::RemoveServerError;
+use autopilot::overrides::Actor;
 use autopilot::testing::{FakeApplication, FakeCluster, runtime_clock};
-use autopilot::{
-    Actor, Autopilot, Config, EventKind, KnownServer, NodeStatus, RemovalPolicy, RemoveServerError, Server,
-    ServerId, Term,
-};
+use autopilot::{Autopilot, Config, EventKind, KnownServer, NodeStatus, Server, ServerId, Term};
 use tokio::time::sleep;
 
 /// Five voters, of which autopilot has removed the last one for its silence.

@@ -3,11 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use autopilot::core::{Mode, Round, RoundBuffers};
+use autopilot::health::{NodeType, RaftState};
+use autopilot::membership::DeadClass;
+use autopilot::plan::{Action, Decision, Verdict};
+use autopilot::promoter::DeadServers;
 use autopilot::testing::Situation;
 use autopilot::{
-    Action, Changes, DeadClass, DeadServers, Decision, HealthReason, LogIndex, Mode, NodeStatus, NodeType,
-    Promoter, PromoterInput, RaftState, Reason, Round, ServerId, ServerState, Severity, Spare,
-    StablePromoter, State, Step, Term, Verdict,
+    Changes, HealthReason, LogIndex, NodeStatus, Promoter, PromoterInput, Reason, ServerId, ServerState,
+    Severity, StablePromoter, State, Step, Term,
 };
 
 fn id(text: &str) -> ServerId {
@@ -75,7 +79,7 @@ fn a_healthy_cluster_is_left_alone_and_counted_right() {
 
 #[test]
 fn every_health_rule_has_its_code() {
-    type Edit = fn(&mut autopilot::Inputs);
+    type Edit = fn(&mut autopilot::core::Inputs);
     let cases: [(&str, Edit); 7] = [
         ("no-leader", |inputs| (inputs.view.leader, inputs.view.is_leader) = (None, false)),
         ("not-alive", |inputs| {
@@ -145,7 +149,7 @@ fn every_reason_survives_a_recording() {
     }
     let situation = three().nonvoter("n4").failed("n2").stale("n3");
     let text = serde_json::to_string(&situation.inputs).unwrap();
-    let again: autopilot::Inputs = serde_json::from_str(&text).unwrap();
+    let again: autopilot::core::Inputs = serde_json::from_str(&text).unwrap();
     assert_eq!(Round::run(&again, &StablePromoter), run(&situation));
     let round = run(&situation);
     let text = serde_json::to_string(&round).unwrap();
@@ -165,7 +169,7 @@ fn a_stable_nonvoter_gets_its_vote_and_one_at_a_time() {
 
 #[test]
 fn nothing_is_changed_while_a_gate_is_closed() {
-    type Edit = fn(&mut autopilot::Inputs);
+    type Edit = fn(&mut autopilot::core::Inputs);
     let cases: [(&str, Edit); 7] = [
         ("not-leader", |inputs| inputs.view.is_leader = false),
         ("not-leader", |inputs| inputs.view.term = Term(4)),
@@ -192,7 +196,7 @@ fn a_step_that_failed_lets_others_go_first() {
     let failed = step(&situation).unwrap();
     let situation = situation.with(|inputs| {
         let until = inputs.now + Duration::from_secs(5);
-        inputs.cool_downs = vec![autopilot::CoolDown { step: failed, until, error: "disk".into() }];
+        inputs.cool_downs = vec![autopilot::core::CoolDown { step: failed, until, error: "disk".into() }];
     });
     assert!(matches!(step(&situation), Some(Step::Promote { id, .. }) if id == ServerId::from("n5")));
     assert_eq!(decision(&run(&situation), "n4", Action::Promote).reason.code(), "cool-down");
@@ -319,7 +323,7 @@ fn where_nothing_was_measured_nothing_is_said_about_the_last_measurement() {
 fn a_leader_that_is_no_member_is_told_as_that() {
     let outside = three().failed("n3").with(|inputs| {
         let others = inputs.view.configuration.servers().iter().filter(|s| s.id != id("n1")).cloned();
-        inputs.view.configuration = autopilot::Configuration::new(others.collect());
+        inputs.view.configuration = autopilot::membership::Configuration::new(others.collect());
     });
     let round = run(&outside);
     assert_eq!(round.plan.step, None);
@@ -544,8 +548,12 @@ fn a_custom_promoter_cannot_skip_probation_or_health() {
 // S6
 #[test]
 fn s6_adding_to_a_configuration_without_voters_is_allowed() {
-    let plan =
-        autopilot::core::plan_add(&autopilot::Configuration::default(), None, &id("n1"), &"a:1".into());
+    let plan = autopilot::core::plan_add(
+        &autopilot::membership::Configuration::default(),
+        None,
+        &id("n1"),
+        &"a:1".into(),
+    );
     let expected = autopilot::core::AddPlan::Change { removals: vec![], as_voter: false, member: false };
     assert_eq!(plan, Ok(expected));
 }
@@ -682,7 +690,7 @@ fn l8_a_sick_nonvoter_weighs_less_than_a_sick_voter() {
 // The stabilisation hatch.
 #[test]
 fn a_new_leader_trusts_voters_at_once_and_joiners_only_after_probation() {
-    let situation = three().nonvoter("n4").with(|inputs| inputs.memory = autopilot::Memory::default());
+    let situation = three().nonvoter("n4").with(|inputs| inputs.memory = autopilot::core::History::default());
     let first = run(&situation);
     let now = situation.inputs.now;
     assert!(first.state.servers[&id("n2")].is_stable(now));
@@ -719,7 +727,7 @@ fn what_an_earlier_round_left_behind_changes_no_later_one() {
         Situation::new("n4").nonvoter("n1").voter("n3").voter("n2").failed("n2"),
         four().with(|inputs| inputs.fetched = Some(BTreeMap::new())),
     ];
-    let mut spare = Spare::default();
+    let mut spare = RoundBuffers::default();
     for (before, after) in rounds.iter().flat_map(|before| rounds.iter().map(move |after| (before, after))) {
         for situation in [before, after] {
             let round = Round::run_with(&situation.inputs, &StablePromoter, &mut spare);

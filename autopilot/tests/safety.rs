@@ -25,10 +25,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use autopilot::core::Mode;
+use autopilot::membership::{Configuration, Suffrage};
+use autopilot::plan::Action;
+use autopilot::promoter::DeadServers;
 use autopilot::testing::Situation;
 use autopilot::{
-    Action, Changes, Config, Configuration, DeadServers, LogIndex, Mode, NodeStatus, Promoter, PromoterInput,
-    ServerId, ServerState, StablePromoter, Step, Suffrage,
+    Changes, Config, LogIndex, NodeStatus, Promoter, PromoterInput, ServerId, ServerState, StablePromoter,
+    Step,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -313,7 +317,7 @@ impl<'a> Cluster<'a> {
             "no quorum if the doubtful are dead: {}",
             about()
         );
-        if step.loser().is_some_and(|id| before.is_voter(id)) {
+        if step.demoted_or_removed().is_some_and(|id| before.is_voter(id)) {
             assert!(self.quorum(&after, &[Healthy]), "counts on the doubtful: {}", about());
         }
         assert!(after.is_voter(&leader), "the leader lost its vote: {}", about());

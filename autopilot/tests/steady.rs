@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
+use autopilot::core::{History, Inputs, Round};
+use autopilot::ledger::{Ledger, LedgerError};
+use autopilot::plan::{Action, Decision, Verdict};
 use autopilot::testing::Situation;
 use autopilot::{
-    Action, Config, Decision, EventKind, HealthReason, Inputs, Ledger, LedgerError, LogIndex, Memory,
-    NodeStatus, Promoter, Round, ServerId, ServerState, StablePromoter, Step, Term, Time, Verdict,
+    Config, EventKind, HealthReason, LogIndex, NodeStatus, Promoter, ServerId, ServerState, StablePromoter,
+    Step, Term, Time,
 };
 
 const LOOK: Duration = Duration::from_secs(2);
@@ -22,7 +25,7 @@ fn three() -> Situation {
 fn look(situation: &mut Situation, server: &str, silence_ms: u64, later: Duration) -> ServerState {
     let inputs = &mut situation.inputs;
     inputs.now = inputs.now + later;
-    inputs.mode = autopilot::Mode::Watch;
+    inputs.mode = autopilot::core::Mode::Watch;
     inputs.view.stats.get_mut(&id(server)).unwrap().last_contact = Some(Duration::from_millis(silence_ms));
     let mut round = Round::run(inputs, &StablePromoter);
     inputs.memory = round.memory;
@@ -67,7 +70,7 @@ fn many_looks_at_one_moment_are_one_measurement() {
 fn nobody_in_doubt_gets_a_vote() {
     let mut situation = three();
     situation.inputs.view.stats.get_mut(&id("n4")).unwrap().last_contact = Some(Duration::from_millis(300));
-    situation.inputs.mode = autopilot::Mode::Reconcile;
+    situation.inputs.mode = autopilot::core::Mode::Reconcile;
     let round = situation.round(&StablePromoter);
     assert!(round.state.servers[&id("n4")].health.healthy);
     assert_eq!(decision(&round, "n4", Action::Promote).reason.code(), "last-contact");
@@ -120,7 +123,7 @@ fn a_server_that_flaps_is_trusted_again_only_after_a_while() {
     let soon = situation.clone().with(|inputs| {
         inputs.now = inputs.now + Duration::from_secs(30);
         inputs.memory.last_state_at = Some(inputs.now);
-        inputs.mode = autopilot::Mode::Reconcile;
+        inputs.mode = autopilot::core::Mode::Reconcile;
     });
     let round = soon.round(&StablePromoter);
     assert_eq!(round.plan.step, None, "its probation is over, and yet");
@@ -278,8 +281,8 @@ fn exported(situation: &Situation) -> Ledger {
 /// A leader of the next term, whose clock has just begun.
 fn next_leader(situation: &Situation) -> Situation {
     situation.clone().with(|inputs| {
-        inputs.memory = Memory::default();
-        inputs.hand = autopilot::Hand::default();
+        inputs.memory = History::default();
+        inputs.hand = autopilot::Overrides::default();
         inputs.now = Time::from_millis(5);
         inputs.term = Term(4);
         inputs.view.term = Term(4);
@@ -422,7 +425,10 @@ fn orders_stand_as_long_as_one_voter_of_the_ledger_is_a_member() {
 #[test]
 fn orders_that_run_out_do_so_by_the_age_of_the_ledger() {
     let mut situation = three();
-    situation.order(autopilot::Instruction::Pause { lasts: Duration::from_secs(90), why: String::new() });
+    situation.apply_override(autopilot::overrides::OverrideRequest::Pause {
+        lasts: Duration::from_secs(90),
+        why: String::new(),
+    });
     let ledger = exported(&situation);
     let next = next_leader(&three());
     let left = |age: u64| {

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
+use autopilot::error::OverrideError;
 use autopilot::testing::{Behaviour, FakeApplication, FakeCluster, runtime_clock};
-use autopilot::{
-    Autopilot, Builder, Config, EventKind, NodeStatus, OrderError, RequestError, Server, ServerId, Term,
-};
+use autopilot::{Autopilot, Builder, Config, EventKind, NodeStatus, RequestError, Server, ServerId, Term};
 use tokio::time::sleep;
 
 fn id(text: &str) -> ServerId {
@@ -101,7 +100,7 @@ async fn the_next_leader_is_not_suspended_because_the_last_one_was() {
     answer(&cluster, Duration::from_millis(50), OTHERS);
     application.status("n5", NodeStatus::Left);
     let second = builder.start(Term(2)).await;
-    assert!(second.hand().cordoned.contains_key(&id("n3")));
+    assert!(second.last_overrides().cordoned.contains_key(&id("n3")));
     cluster.silent("n5", Duration::from_secs(60));
     let report = second.remove_dead_servers().await.unwrap();
     assert_eq!(report.removed.len(), 1, "{:?}", report.kept);
@@ -126,8 +125,8 @@ async fn nothing_is_read_back_before_what_was_committed_is_applied() {
     seconds(60).await;
     assert_eq!((cluster.performed(), application.ledger()), (vec![], None), "nothing is changed or stored");
     let refused = second.cordon("r2", "").await;
-    assert!(matches!(refused, Err(OrderError::Request(RequestError::LedgerUnread { .. }))), "{refused:?}");
-    assert!(matches!(second.orders().await, Err(RequestError::LedgerUnread { .. })), "not an empty list");
+    assert!(matches!(refused, Err(OverrideError::Request(RequestError::LedgerUnread { .. }))), "{refused:?}");
+    assert!(matches!(second.overrides().await, Err(RequestError::LedgerUnread { .. })), "not an empty list");
     assert!(matches!(second.tombstones().await, Err(RequestError::LedgerUnread { .. })), "not an empty list");
 
     // It is applied while the engine is asked.
@@ -137,12 +136,12 @@ async fn nothing_is_read_back_before_what_was_committed_is_applied() {
     tokio::spawn(async move {
         sleep(Duration::from_millis(400)).await;
         let age = Duration::from_secs(60);
-        applied.set_ledger(Some(autopilot::StoredLedger { ledger: stored, age, age_min: age }));
+        applied.set_ledger(Some(autopilot::ledger::StoredLedger { ledger: stored, age, age_min: age }));
         applied.set_config(Some(config));
     });
     let hand = second.cordon("r2", "").await.expect("orders are taken again");
     assert_eq!(hand.cordoned.keys().collect::<Vec<_>>(), [&id("r1"), &id("r2")]);
-    assert_eq!(second.orders().await.unwrap().cordoned, hand.cordoned);
+    assert_eq!(second.overrides().await.unwrap().cordoned, hand.cordoned);
     seconds(60).await;
     assert_eq!(cluster.performed(), [], "the newest configuration asks for an hour of health");
     let records = second.records().await.unwrap();

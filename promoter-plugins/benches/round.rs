@@ -9,11 +9,11 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use autopilot::core::{Inputs, Mode, Round, RoundBuffers};
+use autopilot::membership::Configuration;
 use autopilot::testing::Situation;
-use autopilot::{
-    Changes, Configuration, Inputs, KnownServer, Mode, Promoter, PromoterInput, Round, Server, Spare,
-};
-use promoter_plugins::{LeaderPreference, Place, Policies, Spread, Upgrade, Zones};
+use autopilot::{Changes, KnownServer, Promoter, PromoterInput, Server};
+use promoter_plugins::{LeaderPreference, Policies, Selector, Spread, Upgrade, Zones};
 
 /// How long each round is measured.
 const TIME: Duration = Duration::from_secs(1);
@@ -55,7 +55,7 @@ fn all() -> Policies {
     policies.target = Some(5);
     policies.spread = Some(Spread::over(["region", "rack"]));
     let mut leader = LeaderPreference::default();
-    leader.preferred.push(Place::Tagged { key: String::from("zone"), value: String::from("0") });
+    leader.preferred.push(Selector::Tagged { key: String::from("zone"), value: String::from("0") });
     policies.leader = Some(leader);
     policies
 }
@@ -75,7 +75,7 @@ impl Promoter for Watcher {
 /// The time of the fastest round, in the memory of the one before: whatever else runs here only adds to it.
 fn time(inputs: &Inputs, promoter: &dyn Promoter) -> Duration {
     let inputs = Inputs { memory: Round::run(inputs, promoter).memory, ..inputs.clone() };
-    let (mut spare, mut fastest, began) = (Spare::default(), Duration::MAX, Instant::now());
+    let (mut spare, mut fastest, began) = (RoundBuffers::default(), Duration::MAX, Instant::now());
     while began.elapsed() < TIME {
         let start = Instant::now();
         let round = Round::run_with(&inputs, promoter, &mut spare);

@@ -7,7 +7,8 @@
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
-use autopilot::{ServerState, server_order};
+use autopilot::ServerState;
+use autopilot::health::server_order;
 
 /// How voters are distributed over the domains of one level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,9 +14,9 @@ use crate::zones::tag;
 #[non_exhaustive]
 pub struct LeaderPreference {
     /// The servers that are preferred as leader.
-    pub preferred: Vec<Place>,
+    pub preferred: Vec<Selector>,
     /// The servers that lead only if no other can. A server in both lists counts as in neither.
-    pub avoided: Vec<Place>,
+    pub avoided: Vec<Selector>,
     /// The minimum time before a leader is replaced. The default of ten minutes allows six transfers an hour.
     #[serde(with = "crate::duration_text")]
     pub settle: Duration,
@@ -32,8 +32,7 @@ impl Default for LeaderPreference {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
-#[doc(alias = "selector")]
-pub enum Place {
+pub enum Selector {
     /// The server with this id, or with this name.
     Server(ServerId),
     /// The servers with this metadata, for example those of a zone.
@@ -45,11 +44,10 @@ pub enum Place {
     },
 }
 
-impl Place {
+impl Selector {
     /// Whether the selector matches the server.
-    #[doc(alias = "matches")]
     #[must_use]
-    pub fn holds(&self, server: &ServerState) -> bool {
+    pub fn matches(&self, server: &ServerState) -> bool {
         match self {
             Self::Server(id) => server.id == *id || *server.name == *id.as_str(),
             Self::Tagged { key, value } => tag(server, key) == Some(value.trim()),
@@ -67,7 +65,7 @@ impl Place {
 impl LeaderPreference {
     /// A lower rank is preferred as leader.
     pub(crate) fn rank(&self, server: &ServerState) -> u8 {
-        let holds = |places: &[Place]| places.iter().any(|place| place.holds(server));
+        let holds = |places: &[Selector]| places.iter().any(|place| place.matches(server));
         match (holds(&self.preferred), holds(&self.avoided)) {
             (true, false) => 0,
             (false, true) => 2,

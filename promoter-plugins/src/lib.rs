@@ -25,6 +25,7 @@
 //! assert_eq!(wished.demotions[0].server.as_str(), "n3");
 //! ```
 
+mod deprecated;
 mod leader;
 mod policies;
 mod read_replica;
@@ -47,7 +48,8 @@ mod view;
 mod votes;
 mod wishes;
 
-pub use leader::{LeaderPreference, Place};
+pub use deprecated::*;
+pub use leader::{LeaderPreference, Selector};
 pub use policies::{Policies, Spread};
 pub use read_replica::ReadReplicas;
 pub use upgrade::{Upgrade, UpgradeInfo, UpgradeMode, UpgradeStatus, VersionServers};

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use autopilot::{
-    Changes, DeadClass, DeadServers, Description, NodeStatus, NodeType, Promoter, PromoterInput, ServerId,
-    ServerState, State,
-};
+use autopilot::health::NodeType;
+use autopilot::membership::DeadClass;
+use autopilot::promoter::{DeadServers, Description};
+use autopilot::{Changes, NodeStatus, Promoter, PromoterInput, ServerId, ServerState, State};
 
 use crate::goal::{is_replica, never_votes};
 use crate::votes::Votes;

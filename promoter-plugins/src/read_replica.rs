@@ -5,10 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use autopilot::{
-    Changes, DeadServers, Description, NodeType, Promoter, PromoterInput, ServerId, ServerState,
-    StablePromoter, State, server_order,
-};
+use autopilot::health::{NodeType, server_order};
+use autopilot::promoter::{DeadServers, Description};
+use autopilot::{Changes, Promoter, PromoterInput, ServerId, ServerState, StablePromoter, State};
 
 use crate::zones::tag;
 
@@ -48,7 +47,7 @@ impl<P: Promoter> ReadReplicas<P> {
         // A transfer to a server that must not lead would be refused in every round.
         let fit = |server: &&ServerState| {
             let votes = server.is_undoubted_voter() && !server.is_leader();
-            votes && !is_read_replica(server) && !input.hand.holds_back(&server.id, input.now)
+            votes && !is_read_replica(server) && !input.hand.is_blocked(&server.id, input.now)
         };
         input.state.servers.values().filter(fit).min_by(|a, b| server_order(a, b))
     }

@@ -1,6 +1,6 @@
 //! A policy's view of the cluster: the inputs of a round, or a state alone.
 
-use autopilot::{Hand, PromoterInput, Reason, ServerState, State, Time};
+use autopilot::{Overrides, PromoterInput, Reason, ServerState, State, Time};
 
 /// The cluster as a policy sees it.
 #[derive(Clone, Copy, Debug)]
@@ -8,7 +8,7 @@ pub(crate) struct View<'a> {
     pub(crate) state: &'a State,
     pub(crate) now: Time,
     /// The operator overrides. With only a state, the servers' `blocked_by` is used instead.
-    hand: Option<&'a Hand>,
+    hand: Option<&'a Overrides>,
     pub(crate) min_quorum: usize,
 }
 
@@ -35,7 +35,7 @@ impl View<'_> {
     /// Whether an operator override keeps the server from being promoted or made leader.
     pub(crate) fn is_held_back(&self, server: &ServerState) -> bool {
         match self.hand {
-            Some(hand) => hand.holds_back(&server.id, self.now),
+            Some(hand) => hand.is_blocked(&server.id, self.now),
             None => matches!(
                 blocked_by(server),
                 Some(

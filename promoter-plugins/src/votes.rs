@@ -3,7 +3,9 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use autopilot::{Description, NodeType, ServerId, ServerState, State};
+use autopilot::health::NodeType;
+use autopilot::promoter::Description;
+use autopilot::{ServerId, ServerState, State};
 
 use crate::choice::Generation;
 use crate::goal::is_replica;

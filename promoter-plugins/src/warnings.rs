@@ -7,7 +7,7 @@ use autopilot::{ServerState, State};
 use crate::choice::{Generation, VOTERS_MIN};
 use crate::goal::{SPREAD_VOTERS, is_replica, never_votes};
 use crate::info::info;
-use crate::leader::Place;
+use crate::leader::Selector;
 use crate::size::odd_at_most;
 use crate::upgrade::Versions;
 use crate::view::View;
@@ -324,8 +324,8 @@ impl<'a> Warnings<'a> {
             );
             self.add("leader-contradiction", text);
         }
-        let unmatched = |place: &&Place| !self.survey.servers.iter().any(|server| place.holds(server));
-        let empty = leader.preferred.iter().chain(&leader.avoided).find(unmatched).map(Place::text);
+        let unmatched = |place: &&Selector| !self.survey.servers.iter().any(|server| place.matches(server));
+        let empty = leader.preferred.iter().chain(&leader.avoided).find(unmatched).map(Selector::text);
         if let Some(place) = empty {
             self.add(
                 "leader-unknown",

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use autopilot::{Changes, NodeStatus, PromoterInput, ServerState, server_order};
+use autopilot::health::server_order;
+use autopilot::{Changes, NodeStatus, PromoterInput, ServerState};
 
 use crate::choice::{Candidate, Generation, Size};
 use crate::goal::{Goal, is_replica, never_votes};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use autopilot::testing::promoter_conformance;
 use autopilot::{Changes, Promoter, PromoterInput, StablePromoter};
 use promoter_plugins::{
-    LeaderPreference, Place, Policies, ReadReplicas, Spread, Upgrade, UpgradeMode, Zones,
+    LeaderPreference, Policies, ReadReplicas, Selector, Spread, Upgrade, UpgradeMode, Zones,
 };
 
 fn target(voters: usize) -> Policies {
@@ -21,7 +21,7 @@ fn upgrade(mode: UpgradeMode) -> Upgrade {
 }
 
 fn leader() -> LeaderPreference {
-    let place = |value: &str| Place::Tagged { key: String::from("zone"), value: value.to_owned() };
+    let place = |value: &str| Selector::Tagged { key: String::from("zone"), value: value.to_owned() };
     let mut leader = LeaderPreference::default();
     (leader.preferred, leader.avoided) = (vec![place("b")], vec![place("a")]);
     leader

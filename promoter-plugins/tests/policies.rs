@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use autopilot::core::{Round, RoundBuffers};
+use autopilot::health::NodeType;
+use autopilot::overrides::OverrideRequest;
+use autopilot::plan::{Action, Verdict};
 use autopilot::testing::Situation;
-use autopilot::{
-    Action, Changes, Instruction, NodeStatus, NodeType, Promoter, PromoterInput, Round, ServerId,
-    ServerState, Spare, StablePromoter, Verdict,
-};
+use autopilot::{Changes, NodeStatus, Promoter, PromoterInput, ServerId, ServerState, StablePromoter};
 use promoter_plugins::{
-    LeaderPreference, Place, Policies, ReadReplicas, Upgrade, UpgradeMode, UpgradeStatus, Zones,
+    LeaderPreference, Policies, ReadReplicas, Selector, Upgrade, UpgradeMode, UpgradeStatus, Zones,
 };
 
 fn zones() -> Policies {
@@ -71,7 +72,7 @@ fn what_was_said_of_a_server_before_leaves_no_trace() {
     for (before, after) in
         situations.iter().flat_map(|before| situations.iter().map(move |after| (before, after)))
     {
-        let mut spare = Spare { state: before.state(&policies), ..Spare::default() };
+        let mut spare = RoundBuffers { state: before.state(&policies), ..RoundBuffers::default() };
         let state = Round::run_with(&after.inputs, &policies, &mut spare).state;
         for server in state.servers.values() {
             let alone = (policies.node_type(server, &state), policies.server_details(server, &state));
@@ -105,7 +106,7 @@ fn orders_are_heeded() {
     assert_eq!(next(six().failed("n3").cordoned("n6")), other_zone);
     assert_eq!(next(six().drained("n3")), "replace voter n3 with standby n6");
     let mut maintained = six().failed("n3");
-    maintained.order(Instruction::Schedule {
+    maintained.apply_override(OverrideRequest::Schedule {
         server: Some("n3".into()),
         starts_in: Duration::ZERO,
         lasts: Duration::from_secs(600),
@@ -159,7 +160,7 @@ fn a_server_without_a_vote_says_whose_doing_that_is() {
 
 #[test]
 fn an_upgrade_tells_who_runs_what() {
-    let versions = |inputs: &mut autopilot::Inputs| {
+    let versions = |inputs: &mut autopilot::core::Inputs| {
         for (id, server) in &mut inputs.known.servers {
             server.version = if id.as_str() < "n4" { "1.3.0" } else { "1.4.0" }.into();
         }
@@ -187,7 +188,7 @@ fn an_upgrade_tells_who_runs_what() {
 fn a_rolling_upgrade_keeps_the_wished_tolerance() {
     let mut upgrade = Upgrade::default();
     upgrade.mode = UpgradeMode::Rolling;
-    let versions = |inputs: &mut autopilot::Inputs| {
+    let versions = |inputs: &mut autopilot::core::Inputs| {
         for (id, server) in &mut inputs.known.servers {
             server.version = if id.as_str() == "n2" { "1.4.0" } else { "1.3.0" }.into();
         }
@@ -211,7 +212,7 @@ fn a_rolling_upgrade_keeps_the_wished_tolerance() {
 #[test]
 fn leadership_settles_before_it_moves_again() {
     let mut leader = LeaderPreference::default();
-    leader.avoided = vec![Place::Server("n1".into())];
+    leader.avoided = vec![Selector::Server("n1".into())];
     let policies = Policies::from(leader);
     let led_for = |minutes: u64, situation: &Situation| {
         let situation = situation.clone().with(|inputs| {
@@ -231,13 +232,13 @@ fn leadership_settles_before_it_moves_again() {
 
 #[test]
 fn a_place_may_be_a_server_by_its_id_or_name() {
-    let named = |inputs: &mut autopilot::Inputs| {
+    let named = |inputs: &mut autopilot::core::Inputs| {
         inputs.known.servers.get_mut(&ServerId::from("n1")).unwrap().name = "alpha".into();
     };
     let state = Situation::new("n1").voter("n2").with(named).state(&Policies::default());
     let held = |place: &str| {
-        let place = Place::Server(place.into());
-        state.servers.values().filter(|server| place.holds(server)).count()
+        let place = Selector::Server(place.into());
+        state.servers.values().filter(|server| place.matches(server)).count()
     };
     assert_eq!(["n1", "alpha", "beta"].map(held), [1, 1, 0]);
 }
@@ -298,7 +299,7 @@ fn drained_servers_are_not_reported_as_being_promoted() {
 #[test]
 fn surprising_settings_are_reported() {
     let mut leader = LeaderPreference::default();
-    leader.preferred = vec![Place::Server("n4".into())];
+    leader.preferred = vec![Selector::Server("n4".into())];
     let mut led = zones();
     led.leader = Some(leader);
     for (policies, situation, code, text) in [
@@ -330,7 +331,7 @@ fn a_takeover_waits_for_min_quorum_new_servers_and_says_so() {
 #[test]
 fn a_demotion_that_min_quorum_forbids_does_not_block_the_leader_preference() {
     let mut leader = LeaderPreference::default();
-    (leader.preferred, leader.settle) = (vec![Place::Server("n2".into())], Duration::ZERO);
+    (leader.preferred, leader.settle) = (vec![Selector::Server("n2".into())], Duration::ZERO);
     let mut policies = Policies::from(leader);
     policies.read_replicas = true;
     let three = Situation::new("n1").voter("n2").voter("n3").meta("n3", "read_replica", "true");
@@ -342,7 +343,7 @@ fn a_demotion_that_min_quorum_forbids_does_not_block_the_leader_preference() {
 fn explanations_name_the_zone_and_the_replacement() {
     let explained = |situation: Situation, server: &str| {
         let round = situation.with(|inputs| inputs.capabilities.atomic = true).round(&zones());
-        autopilot::explain(&round.state, &round.plan, &server.into()).unwrap().to_string()
+        autopilot::core::explain(&round.state, &round.plan, &server.into()).unwrap().to_string()
     };
     let standby = explained(six(), "n4");
     assert!(standby.contains("Standby for n1 (zone a already has a voter)."), "{standby}");
@@ -415,7 +416,7 @@ fn surplus_voters_cover_for_one_in_maintenance() {
     policies.target = Some(3);
     let five = ["n2", "n3", "n4", "n5"].into_iter().fold(Situation::new("n1"), Situation::voter);
     let mut maintained = five.failed("n3");
-    maintained.order(Instruction::Schedule {
+    maintained.apply_override(OverrideRequest::Schedule {
         server: Some("n3".into()),
         starts_in: Duration::ZERO,
         lasts: Duration::from_secs(600),

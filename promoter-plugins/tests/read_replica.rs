@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use autopilot::health::NodeType;
+use autopilot::overrides::OverrideRequest;
+use autopilot::plan::Action;
 use autopilot::testing::Situation;
-use autopilot::{
-    Action, Changes, Instruction, NodeType, Promoter, PromoterInput, Reason, ServerId, StablePromoter, Step,
-};
+use autopilot::{Changes, Promoter, PromoterInput, Reason, ServerId, StablePromoter, Step};
 use promoter_plugins::ReadReplicas;
 
 fn policy() -> ReadReplicas {
@@ -21,7 +22,7 @@ fn changes(situation: &Situation) -> Changes {
     situation.ask(&policy, |input| policy.changes(input))
 }
 
-fn ids(wishes: &[autopilot::Wish]) -> Vec<&str> {
+fn ids(wishes: &[autopilot::promoter::ProposedChange]) -> Vec<&str> {
     wishes.iter().map(|wish| wish.server.as_str()).collect()
 }
 
@@ -79,7 +80,7 @@ fn a_leader_that_is_a_read_replica_hands_over_to_one_that_may_lead() {
     assert_eq!(leader(replica.clone()), to("n2"));
     assert_eq!(leader(replica.clone().cordoned("n2")), to("n3"));
     let mut maintained = replica.clone();
-    maintained.order(Instruction::Schedule {
+    maintained.apply_override(OverrideRequest::Schedule {
         server: Some("n2".into()),
         starts_in: Duration::ZERO,
         lasts: Duration::from_secs(60),

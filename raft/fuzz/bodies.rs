@@ -14,10 +14,10 @@ use raft::core::{Entry, EntryKind, HardState, SnapshotMeta, Write};
 use raft::recovery::{PEERS_FILE, RecoverError, recover_from_file};
 use raft::sessions::SessionStateMachine;
 use raft::storage::{
-    DataDirectory, FileLog, FileSnapshots, FileSystem, LogOptions, LogStore, MemoryFileSystem, Recovered,
-    SnapshotStore,
+    DataDirectory, FileLog, FileSnapshots, FileSystem, LogOptions, LogStore, Recovered, SnapshotStore,
 };
 use raft::stream::{self, ApplyMessage, ApplyStream};
+use raft::testing::MemoryFileSystem;
 use raft::transport::wire::{
     Call, Configuration, FrameBuffer, Limits, MsgpackError, RequestFrame, ResponseFrame, TimeFormat,
     WireError, decode_peers, encode_peers,

@@ -61,7 +61,7 @@ pub async fn set_peers(raft: &Raft, addresses: &[ServerAddress]) -> Result<LogIn
     }
     let configuration = raft.configuration().configuration;
     let (own, others): (Vec<_>, Vec<_>) = configuration
-        .everyone()
+        .all_servers()
         .filter(|server| !addresses.contains(&server.address))
         .partition(|server| server.id == *raft.id());
     for server in others.into_iter().chain(own) {

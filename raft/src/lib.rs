@@ -77,6 +77,7 @@ pub mod storage;
 pub mod testing;
 
 mod config;
+mod deprecated;
 #[cfg(feature = "tokio")]
 mod driver;
 #[cfg(feature = "tokio")]

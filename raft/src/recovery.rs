@@ -207,7 +207,7 @@ fn parse_peers(bytes: &[u8]) -> serde_json::Result<Configuration> {
                 id: ServerId::from(peer.id),
                 address: ServerAddress::from(peer.address),
                 suffrage: if peer.non_voter { Suffrage::Nonvoter } else { Suffrage::Voter },
-                incarnation: Incarnation::FOUNDER,
+                incarnation: Incarnation::BOOTSTRAP,
             })
             .collect()
     };
@@ -231,7 +231,7 @@ pub fn recover_cluster(
 ) -> Result<Recovery, RecoverError> {
     configuration.validate()?;
     // An earlier configuration names incarnations of the old cluster, with which no server could vote.
-    let configuration = &configuration.as_founders();
+    let configuration = &configuration.for_bootstrap();
     let recovered = log.recover()?;
     let snapshot = recovered.newest_snapshot(snapshots)?;
     let Recovered { hard_state, base, entries, .. } = recovered;
@@ -252,16 +252,16 @@ pub fn recover_cluster(
         Some(meta) if tail.is_empty() && is_recovery_to(&meta, configuration) => (meta, true),
         found => {
             let id = recovered_entry(last)?;
-            let before = found.as_ref().map_or(0, |meta| meta.configuration.epoch());
-            let forced = configuration.clone().in_epoch(epoch(before, last, configuration));
+            let before = found.as_ref().map_or(0, |meta| meta.configuration.raw_cluster_id());
+            let forced = configuration.clone().with_raw_cluster_id(epoch(before, last, configuration));
             replay(snapshots, machine, found.as_ref(), &tail, id)?;
             (store_snapshot(snapshots, machine, id, &forced)?, false)
         }
     };
-    if !repeated || !continues || !hard_state.incarnation.is_founder() {
+    if !repeated || !continues || !hard_state.incarnation.is_bootstrap() {
         // Votes of the old cluster do not bind the new one: their terms are over, and this server is a
         // bootstrap member.
-        let hard_state = if hard_state.term >= meta.last.term && hard_state.incarnation.is_founder() {
+        let hard_state = if hard_state.term >= meta.last.term && hard_state.incarnation.is_bootstrap() {
             None
         } else {
             let term = hard_state.term.max(meta.last.term);
@@ -275,7 +275,7 @@ pub fn recover_cluster(
 /// Whether a recovery to this configuration wrote the snapshot. Compaction may have written one with the same
 /// members on only one survivor; mistaking it for a recovery would split that survivor from the others.
 fn is_recovery_to(snapshot: &SnapshotMeta, configuration: &Configuration) -> bool {
-    snapshot.configuration.cluster().is_some_and(|id| !id.is_founded() && !id.is_given())
+    snapshot.configuration.cluster().is_some_and(|id| !id.is_bootstrapped() && !id.is_assigned())
         && snapshot.configuration_index == snapshot.last.index
         && snapshot.configuration == *configuration
 }

@@ -9,6 +9,8 @@
 
 use std::time::{Duration, Instant};
 
+pub use crate::deprecated::telemetry::*;
+
 /// The reporting interval of saturation, and the resolution of the oldest entry's age.
 pub(crate) const SATURATION_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -24,9 +26,8 @@ pub enum Kind {
 }
 
 /// The description of a metric.
-#[doc(alias = "metric")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Figure {
+pub struct MetricDescription {
     /// Its name.
     pub name: &'static str,
     /// Its type.
@@ -40,9 +41,8 @@ macro_rules! figures {
         $(pub(crate) const $constant: &str = $name;)*
 
         /// All metrics that a server reports.
-        #[doc(alias = "metrics")]
-        pub const FIGURES: &[Figure] =
-            &[$(Figure { name: $name, kind: Kind::$kind, meaning: $meaning }),*];
+        pub const METRICS: &[MetricDescription] =
+            &[$(MetricDescription { name: $name, kind: Kind::$kind, meaning: $meaning }),*];
     };
 }
 
@@ -87,7 +87,7 @@ pub(crate) const DISPATCH_BATCH: [&str; 3] =
 
 /// Describes all metrics and creates the counters at 0, so that a scraper sees their first increment.
 pub(crate) fn register() {
-    for &Figure { name, kind, meaning } in FIGURES {
+    for &MetricDescription { name, kind, meaning } in METRICS {
         match kind {
             Kind::Counter => {
                 metrics::describe_counter!(name, meaning);

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use raft::core::{
-    Effect, Entry, EntryKind, Features, HardState, Input, Peer, Persisted, RaftCore, Regard, ReplyToken,
-    Request, Role, SnapshotMeta,
+    Effect, Entry, EntryKind, ExpectedPeer, Features, HardState, Input, Peer, Persisted, RaftCore,
+    ReplyToken, Request, Role, SnapshotMeta,
 };
 use raft::{Config, Configuration, EntryId, LogIndex, Server, Term, Time};
 
@@ -32,7 +32,7 @@ fn ask(core: &mut RaftCore, from: &str, request: Request) -> Vec<Effect> {
     ask_as(core, from, request, None)
 }
 
-fn ask_as(core: &mut RaftCore, from: &str, request: Request, regard: Option<Regard>) -> Vec<Effect> {
+fn ask_as(core: &mut RaftCore, from: &str, request: Request, regard: Option<ExpectedPeer>) -> Vec<Effect> {
     let mut effects = Vec::new();
     let from = Peer::new(from, format!("{from}:1"));
     core.step(Time::ZERO, Input::Request { from, request, reply: ReplyToken(1), regard }, &mut effects);
@@ -83,7 +83,7 @@ fn a_stranger_cannot_become_the_leader_to_start_a_campaign() {
 #[test]
 fn the_word_of_a_stranger_that_something_was_lost_is_not_believed() {
     let last = EntryId::new(1 << 61, 1 << 61);
-    let regard = Some(Regard { held: LogIndex(1 << 62), ..Regard::default() });
+    let regard = Some(ExpectedPeer { held: LogIndex(1 << 62), ..ExpectedPeer::default() });
     for (from, request) in [
         ("stranger", Request::PreVote { term: Term(6), last }),
         ("a", Request::PreVote { term: Term(6), last }),
@@ -103,14 +103,14 @@ fn the_word_of_a_stranger_that_something_was_lost_is_not_believed() {
 #[test]
 fn the_word_of_the_leader_or_a_voter_that_something_was_lost_is_believed() {
     let last = EntryId::new(5, 9);
-    let regard = Some(Regard { held: LogIndex(9), ..Regard::default() });
+    let regard = Some(ExpectedPeer { held: LogIndex(9), ..ExpectedPeer::default() });
     for (from, request) in [
         ("a", Request::Heartbeat { term: Term(5), features: Features(0) }),
         ("c", Request::Vote { term: Term(6), last, transfer: true }),
     ] {
         let mut core = follower();
         ask_as(&mut core, from, request, regard);
-        assert!(!core.incarnation().is_founder(), "{from}");
+        assert!(!core.incarnation().is_bootstrap(), "{from}");
         assert_eq!(core.hard_state().voted_for, None);
     }
 }
@@ -135,11 +135,11 @@ fn a_snapshot_that_no_leader_can_have_sent_is_not_taken() {
         SnapshotMeta { configuration: Configuration::default(), ..sound.clone() },
         SnapshotMeta { configuration: Configuration::new(learners), ..sound.clone() },
     ] {
-        assert!(!meta.is_sound_in(Term(5)));
+        assert!(!meta.is_valid_in(Term(5)));
         ask(&mut core, "a", Request::InstallSnapshot { term: Term(5), meta: meta.clone() });
         assert_eq!(core.snapshot(), None, "{meta:?}");
     }
-    assert!(sound.is_sound_in(Term(5)));
+    assert!(sound.is_valid_in(Term(5)));
     ask(&mut core, "a", Request::InstallSnapshot { term: Term(5), meta: sound.clone() });
     assert_eq!(core.snapshot(), Some(&sound));
 }

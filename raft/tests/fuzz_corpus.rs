@@ -13,8 +13,9 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
 use raft::core::{Entry, EntryKind, SnapshotMeta};
 use raft::sessions::SessionStateMachine;
-use raft::storage::{DataDirectory, LogOptions, MemoryFileSystem};
+use raft::storage::{DataDirectory, LogOptions};
 use raft::stream;
+use raft::testing::MemoryFileSystem;
 use raft::transport::wire::{
     Header, InstallSnapshotRequest, InstallSnapshotResponse, ReadIndexRequest, ReadIndexResponse,
     RequestFrame, ResponseBody, ResponseFrame, TimeFormat,

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft::core::{Entry, EntryKind, HardState, Peer, Regard, Request, Sequence, Write};
+use raft::core::{Entry, EntryKind, ExpectedPeer, HardState, Peer, Request, Sequence, Write};
 use raft::storage::{
     DataDirectory, LogOptions, LogStore, MemoryLog, MemorySnapshots, Recovered, StorageError,
 };
@@ -258,7 +258,7 @@ impl Transport for Counting {
         self.0.local_address()
     }
 
-    fn send(&self, to: &Peer, sequence: Sequence, request: Request, regard: Regard) {
+    fn send(&self, to: &Peer, sequence: Sequence, request: Request, regard: ExpectedPeer) {
         self.1.fetch_add(u64::from(matches!(request, Request::Heartbeat { .. })), Ordering::Relaxed);
         self.0.send(to, sequence, request, regard);
     }
@@ -268,7 +268,7 @@ impl Transport for Counting {
         to: &Peer,
         sequence: Sequence,
         request: Request,
-        regard: Regard,
+        regard: ExpectedPeer,
         state: SnapshotState,
         checksum: Option<u64>,
     ) {
@@ -414,7 +414,7 @@ impl Transport for Hanging {
         self.0.local_address()
     }
 
-    fn send(&self, to: &Peer, sequence: Sequence, request: Request, regard: Regard) {
+    fn send(&self, to: &Peer, sequence: Sequence, request: Request, regard: ExpectedPeer) {
         if !self.1.load(Ordering::Relaxed) {
             self.0.send(to, sequence, request, regard);
         }
@@ -425,7 +425,7 @@ impl Transport for Hanging {
         to: &Peer,
         sequence: Sequence,
         request: Request,
-        regard: Regard,
+        regard: ExpectedPeer,
         state: SnapshotState,
         checksum: Option<u64>,
     ) {

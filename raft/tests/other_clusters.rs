@@ -147,9 +147,9 @@ async fn a_cluster_of_an_older_version_gets_an_id_once_all_its_servers_are_there
 #[tokio::test]
 async fn a_member_that_has_to_learn_the_id_is_not_taken_for_a_stranger() {
     let cluster = Cluster::new(&[], Config::default()).await;
-    let id = ClusterId::founded(7);
+    let id = ClusterId::bootstrapped(7);
     let log = |id: ClusterId, commands: u64| {
-        let members = EntryKind::Configuration(voters(&["a", "b", "c"]).in_epoch(id.0));
+        let members = EntryKind::Configuration(voters(&["a", "b", "c"]).with_raw_cluster_id(id.0));
         let mut entries = vec![Entry::new(EntryId::new(1, 1), members, "".into())];
         entries.extend(
             (0..commands).map(|at| Entry::new(EntryId::new(1, 2 + at), EntryKind::Command, "new".into())),
@@ -161,7 +161,7 @@ async fn a_member_that_has_to_learn_the_id_is_not_taken_for_a_stranger() {
     };
     let a = cluster.start("a", log(id, 0), MemorySnapshots::default()).await;
     let mut told = a.raft.observe(|seen| matches!(seen, Observation::OtherCluster { .. }));
-    let c = cluster.start("c", log(ClusterId::UNLEARNED, 1), MemorySnapshots::default()).await;
+    let c = cluster.start("c", log(ClusterId::UNKNOWN, 1), MemorySnapshots::default()).await;
     let led = |metrics: &std::sync::Arc<raft::Metrics>| {
         metrics.ready && metrics.configuration.cluster() == Some(id)
     };

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use raft::core::{
-    Effect, Entry, EntryKind, HardState, Input, Peer, Persisted, RaftCore, Regard, ReplyToken, Request,
+    Effect, Entry, EntryKind, ExpectedPeer, HardState, Input, Peer, Persisted, RaftCore, ReplyToken, Request,
     SnapshotMeta, WriteId,
 };
 use raft::{Config, Configuration, EntryId, Incarnation, LogIndex, Server, Term, Time};
@@ -84,13 +84,13 @@ fn a_vote_of_a_life_that_is_over_does_not_leave() {
         from: Peer::new(from, format!("{from}:1")),
         request,
         reply: ReplyToken(reply),
-        regard: Some(Regard { incarnation: Incarnation::FOUNDER, held: LogIndex(held), epoch: 0 }),
+        regard: Some(ExpectedPeer { incarnation: Incarnation::BOOTSTRAP, held: LogIndex(held), epoch: 0 }),
     };
     let last = EntryId::new(1, 9);
     core.step(now, ask(Request::Vote { term: Term(2), last, transfer: false }, "b", 0, 1), &mut effects);
     assert_eq!(core.hard_state().voted_for, Some("b".into()));
     core.step(now, ask(Request::Vote { term: Term(3), last, transfer: false }, "c", 5, 2), &mut effects);
-    assert!(!core.incarnation().is_founder(), "it held five entries once");
+    assert!(!core.incarnation().is_bootstrap(), "it held five entries once");
     core.step(now, Input::Persisted { through: WriteId(2) }, &mut effects);
     let answers = |token: u64| {
         effects

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft::core::{
-    Entry, EntryKind, Features, HardState, Peer, Regard, Request, Response, Sequence, SnapshotMeta, WriteId,
+    Entry, EntryKind, ExpectedPeer, Features, HardState, Peer, Request, Response, Sequence, SnapshotMeta,
+    WriteId,
 };
 use raft::storage::{
     DataDirectory, LogOptions, LogStore, MemoryLog, MemorySnapshots, SnapshotSink, SnapshotStore,
@@ -128,7 +129,7 @@ impl Transport for Tapped {
         self.inner.local_address()
     }
 
-    fn send(&self, to: &Peer, sequence: Sequence, request: Request, regard: Regard) {
+    fn send(&self, to: &Peer, sequence: Sequence, request: Request, regard: ExpectedPeer) {
         assert!(!self.panics.load(Ordering::Relaxed), "told to");
         self.inner.send(to, sequence, request, regard);
     }
@@ -138,7 +139,7 @@ impl Transport for Tapped {
         to: &Peer,
         sequence: Sequence,
         request: Request,
-        regard: Regard,
+        regard: ExpectedPeer,
         state: SnapshotState,
         checksum: Option<u64>,
     ) {
@@ -376,7 +377,7 @@ async fn a_restore_that_was_never_decided_is_left_for_the_leaders_shorter_state(
     };
     let answer = tapped.ask("m", append(2)).await;
     let Some(Response::Append { success: false, features, .. }) = answer else { panic!("{answer:?}") };
-    assert!(features.contains(Features::LEFT_BEHIND));
+    assert!(features.contains(Features::DIVERGED));
     tapped.installed("m", 91, &meta(5, 2, "right\n"), "right\n").await;
     until("the leader's state", || lines(&journal) == ["right"]).await;
     assert_eq!(raft.metrics().borrow().last, EntryId::new(5, 2));

@@ -193,7 +193,8 @@ fn installed(answers: &[ResponseFrame]) -> Option<(bool, u64)> {
 async fn p10_a_snapshot_that_is_refused_in_the_middle_of_its_body_spoils_no_framing() {
     let folder = tempfile::tempdir().expect("a directory");
     let node = Node::leading_alone("b", folder.path()).await;
-    let named = Header { epoch: node.raft.configuration().configuration.epoch(), ..header("x", "b") };
+    let named =
+        Header { epoch: node.raft.configuration().configuration.raw_cluster_id(), ..header("x", "b") };
     let command = stale_pre_vote(named.clone());
     // A server of another kind names no receiver, and reads no answer before it has written everything.
     let other = Header { to: None, ..named.clone() };

@@ -8,9 +8,10 @@ use std::sync::Arc;
 use proptest::prelude::*;
 use raft::core::{HardState, SnapshotMeta, Write};
 use raft::storage::{
-    DataDirectory, File, FileLog, FileSnapshots, FileSystem, LockGuard, LogOptions, LogStore,
-    MemoryFileSystem, MemoryLog, MemorySnapshots, SnapshotStore, StdFileSystem, StorageError,
+    DataDirectory, File, FileLog, FileSnapshots, FileSystem, LockGuard, LogOptions, LogStore, MemoryLog,
+    MemorySnapshots, SnapshotStore, StdFileSystem, StorageError,
 };
+use raft::testing::MemoryFileSystem;
 use raft::{Configuration, EntryId, Incarnation, LogIndex, Server, Suffrage, Term};
 
 use crate::storage_support::{

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use raft::core::SnapshotMeta;
 use raft::storage::{
-    Always, CrashChoice, DataDirectory, FileSnapshots, FileSystem, Kept, LogOptions, LogStore, LostPages,
-    MemoryFileSystem, SnapshotStore, StorageError, Torn,
+    DataDirectory, FileSnapshots, FileSystem, LogOptions, LogStore, SnapshotStore, StorageError,
 };
+use raft::testing::{Always, CrashChoice, Kept, LostPages, MemoryFileSystem, Torn};
 use raft::{Configuration, EntryId, LogIndex, Server, Term};
 
 use crate::storage_support::{DIRECTORY, append, disk, layouts, log_on, log_with, script, states, vote};

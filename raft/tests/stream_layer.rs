@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use raft::core::Peer;
 use raft::transport::{
-    Accepted, ByteStream, Opening, SendError, StreamLayer, TcpLayer, TcpOptions, TcpTransport, Transport,
+    Accepted, ByteStream, Handshake, SendError, StreamLayer, TcpLayer, TcpOptions, TcpTransport, Transport,
 };
 use raft::{ServerAddress, ServerId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufStream, DuplexStream, duplex};
@@ -57,7 +57,7 @@ impl StreamLayer for Pipes {
         })
     }
 
-    fn dial(&self, to: &Peer) -> Opening {
+    fn dial(&self, to: &Peer) -> Handshake {
         self.dialled.fetch_add(1, Ordering::SeqCst);
         let address: SocketAddr = to.address.as_str().parse().expect("an address");
         let there = self.ports.lock().expect("not poisoned").get(&address).cloned();
@@ -118,7 +118,7 @@ impl StreamLayer for Knocking {
         })
     }
 
-    fn dial(&self, to: &Peer) -> Opening {
+    fn dial(&self, to: &Peer) -> Handshake {
         let opening = self.0.dial(to);
         Box::pin(async move {
             let mut stream = opening.await?;
@@ -193,7 +193,7 @@ async fn a_dial_that_never_ends_fails_the_request_in_time() {
             Box::pin(pending())
         }
 
-        fn dial(&self, _: &Peer) -> Opening {
+        fn dial(&self, _: &Peer) -> Handshake {
             Box::pin(pending())
         }
 

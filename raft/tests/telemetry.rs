@@ -16,7 +16,7 @@ use metrics::{
 };
 use raft::core::SnapshotMeta;
 use raft::storage::{MemoryLog, MemorySnapshots};
-use raft::telemetry::{FIGURES, Kind};
+use raft::telemetry::{Kind, METRICS};
 use raft::{Config, EntryId};
 
 type Seen = Arc<Mutex<BTreeMap<String, (Kind, Vec<f64>)>>>;
@@ -111,7 +111,7 @@ async fn every_documented_figure_is_reported_and_no_other() {
 
     let missing = || -> Vec<&str> {
         let seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
-        FIGURES.iter().map(|figure| figure.name).filter(|name| !seen.contains_key(*name)).collect()
+        METRICS.iter().map(|figure| figure.name).filter(|name| !seen.contains_key(*name)).collect()
     };
     for n in 0..2000 {
         if missing().is_empty() {
@@ -123,7 +123,7 @@ async fn every_documented_figure_is_reported_and_no_other() {
     }
     assert_eq!(missing(), [""; 0]);
     let seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
-    let known: BTreeMap<&str, Kind> = FIGURES.iter().map(|figure| (figure.name, figure.kind)).collect();
+    let known: BTreeMap<&str, Kind> = METRICS.iter().map(|figure| (figure.name, figure.kind)).collect();
     for (name, (kind, values)) in &*seen {
         assert_eq!(known.get(name.as_str()), Some(kind), "{name}");
         assert!(values.iter().all(|value| value.is_finite() && *value >= 0.0), "{name}: {values:?}");
@@ -143,7 +143,7 @@ fn every_figure_is_in_the_documentation() {
         Kind::Gauge => "gauge",
         Kind::Histogram => "histogram",
     };
-    let table: String = FIGURES
+    let table: String = METRICS
         .iter()
         .map(|figure| format!("| `{}` | {} | {} |\n", figure.name, kind(figure.kind), figure.meaning))
         .collect();

@@ -1,7 +1,7 @@
 //! Two clusters whose servers, disks and addresses are taken for each other's, and clusters of an older version that get an id
 //! (M16).
 
-use raft::core::{EntryKind, Regard, Request};
+use raft::core::{EntryKind, ExpectedPeer, Request};
 use raft::{ClusterId, ConfigurationChange, EntryId, LogIndex, Suffrage, Term};
 use simulation::options::Options;
 use simulation::world::World;
@@ -164,7 +164,7 @@ fn named(world: &mut World) -> ClusterId {
             .filter(|node| world.servers[*node].is_up() && !world.core(*node).configuration().is_empty())
             .map(|node| id(world, node))
             .collect();
-        ids[0].is_some_and(ClusterId::is_given) && ids.iter().all(|other| *other == ids[0])
+        ids[0].is_some_and(ClusterId::is_assigned) && ids.iter().all(|other| *other == ids[0])
     });
     id(world, world.servers.iter().position(|server| server.is_up()).expect("one is up")).expect("just seen")
 }
@@ -192,7 +192,7 @@ fn m16_a_cluster_of_an_older_version_gets_an_id_once_all_members_are_there() {
 fn names(request: &Request) -> bool {
     let Request::Append { entries, .. } = request else { return false };
     entries.iter().any(|entry| {
-        matches!(&entry.kind, EntryKind::Configuration(members) if members.cluster().is_some_and(ClusterId::is_given))
+        matches!(&entry.kind, EntryKind::Configuration(members) if members.cluster().is_some_and(ClusterId::is_assigned))
     })
 }
 
@@ -317,7 +317,7 @@ fn m16_a_founder_keeps_what_it_acknowledged_while_it_hears_its_leader() {
     world.wait("its client is answered", |world| world.acknowledged(value));
     assert_eq!(world.core(follower).commit_index(), LogIndex(0));
     let (term, last) = (world.core(follower).term(), world.core(follower).last());
-    let regard = Regard { epoch: ClusterId::founded(7 << 32).0, ..Regard::default() };
+    let regard = ExpectedPeer { epoch: ClusterId::bootstrapped(7 << 32).0, ..ExpectedPeer::default() };
     let request = Request::Append {
         term: Term(term.0 + 9),
         prev: EntryId::default(),
@@ -334,7 +334,7 @@ fn m16_a_founder_keeps_what_it_acknowledged_while_it_hears_its_leader() {
 fn m16_founders_that_each_drew_an_id_become_one_cluster() {
     let mut world = World::new(Options { own_ids: true, ..Options::calm(3, 0) });
     let drawn: Vec<_> = (0..3).map(|node| id(&world, node)).collect();
-    assert!(drawn[0].is_some_and(ClusterId::is_founded) && drawn[0] != drawn[1] && drawn[1] != drawn[2]);
+    assert!(drawn[0].is_some_and(ClusterId::is_bootstrapped) && drawn[0] != drawn[1] && drawn[1] != drawn[2]);
     let leader = world.leader();
     commit(&mut world, leader, 3);
     world.run_for(seconds(1));

@@ -1,6 +1,6 @@
 //! Disks that come back empty or old, servers that move, clusters that were recovered apart.
 
-use raft::core::{EntryKind, Outcome, Refusal, Regard, Request, Response, Role, SnapshotMeta};
+use raft::core::{EntryKind, ExpectedPeer, Outcome, Refusal, Request, Response, Role, SnapshotMeta};
 use raft::{ConfigurationChange, ConfigurationError, EntryId, Incarnation, LogIndex, Suffrage, Term};
 use simulation::options::Options;
 use simulation::world::World;
@@ -27,7 +27,7 @@ fn leads_nobody(world: &mut World, time: u64) {
 /// Whether the newest configuration gives its vote to the present life of a server.
 fn taken_in_anew(world: &World, leader: usize, node: usize) -> bool {
     let (id, life) = (&world.servers[node].peer.id, world.core(node).incarnation());
-    !life.is_founder() && world.core(leader).configuration().is_voter_as(id, life)
+    !life.is_bootstrap() && world.core(leader).configuration().is_voter_as(id, life)
 }
 
 /// What only the leader and the lost disk held must not be outvoted by the lost disk's successor and a server that lacks it.
@@ -39,7 +39,7 @@ fn nobody_is_elected_by_who_lost_its_past(mut world: World, lose: impl FnOnce(&m
     lose(&mut world, subject);
     world.start(subject);
     leads_nobody(&mut world, 5);
-    assert!(!world.core(subject).incarnation().is_founder(), "it knows that it lost its past");
+    assert!(!world.core(subject).incarnation().is_bootstrap(), "it knows that it lost its past");
     world.crash(leader);
     world.start(behind);
     leads_nobody(&mut world, 10);
@@ -234,12 +234,12 @@ fn m07_a_vote_goes_only_to_a_candidate_that_means_this_life() {
     let life = world.core(subject).incarnation();
     let last = world.core(subject).last();
     for (incarnation, granted) in
-        [(Incarnation::FOUNDER, false), (Incarnation(life.0 ^ 1), false), (life, true)]
+        [(Incarnation::BOOTSTRAP, false), (Incarnation(life.0 ^ 1), false), (life, true)]
     {
         let term = Term(world.core(subject).term().0.max(world.core(third).term().0) + 1);
         world.said.clear();
-        let epoch = world.core(third).configuration().epoch();
-        let regard = Regard { incarnation, epoch, ..Regard::default() };
+        let epoch = world.core(third).configuration().raw_cluster_id();
+        let regard = ExpectedPeer { incarnation, epoch, ..ExpectedPeer::default() };
         world.inject_as(third, subject, Request::Vote { term, last, transfer: false }, Some(regard));
         world.run_for(seconds(1) / 100);
         let said: Vec<bool> = world
@@ -319,12 +319,12 @@ fn m16_servers_of_different_epochs_do_not_listen_to_each_other() {
     let (leader, follower, third) = three(&mut world);
     commit(&mut world, leader, 3);
     world.run_for(seconds(1));
-    let foreign = Regard { epoch: 7, ..Regard::default() };
+    let foreign = ExpectedPeer { epoch: 7, ..ExpectedPeer::default() };
     let before = (world.core(follower).term(), world.core(follower).last());
     let term = Term(before.0.0 + 9);
     let meta = SnapshotMeta {
         last: EntryId::new(term.0, 99),
-        configuration: world.core(leader).configuration().clone().in_epoch(7),
+        configuration: world.core(leader).configuration().clone().with_raw_cluster_id(7),
         configuration_index: LogIndex(99),
         size: 0,
     };

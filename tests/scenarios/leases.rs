@@ -447,7 +447,7 @@ fn hears_of_a_newer_term(world: &mut World, leader: usize, from: usize) {
         success: false,
         last_log: LogIndex(0),
         features: Features::OURS,
-        incarnation: raft::Incarnation::FOUNDER,
+        incarnation: raft::Incarnation::BOOTSTRAP,
     };
     world.step(leader, Input::Response { from, sequence: Sequence(u64::MAX / 2), response });
 }

@@ -4,7 +4,9 @@ use std::cell::Cell;
 use std::panic::catch_unwind;
 use std::time::Duration;
 
-use autopilot::{Action, Instruction, NodeStatus, Verdict};
+use autopilot::NodeStatus;
+use autopilot::overrides::OverrideRequest;
+use autopilot::plan::{Action, Verdict};
 use simulation::mutant::Mutant;
 use simulation::pilot::Flight;
 use simulation::pilot::people::Lie;
@@ -39,12 +41,12 @@ fn id(world: &World, node: usize) -> autopilot::ServerId {
 
 fn cordon(world: &mut World, node: usize) {
     let server = id(world, node);
-    world.order(Instruction::Cordon { server, why: String::new() });
+    world.order(OverrideRequest::Cordon { server, why: String::new() });
 }
 
 fn drain(world: &mut World, node: usize) {
     let server = id(world, node);
-    world.order(Instruction::Drain { server, why: String::new() });
+    world.order(OverrideRequest::Drain { server, why: String::new() });
 }
 
 fn voters(world: &World) -> usize {
@@ -83,7 +85,7 @@ fn a_cordon_outlives_its_leader_and_ends_when_it_is_lifted() {
     assert!(!world.votes(3), "it is cordoned");
     assert_eq!(world.pilot(leader).expect("it flies").hand.cordoned.len(), 1);
     let server = id(&world, 3);
-    world.order(Instruction::Uncordon { server });
+    world.order(OverrideRequest::Uncordon { server });
     world.wait("it votes", |world| world.votes(3));
     world.settles();
 }
@@ -111,7 +113,7 @@ fn a_vote_that_a_person_took_away_comes_back_unless_the_server_is_cordoned() {
             world.run_for(seconds(8));
             assert_eq!(world.member(3), Some(raft::Suffrage::Nonvoter), "it is cordoned");
             let server = id(&world, 3);
-            world.order(Instruction::Uncordon { server });
+            world.order(OverrideRequest::Uncordon { server });
         }
         world.wait("it votes again", |world| world.votes(3));
         assert_eq!(world.count("autopilot: promotions"), promotions + 1);
@@ -123,7 +125,7 @@ fn a_vote_that_a_person_took_away_comes_back_unless_the_server_is_cordoned() {
 fn a_pause_outlives_its_leader_and_ends_by_itself() {
     let (mut world, old) = three_and_a_joiner(|_| {});
     let given = world.now;
-    world.order(Instruction::Pause { lasts: seconds(9), why: String::new() });
+    world.order(OverrideRequest::Pause { lasts: seconds(9), why: String::new() });
     world.run_for(ms(300));
     next_leader(&mut world, old);
     world.start(old);
@@ -140,7 +142,7 @@ fn in_a_maintenance_window_a_server_may_be_down() {
     world.wait("it flies", |world| world.pilot(leader).is_some_and(|pilot| pilot.took_over));
     let server = Some(id(&world, node));
     let (starts_in, lasts) = (Duration::ZERO, seconds(8));
-    world.order(Instruction::Schedule { server, starts_in, lasts, why: String::new() });
+    world.order(OverrideRequest::Schedule { server, starts_in, lasts, why: String::new() });
     world.run_for(ms(300));
     world.crash(node);
     world.run_for(seconds(7));

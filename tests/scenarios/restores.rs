@@ -79,12 +79,12 @@ fn d15_a_crash_while_a_restore_is_left_brings_it_back_whole_and_it_is_left_again
     let Undecided { mut world, without, left, at } = undecided(5);
     world.wait("the other one leaves the restore", |world| world.count(LEFT) > 0);
     let before = world.core(left).commit_index();
-    assert!(world.core(left).is_leaving() && before < at);
+    assert!(world.core(left).is_abandoning_restore() && before < at);
     world.crash(left);
     world.start(left);
     assert_eq!(world.core(left).last().index, at);
     commit(&mut world, without, 3);
-    assert!(world.count(LEFT) > 1 && !world.core(left).is_leaving());
+    assert!(world.count(LEFT) > 1 && !world.core(left).is_abandoning_restore());
     world.network.heal();
     world.settles();
 }

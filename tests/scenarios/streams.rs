@@ -79,7 +79,7 @@ fn r09_a_stale_refusal_takes_nothing_back() {
             success: false,
             last_log: LogIndex(1),
             features: Features::OURS,
-            incarnation: raft::Incarnation::FOUNDER,
+            incarnation: raft::Incarnation::BOOTSTRAP,
         };
         world.step(leader, Input::Response { from: id.clone(), sequence: Sequence(sequence), response });
     }
@@ -111,7 +111,7 @@ fn r09_a_refusal_that_names_less_than_matches_takes_nothing_back() {
             success: false,
             last_log: LogIndex(1),
             features: Features::OURS,
-            incarnation: raft::Incarnation::FOUNDER,
+            incarnation: raft::Incarnation::BOOTSTRAP,
         };
         world.step(leader, Input::Response { from: id.clone(), sequence, response });
         assert_eq!(world.core(leader).follower(&id).map(|view| view.matched), before);

@@ -145,7 +145,7 @@ fn e05_only_a_voters_own_answer_of_this_term_counts_and_counts_once() {
     // The specification, and who judges elections, know only what servers say.
     world.specification.stop();
     let mut answer = |from: &ServerId, sequence, term, granted| {
-        let response = Response::Vote { term, granted, incarnation: raft::Incarnation::FOUNDER };
+        let response = Response::Vote { term, granted, incarnation: raft::Incarnation::BOOTSTRAP };
         world.step(candidate, Input::Response { from: from.clone(), sequence, response });
         world.leads(candidate)
     };
@@ -377,7 +377,7 @@ fn e10_logs_are_compared_by_term_and_then_by_length() {
             let expected = (last.term, last.index) >= (own.term, own.index);
             assert_eq!(
                 world.said[0].1,
-                Response::Vote { term, granted: expected, incarnation: raft::Incarnation::FOUNDER },
+                Response::Vote { term, granted: expected, incarnation: raft::Incarnation::BOOTSTRAP },
                 "{last} against {own}"
             );
         }

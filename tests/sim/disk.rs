@@ -447,7 +447,7 @@ impl Disk {
             Mutant::OutgoingForgotten => {
                 for entry in &mut self.log.entries {
                     if let EntryKind::Configuration(configuration) = &mut entry.kind {
-                        *configuration = configuration.settled();
+                        *configuration = configuration.leave_joint();
                     }
                 }
             }

@@ -12,11 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use autopilot::config::{ChangePolicy, HealthPolicy, RemovalPolicy};
+use autopilot::core::Inputs;
 use autopilot::core::{Conditions, Outcome, Probing, Run, Sequence, Trigger};
-use autopilot::{
-    Action, ChangePolicy, ClusterView, Config, Hand, HealthPolicy, Inputs, KnownServer, NodeStatus, Plan,
-    RemovalPolicy, ServerId, State, Step,
-};
+use autopilot::plan::{Action, Plan};
+use autopilot::{ClusterView, Config, KnownServer, NodeStatus, Overrides, ServerId, State, Step};
 use raft::Time;
 use raft::core::RequestId;
 use rand::RngExt;
@@ -279,7 +279,7 @@ pub struct Pilot {
     /// Whom it asked the engine to add last.
     pub admitting: Option<ServerId>,
     /// The orders that stand.
-    pub hand: Hand,
+    pub hand: Overrides,
     /// Whether the application was asked for the ledger of an earlier leader.
     pub took_over: bool,
     /// Whether what is known is to be stored at the end of this round.
@@ -537,7 +537,7 @@ pub struct Questions {
     /// When, by the server's clock.
     pub at: Time,
     /// What the round is for.
-    pub mode: autopilot::Mode,
+    pub mode: autopilot::core::Mode,
     /// What the engine showed.
     pub view: ClusterView,
     /// What the application gave as configuration.

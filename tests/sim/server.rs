@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use raft::core::{Entry, Peer, RaftCore, Regard, ReplyToken, Request, RequestId, Role, Sequence, WriteId};
+use raft::core::{
+    Entry, ExpectedPeer, Peer, RaftCore, ReplyToken, Request, RequestId, Role, Sequence, WriteId,
+};
 use raft::{EntryId, Incarnation, LogIndex, ServerId, Term, Time};
 
 use crate::clock::Clock;
@@ -54,7 +56,7 @@ pub struct Received {
     /// What was asked.
     pub request: Request,
     /// What the asker takes the receiver for.
-    pub regard: Option<Regard>,
+    pub regard: Option<ExpectedPeer>,
 }
 
 /// A proposal in the log that a client waits for.

@@ -198,9 +198,9 @@ impl World {
         let configuration = Configuration::new(
             members.map(|s| Server::voter(s.peer.id.clone(), s.peer.address.clone())).collect(),
         );
-        let id = ClusterId::founded((1 + self.options.cluster) << 16).0;
+        let id = ClusterId::bootstrapped((1 + self.options.cluster) << 16).0;
         let drawn = self.options.own_ids || self.options.older;
-        let configuration = if drawn { configuration } else { configuration.in_epoch(id) };
+        let configuration = if drawn { configuration } else { configuration.with_raw_cluster_id(id) };
         let count = if self.options.bootstrap_all { self.options.voters } else { 1 };
         for node in 0..count {
             let request = self.workload.next_request();
@@ -219,7 +219,7 @@ impl World {
         let disk = &mut self.servers[node].disk;
         for entry in disk.queue.iter_mut().flat_map(|write| &mut write.entries) {
             if let EntryKind::Configuration(configuration) = &mut entry.kind {
-                *configuration = std::mem::take(configuration).in_epoch(0);
+                *configuration = std::mem::take(configuration).with_raw_cluster_id(0);
             }
         }
         let written = disk.queue.back().map(|write| write.id).unwrap_or_default();

@@ -105,8 +105,7 @@ impl Agent {
     }
 
     /// Resolves if an older running server has the same id. See [`Node::duplicate_id`].
-    #[doc(alias = "duplicate_id")]
-    pub async fn is_second(&self) -> String {
+    pub async fn duplicate_id(&self) -> String {
         self.0.duplicate_id().await
     }
 

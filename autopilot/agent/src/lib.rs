@@ -34,6 +34,7 @@ pub mod kv;
 
 mod agent;
 mod cli;
+mod deprecated;
 mod dev;
 
 #[cfg(test)]

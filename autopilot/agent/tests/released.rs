@@ -1,5 +1,6 @@
 //! Every path that the release at a34ca87 exported still resolves.
 
+#![allow(deprecated, reason = "these programs use the names of their release")]
 #![allow(unused_imports, reason = "the imports are the test")]
 
 use autopilot_agent::address::{

@@ -64,6 +64,7 @@ pub mod testing;
 mod application;
 mod builder;
 mod codec;
+mod deprecated;
 mod disk;
 mod http;
 mod log;

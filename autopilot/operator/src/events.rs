@@ -3,7 +3,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use autopilot::{Actor, Autopilot, Event, State};
+use autopilot::overrides::Actor;
+use autopilot::{Autopilot, Event, State};
 use parking_lot::Mutex;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;

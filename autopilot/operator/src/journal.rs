@@ -9,7 +9,9 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use autopilot::{Autopilot, Inputs, PlannedStep, Record, Time};
+use autopilot::core::{Inputs, Record};
+use autopilot::plan::PlannedStep;
+use autopilot::{Autopilot, Time};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde::Serialize;
@@ -205,8 +207,9 @@ async fn follow(mut journal: Journal, autopilot: &Autopilot) -> Journal {
 mod tests {
     use std::io::{BufRead, BufReader};
 
+    use autopilot::StablePromoter;
+    use autopilot::core::Round;
     use autopilot::testing::Situation;
-    use autopilot::{Round, StablePromoter};
     use flate2::read::GzDecoder;
 
     use super::*;

@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use autopilot::{Actor, ServerId};
+use autopilot::ServerId;
+use autopilot::overrides::Actor;
 use axum::Router;
 use axum::http::Method;
 use tokio::sync::Semaphore;

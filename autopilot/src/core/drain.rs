@@ -5,7 +5,7 @@ use raft_types::ServerId;
 use super::inputs::Inputs;
 use super::plan::Candidate;
 use super::safety::Safety;
-use crate::model::{Action, Order, Reason, ServerState, State, Step, preference};
+use crate::model::{Action, Override, Reason, ServerState, State, Step, preference};
 
 /// Returns whether the drain is complete: the server is neither a voter nor the leader.
 pub(super) fn is_drained(state: &State, server: &ServerId) -> bool {
@@ -15,7 +15,7 @@ pub(super) fn is_drained(state: &State, server: &ServerId) -> bool {
 /// Returns the next step for each drained server: first a leadership transfer, then a demotion.
 pub(super) fn drains(inputs: &Inputs, state: &State, safety: &Safety<'_>) -> Vec<Candidate> {
     let mut candidates = Vec::new();
-    for (id, Order { by, why, .. }) in &inputs.hand.drained {
+    for (id, Override { by, why, .. }) in &inputs.hand.drained {
         let Some(server) = state.server(id).filter(|_| !is_drained(state, id)) else { continue };
         let reason = Reason::Drained { by: by.clone(), why: why.clone() };
         if server.is_leader() {
@@ -54,7 +54,7 @@ pub fn successor(inputs: &Inputs, state: &State) -> Option<ServerId> {
 }
 
 fn best_successor(inputs: &Inputs, state: &State, safety: &Safety<'_>) -> Option<ServerId> {
-    let free = |server: &ServerState| !inputs.hand.holds_back(&server.id, inputs.now);
+    let free = |server: &ServerState| !inputs.hand.is_blocked(&server.id, inputs.now);
     let fit = |server: &&ServerState| safety.transfer(server).is_ok() && free(server);
     state.servers.values().filter(fit).min_by(|a, b| preference(a, b)).map(|server| server.id.clone())
 }

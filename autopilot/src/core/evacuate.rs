@@ -29,7 +29,7 @@ pub(super) fn transfer(inputs: &Inputs, state: &State) -> Option<Candidate> {
     if healthy < state.quorum {
         return refused(Reason::QuorumAfter { healthy, quorum: state.quorum });
     }
-    let eligible = followers().filter(|server| !inputs.hand.holds_back(&server.id, inputs.now));
+    let eligible = followers().filter(|server| !inputs.hand.is_blocked(&server.id, inputs.now));
     let Some(target) = eligible.min_by(|a, b| preference(a, b)) else {
         return refused(Reason::NoSuccessor);
     };

@@ -2,22 +2,22 @@
 
 use raft_types::ServerId;
 
-use super::inputs::{Inputs, News};
+use super::inputs::{Inputs, RoundEvent};
 use super::reuse::Walk;
 use super::{drain, suspension};
-use crate::model::{EventKind, Memory, Plan, Reason, Refusal, ServerState, State, Verdict};
+use crate::model::{EventKind, History, Plan, Reason, Refusal, ServerState, State, Verdict};
 
 /// Compares this round with the previous one, and records in `memory` which events were reported.
-pub(super) fn events(inputs: &Inputs, state: &State, plan: &Plan, memory: &mut Memory) -> Vec<News> {
+pub(super) fn events(inputs: &Inputs, state: &State, plan: &Plan, memory: &mut History) -> Vec<RoundEvent> {
     let mut before = Walk::new(&inputs.memory.servers);
     let turned = |server: &&ServerState| {
         before.find(&server.id).is_some_and(|before| before.healthy != server.health.healthy)
     };
-    let mut events: Vec<News> = state.servers.values().filter(turned).map(health_change).collect();
-    let suspended = |memory: &Memory| suspension::reason(memory.suspended, inputs.now);
+    let mut events: Vec<RoundEvent> = state.servers.values().filter(turned).map(health_change).collect();
+    let suspended = |memory: &History| suspension::reason(memory.suspended, inputs.now);
     if let (None, Some(reason)) = (suspended(&inputs.memory), suspended(memory)) {
         let server = state.leader.clone().unwrap_or_else(|| inputs.view.id.clone());
-        events.push(News { what: EventKind::Suspended, server, reason });
+        events.push(RoundEvent { what: EventKind::Suspended, server, reason });
     }
     let done = |id: &&ServerId| drain::is_drained(state, id) && !state.is_empty();
     let drained: Vec<ServerId> = inputs.hand.drained.keys().filter(done).cloned().collect();
@@ -27,23 +27,23 @@ pub(super) fn events(inputs: &Inputs, state: &State, plan: &Plan, memory: &mut M
     };
     for server in memory.drained.iter().filter(|id| !inputs.memory.drained.contains(id)) {
         let (server, reason) = (server.clone(), Reason::DrainDone);
-        events.push(News { what: EventKind::DrainDone, server, reason });
+        events.push(RoundEvent { what: EventKind::DrainDone, server, reason });
     }
     refusals(inputs, plan, memory, &mut events);
     events
 }
 
 /// Returns the event for a change of health.
-fn health_change(server: &ServerState) -> News {
+fn health_change(server: &ServerState) -> RoundEvent {
     let (what, reason) = match server.health.reasons.first() {
         None => (EventKind::BecameHealthy, Reason::Healthy),
         Some(reason) => (EventKind::BecameUnhealthy, Reason::Health(reason.clone())),
     };
-    News { what, server: server.id.clone(), reason }
+    RoundEvent { what, server: server.id.clone(), reason }
 }
 
 /// Reports each refusal once, and again if its reason changes.
-fn refusals(inputs: &Inputs, plan: &Plan, memory: &mut Memory, events: &mut Vec<News>) {
+fn refusals(inputs: &Inputs, plan: &Plan, memory: &mut History, events: &mut Vec<RoundEvent>) {
     let mut refused = Vec::new();
     for decision in plan.decisions.iter().filter(|decision| decision.verdict == Verdict::Refused) {
         let (server, action) = (decision.server.clone(), decision.action);
@@ -52,7 +52,7 @@ fn refusals(inputs: &Inputs, plan: &Plan, memory: &mut Memory, events: &mut Vec<
             refused.last().is_some_and(|refusal| inputs.memory.refused.binary_search(refusal).is_ok());
         if !reported {
             let (server, reason) = (decision.server.clone(), decision.reason.clone());
-            events.push(News { what: EventKind::Refused, server, reason });
+            events.push(RoundEvent { what: EventKind::Refused, server, reason });
         }
     }
     refused.sort_unstable();

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use raft_types::Time;
 
-use crate::model::{HealthPolicy, ServerMemory};
+use crate::model::{HealthPolicy, ServerHistory};
 
 /// The penalty for one transition to unhealthy.
 const ONE: u32 = 1_000;
@@ -41,7 +41,7 @@ fn time_until(mut count: u32, goal: u32, half_life: Duration) -> Duration {
 }
 
 /// Applies decay, and adds the penalty if the server became unhealthy.
-pub(super) fn update(seen: &mut ServerMemory, policy: &HealthPolicy, now: Time, turned_bad: bool) {
+pub(super) fn update(seen: &mut ServerHistory, policy: &HealthPolicy, now: Time, turned_bad: bool) {
     if seen.flaps == 0 && !turned_bad {
         return;
     }
@@ -59,13 +59,13 @@ pub(super) fn update(seen: &mut ServerMemory, policy: &HealthPolicy, now: Time, 
 }
 
 /// Stores the count as decayed at `now`, for a reader with a different clock.
-pub(super) fn settle(seen: &mut ServerMemory, policy: &HealthPolicy, now: Time) {
+pub(super) fn settle(seen: &mut ServerHistory, policy: &HealthPolicy, now: Time) {
     seen.flaps = decayed(seen.flaps, now.since(seen.flaps_at), policy.flap_half_life);
     seen.flaps_at = now;
 }
 
 /// Until when the server counts as flapping, if it does.
-pub(super) fn until(seen: &ServerMemory, policy: &HealthPolicy) -> Option<Time> {
+pub(super) fn until(seen: &ServerHistory, policy: &HealthPolicy) -> Option<Time> {
     let goal = policy.flap_limit.saturating_mul(ONE) / 2;
     seen.flapping.then(|| seen.flaps_at + time_until(seen.flaps, goal, policy.flap_half_life))
 }
@@ -106,7 +106,7 @@ mod tests {
     #[test]
     fn three_turns_in_a_row_make_it_flap_until_half_of_the_limit_is_left() {
         let policy = HealthPolicy::default();
-        let mut seen = ServerMemory::default();
+        let mut seen = ServerHistory::default();
         let mut now = Time::ZERO;
         for turn in 1..=3 {
             update(&mut seen, &policy, now, true);

@@ -14,9 +14,8 @@ use crate::model::{
 use crate::promoter::{Promoter, StablePromoter};
 
 /// A dry-run plan: the steps that autopilot would take if no server's condition changed.
-#[doc(alias = "plan", alias = "dry run")]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Proposal {
+pub struct DryRunPlan {
     /// When it was made.
     pub at: Time,
     /// The Raft term it is valid in.
@@ -32,7 +31,7 @@ pub struct Proposal {
     pub complete: bool,
 }
 
-/// One step of a [`Proposal`].
+/// One step of a [`DryRunPlan`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProposedStep {
     /// What to do and why.
@@ -49,22 +48,22 @@ pub struct ProposedStep {
     pub tolerance_after: usize,
 }
 
-/// The predicted result of a configuration. Unlike a [`Proposal`], it continues after a leadership transfer, so its
+/// The predicted result of a configuration. Unlike a [`DryRunPlan`], it continues after a leadership transfer, so its
 /// steps cannot be applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Preview {
     /// The steps.
-    pub proposal: Proposal,
+    pub proposal: DryRunPlan,
     /// The state after the last step.
     pub state: State,
 }
 
 impl Preview {
-    /// Simulates rounds from these inputs, as [`Proposal::compute`] does.
+    /// Simulates rounds from these inputs, as [`DryRunPlan::compute`] does.
     #[must_use]
     pub fn compute(inputs: &Inputs, promoter: &dyn Promoter) -> Self {
-        let (proposal, state) = Proposal::simulate(inputs, promoter, true);
+        let (proposal, state) = DryRunPlan::simulate(inputs, promoter, true);
         Self { proposal, state }
     }
 
@@ -101,7 +100,7 @@ fn upper_quartile<T: Copy + Ord>(values: impl Iterator<Item = T>) -> Option<T> {
     values.get(values.len() * 3 / 4).copied()
 }
 
-impl Proposal {
+impl DryRunPlan {
     /// The maximum number of simulated steps.
     pub const STEPS_MAX: usize = 64;
 
@@ -211,7 +210,7 @@ fn record_step(simulated: &mut Inputs, planned: &PlannedStep) {
     simulated.memory.performed(&planned.step, &how);
 }
 
-impl fmt::Display for Proposal {
+impl fmt::Display for DryRunPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,

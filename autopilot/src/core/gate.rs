@@ -10,7 +10,7 @@
 use raft_types::{ServerId, Time};
 
 use super::probe::Probe;
-use crate::model::{Hand, NodeStatus, Reason, ServerState, State, Step};
+use crate::model::{NodeStatus, Overrides, Reason, ServerState, State, Step};
 
 /// The question that a probe answers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,7 +46,13 @@ impl Purpose {
     ///
     /// # Errors
     /// Why the change must not be made now.
-    pub fn check(&self, state: &State, hand: &Hand, probe: Option<&Probe>, now: Time) -> Result<(), Reason> {
+    pub fn check(
+        &self,
+        state: &State,
+        hand: &Overrides,
+        probe: Option<&Probe>,
+        now: Time,
+    ) -> Result<(), Reason> {
         if probe.is_some_and(Probe::is_deposed) {
             return Err(Reason::NotLeader);
         }
@@ -78,7 +84,7 @@ impl Purpose {
 fn quorum_without(
     id: &ServerId,
     state: &State,
-    hand: &Hand,
+    hand: &Overrides,
     probe: Option<&Probe>,
     now: Time,
 ) -> Result<(), Reason> {

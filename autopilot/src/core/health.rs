@@ -11,7 +11,7 @@ use raft_types::{EntryId, LogIndex, ServerId, Term, Time};
 use super::flaps;
 use super::inputs::Inputs;
 use crate::model::{
-    Config, HealthPolicy, HealthReason, Measured, NodeStatus, ServerHealth, ServerMemory, ServerStats,
+    Config, HealthPolicy, HealthReason, Measured, NodeStatus, ServerHealth, ServerHistory, ServerStats,
     Witnesses,
 };
 
@@ -114,7 +114,7 @@ pub(super) fn sample(
     is_me: bool,
     stats: Option<ServerStats>,
     measured: &Measured,
-    before: Option<&ServerMemory>,
+    before: Option<&ServerHistory>,
 ) -> Sample {
     let view = &inputs.view;
     let own = ServerStats {
@@ -140,7 +140,7 @@ pub(super) fn judge(
     status: NodeStatus,
     sample: &Sample,
     fault: Option<HealthReason>,
-    seen: &mut ServerMemory,
+    seen: &mut ServerHistory,
     before: bool,
     health: &mut ServerHealth,
 ) {
@@ -236,7 +236,7 @@ fn measured(leader: Option<EntryId>, limits: Limits, stats: &ServerStats, reason
 }
 
 /// Records whether this sample failed. Of samples in quick succession, only the newest counts.
-fn note_sample(by: &Thresholds<'_>, seen: &mut ServerMemory, bad: bool) {
+fn note_sample(by: &Thresholds<'_>, seen: &mut ServerHistory, bad: bool) {
     let now = by.inputs.now;
     let quick = seen.sampled_at.is_some_and(|at| now.since(at) < by.apart);
     if quick {
@@ -250,7 +250,7 @@ fn note_sample(by: &Thresholds<'_>, seen: &mut ServerMemory, bad: bool) {
 
 /// Returns `Some` if the recent samples make the server unhealthy, with a reason if the newest sample passed.
 fn sampled_verdict(
-    seen: &ServerMemory,
+    seen: &ServerHistory,
     policy: &HealthPolicy,
     was_healthy: Option<bool>,
     good: bool,
@@ -276,7 +276,7 @@ pub(super) fn joining_until(
     id: &ServerId,
     votes: bool,
     before: Option<LogIndex>,
-    seen: &mut ServerMemory,
+    seen: &mut ServerHistory,
 ) -> Option<Time> {
     let Thresholds { inputs, policy, .. } = by;
     if votes || seen.proven || policy.joining.is_zero() {
@@ -297,7 +297,7 @@ pub(super) fn joining_until(
 /// stabilization time of the run, so that a failover alone changes nothing. A non-voter must be observed for the
 /// full time, by this leader or by one whose ledger it imported.
 pub(super) fn stable_at(
-    seen: &ServerMemory,
+    seen: &ServerHistory,
     policy: &HealthPolicy,
     votes: bool,
     first_state_at: Time,

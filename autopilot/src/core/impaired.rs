@@ -121,7 +121,7 @@ impl Impaired<'_, '_> {
         let eligible = |it: &&ServerState| {
             self.safety.transfer(it).is_ok()
                 && it.is_stable(now)
-                && !hand.holds_back(&it.id, now)
+                && !hand.is_blocked(&it.id, now)
                 && better(it)
         };
         let mut targets: Vec<_> = state.servers.values().filter(eligible).collect();

@@ -7,7 +7,7 @@ use raft_types::{ServerId, Term, Time};
 use serde::{Deserialize, Serialize};
 
 use crate::model::{
-    Capabilities, ClusterView, Config, EventKind, Hand, KnownServer, Memory, Plan, Reason, ServerStats,
+    Capabilities, ClusterView, Config, EventKind, History, KnownServer, Overrides, Plan, Reason, ServerStats,
     State, Step, Witnesses, duration_text,
 };
 
@@ -42,7 +42,7 @@ pub struct Inputs {
     pub cool_downs: Vec<CoolDown>,
     /// The operator overrides.
     #[serde(default)]
-    pub hand: Hand,
+    pub hand: Overrides,
     /// Why the previous leader's overrides have not been read yet, if so. No changes are made until they are.
     #[serde(default)]
     pub orders_unread: Option<String>,
@@ -53,15 +53,14 @@ pub struct Inputs {
     /// Set if the promoter is unresponsive. It is then not called. Health is still evaluated, but it proposes no
     /// promotions, and no server is removed, because the promoter might have kept it.
     #[serde(default)]
-    pub silent_promoter: Option<SilentPromoter>,
+    pub silent_promoter: Option<UnresponsivePromoter>,
     /// The state from the previous round; the default value in the first round of a run.
-    pub memory: Memory,
+    pub memory: History,
 }
 
 /// An unresponsive promoter.
-#[doc(alias = "unresponsive promoter")]
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct SilentPromoter {
+pub struct UnresponsivePromoter {
     /// Its name.
     pub name: String,
     /// A description of the fault.
@@ -112,7 +111,7 @@ impl CoolDown {
 
     /// Returns the server that was found alive, if that is the cause.
     pub(super) fn found_alive(&self) -> Option<&ServerId> {
-        self.step.loser().filter(|_| self.error == Self::STILL_ANSWERS)
+        self.step.demoted_or_removed().filter(|_| self.error == Self::STILL_ANSWERS)
     }
 }
 
@@ -124,18 +123,17 @@ pub struct Round {
     /// The decisions and the chosen step.
     pub plan: Plan,
     /// The events since the previous round.
-    pub events: Vec<News>,
+    pub events: Vec<RoundEvent>,
     /// The state to pass to the next round.
-    pub memory: Memory,
+    pub memory: History,
     /// The earliest time at which a timer may change the result.
     pub next_wake: Option<Time>,
 }
 
 /// An event detected by a round.
-#[doc(alias = "event")]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the names of the other fields say all")]
-pub struct News {
+pub struct RoundEvent {
     pub what: EventKind,
     /// The affected server.
     pub server: ServerId,

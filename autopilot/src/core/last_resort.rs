@@ -7,14 +7,14 @@ use raft_types::ServerId;
 
 use super::inputs::Inputs;
 use super::policy::Policy;
-use crate::model::{Config, Memory, ServerState, State};
+use crate::model::{Config, History, ServerState, State};
 use crate::promoter::PromoterInput;
 
 /// Lets flapping standbys become stable after the usual stabilization time where no steady standby can do their job.
 pub(super) fn lift_damping(
     inputs: &Inputs,
     config: &Config,
-    memory: &Memory,
+    memory: &History,
     state: &mut State,
     policy: &mut Policy<'_>,
 ) {

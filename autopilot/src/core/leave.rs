@@ -65,7 +65,7 @@ fn has_pending_join(inputs: &Inputs, state: &State) -> bool {
     inputs.known.servers.values().any(|known| {
         known.node_status == NodeStatus::Alive
             && state.server(&known.id).is_none()
-            && !stones.get(&known.id).is_some_and(|stone| stone.holds(known.incarnation))
+            && !stones.get(&known.id).is_some_and(|stone| stone.applies_to(known.incarnation))
     })
 }
 
@@ -76,7 +76,7 @@ fn may_vote(inputs: &Inputs, server: &ServerState) -> bool {
         matches!(reason, Reason::NeverVotes { .. } | Reason::NotWanted { .. } | Reason::PromoterFault { .. })
             || matches!(reason, Reason::IsStaging)
     });
-    !server.is_voter() && !never && !inputs.hand.holds_back(&server.id, inputs.now)
+    !server.is_voter() && !never && !inputs.hand.is_blocked(&server.id, inputs.now)
 }
 
 /// Returns whether the server may soon count towards the quorum, or soon be gone.
@@ -93,7 +93,7 @@ mod tests {
     use raft_types::LogIndex;
 
     use super::*;
-    use crate::model::{Hand, KnownServer};
+    use crate::model::{KnownServer, Overrides};
     use crate::promoter::StablePromoter;
     use crate::testing::Situation;
 
@@ -172,7 +172,7 @@ mod tests {
     #[test]
     fn of_two_who_leave_the_second_waits_for_the_first() {
         let both = Situation::new("n1").voter("n2").with(|inputs| {
-            inputs.hand.leaving.insert("n2".into(), inputs.now + Hand::LEAVING);
+            inputs.hand.leaving.insert("n2".into(), inputs.now + Overrides::LEAVING);
         });
         assert_eq!(judged(&both, "n1"), needed(0, 1, true));
         assert_eq!(judged(&both, "n2"), Leave::Free);

@@ -11,7 +11,8 @@ use super::hash::fnv;
 use super::inputs::Inputs;
 use super::{flaps, progress};
 use crate::model::{
-    CHANGES_REMEMBERED_MAX, Config, ExportTime, Hand, Ledger, LedgerError, Memory, Order, ServerMemory, State,
+    CHANGES_REMEMBERED_MAX, Config, ExportTime, History, Ledger, LedgerError, Override, Overrides,
+    ServerHistory, State,
 };
 use raft_types::{ServerId, Time};
 
@@ -25,9 +26,9 @@ const HEAD: &str = "autopilot ledger 1 ";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Takeover {
     /// The memory for the first round.
-    pub memory: Memory,
+    pub memory: History,
     /// The active operator overrides.
-    pub hand: Hand,
+    pub hand: Overrides,
     /// Why the health history was rejected, if it was.
     pub refused: Option<LedgerError>,
 }
@@ -35,7 +36,7 @@ pub struct Takeover {
 impl Ledger {
     /// Creates a ledger from the leader's current state.
     #[must_use]
-    pub fn export(state: &State, memory: &Memory, hand: &Hand, config: &Config, now: Time) -> Self {
+    pub fn export(state: &State, memory: &History, hand: &Overrides, config: &Config, now: Time) -> Self {
         let mut memory = memory.clone();
         for seen in memory.servers.values_mut() {
             flaps::update(seen, &config.health, now, false);
@@ -149,7 +150,7 @@ impl Ledger {
         Ok(Takeover { memory, hand, refused })
     }
 
-    fn history(&self, now: Time) -> Memory {
+    fn history(&self, now: Time) -> History {
         let mut memory = self.memory.clone();
         for seen in memory.servers.values_mut() {
             // This leader must measure for itself how long a server has been dead.
@@ -168,15 +169,15 @@ impl Ledger {
 
     /// Returns the memory without health history. `present` is a lower bound on the current time, on the ledger's
     /// clock.
-    fn without_health(&self, inputs: &Inputs, present: Time) -> Memory {
-        let mut memory = Memory {
+    fn without_health(&self, inputs: &Inputs, present: Time) -> History {
+        let mut memory = History {
             changes: self.memory.changes.clone(),
             removals: self.memory.removals.clone(),
             voter_removed_at: self.memory.voter_removed_at,
             tombstones: self.memory.tombstones.clone(),
             stable_size: self.memory.stable_size,
             voters: self.memory.voters,
-            ..Memory::default()
+            ..History::default()
         };
         // Do this before shifting: a clock that has just started cannot represent earlier times.
         forget_limits(&mut memory, &inputs.config.clone().unwrap_or_default(), present);
@@ -221,11 +222,11 @@ impl Ledger {
     fn check_bounds(&self) -> Result<(), LedgerError> {
         let corrupt = |what| Err(LedgerError::Corrupt { what });
         let (memory, hand) = (&self.memory, &self.hand);
-        if memory.servers.len() > Self::SERVERS_MAX || memory.tombstones.len() > Memory::TOMBSTONES_MAX {
+        if memory.servers.len() > Self::SERVERS_MAX || memory.tombstones.len() > History::TOMBSTONES_MAX {
             return corrupt("too many servers");
         }
         let orders = [hand.cordoned.len(), hand.drained.len(), hand.windows.len(), hand.leaving.len()];
-        if orders.iter().any(|count| *count > Hand::ORDERS_MAX) {
+        if orders.iter().any(|count| *count > Overrides::OVERRIDES_MAX) {
             return corrupt("too many overrides");
         }
         if memory.changes.len().max(memory.removals.len()) > CHANGES_REMEMBERED_MAX {
@@ -239,7 +240,7 @@ impl Ledger {
         let ends = hand.windows.iter().map(|window| window.until);
         let ends = ends.chain(hand.leaving.values().copied());
         let mut ends = ends.chain(hand.paused.iter().map(|pause| pause.until));
-        if ends.any(|until| until.since(ORIGIN) > Hand::SPAN_MAX * 2) {
+        if ends.any(|until| until.since(ORIGIN) > Overrides::SPAN_MAX * 2) {
             return corrupt("an override exceeds the maximum duration");
         }
         Ok(())
@@ -247,7 +248,7 @@ impl Ledger {
 }
 
 /// Forgets the steps that no limit counts any more.
-fn forget_limits(memory: &mut Memory, config: &Config, now: Time) {
+fn forget_limits(memory: &mut History, config: &Config, now: Time) {
     let within = |times: &mut Vec<Time>, window| times.retain(|at| now.since(*at) < window);
     within(&mut memory.removals, config.removal.window);
     within(&mut memory.changes, config.changes.window);
@@ -255,7 +256,7 @@ fn forget_limits(memory: &mut Memory, config: &Config, now: Time) {
 }
 
 /// Merges into the run's memory the parts of the ledger that cannot be observed.
-fn merge_history(inputs: &Inputs, left: Memory) -> Memory {
+fn merge_history(inputs: &Inputs, left: History) -> History {
     let mut memory = inputs.memory.clone();
     for (id, seen) in left.servers {
         let Some(own) = memory.servers.get_mut(&id) else { continue };
@@ -275,7 +276,7 @@ fn merge_history(inputs: &Inputs, left: Memory) -> Memory {
     memory.stable_size = memory.stable_size.max(left.stable_size);
     for (id, stone) in &left.tombstones {
         // Skip servers that have rejoined since.
-        let room = memory.tombstones.len() < Memory::TOMBSTONES_MAX;
+        let room = memory.tombstones.len() < History::TOMBSTONES_MAX;
         if room && inputs.view.configuration.server(id).is_none() {
             memory.tombstones.entry(id.clone()).or_insert_with(|| stone.clone());
         }
@@ -288,7 +289,7 @@ fn shift(at: &mut Time, from: Time, to: Time) {
     *at = if *at >= from { to + at.since(from) } else { to - from.since(*at) };
 }
 
-fn shift_memory(memory: &mut Memory, from: Time, to: Time) {
+fn shift_memory(memory: &mut History, from: Time, to: Time) {
     let each = |at: &mut Time| shift(at, from, to);
     memory.servers.values_mut().for_each(|seen| shift_server(seen, from, to));
     memory.first_state_at.iter_mut().for_each(each);
@@ -300,7 +301,7 @@ fn shift_memory(memory: &mut Memory, from: Time, to: Time) {
     memory.tombstones.values_mut().for_each(|stone| shift(&mut stone.at, from, to));
 }
 
-fn shift_server(seen: &mut ServerMemory, from: Time, to: Time) {
+fn shift_server(seen: &mut ServerHistory, from: Time, to: Time) {
     let each = |at: &mut Time| shift(at, from, to);
     each(&mut seen.since);
     each(&mut seen.flaps_at);
@@ -309,9 +310,9 @@ fn shift_server(seen: &mut ServerMemory, from: Time, to: Time) {
     seen.progress_at.iter_mut().for_each(each);
 }
 
-fn shift_hand(hand: &mut Hand, from: Time, to: Time) {
+fn shift_hand(hand: &mut Overrides, from: Time, to: Time) {
     let each = |at: &mut Time| shift(at, from, to);
-    let orders = |orders: &mut BTreeMap<ServerId, Order>| {
+    let orders = |orders: &mut BTreeMap<ServerId, Override>| {
         orders.values_mut().for_each(|order| shift(&mut order.at, from, to));
     };
     orders(&mut hand.cordoned);

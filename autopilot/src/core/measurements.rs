@@ -11,7 +11,7 @@ use raft_types::{LogIndex, ServerId, Time};
 
 use super::inputs::KnownServers;
 use super::probe::Probe;
-use crate::model::{ClusterView, Config, Latency, Links, Measured, Memory};
+use crate::model::{ClusterView, Config, History, Latency, Links, Measured};
 
 /// An outlier's commit time exceeds this multiple of the usual one, plus the margin.
 const OUTLIER_FACTOR: u32 = 4;
@@ -49,13 +49,13 @@ impl Measurements {
     }
 
     /// Marks the leader in the memory from which the next ledger is made. The next round clears the mark.
-    pub(super) fn abdicate(memory: &mut Memory, leader: &ServerId) {
+    pub(super) fn abdicate(memory: &mut History, leader: &ServerId) {
         if let Some(seen) = memory.servers.get_mut(leader) {
             Arc::make_mut(&mut seen.meta).insert(ABDICATED.to_owned(), String::new());
         }
     }
 
-    pub(super) fn imported(&mut self, memory: &Memory, now: Time) {
+    pub(super) fn imported(&mut self, memory: &History, now: Time) {
         let marked = memory.servers.iter().find(|(_, seen)| seen.meta.contains_key(ABDICATED));
         self.predecessor = marked.map(|(id, _)| (id.clone(), now));
     }

@@ -53,18 +53,21 @@ pub use add::{AddPlan, AddRefusal, may_evict, plan_add};
 pub use conditions::Conditions;
 pub use drain::successor;
 pub use explain::{Explanation, Fact, Topic, explain};
-pub use forecast::{Preview, Proposal, ProposedStep};
+pub use forecast::{DryRunPlan, Preview, ProposedStep};
 pub use gate::Purpose;
-pub use inputs::{CoolDown, Inputs, KnownServers, Mode, News, Round, SilentPromoter};
+pub use inputs::{CoolDown, Inputs, KnownServers, Mode, Round, RoundEvent, UnresponsivePromoter};
 pub use leave::{Leave, leave};
 pub use ledger::Takeover;
 pub use probe::Probe;
 pub use probing::Probing;
 pub use replay::{Record, RecordedRound, Replay, ReplayedRound, replay};
-pub use reuse::Spare;
-pub use run::{Gathered, Run, Trigger, everybody_answered, expected};
+pub use reuse::RoundBuffers;
+pub use run::{Gathered, Run, Trigger, all_responded, expected};
 pub use safe_to_stop::safe_to_stop;
 pub use sequence::{Operation, Outcome, Published, Sequence};
+
+pub use crate::deprecated::core::*;
+pub use crate::model::{CopyOnWrite, History, InputsHash, Performed, Refusal, ServerHistory, Suspension};
 
 use self::impaired::Impaired;
 use self::plan::Considered;
@@ -79,12 +82,12 @@ impl Round {
     /// ([`Inputs::silent_promoter`]) is not called.
     #[must_use]
     pub fn run(inputs: &Inputs, promoter: &dyn Promoter) -> Self {
-        Self::run_with(inputs, promoter, &mut Spare::default())
+        Self::run_with(inputs, promoter, &mut RoundBuffers::default())
     }
 
     /// Like [`Round::run`], but reuses the allocations in `spare`.
     #[must_use]
-    pub fn run_with(inputs: &Inputs, promoter: &dyn Promoter, spare: &mut Spare) -> Self {
+    pub fn run_with(inputs: &Inputs, promoter: &dyn Promoter, spare: &mut RoundBuffers) -> Self {
         let mut policy = match &inputs.silent_promoter {
             Some(silent) => Policy::absent(&silent.name, &silent.fault),
             None => Policy::new(promoter),

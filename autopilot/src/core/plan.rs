@@ -127,7 +127,7 @@ fn consider(
         Err(reason) if reason.left().is_some() => (Verdict::Deferred, reason),
         Err(reason) => (Verdict::Refused, reason),
         Ok((step, reason)) => {
-            let gate = gate.or(suspended.filter(|_| step.loser().is_some()));
+            let gate = gate.or(suspended.filter(|_| step.demoted_or_removed().is_some()));
             let cooling = inputs.cool_downs.iter().find(|cool| cool.step == step && cool.until > inputs.now);
             match (gate, &plan.step, cooling) {
                 (Some(gate), _, _) => (Verdict::Deferred, gate.clone()),
@@ -198,7 +198,7 @@ fn blocked_by(
         return Some(BlockedBy { reason, earliest: Some(server.stable_at) });
     }
     let Some(decided) = decided else {
-        let held_back = inputs.hand.held_back(&server.id, inputs.now);
+        let held_back = inputs.hand.blocked_by(&server.id, inputs.now);
         return without_time(
             held_back.unwrap_or_else(|| Reason::NotWanted { promoter: policy.name().clone() }),
         );

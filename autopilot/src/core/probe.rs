@@ -9,7 +9,7 @@ use std::time::Duration;
 use raft_types::{LogIndex, ServerId, Term, Time};
 
 use super::safe_to_stop::safe_to_stop;
-use crate::model::{ClusterView, Hand, Reason, ServerState, ServerStats, State, Step, StopAnswer};
+use crate::model::{ClusterView, Overrides, Reason, ServerState, ServerStats, State, Step, StopResponse};
 
 /// Records which servers persist an entry that was appended after the probe began.
 ///
@@ -155,7 +155,7 @@ impl Probe {
     ///
     /// # Errors
     /// The reason why the step must not be taken now.
-    pub fn confirm_step(&self, state: &State, hand: &Hand, step: &Step) -> Result<(), Reason> {
+    pub fn confirm_step(&self, state: &State, hand: &Overrides, step: &Step) -> Result<(), Reason> {
         if !Self::is_required(step) {
             return Ok(());
         }
@@ -163,7 +163,8 @@ impl Probe {
         if self.deposed || !transfer {
             self.still_applies(state)?;
         }
-        let (loser, gainer) = (step.loser(), Some(step.id()).filter(|id| Some(*id) != step.loser()));
+        let (loser, gainer) =
+            (step.demoted_or_removed(), Some(step.id()).filter(|id| Some(*id) != step.demoted_or_removed()));
         if let Some(id) = gainer.filter(|id| !self.has_persisted(id)) {
             return Err(Reason::Unproven { servers: vec![id.clone()] });
         }
@@ -177,7 +178,13 @@ impl Probe {
     /// Like [`safe_to_stop`], but counts only voters that have persisted the entry. Also refuses if commits
     /// would have to wait for a slow disk after the stop and do not before.
     #[must_use]
-    pub fn safe_to_stop(&self, state: &State, hand: &Hand, server: &ServerId, now: Time) -> StopAnswer {
+    pub fn safe_to_stop(
+        &self,
+        state: &State,
+        hand: &Overrides,
+        server: &ServerId,
+        now: Time,
+    ) -> StopResponse {
         let mut answer = safe_to_stop(state, hand, server, now);
         let Some(member) = state.server(server).filter(|_| answer.safe) else { return answer };
         let stays = |id: &ServerId| id != server && hand.leaves_within(id, now).is_none();

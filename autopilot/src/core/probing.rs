@@ -6,7 +6,7 @@ use raft_types::Time;
 
 use super::gate::Purpose;
 use super::probe::Probe;
-use crate::model::{ClusterView, Config, Hand, Reason, State};
+use crate::model::{ClusterView, Config, Overrides, Reason, State};
 
 /// The pause between two polls doubles from the first value to the second.
 const POLL_MIN: Duration = Duration::from_millis(5);
@@ -48,7 +48,7 @@ impl Probing {
 
     /// Returns whether the question is answered, waiting longer is pointless, or the timeout has expired.
     #[must_use]
-    pub fn is_over(&self, state: &State, hand: &Hand, now: Time) -> bool {
+    pub fn is_over(&self, state: &State, hand: &Overrides, now: Time) -> bool {
         let probe = &self.probe;
         let waited = now.since(probe.began()).max(self.paused);
         let answered = match &self.purpose {

@@ -1,7 +1,7 @@
 //! Detects servers that are behind the leader's log and persist nothing.
 //!
 //! A server with a hung disk still answers heartbeats, and under light load it trails by only a few entries.
-//! [`ServerMemory::progress_at`] is the timer: it starts when a round finds the server behind, restarts when
+//! [`ServerHistory::progress_at`] is the timer: it starts when a round finds the server behind, restarts when
 //! its durable index moves, and stops when it has caught up.
 
 use std::time::Duration;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use raft_types::{EntryId, LogIndex, ServerId, Time};
 
 use super::inputs::Inputs;
-use crate::model::{Config, HealthReason, ServerMemory, ServerStats};
+use crate::model::{Config, HealthReason, ServerHistory, ServerStats};
 
 /// One measurement of how much of the leader's log a server has persisted.
 pub(super) struct Progress {
@@ -43,7 +43,7 @@ impl Progress {
         &self,
         config: &Config,
         measured_at: Option<Time>,
-        seen: &mut ServerMemory,
+        seen: &mut ServerHistory,
     ) -> Option<HealthReason> {
         let (limit, at) = (config.stall_timeout()?, measured_at?);
         if self.behind == 0 {
@@ -58,7 +58,7 @@ impl Progress {
 
     /// Stops the timer of a server that has caught up. A joining server keeps it, because the same timestamp
     /// protects it from removal.
-    pub(super) fn finish(&self, joining: bool, seen: &mut ServerMemory) {
+    pub(super) fn finish(&self, joining: bool, seen: &mut ServerHistory) {
         if self.behind == 0 && !joining {
             seen.progress_at = None;
         }
@@ -66,7 +66,7 @@ impl Progress {
 }
 
 /// Discards the timer after a period in which the server was not observed.
-pub(super) fn reset(seen: &mut ServerMemory) {
+pub(super) fn reset(seen: &mut ServerHistory) {
     if seen.proven {
         seen.progress_at = None;
     }

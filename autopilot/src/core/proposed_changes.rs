@@ -10,7 +10,7 @@ use super::policy::Policy;
 use super::safety::Safety;
 use super::{removal, returning};
 use crate::model::{Action, Reason, ServerState, State, Step};
-use crate::promoter::{Changes, PromoterInput, Wish};
+use crate::promoter::{Changes, PromoterInput, ProposedChange};
 
 /// Returns the promoter's promotions, demotions and leadership transfer, in that order, so that the number of
 /// voters does not fall during a replacement.
@@ -113,14 +113,14 @@ fn explained(inputs: &Inputs, input: &PromoterInput<'_>, mut candidate: Candidat
 
 /// Refuses a server that an operator override bars.
 fn check_overrides(inputs: &Inputs, server: &ServerState) -> Result<(), Reason> {
-    inputs.hand.held_back(&server.id, inputs.now).map_or(Ok(()), Err)
+    inputs.hand.blocked_by(&server.id, inputs.now).map_or(Ok(()), Err)
 }
 
 fn judge(
     state: &State,
     policy: &mut Policy<'_>,
     action: Action,
-    wishes: &[Wish],
+    wishes: &[ProposedChange],
     mut rule: impl FnMut(&mut Policy<'_>, &ServerState) -> Result<Step, Reason>,
 ) -> Vec<Candidate> {
     let mut seen = BTreeSet::new();

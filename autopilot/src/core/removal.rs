@@ -11,7 +11,7 @@ use super::plan::Candidate;
 use super::policy::Policy;
 use super::safety::Safety;
 use crate::model::{
-    Action, Config, DeadClass, NodeStatus, Reason, ServerMemory, ServerState, State, Step, Witnesses,
+    Action, Config, DeadClass, NodeStatus, Reason, ServerHistory, ServerState, State, Step, Witnesses,
 };
 use crate::promoter::{DeadServers, PromoterInput};
 
@@ -210,7 +210,7 @@ fn grace(
         return Err(Reason::StillAnswers { last_contact: silent_for });
     }
     let before = inputs.memory.servers.get(&server.id).filter(|seen| !seen.healthy);
-    let down_for = inputs.now.since(before.map_or(server.health.stable_since, ServerMemory::dead_since));
+    let down_for = inputs.now.since(before.map_or(server.health.stable_since, ServerHistory::dead_since));
     match required.saturating_sub(down_for.min(silent_for)) {
         Duration::ZERO => Ok(()),
         left => Err(Reason::Grace { left, required }),

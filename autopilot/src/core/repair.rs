@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use raft_types::Time;
 
-use crate::model::{Action, Hand, HealthReason, Memory, Plan, Reason, ServerState, State};
+use crate::model::{Action, HealthReason, History, Overrides, Plan, Reason, ServerState, State};
 
 /// The shortest silence after which a voter counts as down. A one-second pause stays well below it.
 const SILENCE_MIN: Duration = Duration::from_secs(2);
@@ -29,8 +29,8 @@ pub(super) struct Repair {
 pub(super) struct Latest<'a> {
     pub(super) state: &'a State,
     pub(super) plan: &'a Plan,
-    pub(super) hand: &'a Hand,
-    pub(super) memory: &'a Memory,
+    pub(super) hand: &'a Overrides,
+    pub(super) memory: &'a History,
 }
 
 impl Repair {

@@ -7,7 +7,7 @@ use raft_types::Time;
 use serde::{Deserialize, Serialize};
 
 use super::inputs::{Inputs, Mode, Round};
-use crate::model::{BlockedBy, Config, Decision, Memory, PlannedStep};
+use crate::model::{BlockedBy, Config, Decision, History, PlannedStep};
 use crate::promoter::Promoter;
 
 /// A recorded round.
@@ -76,7 +76,7 @@ pub fn replay<R: Borrow<Record>>(
 /// Replays rounds one at a time, each with its own configuration and promoter. See [`replay`] for the semantics.
 #[derive(Debug, Default)]
 pub struct Replay {
-    history: Option<History>,
+    history: Option<Previous>,
 }
 
 impl Replay {
@@ -94,7 +94,7 @@ impl Replay {
         }
         inputs.config = inputs.config.as_ref().map(under);
         let mut round = Round::run(&inputs, promoter);
-        self.history = Some(History {
+        self.history = Some(Previous {
             recorded: Round::run(&record.inputs, promoter).memory,
             own: std::mem::take(&mut round.memory),
         });
@@ -110,19 +110,19 @@ impl Replay {
 
 /// The memory after a round.
 #[derive(Debug)]
-struct History {
+struct Previous {
     /// Under the recorded configuration.
-    recorded: Memory,
+    recorded: History,
     /// Under the replay's configuration.
-    own: Memory,
+    own: History,
 }
 
-impl History {
+impl Previous {
     /// Returns whether the next record continues from this one: the same run, with no ledger imported in between.
-    fn continues_in(&self, next: &Memory) -> bool {
-        let about_health = |memory: &Memory| (memory.first_state_at, memory.stable_size);
+    fn continues_in(&self, next: &History) -> bool {
+        let about_health = |memory: &History| (memory.first_state_at, memory.stable_size);
         // A probe moves the stall timer between two rounds.
-        let servers = |memory: &Memory| {
+        let servers = |memory: &History| {
             let mut servers = memory.servers.clone();
             servers.values_mut().for_each(|seen| seen.progress_at = None);
             servers
@@ -132,11 +132,11 @@ impl History {
 
     /// Combines the replay's health history with the steps actually taken before the next record. If the replay
     /// matched the recording, returns the next record's memory unchanged.
-    fn within(self, next: &Memory) -> Memory {
+    fn within(self, next: &History) -> History {
         if self.own == self.recorded {
             return next.clone();
         }
-        Memory {
+        History {
             // Includes the time for which the run was busy after the last round.
             last_state_at: next.last_state_at,
             // Without those that were removed since.

@@ -15,16 +15,16 @@ use raft_types::{ServerId, Time};
 use super::inputs::Inputs;
 use super::policy::Policy;
 use crate::model::{
-    Config, CopyOnWrite, Memory, RaftState, Reason, ServerMemory, ServerState, State, Tombstone,
+    Config, CopyOnWrite, History, RaftState, Reason, ServerHistory, ServerState, State, Tombstone,
 };
 
 /// How long after a returning server rejoins, or becomes healthy, reconciliation runs early for it.
 const AWAITED: Duration = Duration::from_secs(5);
 
 /// Returns the returning servers, healthy or not.
-fn back<'a>(memory: &'a Memory, config: &Config, state: &'a State) -> impl Iterator<Item = &'a ServerState> {
+fn back<'a>(memory: &'a History, config: &Config, state: &'a State) -> impl Iterator<Item = &'a ServerState> {
     let flaps_count = config.health.flap_limit > 0;
-    let removed = memory.tombstones.values().filter(move |stone| flaps_count && stone.is_for_silence());
+    let removed = memory.tombstones.values().filter(move |stone| flaps_count && stone.is_for_unresponsive());
     let waits =
         |server: &&ServerState| server.raft_state == RaftState::Nonvoter && server.flapping_until.is_none();
     removed.filter_map(|stone| state.server(&stone.id)).filter(waits)
@@ -33,7 +33,7 @@ fn back<'a>(memory: &'a Memory, config: &Config, state: &'a State) -> impl Itera
 /// Returns the returning servers that could be promoted now.
 fn fit<'a>(inputs: &'a Inputs, config: &Config, state: &'a State) -> impl Iterator<Item = &'a ServerState> {
     back(&inputs.memory, config, state)
-        .filter(|server| server.health.healthy && !inputs.hand.holds_back(&server.id, inputs.now))
+        .filter(|server| server.health.healthy && !inputs.hand.is_blocked(&server.id, inputs.now))
 }
 
 /// Returns whether promoting all returning servers raises the failure tolerance.
@@ -74,17 +74,17 @@ pub(super) fn reason(
 }
 
 /// Returns whether a needed server has just returned, so that the next reconciliation should run early.
-pub(super) fn is_awaited(memory: &Memory, config: &Config, state: &State, now: Time) -> bool {
+pub(super) fn is_awaited(memory: &History, config: &Config, state: &State, now: Time) -> bool {
     let lately = |server: &&ServerState| now.since(server.health.stable_since) < AWAITED;
     let back: Vec<&ServerState> = back(memory, config, state).collect();
     raises_tolerance(state.voters.len(), back.len()) && back.iter().any(lately)
 }
 
 /// Returns the tombstones, without those of returning servers that are voters again.
-pub(super) fn tombstones(before: &Memory, state: &State) -> CopyOnWrite<BTreeMap<ServerId, Tombstone>> {
+pub(super) fn tombstones(before: &History, state: &State) -> CopyOnWrite<BTreeMap<ServerId, Tombstone>> {
     let mut stones = before.tombstones.clone();
     let votes = |stone: &Tombstone| {
-        stone.is_for_silence() && state.server(&stone.id).is_some_and(ServerState::is_voter)
+        stone.is_for_unresponsive() && state.server(&stone.id).is_some_and(ServerState::is_voter)
     };
     if stones.values().any(votes) {
         stones.retain(|_, stone| !votes(stone));
@@ -93,14 +93,14 @@ pub(super) fn tombstones(before: &Memory, state: &State) -> CopyOnWrite<BTreeMap
 }
 
 /// Keeps the flap counts of servers that were removed as unresponsive.
-pub(super) fn remember(inputs: &Inputs, state: &State, servers: &mut BTreeMap<ServerId, ServerMemory>) {
+pub(super) fn remember(inputs: &Inputs, state: &State, servers: &mut BTreeMap<ServerId, ServerHistory>) {
     let before = &inputs.memory;
-    let away = before.tombstones.values().filter(|stone| stone.is_for_silence());
+    let away = before.tombstones.values().filter(|stone| stone.is_for_unresponsive());
     for id in away.map(|stone| &stone.id).filter(|id| state.server(id).is_none()) {
-        if let Some(ServerMemory { flaps, flaps_at, flapping, .. }) = before.servers.get(id) {
+        if let Some(ServerHistory { flaps, flaps_at, flapping, .. }) = before.servers.get(id) {
             let (flaps, flaps_at, flapping) = (*flaps, *flaps_at, *flapping);
             let seen =
-                ServerMemory { since: inputs.now, flaps, flaps_at, flapping, ..ServerMemory::default() };
+                ServerHistory { since: inputs.now, flaps, flaps_at, flapping, ..ServerHistory::default() };
             servers.insert(id.clone(), seen);
         }
     }

@@ -11,19 +11,18 @@ use std::sync::Arc;
 use raft_types::{Server, ServerId, Time};
 
 use crate::model::{
-    Memory, Metadata, NodeStatus, NodeType, RaftState, ServerHealth, ServerMemory, ServerState, ServerStats,
-    State,
+    History, Metadata, NodeStatus, NodeType, RaftState, ServerHealth, ServerHistory, ServerState,
+    ServerStats, State,
 };
 
 /// Allocations from earlier rounds, for reuse. Their contents are ignored. A round consumes them, so refill this
 /// before the next round.
-#[doc(alias = "buffers")]
 #[derive(Clone, Debug, Default)]
-pub struct Spare {
+pub struct RoundBuffers {
     /// A state, of any round.
     pub state: State,
     /// A memory, of any round.
-    pub memory: Memory,
+    pub memory: History,
 }
 
 /// Returns the members sorted by id. If an id occurs twice, as it may in a decoded configuration, the last entry
@@ -82,7 +81,7 @@ pub(super) fn share<T: ?Sized>(to: &mut Arc<T>, from: &Arc<T>) {
 }
 
 /// The same as `clone_from`, with `share`.
-pub(super) fn copy(to: &mut ServerMemory, from: &ServerMemory) {
+pub(super) fn copy(to: &mut ServerHistory, from: &ServerHistory) {
     share(&mut to.name, &from.name);
     share(&mut to.version, &from.version);
     share(&mut to.meta, &from.meta);

@@ -13,8 +13,8 @@ use super::repair::{Latest, Repair};
 use super::stop_holds::Holds;
 use super::{evacuate, progress, returning};
 use crate::model::{
-    Capabilities, ClusterError, ClusterView, Config, Hand, HealthReason, KnownServer, Latency, Links, Memory,
-    NodeStatus, Performed, Plan, ServerState, ServerStats, State, Step, Witnesses,
+    Capabilities, ClusterError, ClusterView, Config, HealthReason, History, KnownServer, Latency, Links,
+    NodeStatus, Overrides, Performed, Plan, ServerState, ServerStats, State, Step, Witnesses,
 };
 
 /// The maximum age of a measurement or an application response, in update intervals.
@@ -54,7 +54,7 @@ pub enum Trigger {
 #[derive(Clone, Debug)]
 pub struct Run {
     /// The memory from the last round. Empty while a round is in progress.
-    pub memory: Memory,
+    pub memory: History,
     term: Term,
     update: Duration,
     reconcile: Duration,
@@ -89,7 +89,7 @@ pub struct Gathered {
     /// Witness reports, if any were requested.
     pub witnesses: BTreeMap<ServerId, Witnesses>,
     /// The operator overrides.
-    pub hand: Hand,
+    pub hand: Overrides,
     /// Whether autopilot may change members on its own.
     pub reconciliation_enabled: bool,
 }
@@ -102,7 +102,7 @@ impl Run {
     #[must_use]
     pub fn new(term: Term, now: Time, update: Duration, reconcile: Duration) -> Self {
         Self {
-            memory: Memory::default(),
+            memory: History::default(),
             term,
             update,
             reconcile,
@@ -163,7 +163,7 @@ impl Run {
         // The engine may report the election before its view shows the result.
         let outdated = view.term < self.term || (view.term == self.term && view.leader.is_none());
         let leads = view.is_leader && view.term == self.term;
-        !outdated && (caught_up || !leads) && everybody_answered(state)
+        !outdated && (caught_up || !leads) && all_responded(state)
     }
 
     /// Returns the pause before the next update that is ahead of the update interval, if one is needed.
@@ -172,7 +172,7 @@ impl Run {
         &self,
         state: &State,
         plan: &Plan,
-        hand: &Hand,
+        hand: &Overrides,
         now: Time,
     ) -> Option<(Duration, Trigger)> {
         let repair = self
@@ -214,7 +214,7 @@ impl Run {
     /// Returns when to run an update ahead of schedule, to confirm that a voter is down or to replace it. `state`
     /// and `plan` are those of the latest round. The time may have passed.
     #[must_use]
-    pub fn extra_update(&self, state: &State, plan: &Plan, hand: &Hand) -> Option<Time> {
+    pub fn extra_update(&self, state: &State, plan: &Plan, hand: &Overrides) -> Option<Time> {
         let repair = self.repair.as_ref().filter(|_| self.swaps)?;
         repair.next_update(Latest { state, plan, hand, memory: &self.memory })
     }
@@ -222,7 +222,7 @@ impl Run {
     /// Call this at the start of each update, before [`Run::check_leader`]. It makes the update a reconcile if a
     /// standby can replace a voter that is down. It postpones a reconcile while an approved voter restarts, until
     /// that voter has been unhealthy for one and a half reconcile intervals.
-    pub fn check_repair(&mut self, state: &State, plan: &Plan, hand: &Hand, now: Time) {
+    pub fn check_repair(&mut self, state: &State, plan: &Plan, hand: &Overrides, now: Time) {
         let Some(repair) = &mut self.repair else { return };
         let latest = Latest { state, plan, hand, memory: &self.memory };
         if repair.begin_update(latest, now) {
@@ -270,15 +270,14 @@ impl Run {
 
     /// Ends the `safe_to_stop` holds of servers that have restarted and are healthy, and returns those servers.
     /// Call it after each round and after placing a hold.
-    pub fn end_holds(&mut self, hand: &mut Hand, state: &State) -> Vec<ServerId> {
+    pub fn end_holds(&mut self, hand: &mut Overrides, state: &State) -> Vec<ServerId> {
         self.holds.end(hand, state, &self.known)
     }
 
     /// Records the application's responses. `config` is `None` if the call failed or the result was invalid; the
     /// previous configuration then stays. If `known` is an error, the previous server list is kept for a few
     /// rounds, together with the error.
-    #[doc(alias = "record_responses")]
-    pub fn heard(
+    pub fn record_responses(
         &mut self,
         now: Time,
         config: Option<Option<Config>>,
@@ -463,9 +462,8 @@ const fn waits(error: &ClusterError) -> bool {
 /// server's last contact and a voter's log position are unknown, which says nothing about its health. The first
 /// round of a run waits briefly for this. Doubts count too, because imported history turns a missing response into
 /// a doubt.
-#[doc(alias = "all_responded")]
 #[must_use]
-pub fn everybody_answered(state: &State) -> bool {
+pub fn all_responded(state: &State) -> bool {
     let answered = |server: &ServerState| {
         let mut missing = server.health.reasons.iter().chain(&server.health.doubts);
         !missing.any(|reason| match reason {
@@ -498,14 +496,14 @@ mod tests {
             capabilities: Capabilities::default(),
             fetched: None,
             witnesses: BTreeMap::new(),
-            hand: Hand::default(),
+            hand: Overrides::default(),
             reconciliation_enabled: true,
         }
     }
 
     fn look(run: &mut Run, situation: &Situation, now: Time) -> Round {
         let known = situation.inputs.known.servers.values().cloned().collect();
-        run.heard(now, Some(Some(Config::default())), Ok(known));
+        run.record_responses(now, Some(Some(Config::default())), Ok(known));
         let round = Round::run(&run.inputs(now, Mode::Reconcile, gathered(situation)), &StablePromoter);
         run.memory = round.memory.clone();
         round
@@ -599,10 +597,10 @@ mod tests {
     #[test]
     fn an_application_that_fails_is_remembered_for_three_rounds() {
         let mut run = run_at(Time::ZERO);
-        run.heard(Time::ZERO, None, Ok(vec![KnownServer::alive("a", "a:1")]));
-        run.heard(Time::ZERO + SECOND * 6, None, Err(String::from("away")));
+        run.record_responses(Time::ZERO, None, Ok(vec![KnownServer::alive("a", "a:1")]));
+        run.record_responses(Time::ZERO + SECOND * 6, None, Err(String::from("away")));
         assert_eq!((run.known().servers.len(), run.known().error.as_deref()), (1, Some("away")));
-        run.heard(Time::ZERO + SECOND * 7, None, Err(String::from("away")));
+        run.record_responses(Time::ZERO + SECOND * 7, None, Err(String::from("away")));
         assert_eq!(run.known().servers.len(), 0);
     }
 }

@@ -2,14 +2,14 @@
 
 use raft_types::{ServerId, Time};
 
-use crate::model::{Hand, Reason, State, StopAnswer};
+use crate::model::{Overrides, Reason, State, StopResponse};
 
 /// Checks whether the server can be stopped. It must not be the leader, no change may be in progress, and the
 /// remaining healthy voters, excluding those in doubt or approved to stop, must form a quorum of the current
-/// configuration. After an approval the caller must add the server to [`Hand::leaving`], which is then known to
+/// configuration. After an approval the caller must add the server to [`Overrides::leaving`], which is then known to
 /// have capacity.
 #[must_use]
-pub fn safe_to_stop(state: &State, hand: &Hand, server: &ServerId, now: Time) -> StopAnswer {
+pub fn safe_to_stop(state: &State, hand: &Overrides, server: &ServerId, now: Time) -> StopResponse {
     let leaving = |id: &ServerId| hand.leaves_within(id, now).is_some();
     let gone = |id: &ServerId| id == server || leaving(id);
     let healthy = state.servers.values().filter(|s| s.is_undoubted_voter() && !gone(&s.id)).count();
@@ -37,10 +37,10 @@ pub fn safe_to_stop(state: &State, hand: &Hand, server: &ServerId, now: Time) ->
         }
     }
     let others = hand.leaving.keys().filter(|id| *id != server && leaving(id)).count();
-    if others >= Hand::ORDERS_MAX {
+    if others >= Overrides::OVERRIDES_MAX {
         reasons.push(Reason::TooManyLeaving { leaving: others });
     }
-    StopAnswer {
+    StopResponse {
         server: server.clone(),
         safe: reasons.is_empty(),
         failure_tolerance: healthy.saturating_sub(state.quorum),

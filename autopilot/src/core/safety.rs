@@ -19,7 +19,7 @@ use raft_types::Time;
 
 use super::inputs::Inputs;
 use super::limits;
-use crate::model::{Capabilities, Config, Hand, RaftState, Reason, ServerState, State};
+use crate::model::{Capabilities, Config, Overrides, RaftState, Reason, ServerState, State};
 
 /// Checks steps against one state.
 #[derive(Clone, Copy, Debug)]
@@ -27,7 +27,7 @@ pub(super) struct Safety<'a> {
     now: Time,
     config: &'a Config,
     capabilities: Capabilities,
-    hand: &'a Hand,
+    hand: &'a Overrides,
     voters: usize,
     healthy_voters: usize,
     /// The healthy voters that are neither in doubt nor approved to stop.
@@ -177,7 +177,7 @@ impl<'a> Safety<'a> {
 }
 
 /// Returns whether this is a healthy voter that is neither in doubt nor approved to stop.
-fn lasts(hand: &Hand, server: &ServerState, now: Time) -> bool {
+fn lasts(hand: &Overrides, server: &ServerState, now: Time) -> bool {
     server.is_undoubted_voter() && hand.leaves_within(&server.id, now).is_none()
 }
 

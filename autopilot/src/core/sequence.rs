@@ -8,7 +8,7 @@ use super::inputs::Mode;
 use super::measurements::Measurements;
 use super::probe::Probe;
 use super::run::{Run, Trigger};
-use crate::model::{Hand, Plan, PlannedStep, Reason, State};
+use crate::model::{Overrides, Plan, PlannedStep, Reason, State};
 use raft_types::{LogIndex, Time};
 
 /// What the caller of [`Sequence::next`] must do.
@@ -58,7 +58,7 @@ pub struct Published<'a> {
     now: Time,
     state: &'a State,
     plan: &'a Plan,
-    hand: &'a Hand,
+    hand: &'a Overrides,
     conditions: &'a Conditions,
 }
 
@@ -69,7 +69,7 @@ impl<'a> Published<'a> {
         now: Time,
         state: &'a State,
         plan: &'a Plan,
-        hand: &'a Hand,
+        hand: &'a Overrides,
         conditions: &'a Conditions,
     ) -> Self {
         Self { now, state, plan, hand, conditions }

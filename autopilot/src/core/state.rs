@@ -10,11 +10,11 @@ use super::health::{self, Thresholds};
 use super::inputs::Inputs;
 use super::policy::Policy;
 use super::progress::Progress;
-use super::reuse::{self, Spare, Walk, share};
+use super::reuse::{self, RoundBuffers, Walk, share};
 use super::{flaps, limits, returning, tolerance};
 use crate::model::{
-    BlockedBy, Config, CopyOnWrite, KnownServer, Measured, Memory, NodeStatus, NodeType, RaftState, Reason,
-    ServerMemory, ServerState, ServerStats, Severity, State, server_order,
+    BlockedBy, Config, CopyOnWrite, History, KnownServer, Measured, NodeStatus, NodeType, RaftState, Reason,
+    ServerHistory, ServerState, ServerStats, Severity, State, server_order,
 };
 use crate::promoter::Description;
 
@@ -23,8 +23,8 @@ pub(super) fn state(
     inputs: &Inputs,
     config: &Config,
     policy: &mut Policy<'_>,
-    spare: &mut Spare,
-) -> (State, BTreeMap<ServerId, ServerMemory>) {
+    spare: &mut RoundBuffers,
+) -> (State, BTreeMap<ServerId, ServerHistory>) {
     let view = &inputs.view;
     let members = reuse::by_id(view.configuration.servers());
     let mut sources = Sources {
@@ -38,7 +38,7 @@ pub(super) fn state(
         before: Walk::new(&inputs.memory.servers),
     };
     let mut servers = reuse::refill(&mut spare.state.servers, &members, reuse::blank);
-    let mut remembered = reuse::refill(&mut spare.memory.servers, &members, |_| ServerMemory::default());
+    let mut remembered = reuse::refill(&mut spare.memory.servers, &members, |_| ServerHistory::default());
     for ((member, server), seen) in members.iter().zip(servers.values_mut()).zip(remembered.values_mut()) {
         evaluate_member(member, &mut sources, server, seen);
     }
@@ -91,7 +91,7 @@ fn mark_blocked(inputs: &Inputs, state: &mut State, policy: &mut Policy<'_>) -> 
     for server in state.servers.values_mut() {
         let reason = if policy.may_vote(server) {
             eligible += 1;
-            inputs.hand.held_back(&server.id, inputs.now)
+            inputs.hand.blocked_by(&server.id, inputs.now)
         } else {
             Some(Reason::NeverVotes { promoter: policy.name().clone(), node_type: server.node_type.clone() })
         };
@@ -109,7 +109,7 @@ struct Sources<'a> {
     known: Walk<'a, KnownServer>,
     engine: Walk<'a, ServerStats>,
     fetched: Option<Walk<'a, ServerStats>>,
-    before: Walk<'a, ServerMemory>,
+    before: Walk<'a, ServerHistory>,
 }
 
 /// Updates one member's state and history.
@@ -117,7 +117,7 @@ fn evaluate_member(
     member: &Server,
     sources: &mut Sources<'_>,
     server: &mut ServerState,
-    seen: &mut ServerMemory,
+    seen: &mut ServerHistory,
 ) {
     let id = &member.id;
     let (known, engine) = (sources.known.find(id), sources.engine.find(id));
@@ -131,7 +131,7 @@ fn evaluate_member(
     let (view, policy) = (&inputs.view, &config.health);
     match before {
         Some(before) => reuse::copy(seen, before),
-        None => *seen = ServerMemory::default(),
+        None => *seen = ServerHistory::default(),
     }
     // A member that the application does not know counts as left.
     let node_status = known.map_or(NodeStatus::Left, |server| server.node_status);
@@ -228,12 +228,12 @@ fn describe(inputs: &Inputs, state: &mut State, policy: &mut Policy<'_>, said: &
 pub(super) fn memory(
     inputs: &Inputs,
     state: &State,
-    mut servers: BTreeMap<ServerId, ServerMemory>,
-) -> Memory {
+    mut servers: BTreeMap<ServerId, ServerHistory>,
+) -> History {
     let before = &inputs.memory;
     returning::remember(inputs, state, &mut servers);
     let settled = state.configuration_committed;
-    Memory {
+    History {
         first_state_at: Some(state.first_state_at),
         last_state_at: Some(inputs.now),
         servers,

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use raft_types::{ServerId, Time};
 
 use super::inputs::KnownServers;
-use crate::model::{Hand, HealthReason, State};
+use crate::model::{HealthReason, Overrides, State};
 
-/// What this leader has observed of each server in [`Hand::leaving`].
+/// What this leader has observed of each server in [`Overrides::leaving`].
 #[derive(Clone, Debug, Default)]
 pub(super) struct Holds(BTreeMap<ServerId, Hold>);
 
@@ -25,7 +25,7 @@ struct Hold {
 
 impl Holds {
     /// Removes the holds that are over, and returns their servers.
-    pub(super) fn end(&mut self, hand: &mut Hand, state: &State, known: &KnownServers) -> Vec<ServerId> {
+    pub(super) fn end(&mut self, hand: &mut Overrides, state: &State, known: &KnownServers) -> Vec<ServerId> {
         self.0.retain(|id, hold| hand.leaving.get(id) == Some(&hold.until));
         let mut ended = Vec::new();
         for (id, &until) in hand.leaving.iter() {

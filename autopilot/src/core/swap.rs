@@ -51,7 +51,7 @@ struct Outgoing<'a> {
 fn drained<'a>(inputs: &'a Inputs, state: &'a State) -> impl Iterator<Item = Outgoing<'a>> {
     let votes = |id: &&ServerId| state.server(id).is_some_and(ServerState::is_voter);
     inputs.hand.drained.keys().filter(votes).filter_map(|id| {
-        let why = inputs.hand.held_back(id, inputs.now)?.to_string();
+        let why = inputs.hand.blocked_by(id, inputs.now)?.to_string();
         Some(Outgoing { id, why, class: None })
     })
 }

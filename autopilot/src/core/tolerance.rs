@@ -18,7 +18,7 @@ pub(super) fn judge(
     for server in state.servers.values() {
         let stands_by = !server.is_voter()
             && server.health.healthy
-            && !inputs.hand.holds_back(&server.id, inputs.now)
+            && !inputs.hand.is_blocked(&server.id, inputs.now)
             && policy.may_vote(server);
         standbys += usize::from(stands_by);
         let Some(name) = policy.failure_domain(server) else {

@@ -84,7 +84,7 @@ impl Change {
     /// The server that this change removes or demotes.
     const fn loser(&self) -> Option<&ServerId> {
         match self {
-            Self::Step(step) => step.loser(),
+            Self::Step(step) => step.demoted_or_removed(),
             Self::Remove { id, .. } => Some(id),
             Self::Add { .. } | Self::Transfer(_) => None,
         }

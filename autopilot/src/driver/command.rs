@@ -5,11 +5,11 @@ use std::sync::Arc;
 use raft_types::{ServerAddress, ServerId};
 use tokio::sync::oneshot;
 
-use super::error::{AddServerError, ApplyError, OrderError, PruneError, RemoveServerError, RequestError};
-use crate::core::{Preview, Proposal, RecordedRound};
+use super::error::{AddServerError, ApplyError, OverrideError, PruneError, RemoveServerError, RequestError};
+use crate::core::{DryRunPlan, Preview, RecordedRound};
 use crate::model::{
-    Actor, AddServerOutcome, ApplyReport, Config, Event, Hand, Instruction, KnownServer, LeaveAnswer, Ledger,
-    PruneReport, State, StopAnswer, Tombstone,
+    Actor, AddServerOutcome, ApplyReport, Config, Event, KnownServer, LeaveResponse, Ledger, OverrideRequest,
+    Overrides, PruneReport, State, StopResponse, Tombstone,
 };
 use crate::promoter::Promoter;
 
@@ -54,19 +54,19 @@ pub(super) enum Command {
     CheckRemoval { id: ServerId, reply: Reply<(), RemoveServerError> },
     Transfer { to: Option<ServerId>, reply: Reply<ServerId, RequestError> },
     RemoveDead { reply: Reply<PruneReport, PruneError> },
-    Order { instruction: Instruction, reply: Reply<Arc<Hand>, OrderError> },
-    SafeToStop { id: ServerId, reply: Reply<StopAnswer, RequestError> },
-    Leave { id: ServerId, reply: Reply<LeaveAnswer, RequestError> },
+    Override { instruction: OverrideRequest, reply: Reply<Arc<Overrides>, OverrideError> },
+    SafeToStop { id: ServerId, reply: Reply<StopResponse, RequestError> },
+    Leave { id: ServerId, reply: Reply<LeaveResponse, RequestError> },
     Stay { id: ServerId, reply: Reply<(), RequestError> },
-    Orders { reply: Reply<Arc<Hand>, RequestError> },
+    Orders { reply: Reply<Arc<Overrides>, RequestError> },
     Tombstones { reply: Reply<Vec<Tombstone>, RequestError> },
     Audit { reply: Reply<Vec<Arc<Event>>, RequestError> },
     Ledger { reply: Reply<Ledger, RequestError> },
     ComputeState { reply: Reply<Arc<State>, RequestError> },
-    Plan { reply: Reply<Proposal, RequestError> },
+    Plan { reply: Reply<DryRunPlan, RequestError> },
     Preview { candidate: Box<Candidate>, reply: Reply<Preview, RequestError> },
     Known { id: ServerId, reply: Reply<Option<KnownServer>, RequestError> },
-    Apply { proposal: Box<Proposal>, reply: Reply<ApplyReport, ApplyError> },
+    Apply { proposal: Box<DryRunPlan>, reply: Reply<ApplyReport, ApplyError> },
     Records { reply: Reply<Vec<RecordedRound>, RequestError> },
     VotersCount { reply: Reply<usize, RequestError> },
 }

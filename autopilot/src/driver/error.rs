@@ -3,7 +3,7 @@
 use raft_types::{LogIndex, ServerAddress, ServerId, Term};
 use thiserror::Error;
 
-use crate::model::{ClusterError, HandError, Reason, Tombstone};
+use crate::model::{ClusterError, InvalidOverride, Reason, Tombstone};
 
 /// An error that any request can return.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
@@ -113,14 +113,13 @@ impl From<ClusterError> for AddServerError {
 /// Why an operator override was rejected. Nothing was changed.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
-#[doc(alias = "OverrideError")]
-pub enum OrderError {
+pub enum OverrideError {
     /// The request itself failed.
     #[error(transparent)]
     Request(#[from] RequestError),
     /// The override is not acceptable.
     #[error(transparent)]
-    Refused(#[from] HandError),
+    Refused(#[from] InvalidOverride),
 }
 
 /// Why a server was not removed.

@@ -11,9 +11,9 @@ use tokio_util::sync::CancellationToken;
 use super::builder::Builder;
 use super::command::{Command, Join, Request};
 use super::error::{AddServerError, ApplyError, PruneError, RemoveServerError, RequestError};
-use crate::core::{Explanation, Proposal, Record, RecordedRound, explain};
+use crate::core::{DryRunPlan, Explanation, Record, RecordedRound, explain};
 use crate::model::{
-    Actor, AddServerOutcome, ApplyReport, Event, Finding, Hand, Plan, PruneReport, ServerHealth, State,
+    Actor, AddServerOutcome, ApplyReport, Event, Finding, Overrides, Plan, PruneReport, ServerHealth, State,
 };
 use crate::ports::{ApplicationIntegration, Cluster};
 
@@ -38,7 +38,7 @@ pub struct Autopilot {
 
 /// The start time of every run on its own clock. It is late enough that all times in an inherited ledger,
 /// however old, can lie before it.
-const BEGIN: Time = Time::from_millis(Hand::SPAN_MAX.as_secs() * 1_000 * 10);
+const BEGIN: Time = Time::from_millis(Overrides::SPAN_MAX.as_secs() * 1_000 * 10);
 
 /// What the handles share with the task: channels and flags only.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ pub(super) struct Shared {
     pub(super) state: watch::Receiver<Arc<State>>,
     pub(super) plan: watch::Receiver<Arc<Plan>>,
     pub(super) status: watch::Receiver<Status>,
-    pub(super) hand: watch::Receiver<Arc<Hand>>,
+    pub(super) hand: watch::Receiver<Arc<Overrides>>,
     pub(super) findings: watch::Receiver<Arc<[Finding]>>,
     pub(super) events: broadcast::Sender<Event>,
 }
@@ -261,7 +261,7 @@ impl Autopilot {
     ///
     /// # Errors
     /// See [`RequestError`]. Cancel safe.
-    pub async fn plan(&self) -> Result<Proposal, RequestError> {
+    pub async fn plan(&self) -> Result<DryRunPlan, RequestError> {
         self.call(|reply| Command::Plan { reply }).await
     }
 
@@ -275,7 +275,7 @@ impl Autopilot {
         &self,
         config: crate::Config,
         promoter: Option<Arc<dyn crate::Promoter>>,
-    ) -> Result<crate::Preview, RequestError> {
+    ) -> Result<crate::plan::Preview, RequestError> {
         let candidate = Box::new(super::command::Candidate { config, promoter });
         self.call(|reply| Command::Preview { candidate, reply }).await
     }
@@ -297,12 +297,12 @@ impl Autopilot {
     ///
     /// # Errors
     /// See [`ApplyError`]: nothing was changed. Dropping the future does not undo anything.
-    pub async fn apply(&self, proposal: Proposal) -> Result<ApplyReport, ApplyError> {
+    pub async fn apply(&self, proposal: DryRunPlan) -> Result<ApplyReport, ApplyError> {
         let proposal = Box::new(proposal);
         self.call(|reply| Command::Apply { proposal, reply }).await
     }
 
-    /// Returns the latest rounds of this run, oldest first, for [`replay`](crate::replay). At most 1,024 are
+    /// Returns the latest rounds of this run, oldest first, for [`replay`](crate::core::replay). At most 1,024 are
     /// kept; fewer with more than 32 servers, or while a set of thousands of overrides keeps changing.
     ///
     /// # Errors
@@ -311,7 +311,7 @@ impl Autopilot {
         Ok(self.recorded_rounds().await?.into_iter().map(|round| round.record).collect())
     }
 
-    /// Like [`Autopilot::records`], with each round's policy settings, for a [`Replay`](crate::Replay) that
+    /// Like [`Autopilot::records`], with each round's policy settings, for a [`Replay`](crate::core::Replay) that
     /// spans policy changes.
     ///
     /// # Errors

@@ -8,7 +8,7 @@ use super::handle::Autopilot;
 use super::task::Task;
 use super::{command::Command, request::Decided};
 use crate::core::{Leave, Purpose, leave};
-use crate::model::{Actor, ClusterError, LeaveAnswer, Reason, Step};
+use crate::model::{Actor, ClusterError, LeaveResponse, Reason, Step};
 
 /// More steps than one leave takes: up to three promotions, then the removal.
 const STEPS_MAX: usize = 5;
@@ -16,11 +16,11 @@ const STEPS_MAX: usize = 5;
 impl Autopilot {
     /// Gracefully removes a member, if the cluster can continue without it. If its vote is needed, a healthy
     /// non-voter is promoted first, without the stabilization time. The leader is not removed: after
-    /// [`LeaveAnswer::Leads`], transfer leadership and call this on the new leader.
+    /// [`LeaveResponse::Leads`], transfer leadership and call this on the new leader.
     ///
     /// # Errors
     /// See [`RequestError`]. A retry is safe. Dropping the future does not undo anything.
-    pub async fn leave(&self, server: impl Into<ServerId>) -> Result<LeaveAnswer, RequestError> {
+    pub async fn leave(&self, server: impl Into<ServerId>) -> Result<LeaveResponse, RequestError> {
         let id = server.into();
         self.call(|reply| Command::Leave { id, reply }).await
     }
@@ -30,15 +30,14 @@ impl Autopilot {
     ///
     /// # Errors
     /// See [`RequestError`]. A retry is safe. Dropping the future does not undo anything.
-    #[doc(alias = "cancel_leave")]
-    pub async fn stay(&self, server: impl Into<ServerId>) -> Result<(), RequestError> {
+    pub async fn cancel_leave(&self, server: impl Into<ServerId>) -> Result<(), RequestError> {
         let id = server.into();
         self.call(|reply| Command::Stay { id, reply }).await
     }
 }
 
 impl Task {
-    pub(super) async fn leave(&mut self, id: ServerId, by: &Actor) -> Result<LeaveAnswer, RequestError> {
+    pub(super) async fn leave(&mut self, id: ServerId, by: &Actor) -> Result<LeaveResponse, RequestError> {
         // The ledger may contain safe-to-stop holds for other servers.
         self.ready().await?;
         for _ in 0..STEPS_MAX {
@@ -54,12 +53,12 @@ impl Task {
                 && let Err(reason) = self.confirm(&decided.state, Purpose::Step(step)).await
             {
                 self.leading_view().await?;
-                return Ok(LeaveAnswer::Needed { reason, soon: true });
+                return Ok(LeaveResponse::Needed { reason, soon: true });
             }
             match next {
-                Leave::Gone => return Ok(LeaveAnswer::Left),
-                Leave::Last => return Ok(LeaveAnswer::Last),
-                Leave::Needed { reason, soon } => return Ok(LeaveAnswer::Needed { reason, soon }),
+                Leave::Gone => return Ok(LeaveResponse::Left),
+                Leave::Last => return Ok(LeaveResponse::Last),
+                Leave::Needed { reason, soon } => return Ok(LeaveResponse::Needed { reason, soon }),
                 Leave::Replace { id: heir, address } => {
                     let step = Step::Promote { id: heir, address };
                     let reason = Reason::Replaces { server: id.clone(), why: String::from("it is leaving") };
@@ -70,11 +69,11 @@ impl Task {
                 Leave::Free if decided.leads(&id) => {
                     // The next leader must not give leadership back.
                     self.place_hold(id, by).await?;
-                    return Ok(LeaveAnswer::Leads);
+                    return Ok(LeaveResponse::Leads);
                 }
                 Leave::Free => {
                     self.remove_member(id, &decided, by).await?;
-                    return Ok(LeaveAnswer::Left);
+                    return Ok(LeaveResponse::Left);
                 }
             }
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::error::RequestError;
 use super::task::Task;
 use crate::core::{Inputs, Mode, Takeover};
-use crate::model::{Actor, ClusterError, EventKind, Hand, Instruction, Ledger, LedgerError, Reason};
+use crate::model::{Actor, ClusterError, EventKind, Ledger, LedgerError, OverrideRequest, Overrides, Reason};
 
 impl Task {
     /// Waits up to `timeout` until this server has applied everything that earlier leaders committed. Before
@@ -85,10 +85,10 @@ impl Task {
     /// inherit it through the new ledger.
     fn pause_for_operator(&mut self, inputs: &mut Inputs, error: &LedgerError) {
         let why = format!("{error}; reapply any operator overrides, then resume");
-        let why = why.chars().take(Hand::TEXT_BYTES_MAX / 4).collect();
-        let pause = Instruction::Pause { lasts: Hand::SPAN_MAX, why };
+        let why = why.chars().take(Overrides::TEXT_BYTES_MAX / 4).collect();
+        let pause = OverrideRequest::Pause { lasts: Overrides::SPAN_MAX, why };
         let reason = pause.reason(&Actor::AUTOPILOT);
-        if self.hand.follow(pause, &Actor::AUTOPILOT, self.now()).is_ok() {
+        if self.hand.apply(pause, &Actor::AUTOPILOT, self.now()).is_ok() {
             let leader = inputs.view.leader.clone().unwrap_or_else(|| inputs.view.id.clone());
             self.emit(self.event(EventKind::Paused, leader, reason));
             self.publish_overrides();

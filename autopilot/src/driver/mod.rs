@@ -16,7 +16,7 @@ mod handle;
 mod isolate;
 mod leave;
 mod ledger;
-mod orders;
+mod overrides;
 mod ports;
 mod probing;
 mod propose;
@@ -27,6 +27,6 @@ mod task;
 mod timeline;
 
 pub use builder::{Builder, Intervals};
-pub use error::{AddServerError, ApplyError, OrderError, PruneError, RemoveServerError, RequestError};
+pub use error::{AddServerError, ApplyError, OverrideError, PruneError, RemoveServerError, RequestError};
 pub use handle::{Autopilot, Status};
 pub use supervise::{Leadership, LeadershipSource, Supervisor, WatchedLeadership, supervise};

@@ -11,8 +11,8 @@ use super::changes::Change;
 use super::isolate::{CallError, CallSlot};
 use crate::core::{Gathered, KnownServers, Run, expected};
 use crate::model::{
-    Capabilities, ClusterError, ClusterView, Config, Event, Finding, Hand, KnownServer, Latency, Ledger,
-    Links, NodeStatus, ServerStats, State, Step, Witnesses,
+    Capabilities, ClusterError, ClusterView, Config, Event, Finding, KnownServer, Latency, Ledger, Links,
+    NodeStatus, Overrides, ServerStats, State, Step, Witnesses,
 };
 use crate::ports::{ApplicationIntegration, Cluster, StoredLedger};
 use crate::promoter::Promoter;
@@ -143,12 +143,12 @@ impl Ports {
         if let Err(error) = &known {
             tracing::warn!(%error, "failed to get the known servers from the application");
         }
-        run.heard(now, config, known);
+        run.record_responses(now, config, known);
         let asked = run.config().is_some_and(|config| config.health.witnesses > 0);
         let known = run.known();
         let (fetched, mut witnesses) = tokio::join!(self.fetch(known), self.witnesses(asked, &view, known));
         witnesses.extend(reachability.filter(|_| view.is_leader).map(|counts| (view.id.clone(), counts)));
-        let (hand, reconciliation_enabled) = (Hand::default(), false);
+        let (hand, reconciliation_enabled) = (Overrides::default(), false);
         Ok((Gathered { view, capabilities, fetched, witnesses, hand, reconciliation_enabled }, alarms))
     }
 

@@ -9,9 +9,9 @@ use tokio::time::Instant;
 use super::command::Candidate;
 use super::error::{ApplyError, RequestError};
 use super::task::Task;
-use crate::core::{Inputs, Mode, Preview, Proposal, Record, RecordedRound, Round};
+use crate::core::{DryRunPlan, Inputs, Mode, Preview, Record, RecordedRound, Round};
 use crate::model::{
-    Actor, AppliedStep, ApplyReport, ClusterError, ClusterView, Config, CopyOnWrite, Memory, PlannedStep,
+    Actor, AppliedStep, ApplyReport, ClusterError, ClusterView, Config, CopyOnWrite, History, PlannedStep,
     Reason,
 };
 use crate::promoter::Promoter;
@@ -33,13 +33,13 @@ impl Records {
     /// Bounds memory use with very large clusters or thousands of overrides.
     const HELD_MAX: usize = 32_768;
 
-    /// Records a round. Returns the `Memory` of an evicted round for reuse, unless it is still shared.
+    /// Records a round. Returns the `History` of an evicted round for reuse, unless it is still shared.
     pub(super) fn push(
         &mut self,
         inputs: Inputs,
         step: Option<PlannedStep>,
         settings: Option<Arc<str>>,
-    ) -> Option<Memory> {
+    ) -> Option<History> {
         self.held += Self::weight(&inputs, self.ring.back());
         self.ring.push_back(RecordedRound { record: Arc::new(Record { inputs, step }), settings });
         let mut spare = None;
@@ -78,12 +78,12 @@ impl Records {
 }
 
 impl Task {
-    pub(super) async fn propose(&mut self) -> Result<Proposal, RequestError> {
+    pub(super) async fn propose(&mut self) -> Result<DryRunPlan, RequestError> {
         // Until the overrides are loaded, the proposal would be empty.
         self.ready().await?;
         let inputs = self.inputs(Mode::Reconcile).await?;
         self.run.memory = inputs.memory.clone();
-        let answer = self.call_promoter(move |promoter| Proposal::compute(&inputs, promoter)).await;
+        let answer = self.call_promoter(move |promoter| DryRunPlan::compute(&inputs, promoter)).await;
         answer.map_err(|error| RequestError::Promoter { fault: error.to_string() })
     }
 
@@ -120,7 +120,11 @@ impl Task {
     }
 
     /// Executes the steps that are due, each only if a fresh round chooses the same step.
-    pub(super) async fn apply(&mut self, proposal: &Proposal, by: &Actor) -> Result<ApplyReport, ApplyError> {
+    pub(super) async fn apply(
+        &mut self,
+        proposal: &DryRunPlan,
+        by: &Actor,
+    ) -> Result<ApplyReport, ApplyError> {
         if proposal.term != self.shared.term {
             return Err(ApplyError::OtherTerm { proposed: proposal.term, current: self.shared.term });
         }
@@ -138,7 +142,7 @@ impl Task {
         Ok(report)
     }
 
-    async fn perform_due(&mut self, proposal: &Proposal, by: &Actor) -> ApplyReport {
+    async fn perform_due(&mut self, proposal: &DryRunPlan, by: &Actor) -> ApplyReport {
         let mut expected = proposal.configuration_index;
         let mut report = ApplyReport { left: proposal.steps.len(), ..ApplyReport::default() };
         for proposed in proposal.due() {
@@ -185,21 +189,21 @@ impl Task {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{Hand, Instruction};
+    use crate::model::{OverrideRequest, Overrides};
     use crate::testing::Situation;
 
     fn cordoned(servers: usize) -> Situation {
         let mut situation = Situation::new("n1");
         for number in 0..servers {
             let server = format!("gone{number}").as_str().into();
-            situation.order(Instruction::Cordon { server, why: String::new() });
+            situation.apply_override(OverrideRequest::Cordon { server, why: String::new() });
         }
         situation
     }
 
     #[test]
     fn thousands_of_orders_that_stand_are_held_once() {
-        let (situation, mut records) = (cordoned(Hand::ORDERS_MAX), Records::default());
+        let (situation, mut records) = (cordoned(Overrides::OVERRIDES_MAX), Records::default());
         for _ in 0..Records::ROUNDS_MAX * 2 {
             records.push(situation.inputs.clone(), None, None);
         }
@@ -208,14 +212,14 @@ mod tests {
 
     #[test]
     fn orders_that_change_in_every_round_take_the_place_of_older_rounds() {
-        let (mut situation, mut records) = (cordoned(Hand::ORDERS_MAX - 1), Records::default());
+        let (mut situation, mut records) = (cordoned(Overrides::OVERRIDES_MAX - 1), Records::default());
         for _ in 0..20 {
             let server = "n2".into();
-            situation.order(Instruction::Cordon { server, why: String::new() });
+            situation.apply_override(OverrideRequest::Cordon { server, why: String::new() });
             records.push(situation.inputs.clone(), None, None);
-            situation.order(Instruction::Uncordon { server: "n2".into() });
+            situation.apply_override(OverrideRequest::Uncordon { server: "n2".into() });
         }
-        assert_eq!(records.ring.len(), Records::HELD_MAX / (Hand::ORDERS_MAX + 1));
+        assert_eq!(records.ring.len(), Records::HELD_MAX / (Overrides::OVERRIDES_MAX + 1));
         records.push(Situation::new("n1").inputs, None, None);
         (0..Records::ROUNDS_MAX).for_each(|_| drop(records.push(Situation::new("n1").inputs, None, None)));
         assert_eq!(records.held, Records::ROUNDS_MAX, "nothing of the old ones is counted any more");

@@ -37,7 +37,7 @@ impl Task {
             Command::RemoveDead { reply } => {
                 let _ = reply.send(self.remove_dead(&by).await);
             }
-            Command::Order { instruction, reply } => {
+            Command::Override { instruction, reply } => {
                 let _ = reply.send(self.order(instruction, &by).await);
             }
             Command::SafeToStop { id, reply } => {
@@ -126,7 +126,7 @@ impl Task {
         let stone = self.run.memory.tombstones.get(&id);
         if let (Err(incarnation), Some(stone)) = (wanted, stone)
             && view.configuration.server(&id).is_none()
-            && stone.holds(incarnation)
+            && stone.applies_to(incarnation)
         {
             return Err(AddServerError::Removed { tombstone: Box::new(stone.clone()) });
         }

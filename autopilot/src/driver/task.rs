@@ -17,9 +17,12 @@ use super::ports::Ports;
 use super::probing::RunningProbe;
 use super::propose::Records;
 use super::timeline::Timeline;
-use crate::core::{Conditions, Gathered, Inputs, Mode, News, Round, Run, SilentPromoter, Spare, Trigger};
+use crate::core::{
+    Conditions, Gathered, Inputs, Mode, Round, RoundBuffers, RoundEvent, Run, Trigger, UnresponsivePromoter,
+};
 use crate::model::{
-    ClusterError, ClusterView, Config, EventKind, Finding, Hand, KnownServer, Plan, Reason, State, Verdict,
+    ClusterError, ClusterView, Config, EventKind, Finding, KnownServer, Overrides, Plan, Reason, State,
+    Verdict,
 };
 use crate::promoter::{Promoter, StablePromoter};
 
@@ -31,7 +34,7 @@ pub(super) struct Published {
     state: watch::Sender<Arc<State>>,
     plan: watch::Sender<Arc<Plan>>,
     status: watch::Sender<Status>,
-    hand: watch::Sender<Arc<Hand>>,
+    hand: watch::Sender<Arc<Overrides>>,
     findings: watch::Sender<Arc<[Finding]>>,
 }
 
@@ -40,7 +43,7 @@ pub(super) struct Subscriptions {
     pub(super) state: watch::Receiver<Arc<State>>,
     pub(super) plan: watch::Receiver<Arc<Plan>>,
     pub(super) status: watch::Receiver<Status>,
-    pub(super) hand: watch::Receiver<Arc<Hand>>,
+    pub(super) hand: watch::Receiver<Arc<Overrides>>,
     pub(super) findings: watch::Receiver<Arc<[Finding]>>,
 }
 
@@ -83,7 +86,7 @@ pub(super) struct Task {
     requests: mpsc::Receiver<Request>,
     published: Published,
     pub(super) run: Run,
-    pub(super) hand: Hand,
+    pub(super) hand: Overrides,
     pub(super) conditions: Conditions,
     pub(super) periodic_probe: Option<RunningProbe>,
     pub(super) timeline: Timeline,
@@ -110,7 +113,7 @@ pub(super) struct Task {
     /// Whether the application has yet to be notified of the latest state.
     notify_pending: bool,
     /// Allocations that the next round can reuse.
-    spare: Spare,
+    spare: RoundBuffers,
 }
 
 impl Task {
@@ -128,7 +131,7 @@ impl Task {
             requests,
             published,
             run,
-            hand: Hand::default(),
+            hand: Overrides::default(),
             conditions: Conditions::default(),
             periodic_probe: None,
             timeline: Timeline::default(),
@@ -144,7 +147,7 @@ impl Task {
             in_flight: None,
             unsettled: Vec::new(),
             notify_pending: false,
-            spare: Spare::default(),
+            spare: RoundBuffers::default(),
         }
     }
 
@@ -258,7 +261,7 @@ impl Task {
                 let name = name.unwrap_or_else(|| String::from("unnamed"));
                 tracing::warn!(promoter = name, %error, "the promoter failed");
                 let mut inputs = Arc::unwrap_or_clone(inputs);
-                inputs.silent_promoter = Some(SilentPromoter { name, fault: error.to_string() });
+                inputs.silent_promoter = Some(UnresponsivePromoter { name, fault: error.to_string() });
                 let round = Round::run(&inputs, &StablePromoter);
                 (inputs, round)
             }
@@ -335,7 +338,7 @@ impl Task {
     }
 
     pub(super) fn publish(&mut self, inputs: Inputs, mut round: Round) -> Arc<Plan> {
-        for News { what, server, reason } in round.events {
+        for RoundEvent { what, server, reason } in round.events {
             if what == EventKind::Refused {
                 tracing::info!(%server, %reason, "refused a membership change");
             }

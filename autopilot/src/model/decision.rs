@@ -85,9 +85,8 @@ impl Step {
     }
 
     /// The server that the step demotes or removes.
-    #[doc(alias = "demoted", alias = "removed")]
     #[must_use]
-    pub const fn loser(&self) -> Option<&ServerId> {
+    pub const fn demoted_or_removed(&self) -> Option<&ServerId> {
         match self {
             Self::Demote { id } | Self::Remove { id, .. } => Some(id),
             Self::Swap { out, .. } => Some(out),
@@ -121,7 +120,7 @@ impl Step {
     /// When the changes do not fit the configuration.
     pub fn apply(&self, before: &Configuration) -> Result<Configuration, ConfigurationError> {
         let after = before.apply_all(&self.changes())?;
-        Ok(after.settled())
+        Ok(after.leave_joint())
     }
 
     /// What kind of step it is.

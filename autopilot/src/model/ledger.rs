@@ -6,7 +6,7 @@ use raft_types::{LogIndex, ServerId, Term, Time};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::{Hand, Memory};
+use super::{History, Overrides};
 
 /// Autopilot state that survives a failover: health history, rate limit usage, tombstones and operator overrides.
 ///
@@ -19,8 +19,8 @@ pub struct Ledger {
     pub(crate) term: Term,
     pub(crate) configuration_index: LogIndex,
     pub(crate) voters: Vec<ServerId>,
-    pub(crate) memory: Memory,
-    pub(crate) hand: Hand,
+    pub(crate) memory: History,
+    pub(crate) hand: Overrides,
     #[serde(skip)]
     pub(crate) exported_at: ExportTime,
 }

@@ -15,10 +15,10 @@ mod copy_on_write;
 mod decision;
 mod finding;
 mod health;
+mod history;
 mod latency;
 mod ledger;
-mod memory;
-mod orders;
+mod overrides;
 mod reason;
 mod report;
 mod server;
@@ -33,12 +33,15 @@ pub use copy_on_write::CopyOnWrite;
 pub use decision::{Action, DeadClass, Decision, Plan, PlannedStep, Step, Verdict};
 pub use finding::Finding;
 pub use health::{HealthReason, ServerHealth, Severity};
+pub use history::{History, Performed, Refusal, ServerHistory, Suspension};
 pub(crate) use latency::Measured;
 pub use latency::{Latency, Links};
 pub(crate) use ledger::ExportTime;
 pub use ledger::{Ledger, LedgerError};
-pub use memory::{Memory, Performed, Refusal, ServerMemory, Suspension};
-pub use orders::{Actor, Hand, HandError, Instruction, LeaveAnswer, Order, Pause, StopAnswer, Window};
+pub use overrides::{
+    Actor, InvalidOverride, LeaveResponse, MaintenanceWindow, Override, OverrideRequest, Overrides, Pause,
+    StopResponse,
+};
 pub use reason::{BlockedBy, Reason, SuspensionCause};
 pub use report::{
     AddServerOutcome, AppliedStep, ApplyReport, Event, EventKind, InputsHash, KeptServer, PruneReport,

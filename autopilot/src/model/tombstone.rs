@@ -25,9 +25,8 @@ pub struct Tombstone {
 
 impl Tombstone {
     /// Whether autopilot removed the server as unresponsive, not at its own or an operator's request.
-    #[doc(alias = "unresponsive")]
     #[must_use]
-    pub fn is_for_silence(&self) -> bool {
+    pub fn is_for_unresponsive(&self) -> bool {
         let silent = match &self.why {
             Reason::Failed { status } => *status != NodeStatus::Left,
             Reason::Stale | Reason::Replaces { .. } => true,
@@ -38,9 +37,8 @@ impl Tombstone {
 
     /// Whether the tombstone applies to a server that rejoins with this incarnation. It does unless the
     /// incarnation is known to be newer than the removed one.
-    #[doc(alias = "applies")]
     #[must_use]
-    pub fn holds(&self, incarnation: Option<u64>) -> bool {
+    pub fn applies_to(&self, incarnation: Option<u64>) -> bool {
         match (self.incarnation, incarnation) {
             (Some(removed), Some(now)) => now <= removed,
             (None, _) | (_, None) => true,

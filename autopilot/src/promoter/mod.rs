@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 pub use stable::StablePromoter;
 
-use crate::model::{Config, DeadClass, Hand, NodeType, ServerState, State};
+use crate::model::{Config, DeadClass, NodeType, Overrides, ServerState, State};
 
 /// A policy that chooses the voters. It must be pure (results depend only on the arguments), so that recorded
 /// rounds can be replayed.
@@ -87,7 +87,7 @@ pub trait Promoter: Send + Sync + 'static {
     }
 
     /// Returns the promoter's settings, as text from which the application can rebuild it. They are recorded with
-    /// each round ([`RecordedRound`](crate::RecordedRound)) for replay. Default: none.
+    /// each round ([`RecordedRound`](crate::core::RecordedRound)) for replay. Default: none.
     fn settings(&self) -> Option<String> {
         None
     }
@@ -102,9 +102,9 @@ pub struct PromoterInput<'a> {
     pub config: &'a Config,
     /// The cluster, with health, roles and node types filled in.
     pub state: &'a State,
-    /// The operator overrides. They are enforced whatever the promoter proposes; use [`Hand::holds_back`] to choose
+    /// The operator overrides. They are enforced whatever the promoter proposes; use [`Overrides::holds_back`] to choose
     /// among eligible servers.
-    pub hand: &'a Hand,
+    pub hand: &'a Overrides,
 }
 
 impl PromoterInput<'_> {
@@ -132,27 +132,27 @@ pub type DeadServers = BTreeMap<DeadClass, BTreeSet<ServerId>>;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Changes {
     /// The servers to promote.
-    pub promotions: Vec<Wish>,
+    pub promotions: Vec<ProposedChange>,
     /// The servers to demote.
-    pub demotions: Vec<Wish>,
+    pub demotions: Vec<ProposedChange>,
     /// The target of a leadership transfer.
-    pub leader: Option<Wish>,
+    pub leader: Option<ProposedChange>,
 }
 
 impl Changes {
     /// Proposes promoting a non-voter.
     pub fn promote(&mut self, id: &ServerId, reason: impl Into<String>) {
-        self.promotions.push(Wish { server: id.clone(), reason: reason.into() });
+        self.promotions.push(ProposedChange { server: id.clone(), reason: reason.into() });
     }
 
     /// Proposes demoting a voter.
     pub fn demote(&mut self, id: &ServerId, reason: impl Into<String>) {
-        self.demotions.push(Wish { server: id.clone(), reason: reason.into() });
+        self.demotions.push(ProposedChange { server: id.clone(), reason: reason.into() });
     }
 
     /// Proposes transferring leadership to a voter.
     pub fn transfer_to(&mut self, id: &ServerId, reason: impl Into<String>) {
-        self.leader = Some(Wish { server: id.clone(), reason: reason.into() });
+        self.leader = Some(ProposedChange { server: id.clone(), reason: reason.into() });
     }
 
     /// Returns whether no change is proposed.
@@ -163,9 +163,8 @@ impl Changes {
 }
 
 /// One change proposed by a promoter.
-#[doc(alias = "proposed change")]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Wish {
+pub struct ProposedChange {
     /// The affected server.
     pub server: ServerId,
     /// Why, as a sentence without a full stop.

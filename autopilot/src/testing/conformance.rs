@@ -8,7 +8,7 @@ use raft_types::{Configuration, ServerId, Time};
 use super::Situation;
 use crate::core::{Round, removal};
 use crate::model::{NodeStatus, ServerState, Step};
-use crate::promoter::{Changes, Promoter, PromoterInput, Wish};
+use crate::promoter::{Changes, Promoter, PromoterInput, ProposedChange};
 
 /// The state of a server other than the leader.
 #[derive(Clone, Copy, Debug)]
@@ -124,12 +124,12 @@ fn check(promoter: &dyn Promoter, input: &PromoterInput<'_>) {
 fn each(
     name: &str,
     input: &PromoterInput<'_>,
-    wishes: &[Wish],
+    wishes: &[ProposedChange],
     what: &str,
     allowed: impl Fn(&ServerState) -> bool,
 ) {
     let mut seen: BTreeSet<&ServerId> = BTreeSet::new();
-    for Wish { server: id, reason } in wishes {
+    for ProposedChange { server: id, reason } in wishes {
         let state = input.state;
         assert!(seen.insert(id), "promoter {name} proposes {what} {id} twice in\n{state:#?}");
         assert!(!reason.trim().is_empty(), "promoter {name} gives no reason for {what} {id}");

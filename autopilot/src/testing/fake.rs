@@ -184,7 +184,7 @@ impl FakeCluster {
         if expected.is_some_and(|expected| expected != view.configuration_index) {
             return Err(ClusterError::ConfigurationMoved { index: view.configuration_index });
         }
-        view.configuration = view.configuration.apply_all(&changes)?.settled();
+        view.configuration = view.configuration.apply_all(&changes)?.leave_joint();
         let before = view.last.index;
         view.last.index = before.next();
         for stats in view.stats.values_mut().filter(|stats| stats.last_index == before) {

@@ -13,7 +13,7 @@ use super::fake::FakeApplication;
 use crate::driver::{
     Autopilot, Intervals, Leadership, LeadershipSource, RequestError, Supervisor, supervise,
 };
-use crate::model::{Config, KnownServer, State, StopAnswer};
+use crate::model::{Config, KnownServer, State, StopResponse};
 use crate::ports::Cluster;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -63,7 +63,7 @@ impl Pilots {
     pub(super) async fn safe_to_stop(
         &self,
         server: &Server,
-    ) -> Result<(), Vec<Result<StopAnswer, RequestError>>> {
+    ) -> Result<(), Vec<Result<StopResponse, RequestError>>> {
         let mut refusals = Vec::new();
         for autopilot in self.running() {
             match autopilot.safe_to_stop(server.id.clone()).await {

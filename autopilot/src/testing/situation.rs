@@ -8,8 +8,8 @@ use raft_types::{Configuration, EntryId, LogIndex, Server, ServerId, Suffrage, T
 
 use crate::core::{Inputs, KnownServers, Mode, Round};
 use crate::model::{
-    Actor, Capabilities, ClusterView, Config, Hand, Instruction, KnownServer, Memory, NodeStatus,
-    ServerMemory, ServerStats, State,
+    Actor, Capabilities, ClusterView, Config, History, KnownServer, NodeStatus, OverrideRequest, Overrides,
+    ServerHistory, ServerStats, State,
 };
 use crate::promoter::{Promoter, PromoterInput};
 
@@ -56,11 +56,11 @@ impl Situation {
             next_reconcile: None,
             reconciliation_enabled: true,
             cool_downs: Vec::new(),
-            hand: Hand::default(),
+            hand: Overrides::default(),
             orders_unread: None,
             witnesses: BTreeMap::new(),
             silent_promoter: None,
-            memory: Memory { first_state_at: Some(now - HOUR), ..Memory::default() },
+            memory: History { first_state_at: Some(now - HOUR), ..History::default() },
         };
         Self { inputs }.voter(leader)
     }
@@ -99,13 +99,13 @@ impl Situation {
         };
         view.stats.insert(id.clone(), stats);
         let since = self.inputs.now - HOUR;
-        let seen = ServerMemory {
+        let seen = ServerHistory {
             healthy: true,
             proven: true,
             since,
             stats,
             stats_at: Some(since),
-            ..ServerMemory::default()
+            ..ServerHistory::default()
         };
         self.inputs.memory.servers.insert(id.clone(), seen);
         self.inputs.known.servers.insert(id.clone(), KnownServer::alive(id, address));
@@ -158,14 +158,14 @@ impl Situation {
     /// Drains the server.
     #[must_use]
     pub fn drained(mut self, id: &str) -> Self {
-        self.order(Instruction::Drain { server: id.into(), why: String::from("told to") });
+        self.apply_override(OverrideRequest::Drain { server: id.into(), why: String::from("told to") });
         self
     }
 
     /// Cordons the server.
     #[must_use]
     pub fn cordoned(mut self, id: &str) -> Self {
-        self.order(Instruction::Cordon { server: id.into(), why: String::from("told to") });
+        self.apply_override(OverrideRequest::Cordon { server: id.into(), why: String::from("told to") });
         self
     }
 
@@ -173,8 +173,8 @@ impl Situation {
     ///
     /// # Panics
     /// If the override is rejected.
-    pub fn order(&mut self, instruction: Instruction) {
-        let followed = self.inputs.hand.follow(instruction, &Actor::named("somebody"), self.inputs.now);
+    pub fn apply_override(&mut self, instruction: OverrideRequest) {
+        let followed = self.inputs.hand.apply(instruction, &Actor::named("somebody"), self.inputs.now);
         followed.expect("the override is valid");
     }
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use autopilot::Configuration;
 use autopilot::core::{AddPlan, AddRefusal, plan_add};
+use autopilot::membership::Configuration;
 use serde_json::Value;
 
 use super::{members, replay, text};

@@ -13,11 +13,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
 
+use autopilot::core::{Inputs, Round, ServerHistory};
+use autopilot::health::{RaftState, ServerStats, server_order};
+use autopilot::membership::Suffrage;
 use autopilot::testing::Situation;
 use autopilot::{
-    Config, Hand, Inputs, KnownServer, LogIndex, NodeStatus, Promoter as _, PromoterInput, RaftState, Round,
-    Server, ServerId, ServerMemory, ServerState, ServerStats, StablePromoter, Suffrage, Term, Time,
-    server_order,
+    Config, KnownServer, LogIndex, NodeStatus, Overrides, Promoter as _, PromoterInput, Server, ServerId,
+    ServerState, StablePromoter, Term, Time,
 };
 use serde_json::Value;
 
@@ -109,7 +111,7 @@ fn members(recorded: &Value) -> Vec<Server> {
             id: text(&member["id"]).into(),
             address: text(&member["address"]).into(),
             suffrage: if member["suffrage"] == "voter" { Suffrage::Voter } else { Suffrage::Nonvoter },
-            incarnation: raft_types::Incarnation::FOUNDER,
+            incarnation: raft_types::Incarnation::BOOTSTRAP,
         })
         .collect()
 }
@@ -197,10 +199,10 @@ fn seen(case: &Value) -> Inputs {
             ServerStats { last_contact: Some(Duration::ZERO), last_term: last.term, last_index: last.index };
         inputs.view.stats.insert(id.clone(), stats);
         let seen =
-            ServerMemory { healthy, since: time(&recorded["stable_since"]), ..ServerMemory::default() };
+            ServerHistory { healthy, since: time(&recorded["stable_since"]), ..ServerHistory::default() };
         inputs.memory.servers.insert(id, seen);
     }
-    inputs.view.configuration = autopilot::Configuration::new(members);
+    inputs.view.configuration = autopilot::membership::Configuration::new(members);
     inputs
 }
 
@@ -216,7 +218,7 @@ fn the_default_promoter_promotes_as_there_once_it_has_run_for_long_enough() {
             assert_eq!(ours.health.healthy, recorded["healthy"].as_bool().unwrap(), "{name}: {id}");
             assert_eq!(ours.health.stable_since, time(&recorded["stable_since"]), "{name}: {id}");
         }
-        let input = PromoterInput { now, config: &config, state: &state, hand: &Hand::default() };
+        let input = PromoterInput { now, config: &config, state: &state, hand: &Overrides::default() };
         let changes = StablePromoter.changes(&input);
         assert!(changes.demotions.is_empty() && changes.leader.is_none());
         let promoted: Vec<_> = changes.promotions.iter().map(|wish| wish.server.as_str()).collect();

@@ -4,10 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
+use autopilot::core::{Inputs, Mode, Round};
+use autopilot::membership::{Configuration, DeadClass, Suffrage};
+use autopilot::plan::{Action, Plan};
+use autopilot::promoter::DeadServers;
 use autopilot::testing::Situation;
 use autopilot::{
-    Action, Changes, Configuration, DeadClass, DeadServers, Inputs, KnownServer, Mode, NodeStatus, Plan,
-    Promoter, PromoterInput, Reason, Round, ServerId, ServerState, Step, Suffrage,
+    Changes, KnownServer, NodeStatus, Promoter, PromoterInput, Reason, ServerId, ServerState, Step,
 };
 use serde_json::Value;
 
@@ -72,7 +75,7 @@ fn inputs(case: &Value) -> Inputs {
     inputs.memory.servers.clear();
     for member in inputs.view.configuration.servers() {
         let alive = status(case, &member.id) == Some(NodeStatus::Alive);
-        let stats = autopilot::ServerStats {
+        let stats = autopilot::health::ServerStats {
             last_contact: Some(if alive { Duration::ZERO } else { Duration::from_secs(60) }),
             last_term: inputs.view.last.term,
             last_index: inputs.view.last.index,

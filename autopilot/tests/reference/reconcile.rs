@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use autopilot::core::{History, Inputs, Round, ServerHistory};
+use autopilot::health::RaftState;
+use autopilot::membership::{Configuration, Suffrage};
+use autopilot::plan::{Action, Decision, Verdict};
 use autopilot::testing::Situation;
-use autopilot::{
-    Action, Changes, Configuration, Decision, Inputs, KnownServer, Memory, NodeStatus, Promoter,
-    PromoterInput, RaftState, Reason, Round, Server, ServerId, ServerMemory, Suffrage, Time, Verdict,
-};
+use autopilot::{Changes, KnownServer, NodeStatus, Promoter, PromoterInput, Reason, Server, ServerId, Time};
 use serde_json::Value;
 
 use super::{config, raft_state, replay, text, texts, time};
@@ -42,7 +43,7 @@ fn inputs(case: &Value) -> Inputs {
     inputs.reconciliation_enabled = case["reconciliation_enabled"].as_bool().unwrap();
     let leader = text(&state["leader"]);
     let mut members = Vec::new();
-    inputs.memory = Memory { first_state_at: inputs.memory.first_state_at, ..Memory::default() };
+    inputs.memory = History { first_state_at: inputs.memory.first_state_at, ..History::default() };
     inputs.known = std::iter::empty().collect();
     inputs.view.stats.clear();
     for (id, recorded) in servers {
@@ -52,7 +53,7 @@ fn inputs(case: &Value) -> Inputs {
         let suffrage = if votes { Suffrage::Voter } else { Suffrage::Nonvoter };
         members.push(Server { suffrage, ..Server::voter(id.clone(), address) });
         let healthy = recorded["healthy"].as_bool().unwrap();
-        let stats = autopilot::ServerStats {
+        let stats = autopilot::health::ServerStats {
             last_contact: Some(if healthy { Duration::ZERO } else { Duration::from_secs(60) }),
             last_term: inputs.view.last.term,
             last_index: inputs.view.last.index,
@@ -64,7 +65,7 @@ fn inputs(case: &Value) -> Inputs {
         inputs.known.servers.insert(id.clone(), known);
         let since = time(&recorded["stable_since"]);
         let stats_at = Some(inputs.now);
-        let seen = ServerMemory { healthy, since, stats, stats_at, ..ServerMemory::default() };
+        let seen = ServerHistory { healthy, since, stats, stats_at, ..ServerHistory::default() };
         inputs.memory.servers.insert(id, seen);
     }
     inputs.view.configuration = Configuration::new(members);

@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use autopilot::core::KnownServers;
+use autopilot::core::{History, Inputs, Mode, Round, ServerHistory};
+use autopilot::health::NodeType;
+use autopilot::membership::{Configuration, EntryId};
 use autopilot::testing::Situation;
 use autopilot::{
-    Changes, Configuration, EntryId, Inputs, KnownServer, Memory, Mode, NodeStatus, NodeType, Promoter,
-    PromoterInput, Round, ServerId, ServerMemory, ServerState, State, Term, Time,
+    Changes, KnownServer, NodeStatus, Promoter, PromoterInput, ServerId, ServerState, State, Term, Time,
 };
 use serde_json::Value;
 
@@ -40,7 +42,7 @@ fn known(step: &Value) -> KnownServers {
     known.collect()
 }
 
-fn inputs(step: &Value, memory: Memory) -> Inputs {
+fn inputs(step: &Value, memory: History) -> Inputs {
     let mut inputs = Situation::new("elsewhere").inputs;
     inputs.now = time(&step["now"]);
     inputs.config = Some(config(&step["config"]));
@@ -61,20 +63,20 @@ fn inputs(step: &Value, memory: Memory) -> Inputs {
     inputs
 }
 
-fn remembered(initial: &Value) -> Memory {
+fn remembered(initial: &Value) -> History {
     let servers = initial["servers"].as_object().into_iter().flatten().map(|(id, server)| {
-        let memory = ServerMemory {
+        let memory = ServerHistory {
             name: text(&server["name"]).into(),
             version: server["version"].as_str().unwrap_or_default().into(),
             healthy: server["healthy"].as_bool().unwrap(),
             since: time(&server["stable_since"]),
             stats: stats(&server["stats"]),
             stats_at: Some(Time::ZERO + Duration::from_secs(946_684_800)),
-            ..ServerMemory::default()
+            ..ServerHistory::default()
         };
         (id.as_str().into(), memory)
     });
-    Memory { servers: servers.collect(), ..Memory::default() }
+    History { servers: servers.collect(), ..History::default() }
 }
 
 #[test]
@@ -233,8 +235,8 @@ fn staging_or_same(
     rules: &mut BTreeSet<&'static str>,
 ) {
     let theirs = raft_state(&server["state"]);
-    if theirs == autopilot::RaftState::Staging {
-        assert_eq!(ours.raft_state, autopilot::RaftState::Nonvoter, "{name}: {id}");
+    if theirs == autopilot::health::RaftState::Staging {
+        assert_eq!(ours.raft_state, autopilot::health::RaftState::Nonvoter, "{name}: {id}");
         rules.insert("staging");
     } else {
         assert_eq!(ours.raft_state, theirs, "{name}: {id}");

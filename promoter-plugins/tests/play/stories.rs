@@ -11,8 +11,9 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use autopilot::{Configuration, ServerId};
-use promoter_plugins::{LeaderPreference, Place, Policies, Spread, Upgrade, UpgradeMode, Zones};
+use autopilot::ServerId;
+use autopilot::membership::Configuration;
+use promoter_plugins::{LeaderPreference, Policies, Selector, Spread, Upgrade, UpgradeMode, Zones};
 
 use crate::world::{SETTLE_ROUNDS, World};
 
@@ -65,8 +66,8 @@ impl World {
 fn choose(policies: &mut Policies, line: &str) {
     let words: Vec<&str> = line.split_whitespace().collect();
     let place = |word: &str| match word.split_once('=') {
-        Some((key, value)) => Place::Tagged { key: key.to_owned(), value: value.to_owned() },
-        None => Place::Server(word.into()),
+        Some((key, value)) => Selector::Tagged { key: key.to_owned(), value: value.to_owned() },
+        None => Selector::Server(word.into()),
     };
     match words[..] {
         ["read-replicas"] => policies.read_replicas = true,

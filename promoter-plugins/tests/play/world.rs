@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use autopilot::core::{Gathered, Run};
+use autopilot::core::{Mode, Performed, Round};
+use autopilot::membership::Configuration;
+use autopilot::overrides::Actor;
 use autopilot::testing::Situation;
 use autopilot::{
-    Actor, Capabilities, ClusterView, Config, Configuration, Hand, KnownServer, Mode, NodeStatus, Performed,
-    Round, Server, ServerId, Step, Time,
+    Capabilities, ClusterView, Config, KnownServer, NodeStatus, Overrides, Server, ServerId, Step, Time,
 };
 use promoter_plugins::Policies;
 
@@ -85,13 +87,13 @@ impl World {
     pub(crate) fn round(&mut self) -> bool {
         self.now = self.now + ROUND;
         let known = self.known.values().cloned().collect();
-        self.run.heard(self.now, Some(Some(Config::default())), Ok(known));
+        self.run.record_responses(self.now, Some(Some(Config::default())), Ok(known));
         let gathered = Gathered {
             view: self.view.clone(),
             capabilities: self.capabilities,
             fetched: None,
             witnesses: BTreeMap::new(),
-            hand: Hand::default(),
+            hand: Overrides::default(),
             reconciliation_enabled: true,
         };
         let round = Round::run(&self.run.inputs(self.now, Mode::Reconcile, gathered), &self.policies);

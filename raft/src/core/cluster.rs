@@ -24,7 +24,7 @@ use super::RaftCore;
 use super::entries::Kept;
 use super::incarnation::BOOTSTRAP_ENTRY;
 use super::io::Peer;
-use super::message::{EntryKind, Features, Regard};
+use super::message::{EntryKind, ExpectedPeer, Features};
 use super::role::RoleState;
 
 impl RaftCore {
@@ -36,9 +36,8 @@ impl RaftCore {
 
     /// Whether requests from a non-member are accepted: the sender has this server's cluster id, or this
     /// server has not joined a cluster yet.
-    #[doc(alias = "accepts_cluster")]
     #[must_use]
-    pub fn listens_to(&self, regard: Option<Regard>) -> bool {
+    pub fn accepts_cluster(&self, regard: Option<ExpectedPeer>) -> bool {
         let Some(regard) = regard else { return true };
         self.configuration().is_empty()
             || self.configurations.since(self.commit).any(|known| number(known) == regard.epoch)
@@ -46,19 +45,20 @@ impl RaftCore {
 
     /// Whether requests from `from` are accepted: [`RaftCore::listens_to`] accepts them, or the sender is a
     /// member with a legitimate reason to have a different cluster id.
-    #[doc(alias = "accepts_sender")]
     #[must_use]
-    pub fn hears(&self, from: &ServerId, regard: Option<Regard>) -> bool {
-        let Some(Regard { epoch, .. }) = regard.filter(|_| !self.listens_to(regard)) else { return true };
+    pub fn accepts_sender(&self, from: &ServerId, regard: Option<ExpectedPeer>) -> bool {
+        let Some(ExpectedPeer { epoch, .. }) = regard.filter(|_| !self.accepts_cluster(regard)) else {
+            return true;
+        };
         let (own, theirs) = (self.configuration(), ClusterId(epoch));
         let member = own.server(from).is_some();
         // A server in contact with its leader may have acknowledged entries that are committed by now.
         let founding =
-            self.commit == LogIndex::ZERO && theirs.is_founded() && !self.bound_to_another_leader(from);
-        let unlearned = own.epoch() == ClusterId::UNLEARNED.0;
+            self.commit == LogIndex::ZERO && theirs.is_bootstrapped() && !self.bound_to_another_leader(from);
+        let unlearned = own.raw_cluster_id() == ClusterId::UNKNOWN.0;
         // A joining server replays old configurations that may not contain its leader.
         let joins = self.configurations.never_had(&self.me.id);
-        let unnamed = own.epoch() == 0 && theirs.is_given();
+        let unnamed = own.raw_cluster_id() == 0 && theirs.is_assigned();
         let reported = self.reported_cluster == Some(theirs);
         (member && (founding || unlearned))
             || (unnamed && (member || joins || reported))
@@ -70,24 +70,23 @@ impl RaftCore {
     /// A bootstrap member that has entries from a leader may not know that they are committed, for example
     /// after a restart. Another cluster may use the same server ids, so it accepts a different cluster id
     /// only from a member at its configured address.
-    #[doc(alias = "accepts_peer")]
     #[must_use]
-    pub fn hears_peer(&self, from: &Peer, regard: Option<Regard>) -> bool {
+    pub fn accepts_peer(&self, from: &Peer, regard: Option<ExpectedPeer>) -> bool {
         let at_risk = self.commit == LogIndex::ZERO
             && self.log.last() > BOOTSTRAP_ENTRY
-            && self.cluster().is_some_and(ClusterId::is_founded);
+            && self.cluster().is_some_and(ClusterId::is_bootstrapped);
         if at_risk && self.configuration().server(&from.id).is_some_and(|known| known.address != from.address)
         {
-            return self.listens_to(regard);
+            return self.accepts_cluster(regard);
         }
-        self.hears(&from.id, regard)
+        self.accepts_sender(&from.id, regard)
     }
 
     /// Adopts the leader's cluster id, but only if this server got its state from an implementation that
     /// stores none. In other cases the leader's id may be a newly assigned one that never commits.
-    pub(super) fn learn_cluster(&mut self, regard: Option<Regard>) {
+    pub(super) fn learn_cluster(&mut self, regard: Option<ExpectedPeer>) {
         let theirs = regard.map_or(0, |regard| regard.epoch);
-        if self.configuration().epoch() == ClusterId::UNLEARNED.0 && theirs != 0 {
+        if self.configuration().raw_cluster_id() == ClusterId::UNKNOWN.0 && theirs != 0 {
             self.configurations.learn(theirs);
         }
     }
@@ -103,15 +102,19 @@ impl RaftCore {
     /// rejection came from another cluster at a wrong address, using its id would merge the two clusters.
     pub fn learn_from_refusal(&mut self, member: &ServerId, theirs: Option<ClusterId>) -> bool {
         let own = self.configuration();
-        let missed_it = theirs.is_some_and(|theirs| match own.epoch() {
-            0 => theirs.is_given(),
-            _ => theirs.is_founded() && self.commit == LogIndex::ZERO && self.log.last() == BOOTSTRAP_ENTRY,
+        let missed_it = theirs.is_some_and(|theirs| match own.raw_cluster_id() {
+            0 => theirs.is_assigned(),
+            _ => {
+                theirs.is_bootstrapped()
+                    && self.commit == LogIndex::ZERO
+                    && self.log.last() == BOOTSTRAP_ENTRY
+            }
         });
         if missed_it && own.server(member).is_some() && matches!(self.role, RoleState::Candidate(_)) {
             self.reported_cluster = theirs;
             return true;
         }
-        let lacks_it = own.epoch() == ClusterId::UNLEARNED.0 && own.server(member).is_some();
+        let lacks_it = own.raw_cluster_id() == ClusterId::UNKNOWN.0 && own.server(member).is_some();
         let Some(theirs) = theirs.filter(|_| lacks_it) else { return false };
         self.configurations.learn(theirs.0);
         true
@@ -119,23 +122,23 @@ impl RaftCore {
 
     /// Gives a bootstrap configuration a new cluster id unless it has one.
     pub(super) fn with_new_cluster_id(&self, configuration: Configuration) -> Configuration {
-        if configuration.epoch() != 0 {
+        if configuration.raw_cluster_id() != 0 {
             return configuration;
         }
         // Use a clone of the generator, so that election timeouts are unaffected.
         let random = self.rng.clone().random();
-        configuration.in_epoch(ClusterId::founded(random).0)
+        configuration.with_raw_cluster_id(ClusterId::bootstrapped(random).0)
     }
 
     /// Whether this server and the leader were bootstrapped separately and nothing is committed here, so that
     /// the leader's log replaces this one.
-    pub(super) fn was_bootstrapped_separately(&self, regard: Option<Regard>) -> bool {
-        let theirs = regard.map(|regard| ClusterId(regard.epoch)).filter(|id| id.is_founded());
+    pub(super) fn was_bootstrapped_separately(&self, regard: Option<ExpectedPeer>) -> bool {
+        let theirs = regard.map(|regard| ClusterId(regard.epoch)).filter(|id| id.is_bootstrapped());
         let first = self.log.get(LogIndex(1)).filter(|_| self.commit == LogIndex::ZERO);
         let Some(EntryKind::Configuration(configuration)) = first.map(Kept::kind) else {
             return false;
         };
-        let own = configuration.cluster().filter(|id| id.is_founded());
+        let own = configuration.cluster().filter(|id| id.is_bootstrapped());
         // Other implementations send no cluster id. Assume a separate bootstrap if this log has no entries
         // from a leader.
         let theirs_is_another = if regard.is_some() {
@@ -160,9 +163,9 @@ impl RaftCore {
                     && self.is_responsive(progress)
             })
         };
-        if self.configuration().everyone().all(|server| server.id == self.me.id || knows(&server.id)) {
-            let id = ClusterId::given(self.rng.clone().random());
-            self.start_change(self.configuration().clone().in_epoch(id.0));
+        if self.configuration().all_servers().all(|server| server.id == self.me.id || knows(&server.id)) {
+            let id = ClusterId::assigned(self.rng.clone().random());
+            self.start_change(self.configuration().clone().with_raw_cluster_id(id.0));
         }
     }
 }

@@ -77,7 +77,7 @@ impl RaftCore {
         let before = self.configurations.at(self.configuration_index().previous()).1;
         let undecided = self.configuration_index() > self.commit && self.votes_in(before);
         let votes = self.votes_in(self.configuration()) || undecided;
-        votes && !self.disk_stalled() && !self.is_storing() && !self.is_leaving()
+        votes && !self.disk_stalled() && !self.is_storing() && !self.is_abandoning_restore()
     }
 
     /// Whether this incarnation is a voter in `configuration`. It must not use another incarnation's vote,
@@ -145,7 +145,7 @@ impl RaftCore {
 
     fn other_voters(&self) -> impl Iterator<Item = Peer> {
         self.configuration()
-            .everyone()
+            .all_servers()
             .filter(|server| server.id != self.me.id && self.configuration().is_voter(&server.id))
             .map(|server| Peer { id: server.id.clone(), address: server.address.clone() })
     }
@@ -182,7 +182,7 @@ impl RaftCore {
         let last = self.log.last().index;
         let followers = self
             .configuration()
-            .everyone()
+            .all_servers()
             .filter(|server| server.id != self.me.id)
             .map(|server| {
                 let peer = Peer { id: server.id.clone(), address: server.address.clone() };

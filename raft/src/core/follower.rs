@@ -3,7 +3,7 @@
 use raft_types::{EntryId, LogIndex, Term};
 
 use super::io::{Effect, Peer, ReplyToken};
-use super::message::{Entry, Features, Regard, Response};
+use super::message::{Entry, ExpectedPeer, Features, Response};
 use super::role::RoleState;
 use super::{RaftCore, Role};
 
@@ -14,7 +14,7 @@ pub(super) struct Claim {
     pub(super) from: Peer,
     pub(super) term: Term,
     /// The identity that the sender expects this server to have.
-    pub(super) regard: Option<Regard>,
+    pub(super) regard: Option<ExpectedPeer>,
     pub(super) reply: ReplyToken,
 }
 

@@ -25,7 +25,7 @@ use rand::RngExt;
 
 use super::cluster::number;
 use super::io::{Effect, Event, Peer, Sequence};
-use super::message::{Regard, Response};
+use super::message::{ExpectedPeer, Response};
 use super::progress::{Divergence, Progress};
 use super::quorum;
 use super::role::{Leader, RoleState};
@@ -42,7 +42,7 @@ impl RaftCore {
     /// Whether this server has no Raft state and has not been contacted by a cluster.
     pub(super) fn is_blank(&self) -> bool {
         self.hard_state.term.0 == 0
-            && self.hard_state.incarnation.is_founder()
+            && self.hard_state.incarnation.is_bootstrap()
             && self.log.last().index == LogIndex::ZERO
             && self.snapshot.is_none()
     }
@@ -53,7 +53,7 @@ impl RaftCore {
         if self.role.role() != Role::Follower {
             self.become_follower(self.hard_state.term, None);
         }
-        let incarnation = Incarnation(self.rng.random_range(1..Incarnation::AWAITED.0));
+        let incarnation = Incarnation(self.rng.random_range(1..Incarnation::PENDING.0));
         self.hard_state.incarnation = incarnation;
         self.save_vote(self.hard_state.voted_for.clone());
         let last = self.log.last().index;
@@ -77,9 +77,9 @@ impl RaftCore {
     pub(super) fn adopt_bootstrap_incarnation(&mut self, term: Term, committed: LogIndex) {
         let follows = self.role.role() == Role::Follower && self.hard_state.term == term;
         let holds = self.commit >= committed && self.log.term_at(self.commit) == Some(term);
-        let unnamed = self.configuration().is_voter_as(&self.me.id, Incarnation::FOUNDER);
-        if follows && holds && unnamed && !self.hard_state.incarnation.is_founder() {
-            self.hard_state.incarnation = Incarnation::FOUNDER;
+        let unnamed = self.configuration().is_voter_as(&self.me.id, Incarnation::BOOTSTRAP);
+        if follows && holds && unnamed && !self.hard_state.incarnation.is_bootstrap() {
+            self.hard_state.incarnation = Incarnation::BOOTSTRAP;
             self.save_vote(self.hard_state.voted_for.clone());
         }
     }
@@ -89,18 +89,18 @@ impl RaftCore {
     /// A new incarnation costs the cluster a vote, so act on this only if the sender is the current leader or
     /// a voter requesting a vote. Do not act on an unknown sender, or on a pre-vote, which must not change
     /// state.
-    pub(super) fn detects_lost_entries(&self, term: Term, regard: Option<Regard>) -> bool {
+    pub(super) fn detects_lost_entries(&self, term: Term, regard: Option<ExpectedPeer>) -> bool {
         let meant =
             regard.filter(|regard| regard.incarnation == self.hard_state.incarnation && !self.is_blank());
         // After an abandoned restore, entries acknowledged before it are expected to be missing for a while.
         term >= self.hard_state.term
-            && !self.is_leaving()
+            && !self.is_abandoning_restore()
             && meant.is_some_and(|regard| self.log.last().index < regard.held)
     }
 
     /// Whether the log conflicts with `prev` at an index that the leader knows to have matched. A stale disk
     /// copy can be longer than the acknowledged log and still differ from it.
-    pub(super) fn detects_conflicting_entry(&self, regard: Option<Regard>, prev: EntryId) -> bool {
+    pub(super) fn detects_conflicting_entry(&self, regard: Option<ExpectedPeer>, prev: EntryId) -> bool {
         let meant =
             regard.filter(|regard| regard.incarnation == self.hard_state.incarnation && !self.is_blank());
         meant.is_some_and(|regard| prev.index <= regard.held)
@@ -114,7 +114,7 @@ impl RaftCore {
         from: &Peer,
         term: Term,
         last: EntryId,
-        regard: Option<Regard>,
+        regard: Option<ExpectedPeer>,
     ) -> bool {
         let lost = self.detects_lost_entries(term, regard);
         if lost && self.configuration().is_voter(&from.id) {
@@ -125,13 +125,13 @@ impl RaftCore {
 
     /// Whether the candidate addresses this incarnation. A server without state votes only in the initial
     /// election after bootstrap.
-    pub(super) fn may_vote_for(&self, last: EntryId, regard: Option<Regard>) -> bool {
+    pub(super) fn may_vote_for(&self, last: EntryId, regard: Option<ExpectedPeer>) -> bool {
         let meant = regard.is_none_or(|regard| regard.incarnation == self.hard_state.incarnation);
         meant && (!self.is_blank() || last == BOOTSTRAP_ENTRY)
     }
 
     /// The expected identity to send with a request to `id`.
-    pub(super) fn regard(&self, id: &ServerId) -> Regard {
+    pub(super) fn regard(&self, id: &ServerId) -> ExpectedPeer {
         let configuration = self.configuration();
         let named = configuration.voter_or_member(id).map(|server| server.incarnation).unwrap_or_default();
         let progress = match &self.role {
@@ -144,7 +144,7 @@ impl RaftCore {
         let matched = sure.map_or(LogIndex::ZERO, |progress| progress.matched);
         let known_held = self.known_held.get(id).filter(|(known, _)| *known == incarnation);
         let held = known_held.map_or(matched, |(_, index)| matched.max(*index));
-        Regard { incarnation, held, epoch: number(configuration) }
+        ExpectedPeer { incarnation, held, epoch: number(configuration) }
     }
 
     /// Records the committed index that each follower holds. Committed entries are never truncated.
@@ -247,7 +247,7 @@ impl RaftCore {
     fn caught_up_nonvoters(&mut self) -> Vec<ServerId> {
         let (now, last, limit) = (self.now, self.log.last().index, self.config.election_timeout);
         let waits =
-            |server: &&Server| server.suffrage == Suffrage::Nonvoter && !server.incarnation.is_founder();
+            |server: &&Server| server.suffrage == Suffrage::Nonvoter && !server.incarnation.is_bootstrap();
         let mut level: Vec<ServerId> =
             self.configuration().servers().iter().filter(waits).map(|server| server.id.clone()).collect();
         let Some(leader) = self.leader_mut() else { return Vec::new() };
@@ -265,7 +265,7 @@ impl RaftCore {
         }
         match server.suffrage {
             Suffrage::Voter if incarnation != server.incarnation => {
-                let mark = if incarnation.is_founder() { Incarnation::AWAITED } else { incarnation };
+                let mark = if incarnation.is_bootstrap() { Incarnation::PENDING } else { incarnation };
                 let without = self.configuration().with(Server {
                     suffrage: Suffrage::Nonvoter,
                     incarnation: mark,
@@ -277,7 +277,7 @@ impl RaftCore {
                 });
                 enough.then_some(without)
             }
-            Suffrage::Nonvoter if !server.incarnation.is_founder() => {
+            Suffrage::Nonvoter if !server.incarnation.is_bootstrap() => {
                 let behind = self.log.last().index.ahead_of(progress.matched);
                 let near = behind <= self.config.append_entries_max as u64;
                 let caught_up =
@@ -306,7 +306,7 @@ impl Leader {
                 .get(&server.id)
                 .and_then(|progress| progress.incarnation)
                 .is_some_and(|incarnation| incarnation != server.incarnation),
-            Suffrage::Nonvoter => !server.incarnation.is_founder(),
+            Suffrage::Nonvoter => !server.incarnation.is_bootstrap(),
         })
     }
 }

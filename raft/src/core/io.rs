@@ -13,7 +13,7 @@ use raft_types::{
     ServerId, Term, Time,
 };
 
-use super::message::{Entry, Regard, Request, Response, SnapshotMeta};
+use super::message::{Entry, ExpectedPeer, Request, Response, SnapshotMeta};
 
 /// A server's id and address, as given in a request header.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,7 +49,7 @@ pub enum Input {
         request: Request,
         reply: ReplyToken,
         /// The identity that the sender expects this server to have; `None` from other Raft implementations.
-        regard: Option<Regard>,
+        regard: Option<ExpectedPeer>,
     },
     /// An RPC response from a peer.
     Response { from: ServerId, sequence: Sequence, response: Response },
@@ -309,7 +309,7 @@ pub enum Effect {
         /// The request. For a snapshot, the driver reads the data from the snapshot store.
         request: Request,
         /// The identity that the receiver is expected to have.
-        regard: Regard,
+        regard: ExpectedPeer,
     },
     /// Respond to an RPC.
     Respond { reply: ReplyToken, response: Response },

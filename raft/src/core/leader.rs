@@ -7,7 +7,7 @@ use raft_types::{EntryId, LogIndex, Server, ServerId, Time};
 
 use super::RaftCore;
 use super::io::{Effect, Event, Outcome, Refusal, RequestId, Sequence};
-use super::message::{Entry, EntryKind, Features, Regard, Request};
+use super::message::{Entry, EntryKind, ExpectedPeer, Features, Request};
 use super::progress::{Divergence, Mode, Sent};
 use super::quorum;
 use super::role::{Leader, RoleState};
@@ -179,7 +179,7 @@ impl RaftCore {
 
     fn send_heartbeats(&mut self) {
         let (now, term) = (self.now, self.hard_state.term);
-        let regards: Vec<Regard> = self.follower_ids().iter().map(|id| self.regard(id)).collect();
+        let regards: Vec<ExpectedPeer> = self.follower_ids().iter().map(|id| self.regard(id)).collect();
         let RoleState::Leader(leader) = &mut self.role else { return };
         for (progress, regard) in leader.followers.values_mut().zip(regards) {
             if !progress.may_send_heartbeat() {

@@ -40,8 +40,12 @@ impl Configurations {
 
     /// Inherits the cluster id if the configuration was written by a server that knows none.
     fn in_this_cluster(&self, configuration: Configuration) -> Configuration {
-        let known = self.latest().1.epoch();
-        if configuration.epoch() == 0 { configuration.in_epoch(known) } else { configuration }
+        let known = self.latest().1.raw_cluster_id();
+        if configuration.raw_cluster_id() == 0 {
+            configuration.with_raw_cluster_id(known)
+        } else {
+            configuration
+        }
     }
 
     /// Whether `id` appears in no known configuration.
@@ -52,7 +56,7 @@ impl Configurations {
     /// Sets the cluster id of all configurations that have none.
     pub(super) fn learn(&mut self, epoch: u64) {
         for (_, configuration) in self.0.iter_mut().filter(|(_, known)| known.cluster().is_none()) {
-            *configuration = std::mem::take(configuration).in_epoch(epoch);
+            *configuration = std::mem::take(configuration).with_raw_cluster_id(epoch);
         }
     }
 
@@ -118,7 +122,7 @@ impl RaftCore {
             self.refuse(request, Refusal::Invalid(error));
             return;
         }
-        let configuration = self.with_new_cluster_id(configuration.as_founders());
+        let configuration = self.with_new_cluster_id(configuration.for_bootstrap());
         if !configuration.is_voter(&self.me.id) {
             // It would wait forever for a leader.
             self.refuse(request, Refusal::NotVoter);
@@ -262,7 +266,7 @@ impl RaftCore {
         let (now, next, me) = (self.now, self.log.last().index.next(), self.me.id.clone());
         let Some(leader) = self.leader_mut() else { return };
         leader.followers.retain(|id, _| configuration.server(id).is_some());
-        for server in configuration.everyone().filter(|server| server.id != me) {
+        for server in configuration.all_servers().filter(|server| server.id != me) {
             let peer = Peer { id: server.id.clone(), address: server.address.clone() };
             leader
                 .followers
@@ -297,7 +301,7 @@ impl RaftCore {
         if self.configuration_index() > self.commit || !self.is_ready() {
             return;
         }
-        let index = self.append_configuration(self.configuration().settled());
+        let index = self.append_configuration(self.configuration().leave_joint());
         if let Some((_, waits_for)) = self.leader_mut().and_then(|leader| leader.change.as_mut()) {
             *waits_for = index;
         }

@@ -68,9 +68,8 @@ pub struct SnapshotMeta {
 impl SnapshotMeta {
     /// Whether this metadata is valid for a snapshot sent by the leader of `term`. Never store an invalid
     /// one: startup loads the newest snapshot unchecked.
-    #[doc(alias = "is_valid")]
     #[must_use]
-    pub fn is_sound_in(&self, term: Term) -> bool {
+    pub fn is_valid_in(&self, term: Term) -> bool {
         self.last.index > LogIndex::ZERO
             && self.last.term <= term
             && self.configuration_index <= self.last.index
@@ -138,9 +137,8 @@ impl Request {
 
 /// The identity that the sender of a request expects the receiver to have. Other Raft implementations neither
 /// send nor check it.
-#[doc(alias = "ExpectedPeerIdentity")]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Regard {
+pub struct ExpectedPeer {
     /// The incarnation that the sender counts towards quorums.
     pub incarnation: Incarnation,
     /// The index up to which that incarnation is known to have stored the log durably, with no truncation
@@ -164,8 +162,7 @@ impl Features {
     /// Set only when rejecting entries: the follower's state has diverged from the leader's log after an
     /// uncommitted restore, and it needs the leader's snapshot even if that is older. Other implementations
     /// neither set nor check it.
-    #[doc(alias = "DIVERGED")]
-    pub const LEFT_BEHIND: Self = Self(8);
+    pub const DIVERGED: Self = Self(8);
     /// Set in responses while the server has applied all entries it knows to be committed, so that it could
     /// serve immediately as leader.
     pub const APPLIED: Self = Self(16);

@@ -45,11 +45,12 @@ use rand::rngs::Xoshiro256PlusPlus;
 
 use crate::config::Config;
 
+pub use crate::deprecated::core::*;
 pub use io::{
     Effect, Event, HardState, Input, Outcome, Peer, Refusal, ReplyToken, RequestId, Role, Sequence, Write,
     WriteId,
 };
-pub use message::{Entry, EntryKind, Features, Regard, Request, Response, SnapshotMeta};
+pub use message::{Entry, EntryKind, ExpectedPeer, Features, Request, Response, SnapshotMeta};
 pub use status::{FollowerView, Status};
 
 use applied::{ApplyMark, Freshness};
@@ -312,9 +313,9 @@ impl RaftCore {
         }
     }
 
-    fn on_request(&mut self, from: Peer, request: Request, reply: ReplyToken, regard: Option<Regard>) {
+    fn on_request(&mut self, from: Peer, request: Request, reply: ReplyToken, regard: Option<ExpectedPeer>) {
         if request.term().is_some_and(|term| self.is_term_too_far_ahead(term))
-            || !self.hears_peer(&from, regard)
+            || !self.accepts_peer(&from, regard)
         {
             self.out.push(Effect::Ignore { reply });
             return;

@@ -27,7 +27,7 @@ pub(super) fn reached_by_quorum<T: Ord + Copy>(
         values.get(count / 2).copied().flatten()
     };
     // `None` is less than any value, so a set without voters decides nothing.
-    let found = configuration.electorates().map(reached).min().flatten();
+    let found = configuration.quorum_sets().map(reached).min().flatten();
     debug_assert!(found == by_counting(configuration, &value), "sorting and counting agree");
     found
 }
@@ -39,8 +39,8 @@ fn by_counting<T: Ord + Copy>(configuration: &Configuration, value: impl Fn(&Ser
         let there = voters.clone().filter(|server| value(server) >= least).count();
         2 * there > voters.count()
     };
-    let voters = configuration.electorates().flatten().filter(|server| server.suffrage == Suffrage::Voter);
-    voters.map(&value).filter(|least| configuration.electorates().all(|set| reached(set, *least))).max()
+    let voters = configuration.quorum_sets().flatten().filter(|server| server.suffrage == Suffrage::Voter);
+    voters.map(&value).filter(|least| configuration.quorum_sets().all(|set| reached(set, *least))).max()
 }
 
 /// Whether a quorum of the voters satisfies a condition.

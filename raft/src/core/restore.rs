@@ -268,7 +268,7 @@ impl RaftCore {
             term: self.hard_state.term,
             success: false,
             last_log: LogIndex::ZERO,
-            features: Features(Features::OURS.0 | Features::LEFT_BEHIND.0),
+            features: Features(Features::OURS.0 | Features::DIVERGED.0),
             incarnation: self.hard_state.incarnation,
         };
         self.respond_after_hard_state(reply, refusal);
@@ -283,9 +283,8 @@ impl RaftCore {
     /// Whether to roll back to a leader's snapshot that ends at or before the commit index. True if the
     /// leader or the snapshot itself shows that the local state comes from an abandoned restore, and the
     /// state machine has finished applying that state.
-    #[doc(alias = "should_roll_back")]
     #[must_use]
-    pub fn takes_back(&self, last: EntryId) -> bool {
+    pub fn should_roll_back(&self, last: EntryId) -> bool {
         let shown = self.restore.diverged_in == self.hard_state.term || self.contradicts_base(last);
         shown
             && self.may_hold_uncommitted_restore()
@@ -310,9 +309,8 @@ impl RaftCore {
 
     /// Whether this server has abandoned a restore that a restart may still load. Take no snapshot in this
     /// state: retention could delete the restored snapshot, or the one that the log is based on.
-    #[doc(alias = "is_abandoning_restore")]
     #[must_use]
-    pub fn is_leaving(&self) -> bool {
+    pub fn is_abandoning_restore(&self) -> bool {
         self.restore.abandoned > EntryId::default()
     }
 
@@ -334,7 +332,7 @@ impl RaftCore {
         let Some(progress) = self.leader_mut().and_then(|leader| leader.followers.get_mut(from)) else {
             return;
         };
-        if !success && features.contains(Features::LEFT_BEHIND) && progress.awaits(sequence) {
+        if !success && features.contains(Features::DIVERGED) && progress.awaits(sequence) {
             progress.divergence = Divergence::WantsSnapshot;
             progress.matched = LogIndex::ZERO;
         }

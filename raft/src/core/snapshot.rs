@@ -77,7 +77,7 @@ impl RaftCore {
         let reply = claim.reply;
         let incarnation = self.hard_state.incarnation;
         let refusal = Response::InstallSnapshot { term: self.hard_state.term, success: false, incarnation };
-        if !meta.is_sound_in(claim.term) {
+        if !meta.is_valid_in(claim.term) {
             self.respond_after_hard_state(reply, refusal);
             return;
         }
@@ -89,7 +89,7 @@ impl RaftCore {
             self.out.push(Effect::Ignore { reply });
             return;
         }
-        if self.takes_back(meta.last) {
+        if self.should_roll_back(meta.last) {
             self.roll_back_to_snapshot(meta, reply);
             return;
         }

@@ -1330,7 +1330,7 @@ fn joined_by_number() -> Net {
         });
         net.pass(1000);
         assert!(net.core("a").configuration().is_voter(&id.into()), "{id} votes");
-        assert!(!net.core(id).incarnation().is_founder(), "{id} joined");
+        assert!(!net.core(id).incarnation().is_bootstrap(), "{id} joined");
     }
     net
 }
@@ -1357,6 +1357,6 @@ fn who_may_lack_what_a_leader_without_numbers_has_committed_keeps_its_own() {
         let mut net = joined_by_number();
         let written = lead_without_numbers(&mut net, &["b"], committed);
         assert_eq!(*net.core("b").configuration(), written);
-        assert!(!net.core("b").incarnation().is_founder(), "{committed}");
+        assert!(!net.core("b").incarnation().is_bootstrap(), "{committed}");
     }
 }

@@ -12,9 +12,8 @@ use super::role::{RoleState, Transfer};
 
 impl RaftCore {
     /// Whether a leadership transfer is in progress. Nothing is appended during one.
-    #[doc(alias = "is_transferring_leadership")]
     #[must_use]
-    pub const fn is_handing_over(&self) -> bool {
+    pub const fn is_transferring_leadership(&self) -> bool {
         matches!(&self.role, RoleState::Leader(leader) if leader.transfer.is_some())
     }
 

@@ -37,8 +37,8 @@ use super::snapshots::{Arriving, SnapshotDuty};
 use super::{Lease, LeaseRead};
 use crate::config::{Config, ReloadableConfig};
 use crate::core::{
-    Effect, Input, Outcome, Peer, RaftCore, Refusal, Regard, ReplyToken, Request, RequestId, Response, Role,
-    SnapshotMeta, Write,
+    Effect, ExpectedPeer, Input, Outcome, Peer, RaftCore, Refusal, ReplyToken, Request, RequestId, Response,
+    Role, SnapshotMeta, Write,
 };
 use crate::error::{ChangeError, ProposeError, ReadError};
 use crate::state_machine::StateMachine;
@@ -388,10 +388,10 @@ impl Actor {
         &mut self,
         from: Peer,
         request: Request,
-        regard: Option<Regard>,
+        regard: Option<ExpectedPeer>,
         responder: Responder,
     ) {
-        if !self.core.hears_peer(&from, regard) {
+        if !self.core.accepts_peer(&from, regard) {
             return self.reject_foreign_peer(from, regard, responder);
         }
         if let Request::Vote { term, .. } | Request::PreVote { term, .. } = &request {
@@ -417,7 +417,9 @@ impl Actor {
         let input = match command {
             // These are batched in `on_commands`.
             Command::Propose { .. } | Command::ProposeAll { .. } => return,
-            Command::Barrier { .. } if self.core.is_handing_over() => return self.hold_back(command),
+            Command::Barrier { .. } if self.core.is_transferring_leadership() => {
+                return self.hold_back(command);
+            }
             Command::Barrier { reply } => {
                 metrics::counter!(telemetry::BARRIER).increment(1);
                 let client = Client { placed: None, done: reply, term: None };

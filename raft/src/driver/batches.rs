@@ -63,7 +63,7 @@ impl Actor {
     /// Gathers a piece, or keeps it until the core can take it.
     pub(super) fn on_piece(&mut self, gathered: &mut Gathered, piece: Piece) {
         self.reserve(gathered, piece.commands.iter().map(Bytes::len).sum());
-        if self.core.is_handing_over() {
+        if self.core.is_transferring_leadership() {
             self.hold_back(Command::ProposeAll(piece));
         } else if !self.backlog.pieces.is_empty() {
             self.backlog.pieces.push_back(piece);
@@ -81,7 +81,7 @@ impl Actor {
             && let Some(piece) = self.backlog.pieces.pop_front()
         {
             self.backlog.deadline = self.now() + CAPACITY_TIMEOUT;
-            if self.core.is_handing_over() {
+            if self.core.is_transferring_leadership() {
                 self.hold_back(Command::ProposeAll(piece));
                 continue;
             }

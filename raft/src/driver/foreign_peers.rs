@@ -12,7 +12,7 @@ use tracing::warn;
 use super::actor::Actor;
 use super::observe::observers::Observation;
 use super::requests::waiters::Waiter;
-use crate::core::{Input, Peer, Regard, Request, RequestId, Role, Sequence};
+use crate::core::{ExpectedPeer, Input, Peer, Request, RequestId, Role, Sequence};
 use crate::error::ChangeError;
 use crate::transport::{Responder, SendError};
 
@@ -49,7 +49,12 @@ impl ForeignPeers {
 
 impl Actor {
     /// Rejects a request from a server that is not of this cluster.
-    pub(super) fn reject_foreign_peer(&mut self, from: Peer, regard: Option<Regard>, responder: Responder) {
+    pub(super) fn reject_foreign_peer(
+        &mut self,
+        from: Peer,
+        regard: Option<ExpectedPeer>,
+        responder: Responder,
+    ) {
         let theirs = regard.and_then(|regard| (regard.epoch != 0).then_some(ClusterId(regard.epoch)));
         responder.refuse(self.core.cluster());
         if theirs.is_some() || !self.may_learn(&from.id) {
@@ -151,7 +156,7 @@ impl Actor {
             self.step(probe.change);
             return self.settle();
         };
-        let regard = Regard { epoch: members.epoch(), ..Regard::default() };
+        let regard = ExpectedPeer { epoch: members.raw_cluster_id(), ..ExpectedPeer::default() };
         let sequence = Sequence(PROBE_SEQUENCES | self.take_id());
         // A pre-vote for term 0 changes nothing, and every implementation knows it.
         let pre_vote = Request::PreVote { term: Term(0), last: raft_types::EntryId::default() };

@@ -175,7 +175,7 @@ impl fmt::Debug for LeadershipWatch {
 pub(super) fn metrics_of(core: &RaftCore, observers: &Observers, snapshot_failure: Option<&str>) -> Metrics {
     let peers = core
         .configuration()
-        .everyone()
+        .all_servers()
         .filter_map(|server| {
             let view = core.follower(&server.id)?;
             let peer = PeerMetrics {

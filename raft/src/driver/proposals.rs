@@ -119,7 +119,7 @@ impl Actor {
     }
 
     pub(super) fn propose(&mut self, Gathered { commands, clients, .. }: Gathered) {
-        if self.core.is_handing_over() {
+        if self.core.is_transferring_leadership() {
             // During a transfer no piece of a batch is gathered, so each client has one command.
             for ((data, extensions), client) in commands.into_iter().zip(clients) {
                 self.hold_back(Command::Propose { data, extensions, client });
@@ -150,7 +150,7 @@ impl Actor {
 
     /// Submits the held proposals once this server remains the leader or knows the new one.
     pub(super) fn take_held_back(&mut self) {
-        if self.held_back.commands.is_empty() || self.core.is_handing_over() {
+        if self.held_back.commands.is_empty() || self.core.is_transferring_leadership() {
             return;
         }
         let decided = self.core.role() == Role::Leader || self.core.leader().is_some();

@@ -17,10 +17,10 @@ use super::apply::Work;
 use super::executor::{Operation, catch_panic_async};
 use super::observe::observers::Observation;
 use super::queues::{Discarded, Report};
-use crate::core::{Input, Peer, Regard, Request, Sequence, SnapshotMeta};
+use crate::core::{ExpectedPeer, Input, Peer, Request, Sequence, SnapshotMeta};
 use crate::error::SnapshotError;
 use crate::storage::{SnapshotStore, StorageError};
-use crate::transport::{Responder, SnapshotState, Wanted};
+use crate::transport::{Responder, ResumeOffset, SnapshotState};
 
 /// The delay before an automatic snapshot after a failed one, since retrying does not free a full disk.
 const RETRY: Duration = Duration::from_secs(5);
@@ -67,10 +67,10 @@ struct Receiving {
 pub(super) struct Arriving {
     pub(super) from: Peer,
     pub(super) request: Request,
-    pub(super) regard: Option<Regard>,
+    pub(super) regard: Option<ExpectedPeer>,
     pub(super) meta: SnapshotMeta,
     pub(super) state: mpsc::Receiver<io::Result<Bytes>>,
-    pub(super) wanted: Option<Wanted>,
+    pub(super) wanted: Option<ResumeOffset>,
     pub(super) responder: Responder,
 }
 
@@ -78,7 +78,7 @@ pub(super) struct Arriving {
 pub(super) struct Received {
     pub(super) from: Peer,
     pub(super) request: Request,
-    pub(super) regard: Option<Regard>,
+    pub(super) regard: Option<ExpectedPeer>,
     pub(super) last: EntryId,
     pub(super) responder: Responder,
     pub(super) result: Result<(), StorageError>,
@@ -89,9 +89,9 @@ impl Arriving {
     /// from a cluster without an id.
     fn mark_unlearned(&mut self) {
         let Request::InstallSnapshot { meta, .. } = &mut self.request else { return };
-        if self.regard.is_none() && meta.configuration.epoch() == 0 {
+        if self.regard.is_none() && meta.configuration.raw_cluster_id() == 0 {
             let configuration = std::mem::take(&mut meta.configuration);
-            meta.configuration = configuration.in_epoch(ClusterId::UNLEARNED.0);
+            meta.configuration = configuration.with_raw_cluster_id(ClusterId::UNKNOWN.0);
             self.meta.configuration = meta.configuration.clone();
         }
     }
@@ -168,8 +168,8 @@ impl Actor {
         arriving.mark_unlearned();
         let Arriving { from, request, regard, meta, .. } = &arriving;
         let term = request.term().unwrap_or_default();
-        let stale = term < self.core.term() || !meta.is_sound_in(term);
-        let back = self.core.takes_back(meta.last);
+        let stale = term < self.core.term() || !meta.is_valid_in(term);
+        let back = self.core.should_roll_back(meta.last);
         if back && self.duty.taking {
             // The local snapshot in progress belongs to the abandoned history, and would be stored after this
             // one.
@@ -178,7 +178,7 @@ impl Actor {
         let known = meta.last.index <= self.core.commit_index() && !back;
         // In these cases the core can respond without the state. Storing nothing ensures that it is not
         // mistaken for the newest snapshot later.
-        let heard = self.core.hears_peer(from, *regard);
+        let heard = self.core.accepts_peer(from, *regard);
         if stale || known || !heard || !self.is_from_leader(from, request) {
             let Arriving { from, request, regard, responder, .. } = arriving;
             self.on_request(from, request, regard, responder);
@@ -261,7 +261,13 @@ impl Actor {
         });
     }
 
-    pub(super) fn send_snapshot(&self, to: &Peer, sequence: Sequence, request: &Request, regard: Regard) {
+    pub(super) fn send_snapshot(
+        &self,
+        to: &Peer,
+        sequence: Sequence,
+        request: &Request,
+        regard: ExpectedPeer,
+    ) {
         let Request::InstallSnapshot { term, meta } = request else { return };
         info!(follower = %to.id, last = %meta.last, "sending a snapshot");
         let (term, last) = (*term, meta.last);
@@ -317,7 +323,7 @@ impl Actor {
         let full = self.snapshot_threshold_reached() && self.now() >= duty.after;
         // The state machine must be idle at exactly the applied index.
         !duty.taking
-            && !self.core.is_leaving()
+            && !self.core.is_abandoning_restore()
             && applied == self.handed
             && (new_entries > 0 || again)
             && (asked || self.now() >= duty.retry)
@@ -395,10 +401,10 @@ async fn store_snapshot(
     snapshots: &dyn SnapshotStore,
     meta: &SnapshotMeta,
     mut state: mpsc::Receiver<io::Result<Bytes>>,
-    wanted: Option<Wanted>,
+    wanted: Option<ResumeOffset>,
 ) -> Result<(), StorageError> {
     let (mut sink, mut received) = match wanted {
-        Some(Wanted { checksum, from }) => {
+        Some(ResumeOffset { checksum, from }) => {
             let (sink, held) = snapshots.resume(meta, checksum)?;
             if from.send(held).is_err() {
                 let gone = io::Error::from(io::ErrorKind::ConnectionAborted);

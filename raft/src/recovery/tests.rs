@@ -8,7 +8,8 @@ use super::*;
 use crate::SnapshotWriter;
 use crate::config::Config;
 use crate::core::{Effect, Input, Peer, Persisted, RaftCore};
-use crate::storage::{Always, CrashChoice, Kept, MemoryFileSystem, MemoryLog, MemorySnapshots};
+use crate::storage::{MemoryLog, MemorySnapshots};
+use crate::testing::{Always, CrashChoice, Kept, MemoryFileSystem};
 
 /// Keeps every command, one to a line.
 #[derive(Default)]
@@ -139,7 +140,7 @@ fn everything_in_snapshot_and_log_survives_and_the_forced_configuration_is_in_fo
     let (core, lines) = started(&mut log, &snapshots);
     assert_eq!(lines, EVERYTHING);
     assert_eq!(core.configuration().servers(), alone().servers());
-    assert_ne!(core.configuration().epoch(), 0, "nobody else is of this cluster");
+    assert_ne!(core.configuration().raw_cluster_id(), 0, "nobody else is of this cluster");
     assert_eq!(core.configuration_index(), LogIndex(10), "a new stamp for changes");
     assert_eq!(core.hard_state(), &HardState { term: Term(3 + RECOVERY_TERMS), ..HardState::default() });
     assert_eq!((core.last(), core.commit_index()), (EntryId::new(3 + RECOVERY_TERMS, 10), LogIndex(10)));
@@ -192,7 +193,7 @@ fn m16_survivors_are_of_one_epoch_only_if_they_were_recovered_to_the_same() {
         let mut log = log.clone();
         let forced =
             recover_cluster(&mut log, &snapshots, &mut Lines::default(), members).expect("recoverable");
-        forced.snapshot.configuration.epoch()
+        forced.snapshot.configuration.raw_cluster_id()
     };
     let one = recovered(&three(), 0);
     assert_ne!(one, 0);
@@ -217,10 +218,10 @@ fn a_cluster_that_moves_as_a_whole_goes_on_with_its_data_at_its_new_addresses() 
     };
     let (one, other) = (recovered(), recovered());
     assert_eq!((one.last(), one.hard_state()), (other.last(), other.hard_state()));
-    let epoch = one.configuration().epoch();
-    let regard = |epoch| Some(crate::core::Regard { epoch, ..crate::core::Regard::default() });
+    let epoch = one.configuration().raw_cluster_id();
+    let regard = |epoch| Some(crate::core::ExpectedPeer { epoch, ..crate::core::ExpectedPeer::default() });
     assert!(
-        other.listens_to(regard(epoch)) && !other.listens_to(regard(0)),
+        other.accepts_cluster(regard(epoch)) && !other.accepts_cluster(regard(0)),
         "they are one cluster, and a new one"
     );
 }
@@ -368,7 +369,7 @@ impl CrashChoice for Choice {
 #[test]
 fn after_a_crash_at_any_step_the_next_start_completes_the_recovery() {
     let recovery = run(&disk()).expect("a good disk").expect("there is a file");
-    let whole = recovery.snapshot.configuration.epoch();
+    let whole = recovery.snapshot.configuration.raw_cluster_id();
     assert_ne!(whole, 0);
     for operations in 0.. {
         let mut ended = false;
@@ -401,7 +402,7 @@ fn check_after_crash(fs: &MemoryFileSystem, whole: u64, place: &str) {
     let (core, _) = started(&mut log, &snapshots);
     // The forced configuration applies with its epoch or not at all: old and new members and epochs never
     // mix.
-    let recovered = alone().in_epoch(whole);
+    let recovered = alone().with_raw_cluster_id(whole);
     let forced = core.configuration() == &recovered;
     assert!(forced || core.configuration() == &three(), "{place}: {:?}", core.configuration());
     drop((log, snapshots));

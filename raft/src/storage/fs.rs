@@ -81,7 +81,13 @@ pub trait FileSystem: fmt::Debug + Send + Sync + 'static {
 
     /// Runs optional work in the background, such as preallocating a file. The caller does not wait for it.
     /// The default drops the work without running it.
-    #[doc(alias = "spawn_background")]
+    fn spawn_background(&self, work: Box<dyn FnOnce() + Send>) {
+        #[allow(deprecated, reason = "an implementation may have only the earlier name")]
+        self.run_beside(work);
+    }
+
+    #[doc(hidden)]
+    #[deprecated = "renamed to `spawn_background`"]
     fn run_beside(&self, work: Box<dyn FnOnce() + Send>) {
         drop(work);
     }
@@ -232,7 +238,12 @@ impl FileSystem for StdFileSystem {
         fs::File::open(if here { Path::new(".") } else { path })?.sync_all()
     }
 
+    // For wrappers that forward the earlier name.
     fn run_beside(&self, work: Box<dyn FnOnce() + Send>) {
+        self.spawn_background(work);
+    }
+
+    fn spawn_background(&self, work: Box<dyn FnOnce() + Send>) {
         // The work is optional, so it is skipped if no thread can be spawned.
         let _ = std::thread::Builder::new().name("raft-disk-beside".to_owned()).spawn(work);
     }

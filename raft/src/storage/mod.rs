@@ -19,7 +19,7 @@ use raft_types::{EntryId, LogIndex};
 
 use crate::core::{Entry, HardState, SnapshotMeta, Write};
 
-pub use crate::testing::{Always, CrashChoice, Kept, LostPages, MemoryFileSystem, Torn};
+pub use crate::deprecated::storage::*;
 pub use directory::DataDirectory;
 pub use fs::{File, FileSystem, LockGuard, StdFileSystem};
 pub use memory::{MemoryLog, MemorySnapshots};

@@ -621,7 +621,12 @@ impl FileSystem for MemoryFileSystem {
     }
 
     /// Runs the work inline, to stay deterministic.
+    // For wrappers that forward the earlier name.
     fn run_beside(&self, work: Box<dyn FnOnce() + Send>) {
+        self.spawn_background(work);
+    }
+
+    fn spawn_background(&self, work: Box<dyn FnOnce() + Send>) {
         work();
     }
 

@@ -8,7 +8,7 @@ use std::str;
 use bytes::{Bytes, BytesMut};
 use raft_types::{
     ClusterId, Configuration, EntryId, Incarnation, LogIndex, NAME_BYTES_MAX, Server, ServerAddress,
-    ServerId, Suffrage, Term, is_plain_name,
+    ServerId, Suffrage, Term, is_valid_name,
 };
 
 use super::SendError;
@@ -18,7 +18,7 @@ use super::wire::{
     RequestFrame, RequestPreVoteRequest, RequestPreVoteResponse, RequestVoteRequest, RequestVoteResponse,
     ResponseBody, ResponseFrame, TimeFormat, TimeoutNowRequest, TimeoutNowResponse, Timestamp,
 };
-use crate::core::{Entry, EntryKind, Features, Peer, Regard, Request, Response, SnapshotMeta};
+use crate::core::{Entry, EntryKind, ExpectedPeer, Features, Peer, Request, Response, SnapshotMeta};
 
 /// hashicorp/raft's error text for an unsupported protocol version.
 const UNSUPPORTED_PROTOCOL: &str = "operation not supported with current protocol version";
@@ -101,7 +101,7 @@ fn name<'a>(bytes: &'a [u8], what: &'static str) -> Result<&'a str, InvalidMessa
 /// permanently.
 fn plain_name<'a>(bytes: &'a [u8], what: &'static str) -> Result<&'a str, InvalidMessage> {
     let text = name(bytes, what)?;
-    if is_plain_name(text) { Ok(text) } else { Err(InvalidMessage::ControlCharacters { what }) }
+    if is_valid_name(text) { Ok(text) } else { Err(InvalidMessage::ControlCharacters { what }) }
 }
 
 fn number(value: u64, what: &'static str) -> Result<u64, InvalidMessage> {
@@ -147,9 +147,9 @@ impl Local {
     }
 
     /// A copy whose header also names the intended receiver and its expected identity.
-    fn meaning(&self, to: &ServerId, regard: Regard) -> Self {
+    fn meaning(&self, to: &ServerId, regard: ExpectedPeer) -> Self {
         let to = Some(Bytes::copy_from_slice(to.as_str().as_bytes()));
-        let Regard { incarnation: Incarnation(incarnation), held: LogIndex(held), epoch } = regard;
+        let ExpectedPeer { incarnation: Incarnation(incarnation), held: LogIndex(held), epoch } = regard;
         let header = Header { to, incarnation, held, epoch, ..self.header.clone() };
         Self { header, address: self.address.clone() }
     }
@@ -159,7 +159,7 @@ impl Local {
         &self,
         to: &ServerId,
         request: &Request,
-        regard: Regard,
+        regard: ExpectedPeer,
         format: TimeFormat,
         out: &mut BytesMut,
     ) {
@@ -172,7 +172,7 @@ impl Local {
         &self,
         to: &ServerId,
         (term, meta, checksum): (Term, &SnapshotMeta, Option<u64>),
-        regard: Regard,
+        regard: ExpectedPeer,
         format: TimeFormat,
         out: &mut BytesMut,
     ) {
@@ -363,7 +363,7 @@ const fn entry_type(kind: &EntryKind) -> u8 {
 fn encode_configuration(configuration: &Configuration) -> Bytes {
     let outgoing = configuration.is_joint().then(|| encode_servers(configuration.outgoing()));
     let servers = Some(encode_servers(configuration.servers()));
-    wire::Configuration { servers, outgoing, epoch: configuration.epoch() }.encode()
+    wire::Configuration { servers, outgoing, epoch: configuration.raw_cluster_id() }.encode()
 }
 
 fn encode_servers(servers: &[Server]) -> Vec<wire::Server> {
@@ -385,7 +385,7 @@ fn decode_configuration(bytes: Bytes, limits: &Limits) -> Result<Configuration, 
     let decode =
         |list: Option<Vec<wire::Server>>| list.unwrap_or_default().iter().map(decode_server).collect();
     let servers: Result<_, InvalidMessage> = decode(servers);
-    Ok(Configuration::joint(servers?, decode(outgoing)?).in_epoch(epoch))
+    Ok(Configuration::joint(servers?, decode(outgoing)?).with_raw_cluster_id(epoch))
 }
 
 fn decode_server(server: &wire::Server) -> Result<Server, InvalidMessage> {
@@ -420,7 +420,7 @@ pub(crate) struct Asked {
     /// The ID of the intended receiver. Go servers do not send it.
     pub(crate) to: Option<Bytes>,
     /// The receiver's expected identity.
-    pub(crate) regard: Option<Regard>,
+    pub(crate) regard: Option<ExpectedPeer>,
 }
 
 impl Asked {
@@ -454,7 +454,7 @@ pub(crate) fn read_request(frame: RequestFrame, limits: &Limits) -> Result<Asked
     let to = header.to.clone();
     let regard = to.as_ref().map(|_| -> Result<_, InvalidMessage> {
         let held = LogIndex(number(header.held, "last index held")?);
-        Ok(Regard { incarnation: Incarnation(header.incarnation), held, epoch: header.epoch })
+        Ok(ExpectedPeer { incarnation: Incarnation(header.incarnation), held, epoch: header.epoch })
     });
     let regard = regard.transpose()?;
     let (from, request) = match frame {
@@ -611,7 +611,7 @@ pub(crate) fn read_response(
         if let Some(term) = pre_vote
             && frame.error.windows(NO_PRE_VOTE.len()).any(|part| part == NO_PRE_VOTE)
         {
-            let incarnation = Incarnation::FOUNDER;
+            let incarnation = Incarnation::BOOTSTRAP;
             return Ok(Response::PreVote {
                 term: Term(term.0.saturating_sub(1)),
                 granted: true,

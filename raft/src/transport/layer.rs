@@ -42,17 +42,15 @@ impl ByteStream {
 
     /// Sets the server IDs that the peer is authenticated as. Requests from any other ID are rejected;
     /// without this call all IDs are accepted. A layer that wraps such a stream must set the IDs again.
-    #[doc(alias = "authenticated")]
     #[must_use]
-    pub fn with_proven_ids(mut self, ids: Vec<ServerId>) -> Self {
+    pub fn with_authenticated_ids(mut self, ids: Vec<ServerId>) -> Self {
         self.proven = Some(ids);
         self
     }
 
     /// Returns the server IDs that the peer is authenticated as, or `None` if the layer does not know.
-    #[doc(alias = "authenticated")]
     #[must_use]
-    pub fn proven_ids(&self) -> Option<&[ServerId]> {
+    pub fn authenticated_ids(&self) -> Option<&[ServerId]> {
         self.proven.as_deref()
     }
 
@@ -111,8 +109,7 @@ impl fmt::Debug for ByteStream {
 /// A future that completes connection setup, such as a handshake, and yields the stream.
 ///
 /// It is polled in its own task, with a timeout. Dropping it before completion must close the connection.
-#[doc(alias = "handshake")]
-pub type Opening = Pin<Box<dyn Future<Output = io::Result<ByteStream>> + Send>>;
+pub type Handshake = Pin<Box<dyn Future<Output = io::Result<ByteStream>> + Send>>;
 
 /// An inbound connection.
 pub struct Accepted {
@@ -120,7 +117,7 @@ pub struct Accepted {
     pub from: SocketAddr,
     /// The remaining setup. Any waiting for the peer belongs here, where it is limited by
     /// `TcpOptions::io_timeout` and delays no other connection.
-    pub opening: Opening,
+    pub opening: Handshake,
 }
 
 impl fmt::Debug for Accepted {
@@ -149,7 +146,7 @@ pub trait StreamLayer: Send + Sync + 'static {
 
     /// Dials a server at the given address, including any handshake. The ID lets a layer verify the peer's
     /// identity.
-    fn dial(&self, to: &Peer) -> Opening;
+    fn dial(&self, to: &Peer) -> Handshake;
 
     /// Stops listening immediately. Existing connections stay open.
     fn close(&self);
@@ -207,7 +204,7 @@ impl StreamLayer for TcpLayer {
         })
     }
 
-    fn dial(&self, to: &Peer) -> Opening {
+    fn dial(&self, to: &Peer) -> Handshake {
         let address = to.address.clone();
         Box::pin(async move { at_once(TcpStream::connect(address.as_str()).await?) })
     }

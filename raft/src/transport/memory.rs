@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::{Answer, Inbox, Incoming, Responder, SendError, SnapshotState, Transport};
-use crate::core::{Peer, Regard, Request, Response, Sequence};
+use crate::core::{ExpectedPeer, Peer, Request, Response, Sequence};
 
 /// The response timeout.
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
@@ -75,8 +75,7 @@ impl MemoryNetwork {
     ///
     /// # Panics
     /// If the range is empty.
-    #[doc(alias("fault injection", "inject_faults", "latency"))]
-    pub fn weather(&self, seed: u64, milliseconds: RangeInclusive<u64>, loss_permille: u32) {
+    pub fn inject_faults(&self, seed: u64, milliseconds: RangeInclusive<u64>, loss_permille: u32) {
         assert!(!milliseconds.is_empty(), "the latency range must not be empty");
         let random = Xoshiro256PlusPlus::seed_from_u64(seed);
         self.lock().weather = Some(Weather { random, milliseconds, loss_permille, appends: BTreeMap::new() });
@@ -342,7 +341,7 @@ impl Transport for MemoryTransport {
         self.end.address.clone()
     }
 
-    fn send(&self, to: &Peer, sequence: Sequence, request: Request, regard: Regard) {
+    fn send(&self, to: &Peer, sequence: Sequence, request: Request, regard: ExpectedPeer) {
         let is_append = matches!(request, Request::Append { .. });
         self.deliver(to, sequence, is_append, |from, responder| Incoming::Request {
             from,
@@ -357,7 +356,7 @@ impl Transport for MemoryTransport {
         to: &Peer,
         sequence: Sequence,
         request: Request,
-        regard: Regard,
+        regard: ExpectedPeer,
         mut state: SnapshotState,
         _checksum: Option<u64>,
     ) {

@@ -17,11 +17,12 @@ use std::io;
 use raft_types::{ClusterId, ServerAddress, ServerId};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::core::{Peer, Regard, Request, Response, Sequence, SnapshotMeta};
+use crate::core::{ExpectedPeer, Peer, Request, Response, Sequence, SnapshotMeta};
 
 #[doc(hidden)]
+pub use crate::deprecated::transport::*;
 pub use convert::{retell_request, retell_response};
-pub use layer::{Accepted, ByteStream, Opening, ServerAddressProvider, StreamLayer, TcpLayer};
+pub use layer::{Accepted, ByteStream, Handshake, ServerAddressProvider, StreamLayer, TcpLayer};
 pub use memory::{MemoryNetwork, MemoryTransport};
 pub use tcp::{TcpOptions, TcpTransport};
 
@@ -42,7 +43,7 @@ pub trait Transport: Send + Sync + 'static {
     ///
     /// `regard`, the expected identity of the peer, is sent with the request. A server whose ID differs from
     /// `to` must reject the request.
-    fn send(&self, to: &Peer, sequence: Sequence, request: Request, regard: Regard);
+    fn send(&self, to: &Peer, sequence: Sequence, request: Request, regard: ExpectedPeer);
 
     /// Sends a snapshot with its `meta.size` bytes of state. The outcome is reported as for
     /// [`Transport::send`].
@@ -54,7 +55,7 @@ pub trait Transport: Send + Sync + 'static {
         to: &Peer,
         sequence: Sequence,
         request: Request,
-        regard: Regard,
+        regard: ExpectedPeer,
         state: SnapshotState,
         checksum: Option<u64>,
     );
@@ -83,7 +84,7 @@ pub enum Incoming {
         request: Request,
         /// The identity that the sender expects this server to have; `None` from other implementations, such
         /// as hashicorp/raft.
-        regard: Option<Regard>,
+        regard: Option<ExpectedPeer>,
         /// Sends the response.
         responder: Responder,
     },
@@ -95,14 +96,14 @@ pub enum Incoming {
         request: Request,
         /// The identity that the sender expects this server to have; `None` from other implementations, such
         /// as hashicorp/raft.
-        regard: Option<Regard>,
+        regard: Option<ExpectedPeer>,
         /// The snapshot's metadata.
         meta: SnapshotMeta,
         /// The state in chunks: `meta.size` bytes, less any already stored. An error or an early end means
         /// that the stream was interrupted.
         state: mpsc::Receiver<io::Result<bytes::Bytes>>,
         /// Present if the sender is waiting for the offset to resume from.
-        wanted: Option<Wanted>,
+        wanted: Option<ResumeOffset>,
         /// Sends the response. If it is dropped before the state is read, the transport drains or closes the
         /// connection.
         responder: Responder,
@@ -128,9 +129,8 @@ pub enum Incoming {
 }
 
 /// Lets the receiver of a snapshot choose the offset at which the transfer resumes.
-#[doc(alias = "resume offset")]
 #[derive(Debug)]
-pub struct Wanted {
+pub struct ResumeOffset {
     /// The CRC-64 of the whole state.
     pub checksum: u64,
     /// Receives the offset. If it is dropped instead, no state is sent and only the response follows.

@@ -49,8 +49,10 @@ use self::rustls::{
     ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme,
 };
 use super::convert::listed;
-use super::layer::{Accepted, ByteStream, Opening, StreamLayer};
+use super::layer::{Accepted, ByteStream, Handshake, StreamLayer};
 use crate::core::Peer;
+
+pub use crate::deprecated::tls::*;
 
 pub use revocable::{Revocable, Revocation};
 pub use tokio_rustls::rustls;
@@ -132,9 +134,8 @@ impl TlsLayer {
 
     /// Calls `current` for the configuration of each new connection, so that certificates can be rotated
     /// without a restart. It must not block or panic.
-    #[doc(alias("reload", "rotate"))]
     #[must_use]
-    pub fn renewed_by(mut self, current: impl Fn() -> MutualTls + Send + Sync + 'static) -> Self {
+    pub fn with_reload(mut self, current: impl Fn() -> MutualTls + Send + Sync + 'static) -> Self {
         self.current = Arc::new(current);
         self
     }
@@ -160,9 +161,8 @@ impl TlsLayer {
     ///
     /// Plaintext connections are accepted, and dialling falls back to plaintext if TLS fails, so peers are
     /// not authenticated.
-    #[doc(alias("tls_optional", "allow_plaintext"))]
     #[must_use]
-    pub const fn or_plain(mut self) -> Self {
+    pub const fn allow_plaintext(mut self) -> Self {
         self.or_plain = true;
         self
     }
@@ -200,7 +200,7 @@ impl TlsLayer {
     }
 
     /// Performs the server side of the handshake.
-    async fn open(self, below: Opening) -> io::Result<ByteStream> {
+    async fn open(self, below: Handshake) -> io::Result<ByteStream> {
         let mut plain = below.await?;
         if self.or_plain {
             let first = plain.peek().await?;
@@ -223,7 +223,7 @@ impl TlsLayer {
             return Ok(self.established(stream.into()));
         }
         let proven = server_ids(stream.get_ref().1.peer_certificates())?;
-        Ok(self.established(stream.into()).with_proven_ids(proven))
+        Ok(self.established(stream.into()).with_authenticated_ids(proven))
     }
 
     /// Dials a peer and performs the client side of the handshake.
@@ -257,7 +257,7 @@ impl StreamLayer for TlsLayer {
         })
     }
 
-    fn dial(&self, to: &Peer) -> Opening {
+    fn dial(&self, to: &Peer) -> Handshake {
         let (layer, to) = (self.clone(), to.clone());
         Box::pin(async move {
             match layer.connect(&to).await {
@@ -450,7 +450,7 @@ impl MutualTls {
         authorities: impl AsRef<Path>,
     ) -> Result<Self, TlsError> {
         let chain = read_certificates(certificates)?;
-        Self::new(chain, read_key(key)?, read_authorities(authorities)?)
+        Self::new(chain, read_key(key)?, read_ca_certificates(authorities)?)
     }
 }
 
@@ -477,8 +477,7 @@ pub fn read_key(path: impl AsRef<Path>) -> Result<PrivateKeyDer<'static>, TlsErr
 ///
 /// # Errors
 /// As [`read_certificates`]; [`TlsError::Unusable`].
-#[doc(alias("read_ca_certificates", "ca"))]
-pub fn read_authorities(path: impl AsRef<Path>) -> Result<RootCertStore, TlsError> {
+pub fn read_ca_certificates(path: impl AsRef<Path>) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     for authority in read_certificates(path)? {
         roots.add(authority)?;

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft::core::{Entry, SnapshotMeta};
-use raft::storage::{FileSnapshots, MemoryFileSystem, MemoryLog, SnapshotStore};
+use raft::storage::{FileSnapshots, MemoryLog, SnapshotStore};
+use raft::testing::MemoryFileSystem;
 use raft::transport::{TcpOptions, TcpTransport};
 use raft::{Config, Configuration, Metrics, Raft, Role, Server, SnapshotWriter, StateMachine};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -5,9 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use raft::sessions::SessionStateMachine;
-use raft::storage::{
-    DataDirectory, FileLog, FileSnapshots, LogOptions, LostPages, MemoryFileSystem, StorageError,
-};
+use raft::storage::{DataDirectory, FileLog, FileSnapshots, LogOptions, StorageError};
+use raft::testing::{LostPages, MemoryFileSystem};
 use raft::transport::MemoryNetwork;
 use raft::{Config, Configuration, Executor, Operation, Raft, Server};
 use rand::RngExt;
@@ -75,7 +74,11 @@ impl Cluster {
         let mut faults = random(seed, 0);
         let network = MemoryNetwork::new();
         if !options.threads {
-            network.weather(seed, 0..=faults.random_range(1..6), [0, 0, 10, 50][faults.random_range(0..4)]);
+            network.inject_faults(
+                seed,
+                0..=faults.random_range(1..6),
+                [0, 0, 10, 50][faults.random_range(0..4)],
+            );
         }
         Self {
             seed,

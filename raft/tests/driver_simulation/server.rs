@@ -6,8 +6,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft::core::{Entry, Peer, Regard, Request, Sequence, Write};
-use raft::storage::{CrashChoice, FileLog, Kept, LogStore, Recovered, StorageError, Torn};
+use raft::core::{Entry, ExpectedPeer, Peer, Request, Sequence, Write};
+use raft::storage::{FileLog, LogStore, Recovered, StorageError};
+use raft::testing::{CrashChoice, Kept, Torn};
 use raft::transport::{Inbox, MemoryTransport, SnapshotState, Transport};
 use raft::{Operation, ServerAddress, ServerId, SnapshotWriter, StateMachine};
 use rand::RngExt;
@@ -153,7 +154,7 @@ impl Transport for Recorded {
         self.inner.local_address()
     }
 
-    fn send(&self, to: &Peer, sequence: Sequence, request: Request, regard: Regard) {
+    fn send(&self, to: &Peer, sequence: Sequence, request: Request, regard: ExpectedPeer) {
         self.note(to, sequence, &request);
         self.inner.send(to, sequence, request, regard);
     }
@@ -163,7 +164,7 @@ impl Transport for Recorded {
         to: &Peer,
         sequence: Sequence,
         request: Request,
-        regard: Regard,
+        regard: ExpectedPeer,
         state: SnapshotState,
         checksum: Option<u64>,
     ) {

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use raft::core::{Entry, EntryKind, HardState, Write, WriteId};
-use raft::storage::{FileLog, FileSystem, LogOptions, LogStore, MemoryFileSystem, MemoryLog, Recovered};
+use raft::storage::{FileLog, FileSystem, LogOptions, LogStore, MemoryLog, Recovered};
+use raft::testing::MemoryFileSystem;
 use raft::{Configuration, EntryId, LogIndex, Server, Term};
 
 pub(crate) fn command(term: u64, index: u64, length: usize) -> Entry {
@@ -89,7 +90,7 @@ pub(crate) fn disk() -> MemoryFileSystem {
     let fs = MemoryFileSystem::new();
     fs.create_dir(Path::new(DIRECTORY)).expect("a new disk");
     // The crash keeps all names: this is before the test begins.
-    fs.crash(&mut raft::storage::Always { kept: raft::storage::Kept::NOTHING, names: true });
+    fs.crash(&mut raft::testing::Always { kept: raft::testing::Kept::NOTHING, names: true });
     fs
 }
 

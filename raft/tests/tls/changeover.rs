@@ -17,7 +17,7 @@ async fn while_a_cluster_changes_over_both_kinds_reach_each_other() {
     let secured =
         async |id: &str| authority.issue(&["127.0.0.1", id]).layer("127.0.0.1:0").await.with_server_ids();
     let mut plain = over("plain", TcpLayer::bind("127.0.0.1:0").await.expect("a free port"));
-    let mut half = over("half", secured("half").await.or_plain());
+    let mut half = over("half", secured("half").await.allow_plaintext());
     let mut locked = over("locked", secured("locked").await);
     converse(&mut plain, &mut half).await;
     converse(&mut half, &mut plain).await;
@@ -36,7 +36,7 @@ async fn certificates_are_those_that_are_in_force_when_somebody_connects() {
     let current = Arc::new(Mutex::new(old.issue(&["127.0.0.1"]).load()));
     let shown = Arc::clone(&current);
     let layer = old.issue(&["127.0.0.1"]).layer("127.0.0.1:0").await;
-    let mut server = over("server", layer.renewed_by(move || shown.lock().expect("not poisoned").clone()));
+    let mut server = over("server", layer.with_reload(move || shown.lock().expect("not poisoned").clone()));
     let client = async |authority: &Authority| {
         over("client", authority.issue(&["127.0.0.1"]).layer("127.0.0.1:0").await)
     };

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use raft::core::{Peer, Role};
 use raft::storage::{MemoryLog, MemorySnapshots};
 use raft::transport::tls::TlsLayer;
-use raft::transport::{Accepted, ByteStream, Opening, StreamLayer, TcpLayer, TcpOptions, TcpTransport};
+use raft::transport::{Accepted, ByteStream, Handshake, StreamLayer, TcpLayer, TcpOptions, TcpTransport};
 use raft::{Config, Configuration, Raft, Server};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -55,7 +55,7 @@ impl AsyncWrite for Tap {
 }
 
 impl Tapped {
-    fn tap(&self, opening: Opening) -> Opening {
+    fn tap(&self, opening: Handshake) -> Handshake {
         let heard = Arc::clone(&self.1);
         Box::pin(async move { Ok(ByteStream::new(Tap(opening.await?, heard))) })
     }
@@ -73,7 +73,7 @@ impl StreamLayer for Tapped {
         })
     }
 
-    fn dial(&self, to: &Peer) -> Opening {
+    fn dial(&self, to: &Peer) -> Handshake {
         self.tap(self.0.dial(to))
     }
 

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use raft::core::{Entry, EntryKind, Features, Regard, Request, Sequence, SnapshotMeta};
+use raft::core::{Entry, EntryKind, ExpectedPeer, Features, Request, Sequence, SnapshotMeta};
 use raft::transport::tls::TlsLayer;
 use raft::transport::tls::rustls::pki_types::ServerName;
 use raft::transport::{SendError, TcpOptions, TcpTransport, Transport as _};
@@ -53,7 +53,7 @@ async fn a_certificate_speaks_for_no_other_server_in_any_request() {
         assert!(text.contains("claims to be b but is authenticated as raft.example, c"), "{text}");
     };
     for (number, request) in (100..).zip(requests()) {
-        forger.transport.send(&a.peer, Sequence(number), request, Regard::default());
+        forger.transport.send(&a.peer, Sequence(number), request, ExpectedPeer::default());
         is_refused(forger.failed(Sequence(number)).await);
     }
     let state = vec![7; 100_000];
@@ -66,7 +66,7 @@ async fn a_certificate_speaks_for_no_other_server_in_any_request() {
     for (number, checksum) in [(200, None), (201, Some(7))] {
         let request = Request::InstallSnapshot { term: Term(3), meta: meta.clone() };
         let (sequence, state) = (Sequence(number), Box::new(io::Cursor::new(state.clone())));
-        forger.transport.send_snapshot(&a.peer, sequence, request, Regard::default(), state, checksum);
+        forger.transport.send_snapshot(&a.peer, sequence, request, ExpectedPeer::default(), state, checksum);
         is_refused(forger.failed(sequence).await);
     }
     assert!(a.inbox.try_recv().is_err(), "something of it reached the server");

@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use raft::core::{Peer, Regard, Request, Response, Sequence, SnapshotMeta};
+use raft::core::{ExpectedPeer, Peer, Request, Response, Sequence, SnapshotMeta};
 use raft::transport::{Incoming, SendError, TcpTransport, Transport};
 use raft::{Configuration, EntryId, Incarnation, LogIndex, Server, Term};
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -32,7 +32,7 @@ impl Node {
     pub(crate) fn ask(&mut self, to: &Peer) -> Sequence {
         self.next += 1;
         let request = Request::TimeoutNow { term: None };
-        self.transport.send(to, Sequence(self.next), request, Regard::default());
+        self.transport.send(to, Sequence(self.next), request, ExpectedPeer::default());
         Sequence(self.next)
     }
 
@@ -75,7 +75,7 @@ impl Node {
         };
         let request = Request::InstallSnapshot { term: Term(3), meta };
         let (sequence, read) = (Sequence(self.next), Box::new(io::Cursor::new(state.to_vec())));
-        self.transport.send_snapshot(&to.peer, sequence, request, Regard::default(), read, None);
+        self.transport.send_snapshot(&to.peer, sequence, request, ExpectedPeer::default(), read, None);
         let Incoming::Snapshot { state: mut chunks, responder, .. } = to.next().await else {
             panic!("no snapshot")
         };

@@ -14,20 +14,17 @@ impl ClusterId {
     const GIVEN: u64 = 0xc1a1;
     /// Placeholder for an id that is not known yet, because the server got its state from an implementation
     /// that stores none.
-    #[doc(alias = "UNKNOWN")]
-    pub const UNLEARNED: Self = Self(0xc1a2);
+    pub const UNKNOWN: Self = Self(0xc1a2);
 
     /// Creates the id of a cluster that is being bootstrapped.
-    #[doc(alias = "bootstrapped")]
     #[must_use]
-    pub const fn founded(random: u64) -> Self {
+    pub const fn bootstrapped(random: u64) -> Self {
         Self(random & !Self::ORIGIN | Self::FOUNDED)
     }
 
     /// Creates an id for a running cluster that had none. Its members adopt it from each other.
-    #[doc(alias = "assigned")]
     #[must_use]
-    pub const fn given(random: u64) -> Self {
+    pub const fn assigned(random: u64) -> Self {
         Self(random & !Self::ORIGIN | Self::GIVEN)
     }
 
@@ -40,16 +37,14 @@ impl ClusterId {
     }
 
     /// Whether the id was generated at bootstrap.
-    #[doc(alias = "is_bootstrapped")]
     #[must_use]
-    pub const fn is_founded(self) -> bool {
+    pub const fn is_bootstrapped(self) -> bool {
         self.0 & Self::ORIGIN == Self::FOUNDED
     }
 
     /// Whether the id was assigned to a running cluster.
-    #[doc(alias = "is_assigned")]
     #[must_use]
-    pub const fn is_given(self) -> bool {
+    pub const fn is_assigned(self) -> bool {
         self.0 & Self::ORIGIN == Self::GIVEN
     }
 
@@ -76,10 +71,10 @@ mod tests {
     fn an_id_tells_where_it_comes_from_and_reads_as_it_is_shown() {
         for random in [0, 1, 0xc1a0, 0xc1a1, 0xc1a2, 0xdead_beef_0000_c1a0, u64::MAX] {
             let (founded, given, recovered) =
-                (ClusterId::founded(random), ClusterId::given(random), ClusterId::recovered(random));
-            assert!(founded.is_founded() && !founded.is_given());
-            assert!(given.is_given() && !given.is_founded());
-            assert!(recovered.0 != 0 && !recovered.is_given() && !recovered.is_founded());
+                (ClusterId::bootstrapped(random), ClusterId::assigned(random), ClusterId::recovered(random));
+            assert!(founded.is_bootstrapped() && !founded.is_assigned());
+            assert!(given.is_assigned() && !given.is_bootstrapped());
+            assert!(recovered.0 != 0 && !recovered.is_assigned() && !recovered.is_bootstrapped());
             for id in [founded, given, recovered] {
                 assert_eq!(ClusterId::parse(&id.to_string()), Some(id));
             }

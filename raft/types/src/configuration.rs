@@ -26,7 +26,7 @@ pub struct Server {
     pub suffrage: Suffrage,
     /// For a voter, the only incarnation that counts towards quorums. For a non-voter, any value other than
     /// [`Incarnation::FOUNDER`] tells the leader to promote it once it has responded and caught up.
-    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Incarnation::is_founder"))]
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Incarnation::is_bootstrap"))]
     pub incarnation: Incarnation,
 }
 
@@ -37,7 +37,7 @@ impl Server {
             id: id.into(),
             address: address.into(),
             suffrage: Suffrage::Voter,
-            incarnation: Incarnation::FOUNDER,
+            incarnation: Incarnation::BOOTSTRAP,
         }
     }
 
@@ -102,17 +102,15 @@ impl Configuration {
     }
 
     /// Sets the raw cluster id ([`ClusterId`]).
-    #[doc(alias = "with_cluster_id")]
     #[must_use]
-    pub const fn in_epoch(mut self, epoch: u64) -> Self {
+    pub const fn with_raw_cluster_id(mut self, epoch: u64) -> Self {
         self.epoch = epoch;
         self
     }
 
     /// The raw value of [`Configuration::cluster`]; zero if there is none.
-    #[doc(alias = "cluster_id")]
     #[must_use]
-    pub const fn epoch(&self) -> u64 {
+    pub const fn raw_cluster_id(&self) -> u64 {
         self.epoch
     }
 
@@ -122,7 +120,7 @@ impl Configuration {
     /// implementations).
     #[must_use]
     pub fn cluster(&self) -> Option<ClusterId> {
-        (self.epoch != 0 && self.epoch != ClusterId::UNLEARNED.0).then_some(ClusterId(self.epoch))
+        (self.epoch != 0 && self.epoch != ClusterId::UNKNOWN.0).then_some(ClusterId(self.epoch))
     }
 
     /// Returns a copy in which `server` replaces the member with the same id, if there is one.
@@ -154,23 +152,20 @@ impl Configuration {
     }
 
     /// The final configuration that a joint one leads to; otherwise a copy.
-    #[doc(alias = "leave_joint")]
     #[must_use]
-    pub fn settled(&self) -> Self {
-        Self::new(self.servers.clone()).in_epoch(self.epoch)
+    pub fn leave_joint(&self) -> Self {
+        Self::new(self.servers.clone()).with_raw_cluster_id(self.epoch)
     }
 
     /// The bootstrap form of this configuration: not joint, with [`Incarnation::FOUNDER`] for every member.
-    #[doc(alias = "for_bootstrap")]
     #[must_use]
-    pub fn as_founders(&self) -> Self {
-        let founder = |server: &Server| Server { incarnation: Incarnation::FOUNDER, ..server.clone() };
-        Self::new(self.servers.iter().map(founder).collect()).in_epoch(self.epoch)
+    pub fn for_bootstrap(&self) -> Self {
+        let founder = |server: &Server| Server { incarnation: Incarnation::BOOTSTRAP, ..server.clone() };
+        Self::new(self.servers.iter().map(founder).collect()).with_raw_cluster_id(self.epoch)
     }
 
     /// All servers that receive the log, including outgoing members while joint.
-    #[doc(alias = "all_servers")]
-    pub fn everyone(&self) -> impl Iterator<Item = &Server> {
+    pub fn all_servers(&self) -> impl Iterator<Item = &Server> {
         let leaving = |server: &&Server| !self.servers.iter().any(|s| s.id == server.id);
         self.servers.iter().chain(self.outgoing.iter().filter(leaving))
     }
@@ -190,26 +185,25 @@ impl Configuration {
     /// Whether this server votes, in either set while joint.
     #[must_use]
     pub fn is_voter(&self, id: &ServerId) -> bool {
-        self.electorates().any(|set| set.iter().any(|s| s.id == *id && s.suffrage == Suffrage::Voter))
+        self.quorum_sets().any(|set| set.iter().any(|s| s.id == *id && s.suffrage == Suffrage::Voter))
     }
 
     /// Whether this incarnation of a server votes, in either set while joint.
     #[must_use]
     pub fn is_voter_as(&self, id: &ServerId, incarnation: Incarnation) -> bool {
         let is = |s: &Server| s.id == *id && s.suffrage == Suffrage::Voter && s.incarnation == incarnation;
-        self.electorates().any(|set| set.iter().any(is))
+        self.quorum_sets().any(|set| set.iter().any(is))
     }
 
     /// Finds a server by id. While joint, prefers the set in which it is a voter.
     #[must_use]
     pub fn voter_or_member(&self, id: &ServerId) -> Option<&Server> {
-        let mut all = self.electorates().flatten();
+        let mut all = self.quorum_sets().flatten();
         all.find(|s| s.id == *id && s.suffrage == Suffrage::Voter).or_else(|| self.server(id))
     }
 
     /// The member sets that each need their own quorum: one, or two while joint.
-    #[doc(alias = "quorum_sets")]
-    pub fn electorates(&self) -> impl Iterator<Item = &[Server]> {
+    pub fn quorum_sets(&self) -> impl Iterator<Item = &[Server]> {
         [self.servers.as_slice(), self.outgoing.as_slice()].into_iter().take(1 + usize::from(self.is_joint()))
     }
 
@@ -240,10 +234,10 @@ impl Configuration {
     /// Checks what every configuration in a log must satisfy.
     ///
     /// # Errors
-    /// An id or address is empty, invalid (see [`is_plain_name`]) or duplicated, or a member set has no
+    /// An id or address is empty, invalid (see [`is_valid_name`]) or duplicated, or a member set has no
     /// voter.
     pub fn validate(&self) -> Result<(), ConfigurationError> {
-        self.electorates().try_for_each(Self::validate_set)
+        self.quorum_sets().try_for_each(Self::validate_set)
     }
 
     fn validate_set(servers: &[Server]) -> Result<(), ConfigurationError> {
@@ -254,10 +248,10 @@ impl Configuration {
             if server.address.is_empty() {
                 return Err(ConfigurationError::EmptyAddress { id: server.id.clone() });
             }
-            if !is_plain_name(server.id.as_str()) {
+            if !is_valid_name(server.id.as_str()) {
                 return Err(ConfigurationError::UnfitName { what: "id", position });
             }
-            if !is_plain_name(server.address.as_str()) {
+            if !is_valid_name(server.address.as_str()) {
                 return Err(ConfigurationError::UnfitName { what: "address", position });
             }
             for earlier in &servers[..position] {
@@ -334,7 +328,7 @@ impl Configuration {
             }
             (ConfigurationChange::DemoteVoter { .. }, Some(at)) => {
                 self.servers[at].suffrage = Suffrage::Nonvoter;
-                self.servers[at].incarnation = Incarnation::FOUNDER;
+                self.servers[at].incarnation = Incarnation::BOOTSTRAP;
             }
             (ConfigurationChange::RemoveServer { .. }, Some(at)) => {
                 self.servers.remove(at);
@@ -407,9 +401,8 @@ pub const NAME_BYTES_MAX: usize = 1024;
 
 /// Whether `text` is valid as a server id or address: at most [`NAME_BYTES_MAX`] bytes, with no line breaks
 /// or control characters.
-#[doc(alias = "is_valid_name")]
 #[must_use]
-pub fn is_plain_name(text: &str) -> bool {
+pub fn is_valid_name(text: &str) -> bool {
     let breaks = |c: char| c.is_control() || matches!(c, '\u{2028}' | '\u{2029}');
     text.len() <= NAME_BYTES_MAX && !text.contains(breaks)
 }
@@ -520,9 +513,9 @@ mod tests {
         let swap = [add("c"), ConfigurationChange::RemoveServer { id: "a".into() }];
         let joint = three().apply_all(&swap).expect("a valid swap");
         assert!(joint.is_joint() && joint.is_voter(&"a".into()) && joint.is_voter(&"c".into()));
-        assert_eq!(joint.everyone().count(), 3);
+        assert_eq!(joint.all_servers().count(), 3);
         assert_eq!(joint.apply(&add("d")), Err(ConfigurationError::Joint));
-        let settled = joint.settled();
+        let settled = joint.leave_joint();
         assert!(!settled.is_joint() && !settled.is_voter(&"a".into()));
         let one = three().apply_all(&[add("c")]).expect("a valid promotion");
         assert!(!one.is_joint(), "one vote more needs no second set");

@@ -68,16 +68,13 @@ pub struct Incarnation(pub u64);
 
 impl Incarnation {
     /// The incarnation of bootstrap members, and of servers that report none.
-    #[doc(alias = "BOOTSTRAP")]
-    pub const FOUNDER: Self = Self(0);
+    pub const BOOTSTRAP: Self = Self(0);
     /// Placeholder that matches no server: the member has yet to report its incarnation.
-    #[doc(alias = "PENDING")]
-    pub const AWAITED: Self = Self(u64::MAX);
+    pub const PENDING: Self = Self(u64::MAX);
 
     /// Whether this is [`Incarnation::FOUNDER`], the bootstrap incarnation.
-    #[doc(alias = "is_bootstrap")]
     #[must_use]
-    pub const fn is_founder(&self) -> bool {
+    pub const fn is_bootstrap(&self) -> bool {
         self.0 == 0
     }
 }

@@ -7,6 +7,7 @@
 mod clock;
 mod cluster;
 mod configuration;
+mod deprecated;
 mod ids;
 mod time;
 
@@ -14,7 +15,8 @@ mod time;
 pub use clock::Clock;
 pub use cluster::ClusterId;
 pub use configuration::{
-    Configuration, ConfigurationChange, ConfigurationError, NAME_BYTES_MAX, Server, Suffrage, is_plain_name,
+    Configuration, ConfigurationChange, ConfigurationError, NAME_BYTES_MAX, Server, Suffrage, is_valid_name,
 };
+pub use deprecated::*;
 pub use ids::{EntryId, Incarnation, LogIndex, ServerAddress, ServerId, Term};
 pub use time::Time;

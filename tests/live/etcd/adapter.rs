@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use autopilot::{Cluster, ClusterError, EventKind};
-use autopilot_etcd::{Duty, EtcdCluster, Options, Settings, Watcher};
+use autopilot_etcd::{EtcdCluster, Options, Settings, Watcher, WatcherMode};
 use base64::prelude::*;
 use live_tests::wait;
 use serde_json::json;
@@ -40,8 +40,8 @@ fn a_watcher_that_has_lost_the_lock_unawares_changes_nothing() {
     (settings.config.server_stabilization_time, settings.intervals.reconcile) =
         (Duration::ZERO, Duration::ZERO);
     let (runtime, mut watcher) = (Runtime::new().unwrap(), Watcher::new(adapter(&etcd), settings));
-    wait("the lock", || match runtime.block_on(watcher.look()) {
-        Ok(report) if report.duty == Duty::Acting => Ok(()),
+    wait("the lock", || match runtime.block_on(watcher.poll()) {
+        Ok(report) if report.duty == WatcherMode::Acting => Ok(()),
         other => Err(format!("{other:?}")),
     });
     // Its lease lives on, and its autopilot runs on without another look.

@@ -216,7 +216,7 @@ impl Commit {
             })
         };
         if !is_quorum(configuration, durable) {
-            let holders = configuration.everyone().filter(|server| durable(&server.id));
+            let holders = configuration.all_servers().filter(|server| durable(&server.id));
             let holders: Vec<&str> = holders.map(|server| server.id.as_str()).collect();
             return Err(format!(
                 "{} commits {last}, which is durable on {holders:?} only, under {configuration:?}",

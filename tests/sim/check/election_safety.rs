@@ -42,7 +42,7 @@ impl ElectionSafety {
         let granted =
             |id: &ServerId| votes.has(id, core.term(), &core.me().id) || (own && *id == core.me().id);
         if !is_quorum(core.configuration(), granted) {
-            let voters = core.configuration().everyone().filter(|server| granted(&server.id));
+            let voters = core.configuration().all_servers().filter(|server| granted(&server.id));
             let voters: Vec<&str> = voters.map(|server| server.id.as_str()).collect();
             return Err(format!(
                 "{} leads in term {} with the votes of {voters:?} only, under {:?}",

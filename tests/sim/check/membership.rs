@@ -84,7 +84,7 @@ pub fn writes(step: &Step<'_>, write: &Write) -> Verdict {
 
 /// Judges the way into a joint configuration and out of it (M1, M04).
 fn judge_joint(current: &Configuration, next: &Configuration) -> Verdict {
-    if current.is_joint() && *next != current.settled() {
+    if current.is_joint() && *next != current.leave_joint() {
         return Err(format!("a joint configuration is left for {next:?}: {current:?}"));
     }
     if next.is_joint() && next.outgoing() != current.servers() {
@@ -149,7 +149,7 @@ mod tests {
                 .filter(|set| {
                     let chosen = names.iter().enumerate().filter(|(i, _)| set & (1 << i) != 0);
                     let chosen: Vec<&ServerId> = chosen.map(|(_, id)| id).collect();
-                    c.electorates().all(|set| majority(&chosen, set))
+                    c.quorum_sets().all(|set| majority(&chosen, set))
                 })
                 .collect::<Vec<u32>>()
         };

@@ -24,7 +24,7 @@ pub fn writes(who: &str, write: &Write) -> Verdict {
 }
 
 fn are_unique(configuration: &Configuration) -> bool {
-    configuration.electorates().all(|servers| {
+    configuration.quorum_sets().all(|servers| {
         let ids: BTreeSet<_> = servers.iter().map(|server| &server.id).collect();
         let addresses: BTreeSet<_> = servers.iter().map(|server| &server.address).collect();
         ids.len() == servers.len() && addresses.len() == servers.len()

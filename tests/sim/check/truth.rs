@@ -29,7 +29,7 @@ pub fn election(conditions: &Conditions) -> Duration {
 /// How many more voters can fail; `None` if the working voters are not a quorum.
 #[must_use]
 pub fn tolerance(configuration: &Configuration, working: &BTreeSet<ServerId>) -> Option<usize> {
-    let margins = configuration.electorates().map(|set| {
+    let margins = configuration.quorum_sets().map(|set| {
         let voters = || set.iter().filter(|server| server.suffrage == raft::Suffrage::Voter);
         voters().filter(|voter| working.contains(&voter.id)).count().checked_sub(voters().count() / 2 + 1)
     });

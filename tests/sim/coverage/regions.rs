@@ -477,7 +477,7 @@ impl Regions {
         let (_, old) = core.configuration_at(core.configuration_index().previous());
         let new = core.configuration();
         let members =
-            |of: &Configuration| -> Vec<raft::ServerId> { of.everyone().map(|s| s.id.clone()).collect() };
+            |of: &Configuration| -> Vec<raft::ServerId> { of.all_servers().map(|s| s.id.clone()).collect() };
         for id in members(old).into_iter().filter(|id| new.server(id).is_none()) {
             let on_its_way = self.snapshots.contains(&(moment.node, id.clone()));
             self.enter_if("M09", on_its_way);

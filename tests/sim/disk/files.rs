@@ -13,9 +13,10 @@ use std::sync::Arc;
 
 use raft::core::{SnapshotMeta, Write};
 use raft::storage::{
-    Always, CrashChoice, DataDirectory, FileLog, FileSnapshots, FileSystem, Kept, LogOptions, LogStore,
-    LostPages, MemoryFileSystem, Recovered, SnapshotStore, StorageError, Torn,
+    DataDirectory, FileLog, FileSnapshots, FileSystem, LogOptions, LogStore, Recovered, SnapshotStore,
+    StorageError,
 };
+use raft::testing::{Always, CrashChoice, Kept, LostPages, MemoryFileSystem, Torn};
 use raft::{EntryId, ServerId};
 use rand::RngExt;
 

@@ -197,7 +197,7 @@ impl World {
     pub(crate) fn strike_a_side(&mut self, leader: usize) {
         let Some(core) = &self.servers[leader].core else { return };
         let configuration = core.configuration();
-        let (new, old) = (configuration.settled(), configuration.outgoing());
+        let (new, old) = (configuration.leave_joint(), configuration.outgoing());
         let votes_in_old =
             |id: &raft::ServerId| old.iter().any(|s| s.id == *id && s.suffrage == raft::Suffrage::Voter);
         let random = &mut self.nemesis.random;

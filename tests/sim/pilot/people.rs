@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use autopilot::{Instruction, Ledger, LogIndex, ServerId, Term};
+use autopilot::ledger::Ledger;
+use autopilot::overrides::OverrideRequest;
+use autopilot::{LogIndex, ServerId, Term};
 use raft::Time;
 
 use crate::random::{Random, stream};
@@ -115,7 +117,7 @@ pub struct People {
     /// Removed servers that somebody wants back.
     pub wanted_back: BTreeSet<usize>,
     /// Orders that wait for a leader that is not busy.
-    pub waiting: Vec<Instruction>,
+    pub waiting: Vec<OverrideRequest>,
     /// The latest answer of safe-to-stop.
     pub stop_answer: Option<bool>,
     /// The incarnation that the leader knew when it first found each server safe to stop.

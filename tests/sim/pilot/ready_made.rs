@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use autopilot::KnownServer;
 use promoter_plugins::{
-    LeaderPreference, Place, Policies, ReadReplicas, Spread, Upgrade, UpgradeMode, Zones,
+    LeaderPreference, Policies, ReadReplicas, Selector, Spread, Upgrade, UpgradeMode, Zones,
 };
 use rand::RngExt;
 
@@ -78,7 +78,7 @@ fn upgrade(r: &mut Random) -> Upgrade {
 }
 
 fn leader(r: &mut Random) -> LeaderPreference {
-    let place = |node: usize| Place::Tagged { key: "region".to_owned(), value: node.to_string() };
+    let place = |node: usize| Selector::Tagged { key: "region".to_owned(), value: node.to_string() };
     let mut leader = LeaderPreference::default();
     let first = r.random_range(0..3);
     if chance(r, 700) {

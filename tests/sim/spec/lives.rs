@@ -72,7 +72,7 @@ impl Lives {
     /// The server that is meant by an id and an incarnation.
     pub(super) fn of(&mut self, id: &ServerId, incarnation: Incarnation) -> Node {
         let server = number_of(id);
-        if incarnation.is_founder() {
+        if incarnation.is_bootstrap() {
             return server;
         }
         if let Some(known) = self.numbers.get(&(server, incarnation)) {
@@ -107,7 +107,7 @@ impl Lives {
         let was = self.present(server);
         let now = match self.numbers.get(&(server, incarnation)) {
             Some(known) => *known,
-            None if incarnation.is_founder() && !self.wiped.contains(&server) => server,
+            None if incarnation.is_bootstrap() && !self.wiped.contains(&server) => server,
             None => was,
         };
         self.present.insert(server, now);

@@ -1,7 +1,9 @@
 //! Requests to leave or to remove a member. Servers only leave calm clusters, so a leave has no probe.
 
+use autopilot::core::{Inputs, Performed};
 use autopilot::core::{Leave, Probe, Purpose, leave};
-use autopilot::{Actor, Hand, Inputs, Performed, Reason, ServerId};
+use autopilot::overrides::Actor;
+use autopilot::{Overrides, Reason, ServerId};
 use raft::ConfigurationChange;
 
 use super::World;
@@ -24,7 +26,7 @@ impl World {
             }
             Leave::Free if node == leader => {
                 if let Some(pilot) = self.fleet.pilots.get_mut(&leader) {
-                    pilot.hand.leaving.insert(id, inputs.now + Hand::LEAVING);
+                    pilot.hand.leaving.insert(id, inputs.now + Overrides::LEAVING);
                 }
                 self.keep_ledger(leader);
                 self.transfer(leader, None);

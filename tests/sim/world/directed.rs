@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use raft::Suffrage;
-use raft::core::{Input, RaftCore, Regard, ReplyToken, Request, RequestId, Role, Sequence};
+use raft::core::{ExpectedPeer, Input, RaftCore, ReplyToken, Request, RequestId, Role, Sequence};
 
 use super::World;
 use crate::check::liveness;
@@ -129,7 +129,7 @@ impl World {
     }
 
     /// The same, from a server that says what it takes the receiver for.
-    pub fn inject_as(&mut self, from: usize, to: usize, request: Request, regard: Option<Regard>) {
+    pub fn inject_as(&mut self, from: usize, to: usize, request: Request, regard: Option<ExpectedPeer>) {
         if !matches!(request, Request::TimeoutNow { .. }) {
             // The specification knows only what servers say.
             self.specification.stop();

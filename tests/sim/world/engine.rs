@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use autopilot::{ClusterError, ClusterView, Latency, Links, ServerId, ServerStats};
+use autopilot::health::{Latency, Links, ServerStats};
+use autopilot::{ClusterError, ClusterView, ServerId};
 use raft::core::{Outcome, Refusal, Role};
 
 use super::World;
@@ -20,7 +21,7 @@ impl World {
             last_index: core.durable_index(),
         };
         let is_leader = core.role() == Role::Leader;
-        let others = core.configuration().everyone().filter_map(|member| {
+        let others = core.configuration().all_servers().filter_map(|member| {
             let seen = core.follower(&member.id)?;
             let stats = ServerStats {
                 last_contact: seen.heard.then(|| local.since(seen.contact)),
@@ -43,7 +44,7 @@ impl World {
             stats: others.chain(own).collect(),
             installing: core
                 .configuration()
-                .everyone()
+                .all_servers()
                 .filter(|member| core.follower(&member.id).is_some_and(|seen| seen.snapshotting))
                 .map(|member| member.id.clone())
                 .collect(),
@@ -52,7 +53,7 @@ impl World {
 
     pub(super) fn latencies(&self, node: usize) -> BTreeMap<ServerId, Latency> {
         let Some(core) = &self.servers[node].core else { return BTreeMap::new() };
-        let followers = core.configuration().everyone().filter_map(|member| {
+        let followers = core.configuration().all_servers().filter_map(|member| {
             let seen = core.follower(&member.id)?;
             Some((member.id.clone(), Latency::new(seen.sync_time, seen.round_trip)))
         });

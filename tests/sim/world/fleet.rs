@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use autopilot::{Config, Hand, Instruction, KnownServer, NodeStatus, ServerId};
+use autopilot::overrides::OverrideRequest;
+use autopilot::{Config, KnownServer, NodeStatus, Overrides, ServerId};
 use raft::core::EntryKind;
 use raft::{Configuration, ConfigurationChange, Suffrage, Time};
 use rand::RngExt;
@@ -236,7 +237,7 @@ impl World {
         let unwanted: BTreeSet<&ServerId> =
             (0..self.servers.len()).filter(|n| self.is_unwanted(*n)).map(|n| self.servers[n].id()).collect();
         let enough = |configuration: &Configuration| {
-            configuration.electorates().all(|set| {
+            configuration.quorum_sets().all(|set| {
                 let dead = set.iter().filter(|server| lost.contains(&server.id)).count();
                 let votes = |server: &&raft::Server| server.suffrage == Suffrage::Voter;
                 let left: Vec<_> = set.iter().filter(votes).filter(|s| !lost.contains(&s.id)).collect();
@@ -268,7 +269,8 @@ impl World {
         let Some(flight) = &self.options.autopilot else { return false };
         let id = self.servers[node].id();
         let drained = Promised::Drained(id.clone());
-        let waits = |order: &Instruction| matches!(order, Instruction::Drain { server, .. } if server == id);
+        let waits =
+            |order: &OverrideRequest| matches!(order, OverrideRequest::Drain { server, .. } if server == id);
         let people = &self.fleet.people;
         flight.policy.is_replica(node)
             || flight.policy == Policy::Wilful
@@ -546,7 +548,7 @@ impl World {
         let wait = flight.patience();
         let changes = u32::try_from(self.servers.len() * 2 + 4).unwrap_or(u32::MAX);
         // Who was told that it may stop gets no vote until that has run out.
-        let released = if flight.people_every.is_zero() { Duration::ZERO } else { Hand::LEAVING };
+        let released = if flight.people_every.is_zero() { Duration::ZERO } else { Overrides::LEAVING };
         // A whole cluster may be replaced meanwhile.
         let upgrades = if flight.policy.ready_made().is_some() { 3 } else { 1 };
         let limit = (election * 2 + wait * changes) * upgrades + released;

@@ -8,10 +8,11 @@ use autopilot::core::{
     self as library, AddPlan, Conditions, Gathered, Mode, Operation, Published, Run, Sequence, Trigger,
     expected, plan_add,
 };
-use autopilot::{
-    Actor, Capabilities, ClusterError, Hand, Inputs, Performed, Plan, PlannedStep, Reason, Round, ServerId,
-    ServerStats, State, Step, Verdict as Decided,
-};
+use autopilot::core::{Inputs, Performed, Round};
+use autopilot::health::ServerStats;
+use autopilot::overrides::Actor;
+use autopilot::plan::{Plan, PlannedStep, Verdict as Decided};
+use autopilot::{Capabilities, ClusterError, Overrides, Reason, ServerId, State, Step};
 use raft::core::{Outcome, RaftCore, Refusal, RequestId, Role};
 use raft::{ConfigurationChange, LogIndex, Time};
 
@@ -136,7 +137,7 @@ impl World {
             timer: 0,
             refused: BTreeSet::new(),
             admitting: None,
-            hand: Hand::default(),
+            hand: Overrides::default(),
             took_over: false,
             keep_due: false,
             kept_at: Time::ZERO,
@@ -251,7 +252,7 @@ impl World {
         pilot.conditions.observe(at, &view, Vec::new());
         let (hand, takes_over) = (pilot.hand.clone(), !pilot.took_over);
         let mut inputs = Mutant::within(mutant, || {
-            pilot.run.heard(at, Some(config), known);
+            pilot.run.record_responses(at, Some(config), known);
             pilot.run.measured(latencies, links);
             let capabilities = CAPABILITIES;
             let gathered =
@@ -438,7 +439,7 @@ impl World {
         let Some(pilot) = self.fleet.pilots.get_mut(&node) else { return };
         let number = pilot.number;
         pilot.stage = Stage::Updating;
-        let life = step.and_then(Step::loser).and_then(|id| pilot.run.known().servers.get(id));
+        let life = step.and_then(Step::demoted_or_removed).and_then(|id| pilot.run.known().servers.get(id));
         let incarnation = life.and_then(|server| server.incarnation);
         let Some(step) = step else {
             if let (None, Some(id)) = (&failure, pilot.admitting.take()) {
@@ -596,7 +597,7 @@ impl World {
         let configuration = core.configuration();
         let alive = configuration.voters().filter(|voter| up(&voter.id)).count();
         let quorum = alive >= configuration.quorum();
-        let removed_alive = step.loser().is_some_and(up);
+        let removed_alive = step.demoted_or_removed().is_some_and(up);
         if !quorum {
             self.cover("autopilot: changes while fewer voters than a quorum were really up");
         }

@@ -182,7 +182,7 @@ impl World {
             let life = server.disk.hard_state.incarnation;
             let anew = members.server(&server.peer.id).is_none_or(|member| match member.suffrage {
                 Suffrage::Voter => member.incarnation == life,
-                Suffrage::Nonvoter => member.incarnation.is_founder(),
+                Suffrage::Nonvoter => member.incarnation.is_bootstrap(),
             });
             let same = server.past.last().filter(|past| past.life == life);
             let holds = |past: &Past| {

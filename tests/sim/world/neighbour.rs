@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use raft::core::{Input, Peer, Regard, ReplyToken, Request, RequestId, Response, Sequence};
+use raft::core::{ExpectedPeer, Input, Peer, ReplyToken, Request, RequestId, Response, Sequence};
 use raft::{ConfigurationChange, LogIndex, ServerId, Time};
 use rand::RngExt;
 
@@ -40,7 +40,7 @@ pub enum Letter {
         /// What is asked.
         request: Request,
         /// What the asker takes the receiver for.
-        regard: Regard,
+        regard: ExpectedPeer,
         /// The state that travels beside a snapshot.
         snapshot: Option<Box<Snapshot>>,
     },
@@ -169,7 +169,7 @@ impl World {
         to: &Peer,
         sequence: Sequence,
         request: &Request,
-        regard: Regard,
+        regard: ExpectedPeer,
     ) -> bool {
         if !self.is_beside_another() {
             return false;
@@ -222,7 +222,7 @@ impl World {
                 if core.configuration().is_empty() || self.servers[node].disk.failed {
                     return;
                 }
-                let heard = core.hears_peer(&from, Some(regard));
+                let heard = core.accepts_peer(&from, Some(regard));
                 // The same holds for a founder that has only the first entry: it follows the first leader with a member's id.
                 if core.commit_index() == LogIndex::ZERO && core.last().index == LogIndex(1) {
                     return;

@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use autopilot::core::{Inputs, Takeover, safe_to_stop};
 use autopilot::core::{Probe, Purpose};
-use autopilot::{
-    Actor, Config, Hand, Inputs, Instruction, Ledger, NodeStatus, ServerId, Step, Takeover, Witnesses,
-    safe_to_stop,
-};
+use autopilot::health::Witnesses;
+use autopilot::ledger::Ledger;
+use autopilot::overrides::{Actor, OverrideRequest};
+use autopilot::{Config, NodeStatus, Overrides, ServerId, Step};
 use raft::Time;
 use rand::RngExt;
 
@@ -47,15 +48,15 @@ impl World {
         let dice = random.random_range(0..100);
         self.fly_after(next, Flying::People);
         match dice {
-            0..=17 => self.order(Instruction::Cordon { server, why }),
-            18..=29 => self.order(Instruction::Uncordon { server }),
-            30..=45 if self.may_demote() => self.order(Instruction::Drain { server, why }),
+            0..=17 => self.order(OverrideRequest::Cordon { server, why }),
+            18..=29 => self.order(OverrideRequest::Uncordon { server }),
+            30..=45 if self.may_demote() => self.order(OverrideRequest::Drain { server, why }),
             30..=45 => {}
-            46..=57 => self.order(Instruction::Undrain { server }),
-            58..=64 => self.order(Instruction::Pause { lasts, why }),
-            65..=67 => self.order(Instruction::Resume),
-            68..=73 => self.order(Instruction::Schedule { server: about, starts_in, lasts, why }),
-            74..=75 => self.order(Instruction::Unschedule { server: about }),
+            46..=57 => self.order(OverrideRequest::Undrain { server }),
+            58..=64 => self.order(OverrideRequest::Pause { lasts, why }),
+            65..=67 => self.order(OverrideRequest::Resume),
+            68..=73 => self.order(OverrideRequest::Schedule { server: about, starts_in, lasts, why }),
+            74..=75 => self.order(OverrideRequest::Unschedule { server: about }),
             76..=89 => {
                 self.ask_to_stop(node);
             }
@@ -79,7 +80,7 @@ impl World {
     }
 
     /// Gives an order to whoever leads, as soon as it listens.
-    pub fn order(&mut self, instruction: Instruction) {
+    pub fn order(&mut self, instruction: OverrideRequest) {
         if self.fleet.people.waiting.len() < WAITING_MAX {
             self.fleet.people.waiting.push(instruction);
             self.give_orders();
@@ -91,11 +92,11 @@ impl World {
     pub(super) fn lift_some_orders(&mut self) {
         let standing = self.fleet.people.promises.iter().filter(|promise| !promise.lifted);
         let lifts = standing.filter_map(|promise| match promise.what.clone() {
-            Promised::Cordoned(server) => Some(Instruction::Uncordon { server }),
-            Promised::Drained(server) => Some(Instruction::Undrain { server }),
+            Promised::Cordoned(server) => Some(OverrideRequest::Uncordon { server }),
+            Promised::Drained(server) => Some(OverrideRequest::Undrain { server }),
             _ => None,
         });
-        let lifts: Vec<Instruction> = lifts.collect();
+        let lifts: Vec<OverrideRequest> = lifts.collect();
         let all = self.options.autopilot.as_ref().is_some_and(|flight| flight.policy.ready_made().is_some());
         for lift in lifts {
             if chance(&mut self.fleet.people.random, 500) || all {
@@ -126,54 +127,58 @@ impl World {
     }
 
     /// This leader follows an order, and stores what stands.
-    fn instruct(&mut self, node: usize, instruction: &Instruction) {
+    fn instruct(&mut self, node: usize, instruction: &OverrideRequest) {
         let local = self.servers[node].clock.local(self.now);
         self.trace(|| format!("{} is told: {instruction:?}", self.servers[node].id()));
         let Some(pilot) = self.fleet.pilots.get_mut(&node) else { return };
         let stood = pilot.hand.clone();
-        let changed = pilot.hand.follow(instruction.clone(), &Actor::named("people"), local);
+        let changed = pilot.hand.apply(instruction.clone(), &Actor::named("people"), local);
         if !matches!(changed, Ok(true)) {
             return;
         }
         pilot.run.reconcile_soon(local);
         self.note_order(node, instruction, &stood);
         self.cover(match instruction {
-            Instruction::Cordon { .. } => "people: cordons",
-            Instruction::Uncordon { .. } => "people: cordons lifted",
-            Instruction::Drain { .. } => "people: drains",
-            Instruction::Undrain { .. } => "people: drains lifted",
-            Instruction::Pause { .. } => "people: pauses",
-            Instruction::Resume => "people: pauses ended",
-            Instruction::Schedule { .. } => "people: maintenance windows",
+            OverrideRequest::Cordon { .. } => "people: cordons",
+            OverrideRequest::Uncordon { .. } => "people: cordons lifted",
+            OverrideRequest::Drain { .. } => "people: drains",
+            OverrideRequest::Undrain { .. } => "people: drains lifted",
+            OverrideRequest::Pause { .. } => "people: pauses",
+            OverrideRequest::Resume => "people: pauses ended",
+            OverrideRequest::Schedule { .. } => "people: maintenance windows",
             _ => "people: maintenance windows taken back",
         });
         self.keep_ledger(node);
     }
 
-    fn note_order(&mut self, node: usize, instruction: &Instruction, stood: &Hand) {
+    fn note_order(&mut self, node: usize, instruction: &OverrideRequest, stood: &Overrides) {
         let always = (Duration::ZERO, Duration::MAX);
         match instruction.clone() {
-            Instruction::Cordon { server, .. } => self.note_promise(node, Promised::Cordoned(server), always),
-            Instruction::Drain { server, .. } => self.note_promise(node, Promised::Drained(server), always),
-            Instruction::Pause { lasts, .. } => {
+            OverrideRequest::Cordon { server, .. } => {
+                self.note_promise(node, Promised::Cordoned(server), always)
+            }
+            OverrideRequest::Drain { server, .. } => {
+                self.note_promise(node, Promised::Drained(server), always)
+            }
+            OverrideRequest::Pause { lasts, .. } => {
                 if stood.paused.is_some() {
                     self.fleet.people.lift(|what| *what == Promised::Paused);
                 }
                 self.note_promise(node, Promised::Paused, (Duration::ZERO, lasts));
             }
-            Instruction::Schedule { server, starts_in, lasts, .. } => {
+            OverrideRequest::Schedule { server, starts_in, lasts, .. } => {
                 self.note_promise(node, Promised::Maintained(server), (starts_in, starts_in + lasts));
             }
-            Instruction::Uncordon { server } => {
+            OverrideRequest::Uncordon { server } => {
                 let lifted = [Promised::Cordoned(server.clone()), Promised::Released(server)];
                 self.fleet.people.lift(|what| lifted.contains(what));
             }
-            Instruction::Undrain { server } => {
+            OverrideRequest::Undrain { server } => {
                 let lifted = [Promised::Drained(server.clone()), Promised::Released(server)];
                 self.fleet.people.lift(|what| lifted.contains(what));
             }
-            Instruction::Resume => self.fleet.people.lift(|what| *what == Promised::Paused),
-            Instruction::Unschedule { server } => {
+            OverrideRequest::Resume => self.fleet.people.lift(|what| *what == Promised::Paused),
+            OverrideRequest::Unschedule { server } => {
                 self.fleet.people.lift(|what| *what == Promised::Maintained(server.clone()));
             }
             _ => {}
@@ -349,8 +354,8 @@ impl World {
             self.cover("people: told not to stop a server");
             return;
         }
-        if pilot.hand.leaving.len() < Hand::ORDERS_MAX {
-            pilot.hand.leaving.insert(server.clone(), local + Hand::LEAVING);
+        if pilot.hand.leaving.len() < Overrides::OVERRIDES_MAX {
+            pilot.hand.leaving.insert(server.clone(), local + Overrides::LEAVING);
         }
         let drained = pilot.hand.drained.contains_key(server);
         let found = orders::may_stop(&pilot.watch.observed, inputs, server, &released, drained);
@@ -359,7 +364,7 @@ impl World {
         let incarnation = inputs.known.servers.get(server).and_then(|known| known.incarnation);
         self.fleet.people.released_in.entry(server.clone()).or_insert(incarnation);
         self.end_holds(leader);
-        self.note_promise(leader, Promised::Released(server.clone()), (Duration::ZERO, Hand::LEAVING));
+        self.note_promise(leader, Promised::Released(server.clone()), (Duration::ZERO, Overrides::LEAVING));
         self.keep_ledger(leader);
         self.cover("people: told that a server may stop");
         if self.options.routines.is_none() {
@@ -487,7 +492,7 @@ impl World {
             let id = self.servers[*candidate].id();
             let life = known.iter().find(|k| k.id == *id && k.node_status == NodeStatus::Alive);
             let Some(life) = life.filter(|_| configuration.server(id).is_none()) else { return false };
-            let held = stones.get(id).is_some_and(|stone| stone.holds(life.incarnation));
+            let held = stones.get(id).is_some_and(|stone| stone.applies_to(life.incarnation));
             let wanted = self.fleet.people.wanted_back.contains(candidate);
             refused |= held && !wanted;
             (!held || wanted) && !self.fleet.kept_out.contains(candidate)

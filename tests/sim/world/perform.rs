@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft::LogIndex;
 use raft::core::{
-    Effect, Entry, EntryKind, Input, Peer, Regard, ReplyToken, Request, Response, SnapshotMeta, Write,
+    Effect, Entry, EntryKind, ExpectedPeer, Input, Peer, ReplyToken, Request, Response, SnapshotMeta, Write,
 };
 
 use super::{Event, World};
@@ -98,7 +98,7 @@ impl World {
         to: &Peer,
         sequence: raft::core::Sequence,
         mut request: Request,
-        regard: Regard,
+        regard: ExpectedPeer,
     ) {
         let Some(target) = self.servers.iter().position(|server| server.peer == *to) else {
             if !self.sends_abroad(node, to, sequence, &request, regard) {
@@ -357,7 +357,7 @@ impl World {
         let wanted = server.core.as_ref().is_some_and(raft::core::RaftCore::wants_snapshot);
         let enough = if wanted { 1 } else { self.options.snapshot_every };
         let due = server.machine.last.index.ahead_of(stored) >= enough;
-        let leaving = server.core.as_ref().is_some_and(raft::core::RaftCore::is_leaving);
+        let leaving = server.core.as_ref().is_some_and(raft::core::RaftCore::is_abandoning_restore);
         if !due || leaving || server.snapshotting || server.disk.failed {
             return;
         }

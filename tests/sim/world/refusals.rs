@@ -14,7 +14,7 @@ impl World {
         let Some(core) = &self.servers[node].core else { return };
         let campaigns = matches!(received.request, Request::PreVote { .. } | Request::Vote { .. });
         let refuses = regard.is_some_and(|regard| regard.epoch == 0 || campaigns)
-            && !core.hears_peer(&self.servers[from].peer, regard);
+            && !core.accepts_peer(&self.servers[from].peer, regard);
         let Some(cluster) = core.cluster().filter(|_| refuses) else { return };
         for delay in self.network.route(node, from) {
             self.schedule(delay, Event::Refused { node: from, epoch, sequence, cluster });

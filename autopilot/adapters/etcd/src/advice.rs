@@ -47,8 +47,9 @@ fn failures(count: usize) -> String {
 
 #[cfg(test)]
 mod tests {
+    use autopilot::StablePromoter;
+    use autopilot::core::Round;
     use autopilot::testing::Situation;
-    use autopilot::{Round, StablePromoter};
 
     use super::*;
 

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
-use autopilot::{ApplicationError, ApplicationIntegration, Config, Event, KnownServer, Ledger, StoredLedger};
+use autopilot::ledger::{Ledger, StoredLedger};
+use autopilot::{ApplicationError, ApplicationIntegration, Config, Event, KnownServer};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 

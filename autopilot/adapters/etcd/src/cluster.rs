@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use autopilot::config::Clock;
+use autopilot::health::Latency;
 use autopilot::{
-    Capabilities, Clock, Cluster, ClusterError, ClusterView, Finding, KnownServer, Latency, LogIndex,
-    ServerAddress, ServerId,
+    Capabilities, Cluster, ClusterError, ClusterView, Finding, KnownServer, LogIndex, ServerAddress, ServerId,
 };
 use parking_lot::Mutex;
 use serde_json::{Value, json};

@@ -3,7 +3,8 @@
 
 use std::fmt;
 
-use autopilot::{ClusterError, ConfigurationError, NodeStatus, ServerAddress, ServerId};
+use autopilot::membership::ConfigurationError;
+use autopilot::{ClusterError, NodeStatus, ServerAddress, ServerId};
 use serde_json::{Value, json};
 
 use crate::survey::Member;

@@ -7,6 +7,7 @@
 #![allow(clippy::disallowed_methods, reason = "an adapter reads the clock")]
 
 // Ordered from the lowest layer up.
+mod deprecated;
 mod error;
 mod gateway;
 mod options;
@@ -26,8 +27,9 @@ mod policy;
 mod watcher;
 
 pub use cluster::EtcdCluster;
+pub use deprecated::*;
 pub use details::Database;
 pub use error::OptionsError;
 pub use options::Options;
 pub use versions::Note;
-pub use watcher::{Duty, Report, Settings, Watcher};
+pub use watcher::{Report, Settings, Watcher, WatcherMode};

@@ -35,7 +35,7 @@ pub struct Options {
     /// A file with the password, which is read at each login and overrides the one in `user`.
     pub password_file: Option<PathBuf>,
     /// The timeout for a read request to one member. Default: 400 ms. A hung member delays each poll by this
-    /// much, so keep it below half of [`Intervals::query`](autopilot::Intervals::query).
+    /// much, so keep it below half of [`Intervals::query`](autopilot::config::Intervals::query).
     pub timeout: Duration,
 }
 

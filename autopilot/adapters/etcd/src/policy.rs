@@ -1,6 +1,7 @@
 //! The watcher's promoter. It promotes conservatively, because etcd cannot demote a voter.
 
-use autopilot::{Changes, NodeStatus, Promoter, PromoterInput, ServerState, StablePromoter, Wish};
+use autopilot::promoter::ProposedChange;
+use autopilot::{Changes, NodeStatus, Promoter, PromoterInput, ServerState, StablePromoter};
 
 use crate::cluster::ZONE;
 use crate::versions::forbids_promotion;
@@ -40,7 +41,7 @@ impl Promoter for Policy {
         let mut changes = if needed && harmless { StablePromoter.changes(input) } else { Changes::default() };
         if self.voters.is_some() {
             // Of several standbys, the one from the zone with the fewest voters restores the spread.
-            let crowding = |wish: &Wish| {
+            let crowding = |wish: &ProposedChange| {
                 let zone = self.failure_domain(input.state.server(&wish.server)?)?;
                 Some(
                     servers()
@@ -48,7 +49,7 @@ impl Promoter for Policy {
                         .count(),
                 )
             };
-            let crowding = |wish: &Wish| crowding(wish).unwrap_or(usize::MAX);
+            let crowding = |wish: &ProposedChange| crowding(wish).unwrap_or(usize::MAX);
             let least = changes.promotions.iter().map(crowding).min();
             changes.promotions.retain(|wish| Some(crowding(wish)) == least);
         }
@@ -71,7 +72,7 @@ impl Promoter for Policy {
 mod tests {
     use std::time::Duration;
 
-    use autopilot::Round;
+    use autopilot::core::Round;
     use autopilot::testing::{Situation, promoter_conformance};
 
     use super::*;

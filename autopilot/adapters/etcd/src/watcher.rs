@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use autopilot::{
-    Action, Autopilot, ClusterError, Config, Event, Finding, Intervals, Plan, Proposal, Reason, State, Term,
-};
+use autopilot::config::Intervals;
+use autopilot::plan::{Action, DryRunPlan, Plan};
+use autopilot::{Autopilot, ClusterError, Config, Event, Finding, Reason, State, Term};
 use tokio::sync::{mpsc, watch};
 
 use crate::advice;
@@ -47,8 +47,7 @@ impl Default for Settings {
 
 /// The mode of a watcher: read-only, active, or waiting for the lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(alias = "mode")]
-pub enum Duty {
+pub enum WatcherMode {
     /// Read-only: the watcher writes nothing to etcd.
     Watching,
     /// The watcher holds the lock and makes changes.
@@ -62,13 +61,13 @@ pub enum Duty {
 #[non_exhaustive]
 pub struct Report {
     /// Whether this watcher is making changes.
-    pub duty: Duty,
+    pub duty: WatcherMode,
     /// The members and their health.
     pub state: Arc<State>,
     /// The decisions of the last round, with their reasons.
     pub plan: Arc<Plan>,
     /// The planned steps. If `None`, a note says why.
-    pub proposal: Option<Proposal>,
+    pub proposal: Option<DryRunPlan>,
     /// Warnings and advice for the operator.
     pub notes: Vec<Note>,
     /// [`Autopilot::findings`], without those that a note with the same code covers.
@@ -125,8 +124,7 @@ impl Watcher {
     ///
     /// # Errors
     /// If etcd's members cannot be listed. A retry is safe.
-    #[doc(alias = "poll")]
-    pub async fn look(&mut self) -> Result<Report, ClusterError> {
+    pub async fn poll(&mut self) -> Result<Report, ClusterError> {
         let survey = self.cluster.survey().await?;
         let (duty, lease) = self.contend(&survey).await;
         let databases = self.cluster.scrape(&survey).await;
@@ -177,16 +175,16 @@ impl Watcher {
     }
 
     /// While the lock holder is unknown, the current run continues. Each change checks the lock again.
-    async fn contend(&self, survey: &Survey) -> (Duty, Option<Number>) {
-        let Some(lock) = &self.cluster.lock else { return (Duty::Watching, None) };
+    async fn contend(&self, survey: &Survey) -> (WatcherMode, Option<Number>) {
+        let Some(lock) = &self.cluster.lock else { return (WatcherMode::Watching, None) };
         let before = self.run.as_ref().and_then(|(_, lease)| *lease);
         let Ok(leader) = &survey.leader else {
-            return (Duty::Waiting("there is no leader".to_owned()), before);
+            return (WatcherMode::Waiting("there is no leader".to_owned()), before);
         };
         match lock.contend(leader).await {
-            Ok(Holder::This { lease }) => (Duty::Acting, Some(lease)),
-            Ok(Holder::Other { name }) => (Duty::Waiting(format!("{name} holds the lock")), None),
-            Err(error) => (Duty::Waiting(format!("failed to acquire the lock: {error}")), before),
+            Ok(Holder::This { lease }) => (WatcherMode::Acting, Some(lease)),
+            Ok(Holder::Other { name }) => (WatcherMode::Waiting(format!("{name} holds the lock")), None),
+            Err(error) => (WatcherMode::Waiting(format!("failed to acquire the lock: {error}")), before),
         }
     }
 

@@ -5,9 +5,11 @@ use std::fmt;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use autopilot::health::ServerStats;
+use autopilot::membership::{Configuration, ConfigurationChange, ConfigurationError, EntryId};
 use autopilot::{
-    Capabilities, Cluster, ClusterError, ClusterView, Configuration, ConfigurationChange, ConfigurationError,
-    EntryId, Finding, Leadership, LeadershipSource, LogIndex, Server, ServerAddress, ServerId, ServerStats,
+    Capabilities, Cluster, ClusterError, ClusterView, Finding, Leadership, LeadershipSource, LogIndex,
+    Server, ServerAddress, ServerId,
 };
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
@@ -368,7 +370,7 @@ impl<R: Engine> Cluster for OpenRaftCluster<R> {
         if before.is_joint() || !seen.configuration_applied() {
             return Err(ClusterError::ChangeInProgress { index });
         }
-        match before.apply_all(&changes)?.settled() {
+        match before.apply_all(&changes)?.leave_joint() {
             after if after == before => Ok(index),
             after => self.perform(self.difference(&seen, &before, &after)?, index).await,
         }

@@ -7,7 +7,8 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use autopilot::{Capabilities, ClusterError, EntryId, LogIndex, Term};
+use autopilot::membership::EntryId;
+use autopilot::{Capabilities, ClusterError, LogIndex, Term};
 
 /// `openraft::Raft` of some version.
 #[async_trait]

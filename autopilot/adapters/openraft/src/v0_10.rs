@@ -4,7 +4,8 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
 use async_trait::async_trait;
-use autopilot::{Capabilities, ClusterError, EntryId, LogIndex, Term};
+use autopilot::membership::EntryId;
+use autopilot::{Capabilities, ClusterError, LogIndex, Term};
 use openraft10::async_runtime::WatchReceiver;
 use openraft10::storage::RaftStateMachine;
 use openraft10::type_config::alias::LogIdOf;

@@ -1,7 +1,8 @@
 //! openraft 0.9.
 
 use async_trait::async_trait;
-use autopilot::{Capabilities, ClusterError, EntryId, LogIndex, Term};
+use autopilot::membership::EntryId;
+use autopilot::{Capabilities, ClusterError, LogIndex, Term};
 use openraft09::impls::OneshotResponder;
 use openraft09::{ChangeMembers, LogId, Raft, RaftTypeConfig};
 

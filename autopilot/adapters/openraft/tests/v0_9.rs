@@ -223,7 +223,7 @@ async fn draining_the_leader_is_refused_because_it_cannot_transfer_leadership() 
     ] {
         assert!(error.contains("cannot transfer leadership"), "{error}");
     }
-    assert!(autopilot.orders().await.unwrap().drained.is_empty());
+    assert!(autopilot.overrides().await.unwrap().drained.is_empty());
     autopilot.drain("1", "").await.unwrap();
 }
 

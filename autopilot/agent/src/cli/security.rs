@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use autopilot_node::security::ca::{Bearer, make, write};
+use autopilot_node::security::ca::{Subject, make, write};
 use autopilot_node::security::{ANONYMOUS, Secret};
 use clap::{Args, Subcommand};
 use rand::RngExt;
@@ -28,10 +28,10 @@ pub(crate) enum TokenVerb {
 pub(crate) struct InitArgs {
     /// Server ids (--node-id), each with the addresses that clients use besides localhost
     #[arg(required_unless_present = "clients", value_name = "ID[=ADDRESS,ADDRESS]")]
-    servers: Vec<Bearer>,
+    servers: Vec<Subject>,
     /// Create a client certificate for mTLS; may be repeated
     #[arg(long = "client", value_name = "NAME")]
-    clients: Vec<Bearer>,
+    clients: Vec<Subject>,
     /// Output directory
     #[arg(long, value_name = "DIR", default_value = ".")]
     dir: PathBuf,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use autopilot::Proposal;
+use autopilot::plan::DryRunPlan;
 use autopilot_operator::api::RaftConfiguration;
 use autopilot_operator::api::autopilot::{AutopilotState, Event, Explained, Fact, ServerState};
 use autopilot_operator::duration;
@@ -100,7 +100,7 @@ impl Observer {
         }
         self.planned = Some(Instant::now());
         let request = Request::new(Method::Get, "/operator/autopilot/plan");
-        let plan: Proposal = Client::new(&leader.http, PATIENCE).ok()?.json(&request).ok()?;
+        let plan: DryRunPlan = Client::new(&leader.http, PATIENCE).ok()?.json(&request).ok()?;
         Some(steps(&plan, state))
     }
 
@@ -118,7 +118,7 @@ impl Observer {
     }
 }
 
-fn steps(plan: &Proposal, state: &AutopilotState) -> Vec<String> {
+fn steps(plan: &DryRunPlan, state: &AutopilotState) -> Vec<String> {
     let mut lines = Vec::new();
     for step in plan.steps.iter().take(STEPS_MAX) {
         let when = match step.wait {
@@ -389,7 +389,7 @@ mod tests {
         let situation = autopilot::testing::Situation::new("id-n1").voter("id-n2").voter("id-n3");
         let mut inputs = situation.failed("id-n3").inputs;
         inputs.config = Some(autopilot::Config::reference());
-        let plan = Proposal::compute(&inputs, &autopilot::StablePromoter);
+        let plan = DryRunPlan::compute(&inputs, &autopilot::StablePromoter);
         let members = [server("n1", "leader"), server("n2", "voter"), server("n3", "voter")];
         let lines = steps(&plan, &cluster(&members.each_ref()));
         assert!(!lines.is_empty() && lines.iter().all(|line| !line.contains("id-")), "{lines:?}");

@@ -110,7 +110,7 @@ mod tests {
     use bytes::Bytes;
     use raft::StateMachine;
 
-    use super::super::command::{AutopilotSettings, Command, Made};
+    use super::super::command::{AutopilotSettings, Command, LedgerVersion};
     use super::super::store::{KvMachine, KvStore};
     use super::super::testing::{put, run, snapshot_bytes};
     use super::*;
@@ -122,7 +122,7 @@ mod tests {
         let settings = AutopilotSettings { min_quorum, ..AutopilotSettings::default() };
         run(&mut machine, 4, &Command::SetAutopilot { settings: Box::new(settings), cas: None });
         run(&mut machine, 5, &Command::KeepOut { id: server.into(), life: 50 });
-        let made = Made { term: 2, sequence: 3 };
+        let made = LedgerVersion { term: 2, sequence: 3 };
         let ledger = Bytes::copy_from_slice(server.as_bytes());
         run(&mut machine, 6, &Command::KeepLedger { ledger, unix_ms: 9, made });
         (machine, store)

@@ -7,10 +7,11 @@
 //! A server that cannot decode a command stops participating. For rolling upgrades to work, servers must be able to
 //! read a new command or ledger format one release before any server writes it.
 
+pub use crate::deprecated::kv::*;
 pub use autopilot_node::control::codec::{DecodeError, Outcome};
 use autopilot_node::control::codec::{Reader, put_bytes, put_cas};
 use autopilot_node::control::{ControlCommand, KeptLedger};
-pub use autopilot_node::control::{LEDGER_BYTES_MAX, Made};
+pub use autopilot_node::control::{LEDGER_BYTES_MAX, LedgerVersion};
 pub use autopilot_operator::settings::AutopilotSettings;
 use autopilot_operator::settings::Policy;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -68,7 +69,7 @@ pub enum Command {
         /// The creation time in Unix milliseconds, by the leader's clock.
         unix_ms: u64,
         /// The ledger's version. A ledger older than the stored one is rejected.
-        made: Made,
+        made: LedgerVersion,
     },
     /// Apply several operations atomically. The response is a [`TransactionOutcome`](super::TransactionOutcome).
     Transaction(Vec<Operation>),
@@ -203,7 +204,7 @@ impl Command {
 
 #[cfg(test)]
 mod tests {
-    use autopilot::RemovalPolicy;
+    use autopilot::config::RemovalPolicy;
 
     use super::super::testing::set_autopilot;
     use super::*;
@@ -243,7 +244,7 @@ mod tests {
             Command::KeepLedger {
                 ledger: Bytes::from_static(b"{}"),
                 unix_ms: 1_795_183_351_665,
-                made: Made { term: 7, sequence: 2 },
+                made: LedgerVersion { term: 7, sequence: 2 },
             },
         ]
     }

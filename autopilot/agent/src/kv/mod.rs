@@ -21,7 +21,8 @@ mod testing;
 pub mod transaction;
 mod view;
 
-pub use command::{AutopilotSettings, Command, Made, Outcome};
+pub use crate::deprecated::kv::*;
+pub use command::{AutopilotSettings, Command, LedgerVersion, Outcome};
 pub use store::{Entry, KeptLedger, KvMachine, KvStore, Versioned};
 pub use transaction::{Operation, TransactionOutcome};
 pub(crate) use view::View;

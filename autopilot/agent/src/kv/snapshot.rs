@@ -236,7 +236,7 @@ pub(super) fn restore_record(state: &mut State, record: &[u8]) -> Result<(), Dec
 mod tests {
     use raft::StateMachine;
 
-    use super::super::command::{AutopilotSettings, Command, Made};
+    use super::super::command::{AutopilotSettings, Command, LedgerVersion};
     use super::super::store::KvMachine;
     use super::super::testing::{put, run, run_bytes, set_autopilot, snapshot_bytes};
     use super::*;
@@ -259,7 +259,7 @@ mod tests {
             &Command::KeepLedger {
                 ledger: "what it knew".into(),
                 unix_ms: 9,
-                made: Made { term: 2, sequence: 3 },
+                made: LedgerVersion { term: 2, sequence: 3 },
             },
         );
         machine

@@ -124,7 +124,7 @@ impl KvStore {
 
     /// Returns the generation of a server that an operator last removed, if any.
     #[must_use]
-    pub fn removed_life(&self, id: &str) -> Option<u64> {
+    pub fn removed_generation(&self, id: &str) -> Option<u64> {
         self.shown.read().control.kept_out.get(id).copied()
     }
 
@@ -268,7 +268,7 @@ mod tests {
     use raft::EntryId;
     use raft::core::EntryKind;
 
-    use super::super::command::{Made, Outcome};
+    use super::super::command::{LedgerVersion, Outcome};
     use super::super::testing::{put, run, snapshot_bytes};
     use super::*;
     use autopilot_node::control::KEPT_OUT_MAX;
@@ -417,7 +417,7 @@ mod tests {
     }
 
     fn keep(machine: &mut KvMachine, ledger: &'static str, (term, sequence): (u64, u64)) -> Outcome {
-        let made = Made { term, sequence };
+        let made = LedgerVersion { term, sequence };
         run(machine, 2, &Command::KeepLedger { ledger: ledger.into(), unix_ms: 1, made })
     }
 

@@ -428,7 +428,7 @@ fn host_name() -> String {
 
 #[cfg(test)]
 mod tests {
-    use autopilot::{HealthPolicy, RemovalPolicy};
+    use autopilot::config::{HealthPolicy, RemovalPolicy};
     use clap::Parser;
 
     use super::*;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use autopilot::{ChangePolicy, HealthPolicy, RemovalPolicy};
+use autopilot::config::{ChangePolicy, HealthPolicy, RemovalPolicy};
 use autopilot_operator::duration::Span;
 use autopilot_operator::settings::{AutopilotSettings, PromoterKind};
 use serde::{Deserialize, Serialize};

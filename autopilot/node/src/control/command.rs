@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use autopilot::{ChangePolicy, HealthPolicy, RemovalPolicy};
+use autopilot::config::{ChangePolicy, HealthPolicy, RemovalPolicy};
 use autopilot_operator::settings::policy::POLICY_BYTES_MAX;
 use autopilot_operator::settings::{AutopilotSettings, Policy, TAG_BYTES_MAX};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -24,7 +24,7 @@ const FORMAT: u8 = 1;
 const CONFIGURE_PLAIN: u8 = 4;
 const KEEP_OUT: u8 = 5;
 const CONFIGURE: u8 = 6;
-/// A ledger without [`Made`]; only read.
+/// A ledger without [`LedgerVersion`]; only read.
 const KEEP_LEDGER_PLAIN: u8 = 7;
 const KEEP_LEDGER: u8 = 9;
 /// Settings with a policy, which the first release cannot read.
@@ -42,7 +42,7 @@ struct Groups {
 
 /// Orders ledgers: a later one is greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Made {
+pub struct LedgerVersion {
     /// The term of the leader that made it; 0 if an earlier release did not record it.
     pub term: u64,
     /// How many ledgers that leader's process had made before.
@@ -57,7 +57,7 @@ pub struct KeptLedger {
     /// When it was made, in milliseconds since 1970 by that leader's clock.
     pub unix_ms: u64,
     /// Its position in the order of ledgers.
-    pub made: Made,
+    pub made: LedgerVersion,
 }
 
 /// A change of the control state.
@@ -184,12 +184,12 @@ fn put_plain_settings(out: &mut impl BufMut, settings: &AutopilotSettings) {
 
 /// The fields of control commands and records.
 impl Reader {
-    /// Reads a ledger, which is followed by [`Made`] if it is `stamped`.
+    /// Reads a ledger, which is followed by [`LedgerVersion`] if it is `stamped`.
     pub(super) fn ledger(&mut self, stamped: bool) -> Result<KeptLedger, DecodeError> {
         let (ledger, unix_ms) = (self.bytes("ledger", LEDGER_BYTES_MAX)?, self.u64()?);
         let made = match stamped {
-            true => Made { term: self.u64()?, sequence: self.u64()? },
-            false => Made::default(),
+            true => LedgerVersion { term: self.u64()?, sequence: self.u64()? },
+            false => LedgerVersion::default(),
         };
         Ok(KeptLedger { ledger, unix_ms, made })
     }

@@ -4,6 +4,7 @@
 //! state machine to hold it. Only a state machine that holds it itself, to keep its own snapshot format, needs this module:
 //! see [`Node::controlled_builder`](crate::Node::controlled_builder).
 
+#[doc(hidden)]
 pub mod codec;
 
 mod client;
@@ -11,7 +12,8 @@ mod command;
 mod state;
 mod store;
 
+pub use crate::deprecated::control::*;
 pub(crate) use client::{Control, MARK};
-pub use command::{ControlCommand, KeptLedger, LEDGER_BYTES_MAX, Made};
+pub use command::{ControlCommand, KeptLedger, LEDGER_BYTES_MAX, LedgerVersion};
 pub use state::{ControlState, KEPT_OUT_MAX};
 pub use store::{ControlStore, StagedBackup, StateError};

@@ -7,7 +7,9 @@ use autopilot_operator::settings::{AutopilotSettings, Policy, Versioned};
 use bytes::{BufMut, Bytes};
 
 use super::codec::{DecodeError, Outcome, Reader, put_bytes};
-use super::command::{ControlCommand, ID_BYTES_MAX, KeptLedger, Made, put_ledger, put_policy, put_settings};
+use super::command::{
+    ControlCommand, ID_BYTES_MAX, KeptLedger, LedgerVersion, put_ledger, put_policy, put_settings,
+};
 
 /// How many removed servers are remembered. Beyond that, the one with the oldest generation is forgotten.
 pub const KEPT_OUT_MAX: usize = 256;
@@ -16,7 +18,7 @@ pub const KEPT_OUT_MAX: usize = 256;
 const RECORD_SETTINGS_PLAIN: u8 = 2;
 const RECORD_KEPT_OUT: u8 = 4;
 const RECORD_SETTINGS: u8 = 5;
-/// A ledger without [`Made`]; only read.
+/// A ledger without [`LedgerVersion`]; only read.
 const RECORD_LEDGER_PLAIN: u8 = 6;
 const RECORD_LEDGER: u8 = 7;
 const RECORD_POLICY: u8 = 8;
@@ -67,7 +69,7 @@ impl ControlState {
             }
             ControlCommand::KeepLedger(ledger) => {
                 // An earlier ledger that arrives late may lack acknowledged orders.
-                if ledger.made != Made::default()
+                if ledger.made != LedgerVersion::default()
                     && self.ledger.as_ref().is_some_and(|kept| ledger.made < kept.made)
                 {
                     return Outcome::Refused;

@@ -6,7 +6,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use autopilot::{AddServerError, AddServerOutcome, Autopilot, Reason, Tombstone};
+use autopilot::error::AddServerError;
+use autopilot::membership::{AddServerOutcome, Tombstone};
+use autopilot::{Autopilot, Reason};
 use autopilot_operator::api::autopilot::LockedOut;
 use raft::{ServerAddress, ServerId};
 
@@ -204,7 +206,8 @@ fn kept_out(id: &ServerId, stone: Option<&Tombstone>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use autopilot::{Actor, NodeStatus, Term, Time};
+    use autopilot::overrides::Actor;
+    use autopilot::{NodeStatus, Term, Time};
 
     use super::*;
 

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use autopilot::{Actor, Autopilot};
+use autopilot::Autopilot;
+use autopilot::overrides::Actor;
 use autopilot_operator::settings::Policy;
 use raft::{ServerAddress, ServerId};
 

@@ -1,6 +1,8 @@
 //! Reports that the cluster has fewer voters than when it was healthy, and how to restore them.
 
-use autopilot::{Autopilot, NodeType, State, Tombstone};
+use autopilot::health::NodeType;
+use autopilot::membership::Tombstone;
+use autopilot::{Autopilot, State};
 use raft::LogIndex;
 
 use super::Membership;
@@ -27,7 +29,7 @@ impl Shrunk {
         let waiting =
             waiting.filter(|server| !server.is_voter() && server.node_type != NodeType::READ_REPLICA);
         let waiting: Vec<String> = waiting.map(|server| name(server.id.as_str())).collect();
-        removed.retain(Tombstone::is_for_silence);
+        removed.retain(Tombstone::is_for_unresponsive);
         removed.sort_by_key(|stone| std::cmp::Reverse(stone.at));
         let missing = removed.iter().take((before - voters).saturating_sub(waiting.len()));
         let missing: Vec<String> = missing.map(|stone| name(stone.id.as_str())).collect();
@@ -80,8 +82,9 @@ impl Watch {
 
 #[cfg(test)]
 mod tests {
+    use autopilot::overrides::Actor;
     use autopilot::testing::Situation;
-    use autopilot::{Actor, NodeStatus, Reason, ServerId, StablePromoter, Term, Time};
+    use autopilot::{NodeStatus, Reason, ServerId, StablePromoter, Term, Time};
 
     use super::*;
 

@@ -25,7 +25,7 @@ pub(super) async fn ask(membership: &Membership, id: &ServerId) -> Option<Status
 
 fn live_members(membership: &Membership) -> Vec<(ServerId, MemberView)> {
     let metrics = membership.raft.current_metrics();
-    let others = metrics.configuration.everyone().filter(|server| server.id != membership.id);
+    let others = metrics.configuration.all_servers().filter(|server| server.id != membership.id);
     let members = others.filter_map(|it| Some((it.id.clone(), membership.members.member(it.id.as_str())?)));
     members.filter(|(_, member)| member.liveness == Liveness::Alive).collect()
 }

@@ -99,7 +99,7 @@ async fn give_way(membership: &Membership) {
         let mut voters: Vec<_> =
             metrics.configuration.voters().filter(|voter| voter.id != membership.id).collect();
         if let Some(autopilot) = membership.supervisor.current() {
-            voters.sort_by_key(|voter| autopilot.hand().holds_back(&voter.id, autopilot.now()));
+            voters.sort_by_key(|voter| autopilot.last_overrides().is_blocked(&voter.id, autopilot.now()));
         }
         for voter in voters {
             // Autopilot's own transfer would first wait for this server to apply a probe.

@@ -8,9 +8,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use autopilot::health::{Links, Witnesses};
+use autopilot::ledger::{Ledger, StoredLedger};
 use autopilot::{
-    ApplicationError, ApplicationIntegration, Config, KnownServer, Ledger, Links, NodeStatus, Promoter,
-    ServerAddress, ServerId, StoredLedger, Witnesses,
+    ApplicationError, ApplicationIntegration, Config, KnownServer, NodeStatus, Promoter, ServerAddress,
+    ServerId,
 };
 use autopilot_operator::clock::unix_ms;
 use autopilot_operator::settings::{AutopilotSettings, ByRules, META_ZONE};
@@ -23,7 +25,7 @@ use super::links::LinkSurvey;
 use super::reachability::Reachability;
 use super::witnesses::witnesses;
 use crate::control::codec::Outcome;
-use crate::control::{Control, ControlCommand, KeptLedger, LEDGER_BYTES_MAX, Made};
+use crate::control::{Control, ControlCommand, KeptLedger, LEDGER_BYTES_MAX, LedgerVersion};
 use crate::gossip::{Liveness, MemberView, Members};
 use crate::peer_client::PeerClient;
 
@@ -98,7 +100,7 @@ enum KeepError {
 }
 
 /// Stores the ledger in the replicated state for the next leader.
-async fn keep_ledger(control: &Control, ledger: &Ledger, made: Made) -> Result<(), KeepError> {
+async fn keep_ledger(control: &Control, ledger: &Ledger, made: LedgerVersion) -> Result<(), KeepError> {
     let ledger = ledger.encode();
     if ledger.len() > LEDGER_BYTES_MAX {
         return Err(KeepError::TooLarge { bytes: ledger.len() });
@@ -113,7 +115,7 @@ async fn keep_ledger(control: &Control, ledger: &Ledger, made: Made) -> Result<(
 
 /// Copies an unreadable ledger to its own file in the data directory.
 fn copy_unreadable(directory: &Path, kept: &KeptLedger) -> io::Result<PathBuf> {
-    let Made { term, sequence } = kept.made;
+    let LedgerVersion { term, sequence } = kept.made;
     let path = directory.join(format!("unreadable-ledger-{term}-{sequence}"));
     std::fs::write(&path, &kept.ledger)?;
     Ok(path)
@@ -176,7 +178,7 @@ impl ApplicationIntegration for Integration {
 
     async fn store_ledger(&self, ledger: &Arc<Ledger>) -> Result<(), ApplicationError> {
         let sequence = self.ledgers.fetch_add(1, Ordering::Relaxed);
-        Ok(keep_ledger(&self.control, ledger, Made { term: ledger.term().0, sequence }).await?)
+        Ok(keep_ledger(&self.control, ledger, LedgerVersion { term: ledger.term().0, sequence }).await?)
     }
 
     async fn remove_failed_server(&self, server: &KnownServer) {
@@ -212,24 +214,27 @@ fn known_server(member: &MemberView) -> Option<KnownServer> {
 
 #[cfg(test)]
 mod tests {
+    use autopilot::core::{History, Round};
+    use autopilot::overrides::OverrideRequest;
     use autopilot::testing::Situation;
-    use autopilot::{Hand, Instruction, Memory, Round, StablePromoter};
+    use autopilot::{Overrides, StablePromoter};
 
     use super::*;
 
     fn ledger() -> Ledger {
         let inputs = Situation::new("n1").voter("n2").voter("n3").inputs;
         let state = Round::run(&inputs, &StablePromoter).state;
-        let mut hand = Hand::default();
-        let cordon = Instruction::Cordon { server: "n2".into(), why: "noisy disk".to_owned() };
-        hand.follow(cordon, &autopilot::Actor::REQUESTER, inputs.now).expect("a good order");
-        Ledger::export(&state, &Memory::default(), &hand, &Config::default(), inputs.now)
+        let mut hand = Overrides::default();
+        let cordon = OverrideRequest::Cordon { server: "n2".into(), why: "noisy disk".to_owned() };
+        hand.apply(cordon, &autopilot::overrides::Actor::REQUESTER, inputs.now).expect("a good order");
+        Ledger::export(&state, &History::default(), &hand, &Config::default(), inputs.now)
     }
 
     #[test]
     fn a_ledger_survives_the_replicated_state_with_its_age() {
         let ledger = ledger();
-        let kept = KeptLedger { ledger: ledger.encode().into(), unix_ms: 1_000_000, made: Made::default() };
+        let kept =
+            KeptLedger { ledger: ledger.encode().into(), unix_ms: 1_000_000, made: LedgerVersion::default() };
         let read = stored(&kept, 1_003_000);
         assert_eq!(Ledger::decode(&read.ledger), Ok(ledger));
         assert_eq!(read.age, Duration::from_secs(3));
@@ -261,7 +266,7 @@ mod tests {
     #[test]
     fn a_ledger_that_cannot_be_read_is_copied_before_another_takes_its_place() {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let made = Made { term: 7, sequence: 3 };
+        let made = LedgerVersion { term: 7, sequence: 3 };
         let kept = KeptLedger { ledger: "of another version".into(), unix_ms: 0, made };
         let copy = copy_unreadable(directory.path(), &kept).expect("written");
         assert_eq!(std::fs::read(copy).expect("there"), b"of another version");

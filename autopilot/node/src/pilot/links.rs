@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use autopilot::{Links, ServerId};
+use autopilot::ServerId;
+use autopilot::health::Links;
 use autopilot_operator::duration::GoDuration;
 use autopilot_operator::http::{ApiError, Call, Endpoint, Permission, Place, Reply, Routes};
 use axum::http::Method;

@@ -5,7 +5,8 @@
 
 use std::time::{Duration, Instant};
 
-use autopilot::{Finding, Witnesses};
+use autopilot::Finding;
+use autopilot::health::Witnesses;
 use parking_lot::Mutex;
 use raft::{Raft, ServerId, Term};
 use tokio::task::JoinSet;

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use autopilot::{ServerId, Witnesses};
+use autopilot::ServerId;
+use autopilot::health::Witnesses;
 use autopilot_operator::http::{ApiError, Call, Endpoint, Permission, Place, Reply, Routes, params};
 use axum::http::Method;
 use tokio::task::JoinSet;

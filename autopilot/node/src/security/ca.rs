@@ -9,7 +9,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use raft::transport::tls::{read_authorities, read_certificates, read_key};
+use raft::transport::tls::{read_ca_certificates, read_certificates, read_key};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PublicKeyData, SanType, date_time_ymd,
@@ -18,6 +18,8 @@ use ring::digest::{SHA256, digest};
 
 use super::certificates::{LOCALHOST, SERVER_NAME};
 use super::chain::{self, Usage};
+
+pub use crate::deprecated::ca::*;
 
 /// File names of the CA certificate and key.
 const AUTHORITY: [&str; 2] = ["ca.pem", "ca-key.pem"];
@@ -28,14 +30,14 @@ const SLACK: Duration = Duration::from_secs(24 * 3600);
 
 /// The subject of a certificate, parsed from `ID` or `ID=ADDRESS,ADDRESS`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Bearer {
+pub struct Subject {
     /// The server id, or the name of a client.
     pub id: String,
     /// IP addresses and host names for clients, in addition to localhost.
     addresses: Vec<String>,
 }
 
-impl FromStr for Bearer {
+impl FromStr for Subject {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -80,7 +82,7 @@ pub enum MakeError {
 /// The files that [`make`] wrote or used.
 #[derive(Debug)]
 #[non_exhaustive]
-pub struct Made {
+pub struct IssuedFiles {
     /// The CA certificate.
     pub authority: PathBuf,
     /// The CA private key.
@@ -95,8 +97,13 @@ pub struct Made {
 ///
 /// # Errors
 /// See [`MakeError`].
-pub fn make(folder: &Path, servers: &[Bearer], clients: &[Bearer], days: u32) -> Result<Made, MakeError> {
-    let names = |bearer: &Bearer| ["", "-key"].map(|what| folder.join(format!("{}{what}.pem", bearer.id)));
+pub fn make(
+    folder: &Path,
+    servers: &[Subject],
+    clients: &[Subject],
+    days: u32,
+) -> Result<IssuedFiles, MakeError> {
+    let names = |bearer: &Subject| ["", "-key"].map(|what| folder.join(format!("{}{what}.pem", bearer.id)));
     let files: Vec<_> = servers.iter().chain(clients).map(names).collect();
     if let Some(there) = files.iter().flatten().find(|path| path.exists()) {
         return Err(MakeError::Exists(there.clone()));
@@ -112,7 +119,7 @@ pub fn make(folder: &Path, servers: &[Bearer], clients: &[Bearer], days: u32) ->
     let servers = servers.iter().map(|server| (server, of_server(server)));
     let clients = clients.iter().map(|client| (client, Ok(of_client(client))));
     let unusable = |problem: String| MakeError::UnusableCa { path: authority.clone(), problem };
-    let roots = Arc::new(read_authorities(&authority).map_err(|error| unusable(error.to_string()))?);
+    let roots = Arc::new(read_ca_certificates(&authority).map_err(|error| unusable(error.to_string()))?);
     let mut issued = Vec::new();
     for (bearer, params) in servers.chain(clients) {
         let wrong = |cause| MakeError::Certificate { what: bearer.id.clone(), cause };
@@ -133,7 +140,7 @@ pub fn make(folder: &Path, servers: &[Bearer], clients: &[Bearer], days: u32) ->
         write(key_file, &key.serialize_pem())?;
         write(certificate, &signed.pem())?;
     }
-    Ok(Made { authority, authority_key, known, files })
+    Ok(IssuedFiles { authority, authority_key, known, files })
 }
 
 fn new_authority(certificate: &Path, key_file: &Path) -> Result<Issuer<'static, KeyPair>, MakeError> {
@@ -200,13 +207,13 @@ fn of_authority(key: &KeyPair) -> CertificateParams {
     params
 }
 
-fn of_client(client: &Bearer) -> CertificateParams {
+fn of_client(client: &Subject) -> CertificateParams {
     let mut params = named(&client.id);
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     params
 }
 
-fn of_server(server: &Bearer) -> Result<CertificateParams, rcgen::Error> {
+fn of_server(server: &Subject) -> Result<CertificateParams, rcgen::Error> {
     let mut params = named(&server.id);
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];

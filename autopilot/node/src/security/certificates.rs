@@ -13,7 +13,7 @@ use raft::transport::tls::rustls::pki_types::{CertificateDer, ServerName};
 use raft::transport::tls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use raft::transport::tls::rustls::{self, RootCertStore, ServerConfig};
 use raft::transport::tls::{
-    MutualTls, Revocation, TlsError, crypto_provider, read_authorities, read_certificates, read_key,
+    MutualTls, Revocation, TlsError, crypto_provider, read_ca_certificates, read_certificates, read_key,
     server_ids,
 };
 use ring::digest::{Context, SHA256};
@@ -186,7 +186,7 @@ pub(crate) fn read(config: TlsConfig, id: Option<&ServerId>) -> Result<Loaded, U
     let chain = read_certificates(cert).map_err(|error| unfit(of_cert, &error))?;
     let secret = read_key(key).map_err(|error| unfit(of_key, &error))?;
     let bundle = read_certificates(ca).map_err(|error| unfit(of_ca, &error))?;
-    let roots = Arc::new(read_authorities(ca).map_err(|error| unfit(of_ca, &error))?);
+    let roots = Arc::new(read_ca_certificates(ca).map_err(|error| unfit(of_ca, &error))?);
     chain::check(&chain, &roots, &ca.display().to_string())
         .and_then(|()| check_names(&config, id, &chain))
         .map_err(|problem| unfit(of_cert, &format!("the certificate in {} {problem}", cert.display())))?;

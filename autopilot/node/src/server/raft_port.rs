@@ -31,7 +31,7 @@ pub(super) async fn bind_raft(config: AgentConfig, security: Arc<Security>) -> i
     } else if let Some(certificates) = security.certificates.clone() {
         let TlsConfig { name, optional, .. } = certificates.current().config.clone();
         let layer = secured(layer, certificates).with_name(name).with_server_ids();
-        TcpTransport::over(if optional { layer.or_plain() } else { layer }, options)
+        TcpTransport::over(if optional { layer.allow_plaintext() } else { layer }, options)
     } else {
         TcpTransport::over(layer, options)
     }
@@ -41,7 +41,7 @@ fn secured(layer: TcpLayer, certificates: Arc<Certificates>) -> TlsLayer {
     let MutualTls { server, client } = certificates.current().mutual.clone();
     let renewed = Arc::clone(&certificates);
     TlsLayer::new(layer, server, client)
-        .renewed_by(move || renewed.current().mutual.clone())
+        .with_reload(move || renewed.current().mutual.clone())
         .revoked_by(move |peer| certificates.revocation(peer))
 }
 
@@ -86,7 +86,7 @@ impl Transport for SharedTransport {
         to: &raft::core::Peer,
         sequence: raft::core::Sequence,
         request: raft::core::Request,
-        regard: raft::core::Regard,
+        regard: raft::core::ExpectedPeer,
     ) {
         if !self.is_cut(&to.id, sequence) {
             self.inner.send(to, sequence, request, regard);
@@ -98,7 +98,7 @@ impl Transport for SharedTransport {
         to: &raft::core::Peer,
         sequence: raft::core::Sequence,
         request: raft::core::Request,
-        regard: raft::core::Regard,
+        regard: raft::core::ExpectedPeer,
         state: raft::transport::SnapshotState,
         checksum: Option<u64>,
     ) {

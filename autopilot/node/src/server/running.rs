@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use autopilot::Actor;
+use autopilot::overrides::Actor;
 use autopilot_operator::http::Endpoint;
 use autopilot_operator::{Metrics, Operator};
 use axum::Router;

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Instant;
 
-use autopilot::{Autopilot, Intervals, Promoter, Supervisor};
+use autopilot::config::Intervals;
+use autopilot::{Autopilot, Promoter, Supervisor};
 use autopilot_operator::{Metrics, Operator};
 use bytes::Bytes;
 use parking_lot::Mutex;

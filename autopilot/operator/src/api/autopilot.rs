@@ -445,7 +445,7 @@ pub struct Pruned {
 pub struct Preview {
     pub changes: Vec<super::configuration::SettingChange>,
     /// The steps that would follow, in the form of `operator/autopilot/plan`.
-    pub plan: autopilot::Proposal,
+    pub plan: autopilot::plan::DryRunPlan,
     /// The voters, leader and failure tolerance after those steps.
     pub voters: Vec<String>,
     pub leader: String,

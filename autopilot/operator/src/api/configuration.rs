@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
-use autopilot::{ChangePolicy, HealthPolicy, RemovalPolicy};
+use autopilot::config::{ChangePolicy, HealthPolicy, RemovalPolicy};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 

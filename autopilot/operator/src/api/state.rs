@@ -1,6 +1,8 @@
 //! Converts autopilot's state to its API form.
 
-use autopilot::{HealthReason, NodeType, Plan, State, Time};
+use autopilot::health::NodeType;
+use autopilot::plan::Plan;
+use autopilot::{HealthReason, State, Time};
 
 use super::Reason;
 use super::autopilot::{AutopilotState, Decision, Domain, DomainTolerance, ServerState};
@@ -40,8 +42,8 @@ impl AutopilotState {
     }
 }
 
-fn domain_tolerance(tolerance: &autopilot::DomainTolerance) -> DomainTolerance {
-    let domain = |domain: &autopilot::DomainState| Domain {
+fn domain_tolerance(tolerance: &autopilot::health::DomainTolerance) -> DomainTolerance {
+    let domain = |domain: &autopilot::health::DomainState| Domain {
         voters: domain.voters,
         healthy_voters: domain.healthy_voters,
         standbys: domain.standbys,

@@ -14,7 +14,8 @@ pub(crate) mod ui;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use autopilot::{Actor, Autopilot, State};
+use autopilot::overrides::Actor;
+use autopilot::{Autopilot, State};
 use tokio::sync::{Mutex, Semaphore};
 use tokio_util::sync::CancellationToken;
 

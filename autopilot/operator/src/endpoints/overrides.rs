@@ -5,7 +5,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use autopilot::{Autopilot, Hand, Instruction, Order, OrderError, ServerId, StopAnswer, Time, Tombstone};
+use autopilot::error::OverrideError;
+use autopilot::membership::Tombstone;
+use autopilot::overrides::{Override, OverrideRequest, StopResponse};
+use autopilot::{Autopilot, Overrides, ServerId, Time};
 use axum::http::StatusCode;
 
 use super::Context;
@@ -19,13 +22,13 @@ use crate::http::{ApiError, Call, Reply};
 /// The default length of a pause or maintenance window.
 const LASTS: Duration = Duration::from_secs(30 * 60);
 
-fn given(order: &Order, now: Time) -> Given {
+fn given(order: &Override, now: Time) -> Given {
     Given { by: order.by.to_string(), why: order.why.clone(), since: date(order.at, now, true) }
 }
 
-fn orders_of(hand: &Hand, now: Time) -> Orders {
+fn orders_of(hand: &Overrides, now: Time) -> Orders {
     let left = |until: Time| GoDuration::of_millis(until.since(now));
-    let ordered = |(server, order): (&ServerId, &Order)| Ordered {
+    let ordered = |(server, order): (&ServerId, &Override)| Ordered {
         server: server.to_string(),
         given: given(order, now),
     };
@@ -73,10 +76,10 @@ fn span(call: &Call, name: &str, default: Duration) -> Result<Duration, ApiError
 pub(super) async fn order(
     call: &Call,
     autopilot: &Autopilot,
-    instruction: Instruction,
+    instruction: OverrideRequest,
 ) -> Result<Reply, ApiError> {
-    let hand = autopilot.order(instruction).await.map_err(|error| match error {
-        OrderError::Request(error) => error.into(),
+    let hand = autopilot.apply_override(instruction).await.map_err(|error| match error {
+        OverrideError::Request(error) => error.into(),
         error => ApiError::BadRequest(error.to_string()),
     })?;
     Ok(Reply::json(call, &orders_of(&hand, autopilot.now())))
@@ -85,48 +88,48 @@ pub(super) async fn order(
 /// Returns the active overrides.
 pub(crate) async fn orders(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.autopilot()?;
-    Ok(Reply::json(&call, &orders_of(&*autopilot.orders().await?, autopilot.now())))
+    Ok(Reply::json(&call, &orders_of(&*autopilot.overrides().await?, autopilot.now())))
 }
 
 /// Excludes a server from promotion and leadership.
 pub(crate) async fn cordon(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.acting_for(&call)?;
     let server = server(&context, &autopilot, &call)?;
-    order(&call, &autopilot, Instruction::Cordon { server, why: why(&call)? }).await
+    order(&call, &autopilot, OverrideRequest::Cordon { server, why: why(&call)? }).await
 }
 
 /// Lifts a cordon.
 pub(crate) async fn uncordon(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.acting_for(&call)?;
     let server = server(&context, &autopilot, &call)?;
-    order(&call, &autopilot, Instruction::Uncordon { server }).await
+    order(&call, &autopilot, OverrideRequest::Uncordon { server }).await
 }
 
 /// Moves leadership and the vote off a server.
 pub(crate) async fn drain(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.acting_for(&call)?;
     let server = server(&context, &autopilot, &call)?;
-    order(&call, &autopilot, Instruction::Drain { server, why: why(&call)? }).await
+    order(&call, &autopilot, OverrideRequest::Drain { server, why: why(&call)? }).await
 }
 
 /// Cancels a drain.
 pub(crate) async fn undrain(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.acting_for(&call)?;
     let server = server(&context, &autopilot, &call)?;
-    order(&call, &autopilot, Instruction::Undrain { server }).await
+    order(&call, &autopilot, OverrideRequest::Undrain { server }).await
 }
 
 /// Suspends automatic changes for a time.
 pub(crate) async fn pause(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.acting_for(&call)?;
     let lasts = span(&call, "for", LASTS)?;
-    order(&call, &autopilot, Instruction::Pause { lasts, why: why(&call)? }).await
+    order(&call, &autopilot, OverrideRequest::Pause { lasts, why: why(&call)? }).await
 }
 
 /// Ends a pause.
 pub(crate) async fn resume(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.acting_for(&call)?;
-    order(&call, &autopilot, Instruction::Resume).await
+    order(&call, &autopilot, OverrideRequest::Resume).await
 }
 
 /// Sets a maintenance window for a server or the cluster.
@@ -135,7 +138,7 @@ pub(crate) async fn schedule(context: Arc<Context>, call: Arc<Call>) -> Result<R
     let server = named(&context, &autopilot, &call)?;
     let lasts = span(&call, "for", LASTS)?;
     let starts_in = span(&call, "in", Duration::ZERO)?;
-    let instruction = Instruction::Schedule { server, starts_in, lasts, why: why(&call)? };
+    let instruction = OverrideRequest::Schedule { server, starts_in, lasts, why: why(&call)? };
     order(&call, &autopilot, instruction).await
 }
 
@@ -143,7 +146,7 @@ pub(crate) async fn schedule(context: Arc<Context>, call: Arc<Call>) -> Result<R
 pub(crate) async fn unschedule(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.acting_for(&call)?;
     let server = named(&context, &autopilot, &call)?;
-    order(&call, &autopilot, Instruction::Unschedule { server }).await
+    order(&call, &autopilot, OverrideRequest::Unschedule { server }).await
 }
 
 /// Returns 200 if a server is safe to stop, else 409. Not a GET, because an approval is recorded for a minute.
@@ -151,11 +154,11 @@ pub(crate) async fn safe_to_stop(context: Arc<Context>, call: Arc<Call>) -> Resu
     let autopilot = context.autopilot()?.acting_as(call.actor()?);
     let server = server(&context, &autopilot, &call)?;
     let read_only = context.host.read_only(&autopilot);
-    let StopAnswer { server, safe, failure_tolerance, reasons } = match read_only {
+    let StopResponse { server, safe, failure_tolerance, reasons } = match read_only {
         None => autopilot.safe_to_stop(server).await?,
         Some(_) => {
-            let (state, hand) = (autopilot.compute_state().await?, autopilot.orders().await?);
-            autopilot::safe_to_stop(&state, &hand, &server, autopilot.now())
+            let (state, hand) = (autopilot.compute_state().await?, autopilot.overrides().await?);
+            autopilot::core::safe_to_stop(&state, &hand, &server, autopilot.now())
         }
     };
     let mut reasons: Vec<_> = reasons.iter().map(|reason| Reason::new(reason.code(), reason)).collect();

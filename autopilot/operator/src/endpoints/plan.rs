@@ -3,9 +3,10 @@
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
-use autopilot::{
-    ApplyError, Explanation, Proposal, PruneError, ServerId, ServerState, Time, Tombstone, Topic,
-};
+use autopilot::error::{ApplyError, PruneError};
+use autopilot::membership::Tombstone;
+use autopilot::plan::{DryRunPlan, Explanation, Topic};
+use autopilot::{ServerId, ServerState, Time};
 use axum::http::StatusCode;
 
 use super::Context;
@@ -30,7 +31,7 @@ pub(crate) async fn explain(context: Arc<Context>, call: Arc<Call>) -> Result<Re
     let servers = state.servers.values().filter(|server| wanted.as_ref().is_none_or(|id| *id == server.id));
     let plan = autopilot.last_plan();
     let explained: Vec<Explained> = servers
-        .filter_map(|server| Some((server, autopilot::explain(&state, &plan, &server.id)?)))
+        .filter_map(|server| Some((server, autopilot::core::explain(&state, &plan, &server.id)?)))
         .map(|(server, explanation)| wire(explanation, server, state.at))
         .collect();
     match wanted {
@@ -100,7 +101,7 @@ pub(crate) async fn plan(context: Arc<Context>, call: Arc<Call>) -> Result<Reply
 
 /// Performs the steps of an approved plan that need no waiting.
 pub(crate) async fn apply(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let proposal: Proposal = serde_json::from_slice(&call.body)
+    let proposal: DryRunPlan = serde_json::from_slice(&call.body)
         .map_err(|error| ApiError::BadRequest(format!("invalid plan request: {error}")))?;
     match context.acting_for(&call)?.apply(proposal).await {
         Ok(report) => Ok(Reply::json(&call, &report)),

@@ -23,7 +23,7 @@ pub(crate) async fn preview(context: Arc<Context>, call: Arc<Call>) -> Result<Re
     let (config, rules) = context.host.candidate(settings, policy);
     let promoter = rules.clone().map(|rules| Arc::new(rules.promoter()) as Arc<dyn Promoter>);
     let autopilot = context.autopilot()?;
-    let autopilot::Preview { proposal, state, .. } = autopilot.preview(config, promoter).await?;
+    let autopilot::plan::Preview { proposal, state, .. } = autopilot.preview(config, promoter).await?;
 
     let of_rules = rules.iter().flat_map(|rules| rules.warnings(&state));
     let mut warnings: Vec<_> = of_rules.map(|(code, text)| Reason::new(code, &text)).collect();
@@ -49,7 +49,7 @@ pub(crate) async fn preview(context: Arc<Context>, call: Arc<Call>) -> Result<Re
             &"this program has its own promoter, so policies have no effect",
         ));
     }
-    if autopilot.hand().paused.is_some() {
+    if autopilot.last_overrides().paused.is_some() {
         warnings.push(Reason::new("paused", &"autopilot is paused, and takes no step until it resumes"));
     }
     let voters = state.voters.iter().map(ToString::to_string).collect();

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use autopilot::{Instruction, Window};
+use autopilot::overrides::{MaintenanceWindow, OverrideRequest};
 
 use super::Context;
 use super::overrides::{order, server};
@@ -39,18 +39,19 @@ pub(crate) async fn claim(context: Arc<Context>, call: Arc<Call>) -> Result<Repl
         )));
     }
     let _claiming = context.claiming.lock().await;
-    let (hand, now) = (autopilot.orders().await?, autopilot.now());
-    let is_other = |window: &&Window| {
+    let (hand, now) = (autopilot.overrides().await?, autopilot.now());
+    let is_other = |window: &&MaintenanceWindow| {
         window.until > now && window.order.why.starts_with(PREFIX) && window.order.why != why
     };
-    if let Some(Window { order, until, .. }) = hand.windows.iter().find(is_other) {
+    if let Some(MaintenanceWindow { order, until, .. }) = hand.windows.iter().find(is_other) {
         return Err(ApiError::Conflict(format!(
             "another rolling restart by {} is in progress; if it has crashed, its claim expires in {}",
             order.by,
             short(until.since(now))
         )));
     }
-    let window = Instruction::Schedule { server: Some(server), starts_in: Duration::ZERO, lasts: CLAIM, why };
+    let window =
+        OverrideRequest::Schedule { server: Some(server), starts_in: Duration::ZERO, lasts: CLAIM, why };
     order(&call, &autopilot, window).await
 }
 
@@ -58,11 +59,12 @@ pub(crate) async fn claim(context: Arc<Context>, call: Arc<Call>) -> Result<Repl
 pub(crate) async fn release(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let (autopilot, why) = (context.acting_for(&call)?, claim_reason(&call)?);
     let server = server(&context, &autopilot, &call)?;
-    let is_own = |window: &Window| window.server.as_ref() == Some(&server) && window.order.why == why;
-    if autopilot.orders().await?.windows.iter().any(is_own) {
-        autopilot.stay(server.clone()).await?;
+    let is_own =
+        |window: &MaintenanceWindow| window.server.as_ref() == Some(&server) && window.order.why == why;
+    if autopilot.overrides().await?.windows.iter().any(is_own) {
+        autopilot.cancel_leave(server.clone()).await?;
     }
-    order(&call, &autopilot, Instruction::EndWindow { server, why }).await
+    order(&call, &autopilot, OverrideRequest::EndWindow { server, why }).await
 }
 
 /// Observes a server now, instead of returning the last round's state.

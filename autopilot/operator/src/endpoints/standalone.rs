@@ -49,7 +49,7 @@ pub(crate) async fn transfer_leader(context: Arc<Context>, call: Arc<Call>) -> R
     let asked = call.params.get("id").filter(|id| !id.is_empty());
     let to = asked.map(|asked| target::find(&context, Some(&autopilot), asked)).transpose()?;
     if let Some(id) = &to
-        && let Some(reason) = autopilot.orders().await?.held_back(id, autopilot.now())
+        && let Some(reason) = autopilot.overrides().await?.blocked_by(id, autopilot.now())
     {
         return Err(ApiError::Conflict(format!("server {id} must not lead: {reason}")));
     }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use autopilot::{Autopilot, Hand, ServerId};
+use autopilot::{Autopilot, Overrides, ServerId};
 
 use super::Context;
 use crate::http::{ApiError, Call};
@@ -65,7 +65,7 @@ pub(crate) fn find(
         known.add(server.id.as_str(), &server.name);
     }
     if let Some(autopilot) = autopilot {
-        for id in ordered(&autopilot.hand()) {
+        for id in ordered(&autopilot.last_overrides()) {
             known.add(id.as_str(), "");
         }
     }
@@ -77,7 +77,7 @@ pub(crate) fn find(
 }
 
 /// Returns the targets of overrides.
-fn ordered(hand: &Hand) -> impl Iterator<Item = &ServerId> {
+fn ordered(hand: &Overrides) -> impl Iterator<Item = &ServerId> {
     let windows = hand.windows.iter().filter_map(|window| window.server.as_ref());
     hand.cordoned.keys().chain(hand.drained.keys()).chain(windows)
 }
@@ -91,7 +91,7 @@ pub(crate) fn why(call: &Call) -> Result<String, ApiError> {
 mod tests {
     use axum::http::Method;
 
-    use autopilot::Actor;
+    use autopilot::overrides::Actor;
 
     use super::*;
 
@@ -132,7 +132,7 @@ mod tests {
         let call = |query: &str| Call::new(Method::PUT, "/", query).expect("a valid query");
         assert_eq!(call("").actor(), Ok(Actor::named("operator")));
         assert_eq!(call("by=night%20shift").actor(), Ok(Actor::named("night shift")));
-        let long = format!("by={0}&why={0}", "x".repeat(Hand::TEXT_BYTES_MAX + 1));
+        let long = format!("by={0}&why={0}", "x".repeat(Overrides::TEXT_BYTES_MAX + 1));
         for query in ["by=a%0Ab&why=%1b%5b2J", long.as_str()] {
             assert!(matches!(call(query).actor(), Err(ApiError::BadRequest(_))), "{query}");
             assert!(matches!(why(&call(query)), Err(ApiError::BadRequest(_))), "{query}");

@@ -4,7 +4,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use autopilot::{Actor, Hand};
+use autopilot::Overrides;
+use autopilot::overrides::Actor;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{Extensions, HeaderMap, Method, header};
@@ -179,8 +180,8 @@ impl Call {
     /// Returns a parameter that is stored and logged, so it must be short and must not forge log lines.
     pub(crate) fn audited_text(&self, name: &str) -> Result<&str, ApiError> {
         let text = self.params.get(name).unwrap_or_default();
-        if text.len() > Hand::TEXT_BYTES_MAX {
-            let (bytes, limit) = (text.len(), Hand::TEXT_BYTES_MAX);
+        if text.len() > Overrides::TEXT_BYTES_MAX {
+            let (bytes, limit) = (text.len(), Overrides::TEXT_BYTES_MAX);
             return Err(ApiError::BadRequest(format!(
                 "Invalid {name}: it has {bytes} bytes, the limit is {limit}"
             )));

@@ -5,7 +5,9 @@ mod registry;
 
 use std::time::Duration;
 
-use autopilot::{Autopilot, Event, Latency, Plan, ServerState, State, Time};
+use autopilot::health::Latency;
+use autopilot::plan::Plan;
+use autopilot::{Autopilot, Event, ServerState, State, Time};
 use metrics::{counter, describe_counter, describe_gauge, gauge};
 use metrics_exporter_prometheus::formatting::sanitize_label_value;
 use tokio::sync::watch;

@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use autopilot::{
-    Changes, DeadServers, Description, NodeType, Promoter, PromoterInput, ServerId, ServerState,
-    StablePromoter, State,
-};
+use autopilot::health::NodeType;
+use autopilot::promoter::{DeadServers, Description};
+use autopilot::{Changes, Promoter, PromoterInput, ServerId, ServerState, StablePromoter, State};
 use promoter_plugins::{
-    LeaderPreference, Place, Policies, ReadReplicas, Spread, Upgrade, UpgradeMode, Warning, Zones,
+    LeaderPreference, Policies, ReadReplicas, Selector, Spread, Upgrade, UpgradeMode, Warning, Zones,
 };
 use serde::{Deserialize, Serialize};
 
@@ -155,10 +154,10 @@ fn given(tag: &str) -> Option<&str> {
 }
 
 /// `KEY=VALUE`, or the id or name of a server.
-fn place(text: &str) -> Place {
+fn place(text: &str) -> Selector {
     match text.split_once('=') {
-        Some((key, value)) => Place::Tagged { key: key.trim().to_owned(), value: value.trim().to_owned() },
-        None => Place::Server(text.trim().into()),
+        Some((key, value)) => Selector::Tagged { key: key.trim().to_owned(), value: value.trim().to_owned() },
+        None => Selector::Server(text.trim().into()),
     }
 }
 
@@ -294,7 +293,7 @@ mod tests {
             let known = inputs.known.servers.get_mut(&ServerId::from(id)).expect("known");
             known.meta = BTreeMap::from([(META_ZONE.to_owned(), zone.to_owned())]).into();
         }
-        let state = autopilot::Round::run(&inputs, &Rules::default().promoter()).state;
+        let state = autopilot::core::Round::run(&inputs, &Rules::default().promoter()).state;
         let domains = state.domain_tolerance.expect("zones are told");
         assert_eq!((domains.worst, domains.best), (0, 1), "two of three voters are in zone a");
         assert!(!domains.domains["a"].expendable && domains.domains["b"].expendable);

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use autopilot::{ChangePolicy, Config, HealthPolicy, RemovalPolicy};
+use autopilot::Config;
+use autopilot::config::{ChangePolicy, HealthPolicy, RemovalPolicy};
 
 /// The longest tag name in the settings, in bytes.
 pub const TAG_BYTES_MAX: usize = 256;

@@ -4,9 +4,9 @@ use raft_types::ClusterId;
 
 use super::*;
 
-const OURS: ClusterId = ClusterId::founded(0x1111_0000);
-const THEIRS: ClusterId = ClusterId::founded(0x2222_0000);
-const GIVEN: ClusterId = ClusterId::given(0x3333_0000);
+const OURS: ClusterId = ClusterId::bootstrapped(0x1111_0000);
+const THEIRS: ClusterId = ClusterId::bootstrapped(0x2222_0000);
+const GIVEN: ClusterId = ClusterId::assigned(0x3333_0000);
 
 fn members() -> Configuration {
     Configuration::new(["a", "b", "c"].map(|id| Server::voter(id, format!("{id}:1"))).to_vec())
@@ -14,7 +14,7 @@ fn members() -> Configuration {
 
 /// A server that starts with this first configuration, a no-op after it, and so much of it committed.
 fn started(epoch: u64, commit: u64) -> RaftCore {
-    let configuration = EntryKind::Configuration(members().in_epoch(epoch));
+    let configuration = EntryKind::Configuration(members().with_raw_cluster_id(epoch));
     let entries = vec![
         Entry::new(EntryId::new(1, 1), configuration, Bytes::new()),
         Entry::new(EntryId::new(2, 2), EntryKind::Noop, Bytes::new()),
@@ -26,7 +26,7 @@ fn started(epoch: u64, commit: u64) -> RaftCore {
 }
 
 fn hears(core: &RaftCore, from: &str, epoch: u64) -> bool {
-    core.hears(&from.into(), Some(Regard { epoch, ..Regard::default() }))
+    core.accepts_sender(&from.into(), Some(ExpectedPeer { epoch, ..ExpectedPeer::default() }))
 }
 
 /// What a leader with this id sends in term 3: all of its log from the beginning, or what follows `prev`.
@@ -36,7 +36,7 @@ fn append(
     prev: EntryId,
     entries: Vec<Entry>,
 ) -> Option<(bool, LogIndex)> {
-    let regard = epoch.map(|epoch| Regard { epoch, ..Regard::default() });
+    let regard = epoch.map(|epoch| ExpectedPeer { epoch, ..ExpectedPeer::default() });
     let request = Request::Append { term: Term(3), prev, entries, commit: LogIndex(0) };
     let (mut effects, mut answer) = (Vec::new(), None);
     let input = Input::Request { from: Peer::new("b", "b:1"), request, reply: ReplyToken(1), regard };
@@ -64,7 +64,7 @@ fn a_server_of_another_cluster_is_ignored_whatever_its_name() {
             assert!(!hears(&core, stranger, epoch), "{stranger} of {epoch:x}");
         }
     }
-    assert!(core.hears(&"b".into(), None), "hashicorp/raft says nothing of it");
+    assert!(core.accepts_sender(&"b".into(), None), "hashicorp/raft says nothing of it");
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn a_founder_gives_up_its_log_for_the_first_leaders_until_something_is_committed
     let next = Entry::new(EntryId::new(3, 2), EntryKind::Noop, Bytes::new());
     let refused = append(&mut founder, Some(THEIRS.0), EntryId::new(1, 1), vec![next.clone()]);
     assert_eq!(refused, Some((false, LogIndex(0))), "all of the leader's log is wanted");
-    let first = EntryKind::Configuration(members().in_epoch(THEIRS.0));
+    let first = EntryKind::Configuration(members().with_raw_cluster_id(THEIRS.0));
     let all = vec![Entry::new(EntryId::new(1, 1), first, Bytes::new()), next];
     assert_eq!(append(&mut founder, Some(THEIRS.0), EntryId::default(), all), Some((true, LogIndex(2))));
     assert_eq!(founder.cluster(), Some(THEIRS));
@@ -112,7 +112,7 @@ fn an_id_outlives_leaders_that_keep_none() {
     assert_eq!(append(&mut core, None, EntryId::new(2, 2), vec![entry]), Some((true, LogIndex(3))));
     assert_eq!(core.cluster(), Some(OURS));
     // A server that got its state from such a leader learns the id from a member that leads.
-    let mut joined = started(ClusterId::UNLEARNED.0, 2);
+    let mut joined = started(ClusterId::UNKNOWN.0, 2);
     assert_eq!(joined.cluster(), None);
     assert!(hears(&joined, "b", OURS.0) && hears(&joined, "b", 0) && !hears(&joined, "unheard-of", OURS.0));
     assert!(append(&mut joined, Some(OURS.0), EntryId::new(2, 2), Vec::new()).is_some());
@@ -123,7 +123,7 @@ fn an_id_outlives_leaders_that_keep_none() {
 /// A member that was away has an older log, so it cannot lead, and does not listen to who can.
 #[test]
 fn who_knows_no_id_takes_that_of_a_member_that_refuses_it() {
-    let mut joined = started(ClusterId::UNLEARNED.0, 2);
+    let mut joined = started(ClusterId::UNKNOWN.0, 2);
     assert!(!joined.learn_from_refusal(&"unheard-of".into(), Some(OURS)), "a stranger");
     assert!(!joined.learn_from_refusal(&"b".into(), None) && joined.cluster().is_none());
     assert!(joined.learn_from_refusal(&"b".into(), Some(OURS)) && joined.cluster() == Some(OURS));
@@ -147,7 +147,7 @@ fn a_candidate_without_an_id_accepts_the_id_that_a_member_reports() {
 
     assert!(core.learn_from_refusal(&"b".into(), Some(GIVEN)));
     assert!(hears(&core, "unheard-of", GIVEN.0));
-    assert!(!hears(&core, "unheard-of", ClusterId::given(0x4444_0000).0));
+    assert!(!hears(&core, "unheard-of", ClusterId::assigned(0x4444_0000).0));
     assert_eq!(core.cluster(), None, "the id comes from the log only");
     assert!(hears(&core, "c", 0));
 }
@@ -159,7 +159,7 @@ fn a_restore_waits_until_the_cluster_id_is_committed() {
     net.pass(200);
     let leader = net.leader();
     let core = net.cores.get_mut(&ServerId::from(leader.as_str())).expect("a server");
-    core.start_change(core.configuration().clone().in_epoch(GIVEN.0));
+    core.start_change(core.configuration().clone().with_raw_cluster_id(GIVEN.0));
     let (request, mut effects) = (RequestId(u64::MAX), Vec::new());
     core.step(core.now, Input::BeginRestore { request, above: LogIndex(0) }, &mut effects);
     let refused = Outcome::Refused(Refusal::ChangeInProgress { index: core.configuration_index() });

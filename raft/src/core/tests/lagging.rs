@@ -114,7 +114,7 @@ fn a_wiped_voter_gets_its_vote_back_while_writes_go_on() {
         net.run();
     }
     let incarnation = net.core("c").incarnation();
-    assert!(!incarnation.is_founder(), "it has begun anew");
+    assert!(!incarnation.is_bootstrap(), "it has begun anew");
     assert!(net.core("a").configuration().is_voter_as(&"c".into(), incarnation));
 }
 
@@ -155,7 +155,7 @@ fn a_wiped_follower_without_incarnations_is_found_from_the_beginning() {
             success: false,
             last_log: LogIndex(0),
             features: Features(0),
-            incarnation: Incarnation::FOUNDER,
+            incarnation: Incarnation::BOOTSTRAP,
         };
         core.step(net.now, Input::Response { from: "b".into(), sequence, response }, &mut effects);
     }

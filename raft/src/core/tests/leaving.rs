@@ -37,7 +37,7 @@ impl Alone {
 
     /// Asks it something, and makes durable what it writes.
     fn ask(&mut self, from: &str, request: Request, held: u64) -> Option<Response> {
-        let regard = Regard { held: LogIndex(held), ..Regard::default() };
+        let regard = ExpectedPeer { held: LogIndex(held), ..ExpectedPeer::default() };
         let from = Peer::new(from, format!("{from}:1"));
         self.step(Input::Request { from, request, reply: ReplyToken(1), regard: Some(regard) });
         let mut all = std::mem::take(&mut self.effects);
@@ -83,11 +83,11 @@ fn a_snapshot_of_a_newer_term_shows_by_itself_that_a_restore_before_it_is_over()
     // Of the restore's own term it says nothing: it may have been taken before.
     server.ask("a", short(6), 0);
     assert!(!server.is_restored());
-    assert!(server.core.takes_back(EntryId::new(7, 50)), "its state is worth being stored");
+    assert!(server.core.should_roll_back(EntryId::new(7, 50)), "its state is worth being stored");
     server.ask("a", short(7), 0);
     assert!(server.is_restored());
     assert_eq!((server.core.last(), server.core.commit_index()), (EntryId::new(7, 50), LogIndex(50)));
-    assert!(!server.core.is_leaving(), "it is newer than the restore");
+    assert!(!server.core.is_abandoning_restore(), "it is newer than the restore");
 }
 
 #[test]
@@ -97,13 +97,13 @@ fn who_leaves_a_restore_for_something_older_compares_candidates_with_the_restore
     let append = |prev, entries| Request::Append { term: Term(91), prev, entries, commit: LogIndex(50) };
     let refusal = server.ask("a", append(EntryId::new(5, 60), vec![noop.clone()]), 0);
     let Some(Response::Append { success: false, features, .. }) = refusal else { panic!("{refusal:?}") };
-    assert!(features.contains(Features::LEFT_BEHIND));
+    assert!(features.contains(Features::DIVERGED));
     server.ask("a", short(5), 0);
-    assert!(server.is_restored() && server.core.is_leaving());
+    assert!(server.is_restored() && server.core.is_abandoning_restore());
     let old = |term| Request::Vote { term: Term(term), last: EntryId::new(6, 117), transfer: false };
     // It held more before the restore, and will again.
     assert!(!granted(server.ask("c", old(92), 100)));
-    assert!(server.core.incarnation().is_founder());
+    assert!(server.core.incarnation().is_bootstrap());
     server.step(Input::Campaign);
     assert_eq!(server.core.role(), Role::Follower);
     let restored = Request::Vote { term: Term(93), last: EntryId::new(6, 119), transfer: false };
@@ -117,7 +117,7 @@ fn who_leaves_a_restore_for_something_older_compares_candidates_with_the_restore
         Request::Append { term: Term(94), prev: EntryId::new(5, 50), entries, commit: LogIndex(50) };
     let answer = server.ask("a", request, 50);
     assert!(matches!(answer, Some(Response::Append { success: true, .. })), "{answer:?}");
-    assert!(!server.core.is_leaving() && server.core.last() == own.id);
+    assert!(!server.core.is_abandoning_restore() && server.core.last() == own.id);
 }
 
 #[test]
@@ -133,10 +133,10 @@ fn who_begins_a_new_life_asks_for_no_votes_in_the_name_of_the_old_one() {
     };
     let through = campaign.id;
     let heartbeat = Request::Heartbeat { term, features: Features::OURS };
-    let regard = Some(Regard { held: LogIndex(1000), ..Regard::default() });
+    let regard = Some(ExpectedPeer { held: LogIndex(1000), ..ExpectedPeer::default() });
     let from = Peer::new("a", "a:1");
     server.step(Input::Request { from, request: heartbeat, reply: ReplyToken(1), regard });
-    assert!(!server.core.incarnation().is_founder());
+    assert!(!server.core.incarnation().is_bootstrap());
     let begins = WriteId(through.0 + 1);
     server.step(Input::Persisted { through: begins });
     let asks = |effect: &Effect| matches!(effect, Effect::Send { .. });

@@ -32,7 +32,7 @@ fn a_newer_term_in_which_nobody_leads_ends_no_promise() {
     let mut net = with_leases();
     net.isolated.push("a".into());
     let term = net.core("b").term().next();
-    let response = Response::Vote { term, granted: false, incarnation: Incarnation::FOUNDER };
+    let response = Response::Vote { term, granted: false, incarnation: Incarnation::BOOTSTRAP };
     net.queue.push_back(("b".into(), Input::Response { from: "c".into(), sequence: Sequence(0), response }));
     net.run();
     assert_eq!((net.core("b").term(), net.core("b").leader()), (term, None));

@@ -209,7 +209,7 @@ impl Observers {
     pub(in crate::driver) fn new(members: &Configuration) -> (Self, Source) {
         let sender = broadcast::channel(BACKLOG).0;
         let source = Source(sender.downgrade());
-        (Self { sender, members: members.everyone().cloned().collect(), silent: BTreeMap::new() }, source)
+        (Self { sender, members: members.all_servers().cloned().collect(), silent: BTreeMap::new() }, source)
     }
 
     pub(in crate::driver) fn tell(&self, observation: Observation) {
@@ -224,8 +224,8 @@ impl Observers {
 
     pub(in crate::driver) fn configuration(&mut self, index: LogIndex, configuration: &Configuration) {
         self.tell(Observation::Configuration { index, configuration: configuration.clone() });
-        let before = std::mem::replace(&mut self.members, configuration.everyone().cloned().collect());
-        for server in configuration.everyone() {
+        let before = std::mem::replace(&mut self.members, configuration.all_servers().cloned().collect());
+        for server in configuration.all_servers() {
             match before.iter().find(|old| old.id == server.id) {
                 None => self.tell(Observation::PeerAdded { server: server.clone() }),
                 Some(old) if old != server => self.tell(Observation::PeerChanged { server: server.clone() }),
@@ -303,7 +303,7 @@ impl Actor {
             }
             Event::Configuration { index } => {
                 let members: Vec<ServerId> =
-                    self.core.configuration().everyone().map(|s| s.id.clone()).collect();
+                    self.core.configuration().all_servers().map(|s| s.id.clone()).collect();
                 debug!(%index, ?members, "configuration");
                 self.transport.retain(&members);
                 self.observers.configuration(*index, self.core.configuration());

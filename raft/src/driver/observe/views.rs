@@ -62,7 +62,7 @@ impl Actor {
 
     fn report(&mut self, now: Time) {
         let core = &self.core;
-        metrics::gauge!(telemetry::PEERS).set(telemetry::count(core.configuration().everyone().count()));
+        metrics::gauge!(telemetry::PEERS).set(telemetry::count(core.configuration().all_servers().count()));
         let first = core.first_index();
         let age = self.log_age.note(now, first, core.last().index);
         metrics::gauge!(telemetry::OLDEST_LOG_AGE).set(telemetry::millis(age));

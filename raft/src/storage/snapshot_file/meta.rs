@@ -123,7 +123,7 @@ impl StoredMeta {
             configuration: WrittenConfiguration {
                 servers: written(meta.configuration.servers()),
                 outgoing: written(meta.configuration.outgoing()),
-                epoch: unless_zero(meta.configuration.epoch()),
+                epoch: unless_zero(meta.configuration.raw_cluster_id()),
             },
             configuration_index: meta.configuration_index.0,
             size: meta.size,
@@ -166,7 +166,7 @@ impl StoredMeta {
                     term: Term(object.position("Term")?),
                     index: LogIndex(object.position("Index")?),
                 },
-                configuration: Configuration::joint(servers, outgoing).in_epoch(epoch),
+                configuration: Configuration::joint(servers, outgoing).with_raw_cluster_id(epoch),
                 configuration_index: LogIndex(object.position("ConfigurationIndex")?),
                 size: object.number("Size")?,
             },

@@ -75,7 +75,7 @@ pub(super) fn put_hard_state(out: &mut Vec<u8>, state: &HardState) {
     out.push(HARD_STATE);
     out.extend_from_slice(&state.term.0.to_le_bytes());
     let voted = if state.voted_for.is_some() { VOTED } else { 0 };
-    let incarnation = if state.incarnation.is_founder() { 0 } else { INCARNATION };
+    let incarnation = if state.incarnation.is_bootstrap() { 0 } else { INCARNATION };
     out.push(voted | incarnation);
     if let Some(id) = &state.voted_for {
         put_text(out, id.as_str());
@@ -147,7 +147,7 @@ pub(super) fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
             }
         }
         if long {
-            out.extend_from_slice(&configuration.epoch().to_le_bytes());
+            out.extend_from_slice(&configuration.raw_cluster_id().to_le_bytes());
         }
     }
 }
@@ -155,7 +155,7 @@ pub(super) fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
 /// Whether the configuration has an epoch or incarnations, which the shorter record cannot hold.
 fn has_identities(configuration: &Configuration) -> bool {
     let mut members = configuration.servers().iter().chain(configuration.outgoing());
-    configuration.epoch() != 0 || members.any(|server| !server.incarnation.is_founder())
+    configuration.raw_cluster_id() != 0 || members.any(|server| !server.incarnation.is_bootstrap())
 }
 
 /// Reads the records in one frame's body. Payloads are copied, so that retaining one does not pin the whole
@@ -229,7 +229,7 @@ impl<'a> Reader<'a> {
     fn configuration(&mut self, long: bool) -> Result<Configuration, &'static str> {
         let servers = self.servers(long)?;
         let configuration = Configuration::joint(servers, self.servers(long)?);
-        Ok(configuration.in_epoch(if long { self.u64()? } else { 0 }))
+        Ok(configuration.with_raw_cluster_id(if long { self.u64()? } else { 0 }))
     }
 
     fn servers(&mut self, long: bool) -> Result<Vec<Server>, &'static str> {
@@ -337,7 +337,7 @@ mod tests {
         (proptest::collection::vec(server, 0..5), 0..5_usize, number()).prop_map(
             |(mut servers, leaving, epoch)| {
                 let outgoing = servers.split_off(leaving.min(servers.len()));
-                Configuration::joint(servers, outgoing).in_epoch(epoch)
+                Configuration::joint(servers, outgoing).with_raw_cluster_id(epoch)
             },
         )
     }

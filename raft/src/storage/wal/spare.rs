@@ -49,7 +49,7 @@ impl Spare {
                 }
             }
         };
-        fs.run_beside(Box::new(work));
+        fs.spawn_background(Box::new(work));
         Self { filled, unwanted }
     }
 

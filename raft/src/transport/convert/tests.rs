@@ -25,10 +25,10 @@ fn identities_in_a_configuration_arrive_and_are_absent_where_there_are_none() {
     );
     let named = Server { incarnation: Incarnation(u64::MAX - 7), ..Server::voter("n3", "10.0.0.3:8300") };
     let joint = Configuration::joint(vec![named.clone()], vec![named, Server::voter("n1", "10.0.0.1:8300")]);
-    for configuration in [configuration(), joint.clone(), joint.in_epoch(99)] {
+    for configuration in [configuration(), joint.clone(), joint.with_raw_cluster_id(99)] {
         let read = decode_configuration(encode_configuration(&configuration), &Limits::default());
         assert_eq!(read.as_ref(), Ok(&configuration));
-        assert_eq!(read.map(|read| read.epoch()), Ok(configuration.epoch()));
+        assert_eq!(read.map(|read| read.raw_cluster_id()), Ok(configuration.raw_cluster_id()));
     }
 }
 
@@ -209,7 +209,7 @@ fn a_server_without_pre_vote_consents() {
     let consent = read_response(frame(), &"n2".into(), Some(Term(5)));
     assert_eq!(
         consent,
-        Ok(Response::PreVote { term: Term(4), granted: true, incarnation: Incarnation::FOUNDER })
+        Ok(Response::PreVote { term: Term(4), granted: true, incarnation: Incarnation::BOOTSTRAP })
     );
     assert!(matches!(read_response(frame(), &"n2".into(), None), Err(InvalidMessage::PeerError(_))));
 }
@@ -221,7 +221,7 @@ fn an_answer_of_another_server_counts_for_nothing() {
         success: true,
         last_log: LogIndex(9),
         features: Features::OURS,
-        incarnation: Incarnation::FOUNDER,
+        incarnation: Incarnation::BOOTSTRAP,
     };
     assert_eq!(read_response(local().response(&response), &"n1".into(), None), Ok(response));
     let wrong = read_response(local().response(&response), &"n2".into(), None);
@@ -342,7 +342,7 @@ proptest! {
     fn what_a_request_says_of_its_receiver_arrives(
         request in any_request(), incarnation in any::<u64>(), held in any_number(), epoch in any::<u64>()
     ) {
-        let regard = Regard { incarnation: Incarnation(incarnation), held: LogIndex(held), epoch };
+        let regard = ExpectedPeer { incarnation: Incarnation(incarnation), held: LogIndex(held), epoch };
         let mut buffer = FrameBuffer::new(Limits::default());
         local().encode_request_to(&"n2".into(), &request, regard, TimeFormat::Legacy, buffer.space());
         let frame = buffer.take_request().expect("valid").expect("complete");

@@ -19,7 +19,7 @@ use super::super::convert::{self, InvalidMessage};
 use super::super::wire::{Call, FrameBuffer};
 use super::repoll::repolled;
 use super::{ANSWER_LIMITS, AnswerError, Context, TcpOptions, next_answer, write_out};
-use crate::core::{Peer, Regard, Request, Sequence};
+use crate::core::{ExpectedPeer, Peer, Request, Sequence};
 use crate::transport::layer::{ByteStream, ReadSide, WriteSide};
 use crate::transport::{Incoming, SendError};
 
@@ -44,7 +44,7 @@ pub(super) struct Target {
 pub(super) struct Job {
     pub(super) sequence: Sequence,
     pub(super) request: Request,
-    pub(super) regard: Regard,
+    pub(super) regard: ExpectedPeer,
 }
 
 /// The class of requests that a lane carries.

@@ -36,7 +36,7 @@ use super::convert::Local;
 use super::layer::{Reach, ServerAddressProvider, StreamLayer, TcpLayer};
 use super::wire::{Call, FrameBuffer, Limits, ResponseFrame, TimeFormat, WireError};
 use super::{Inbox, Incoming, SendError, SnapshotState, Transport};
-use crate::core::{Peer, Regard, Request, Sequence};
+use crate::core::{ExpectedPeer, Peer, Request, Sequence};
 
 /// Options for a [`TcpTransport`]. The defaults suit a local network and Go peers. A value below its minimum
 /// is raised to the minimum, and [`Duration::MAX`] disables a timeout.
@@ -333,7 +333,7 @@ impl Transport for TcpTransport {
         self.address.clone()
     }
 
-    fn send(&self, to: &Peer, sequence: Sequence, request: Request, regard: Regard) {
+    fn send(&self, to: &Peer, sequence: Sequence, request: Request, regard: ExpectedPeer) {
         let mut state = self.state();
         let Some(context) = state.context.clone() else { return };
         let links = state.peers.entry(to.id.clone()).or_insert_with(|| Links::start(&context, to));
@@ -360,7 +360,7 @@ impl Transport for TcpTransport {
         to: &Peer,
         sequence: Sequence,
         request: Request,
-        regard: Regard,
+        regard: ExpectedPeer,
         snapshot: SnapshotState,
         checksum: Option<u64>,
     ) {

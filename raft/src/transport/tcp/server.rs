@@ -22,9 +22,9 @@ use super::super::convert::{self, Asked};
 use super::super::wire::{FrameBuffer, RequestFrame, ResponseFrame, WireError};
 use super::repoll::repolled;
 use super::{CHUNK, CHUNKS_WAITING, Context, FAR, TcpOptions, deadline, write_out};
-use crate::core::{Peer, Regard, Request, SnapshotMeta};
-use crate::transport::layer::{Accepted, ByteStream, Opening, ReadSide, WriteSide};
-use crate::transport::{Answer, Incoming, Responder, Wanted};
+use crate::core::{ExpectedPeer, Peer, Request, SnapshotMeta};
+use crate::transport::layer::{Accepted, ByteStream, Handshake, ReadSide, WriteSide};
+use crate::transport::{Answer, Incoming, Responder, ResumeOffset};
 
 /// Responses are batched up to about this many bytes per write.
 const WRITE_BYTES: usize = 64 << 10;
@@ -153,7 +153,7 @@ struct Connection {
 
 impl Connection {
     /// Completes connection setup with a timeout, then serves the connection until it closes.
-    async fn run(self, opening: Opening) {
+    async fn run(self, opening: Handshake) {
         let limit = self.context.options.io_timeout;
         let opened = tokio::select! {
             () = self.place.stop.cancelled() => return,
@@ -180,7 +180,7 @@ impl Connection {
     }
 
     async fn serve(&self, stream: ByteStream) -> Option<Closing> {
-        let proven = stream.proven_ids().map(<[_]>::to_vec);
+        let proven = stream.authenticated_ids().map(<[_]>::to_vec);
         let (read, write) = stream.into_split();
         let (pending, answers) = mpsc::channel(TcpOptions::places(self.context.options.pipeline_max));
         let reading = Requests::new(self, read, proven, pending).read();
@@ -347,7 +347,7 @@ impl<'a> Requests<'a> {
         &mut self,
         from: Peer,
         request: Request,
-        regard: Option<Regard>,
+        regard: Option<ExpectedPeer>,
         size: usize,
     ) -> Result<bool, Closing> {
         let permits = u32::try_from(size.min(self.room_max)).unwrap_or(u32::MAX);
@@ -372,14 +372,14 @@ impl<'a> Requests<'a> {
         &mut self,
         from: Peer,
         request: Request,
-        (regard, checksum): (Option<Regard>, Option<u64>),
+        (regard, checksum): (Option<ExpectedPeer>, Option<u64>),
         meta: SnapshotMeta,
     ) -> Result<bool, Closing> {
         let (chunks, state) = mpsc::channel(CHUNKS_WAITING);
         let (responder, answer) = Responder::with_refusals();
         let mut left = meta.size;
         let (wanted, said) = match checksum.map(|checksum| (checksum, oneshot::channel())) {
-            Some((checksum, (from, said))) => (Some(Wanted { checksum, from }), Some(said)),
+            Some((checksum, (from, said))) => (Some(ResumeOffset { checksum, from }), Some(said)),
             None => (None, None),
         };
         let drain_max = if regard.is_none() { u64::MAX } else { DRAIN_MAX };

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use super::super::convert::{self, InvalidMessage};
 use super::super::wire::{Call, FrameBuffer};
 use super::{ANSWER_LIMITS, CHUNK, CHUNKS_WAITING, Context, TcpOptions, next_answer, write_out};
-use crate::core::{Peer, Regard, Request, Response, Sequence};
+use crate::core::{ExpectedPeer, Peer, Request, Response, Sequence};
 use crate::transport::layer::WriteSide;
 use crate::transport::{Incoming, SendError, SnapshotState};
 
@@ -25,7 +25,7 @@ pub(super) struct Sending {
     pub(super) to: Peer,
     pub(super) sequence: Sequence,
     pub(super) request: Request,
-    pub(super) regard: Regard,
+    pub(super) regard: ExpectedPeer,
     pub(super) state: SnapshotState,
     /// Set if the peer supports resuming from an offset.
     pub(super) checksum: Option<u64>,
@@ -56,7 +56,7 @@ async fn send(
     context: &Context,
     to: &Peer,
     request: &Request,
-    regard: Regard,
+    regard: ExpectedPeer,
     (state, checksum): (SnapshotState, Option<u64>),
 ) -> Result<Response, SendError> {
     let Request::InstallSnapshot { term, meta } = request else {

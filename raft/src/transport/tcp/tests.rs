@@ -8,8 +8,8 @@ use tokio::time::timeout;
 
 use super::super::wire::RequestFrame;
 use super::*;
-use crate::core::{Entry, EntryKind, Features, Regard, Response, SnapshotMeta};
-use crate::transport::{Responder, Wanted, convert};
+use crate::core::{Entry, EntryKind, ExpectedPeer, Features, Response, SnapshotMeta};
+use crate::transport::{Responder, ResumeOffset, convert};
 
 /// The test timeout, which no passing test reaches.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -39,7 +39,7 @@ impl Node {
 
     fn send(&mut self, to: &Peer, request: Request) -> Sequence {
         self.next += 1;
-        self.transport.send(to, Sequence(self.next), request, Regard::default());
+        self.transport.send(to, Sequence(self.next), request, ExpectedPeer::default());
         Sequence(self.next)
     }
 
@@ -52,7 +52,14 @@ impl Node {
         let meta = SnapshotMeta { size, ..snapshot_meta() };
         let request = Request::InstallSnapshot { term: Term(3), meta };
         let state = Box::new(io::Cursor::new(state));
-        self.transport.send_snapshot(to, Sequence(self.next), request, Regard::default(), state, checksum);
+        self.transport.send_snapshot(
+            to,
+            Sequence(self.next),
+            request,
+            ExpectedPeer::default(),
+            state,
+            checksum,
+        );
         Sequence(self.next)
     }
 
@@ -74,7 +81,7 @@ impl Node {
         }
     }
 
-    async fn offered(&mut self) -> (Wanted, mpsc::Receiver<io::Result<Bytes>>, Responder) {
+    async fn offered(&mut self) -> (ResumeOffset, mpsc::Receiver<io::Result<Bytes>>, Responder) {
         match self.next().await {
             Incoming::Snapshot { state, wanted: Some(wanted), responder, .. } => (wanted, state, responder),
             other => panic!("no offer: {other:?}"),
@@ -364,7 +371,7 @@ async fn a_request_for_another_server_is_refused_by_whoever_has_its_address() {
     let meta = SnapshotMeta { size: 3, ..snapshot_meta() };
     let request = Request::InstallSnapshot { term: Term(3), meta };
     let state = Box::new(io::Cursor::new(vec![1, 2, 3]));
-    a.transport.send_snapshot(&mistaken, Sequence(a.next), request, Regard::default(), state, None);
+    a.transport.send_snapshot(&mistaken, Sequence(a.next), request, ExpectedPeer::default(), state, None);
     assert!(a.failure().await.1.to_string().contains("this is server b, not c"));
     assert!(b.inbox.try_recv().is_err(), "nothing of it reached the server");
     let sequence = a.send(&b.peer, append(0));
@@ -450,7 +457,7 @@ async fn a_full_inbox_loses_nothing() {
     transport.start(peer, sender);
     let mut b = Node::start("b", TcpOptions::default()).await;
     for n in 0..20 {
-        transport.send(&b.peer, Sequence(n), append(n), Regard::default());
+        transport.send(&b.peer, Sequence(n), append(n), ExpectedPeer::default());
     }
     for n in 0..20 {
         b.request().await.2.respond(appended(n));
@@ -553,7 +560,7 @@ async fn a_snapshot_without_a_checksum_is_one_stream() {
     let meta = SnapshotMeta { size: 1000, ..snapshot_meta() };
     let request = Request::InstallSnapshot { term: Term(3), meta };
     let mut expected = BytesMut::new();
-    let (local, regard) = (Local::new(&a.peer), Regard::default());
+    let (local, regard) = (Local::new(&a.peer), ExpectedPeer::default());
     local.encode_request_to(&go.id, &request, regard, TimeFormat::Legacy, &mut expected);
     expected.extend_from_slice(&state(1000));
     a.send_snapshot(&go, 1000, state(1000));
@@ -637,7 +644,7 @@ async fn clients_that_stall_are_closed() {
     let meta = SnapshotMeta { size: 1 << 40, ..snapshot_meta() };
     let leader = Peer { id: "l".into(), address: "l:1".into() };
     let request = Request::InstallSnapshot { term: Term(1), meta };
-    let regard = Regard::default();
+    let regard = ExpectedPeer::default();
     Local::new(&leader).encode_request_to(&"b".into(), &request, regard, TimeFormat::Legacy, &mut head);
     body.write_all(&head).await.expect("sent");
     let (_, mut chunks, _responder) = b.snapshot().await;

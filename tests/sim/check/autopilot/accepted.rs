@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use autopilot::{Plan, Term};
+use autopilot::Term;
+use autopilot::plan::Plan;
 use raft::core::{RaftCore, Role};
 use raft::{LogIndex, Time};
 

@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
-use autopilot::core::{Mode, Proposal};
-use autopilot::{
-    Actor, Config, Configuration, Inputs, KnownServer, NodeStatus, PlannedStep, Promoter, Reason, Round,
-    Server, ServerId, State, Step, Suffrage,
-};
+use autopilot::core::{DryRunPlan, Mode};
+use autopilot::core::{Inputs, Round};
+use autopilot::membership::{Configuration, Suffrage};
+use autopilot::overrides::Actor;
+use autopilot::plan::PlannedStep;
+use autopilot::{Config, KnownServer, NodeStatus, Promoter, Reason, Server, ServerId, State, Step};
 use raft::Time;
 
 use super::observed::is_quorum;
@@ -163,11 +164,11 @@ impl Case<'_> {
         let drained = &self.inputs.hand.drained;
         let ordered = match self.step() {
             Step::Transfer { .. } => drained.contains_key(&self.inputs.view.id),
-            step => step.loser().is_some_and(|id| drained.contains_key(id)),
+            step => step.demoted_or_removed().is_some_and(|id| drained.contains_key(id)),
         };
         let by_policy = matches!(self.planned.reason, Reason::Policy { .. })
             || (ordered && matches!(self.planned.reason, Reason::Drained { .. }));
-        let leads = self.step().loser() == Some(&self.inputs.view.id);
+        let leads = self.step().demoted_or_removed() == Some(&self.inputs.view.id);
         let votes = self.before().is_voter(about);
         let wrong = leads
             || match self.step() {
@@ -395,7 +396,7 @@ pub fn comes_to_rest(inputs: &Inputs, promoter: &dyn Promoter, each: usize) -> F
     if !inputs.view.installing.is_empty() {
         return Ok(());
     }
-    let proposal = Proposal::compute(inputs, promoter);
+    let proposal = DryRunPlan::compute(inputs, promoter);
     let members = inputs.view.configuration.servers().len();
     let moves = proposal.steps.iter().any(|step| matches!(step.planned.step, Step::Transfer { .. }));
     if proposal.steps.len() <= members * each + 2 && (proposal.complete || moves) {

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use autopilot::{Action, Config, State, Verdict as Decided};
+use autopilot::plan::{Action, Verdict as Decided};
+use autopilot::{Config, State};
 use raft::{Configuration, ServerId, Suffrage};
 
 use crate::check::Verdict;

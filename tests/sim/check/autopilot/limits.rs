@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use autopilot::core::Mode;
-use autopilot::{Config, HealthReason, Inputs, NodeStatus, Round, ServerId, State, Step};
+use autopilot::core::{Inputs, Round};
+use autopilot::{Config, HealthReason, NodeStatus, ServerId, State, Step};
 use raft::Time;
 
 use super::Watch;
@@ -141,7 +142,7 @@ fn replaced(watch: &Watch, inputs: &Inputs, config: &Config, state: &State, step
 
 fn sound(watch: &Watch, inputs: &Inputs, config: &Config, step: &Step) -> Verdict {
     let suspended = !config.health.suspension.is_zero() && inputs.now < watch.suspended_until;
-    if suspended && step.loser().is_some() {
+    if suspended && step.demoted_or_removed().is_some() {
         return Err(format!(
             "{step} at {}, though the leader is in doubt until {}",
             inputs.now, watch.suspended_until

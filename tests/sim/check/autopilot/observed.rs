@@ -4,7 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use autopilot::{Config, Configuration, EntryId, Inputs, NodeStatus, ServerId, ServerStats};
+use autopilot::core::Inputs;
+use autopilot::health::ServerStats;
+use autopilot::membership::{Configuration, EntryId};
+use autopilot::{Config, NodeStatus, ServerId};
 use raft::Time;
 
 /// One member over time.
@@ -50,7 +53,7 @@ impl Observed {
         }
         self.looked_at = Some(inputs.now);
         let (before, busy) = (std::mem::take(&mut self.members), std::mem::take(&mut self.busy));
-        for server in inputs.view.configuration.everyone() {
+        for server in inputs.view.configuration.all_servers() {
             let mut member = look_at(inputs, before.get(&server.id), &server.id);
             // It may have been unhealthy throughout the probe.
             if member.unhealthy_since == Some(inputs.now) && !gap {
@@ -210,8 +213,8 @@ fn is_healthy(
 
 /// Whether the servers of which this holds are a quorum of every set of voters.
 pub fn is_quorum(configuration: &Configuration, holds: impl Fn(&ServerId) -> bool) -> bool {
-    configuration.electorates().all(|set| {
-        let voters = || set.iter().filter(|server| server.suffrage == autopilot::Suffrage::Voter);
+    configuration.quorum_sets().all(|set| {
+        let voters = || set.iter().filter(|server| server.suffrage == autopilot::membership::Suffrage::Voter);
         voters().filter(|server| holds(&server.id)).count() > voters().count() / 2
     })
 }

@@ -4,7 +4,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use autopilot::{Config, Inputs, Ledger, ServerId, Step};
+use autopilot::core::Inputs;
+use autopilot::ledger::Ledger;
+use autopilot::{Config, ServerId, Step};
 
 use super::Observed;
 use super::decision::Found;
@@ -71,7 +73,10 @@ pub fn decided(
 /// quorum.
 fn misses_released(binding: &[Promise], observed: &Observed, inputs: &Inputs, step: &Step) -> Option<usize> {
     let before = &inputs.view.configuration;
-    let after = step.apply(before).ok().filter(|_| step.loser().is_some_and(|id| before.is_voter(id)))?;
+    let after = step
+        .apply(before)
+        .ok()
+        .filter(|_| step.demoted_or_removed().is_some_and(|id| before.is_voter(id)))?;
     let released = |id: &ServerId| binding.iter().any(|p| p.what == Promised::Released(id.clone()));
     let left = after.voters().filter(|voter| observed.is_healthy(&voter.id) && !released(&voter.id)).count();
     (left < after.quorum()).then_some(left)
@@ -127,7 +132,7 @@ pub fn may_stop(
 ) -> Verdict {
     let view = &inputs.view;
     let Some(member) = view.configuration.server(server) else { return Ok(()) };
-    let votes = member.suffrage == autopilot::Suffrage::Voter;
+    let votes = member.suffrage == autopilot::membership::Suffrage::Voter;
     let stays = |id: &ServerId| id != server && !released.contains(id) && observed.is_healthy(id);
     let left = view.configuration.voters().filter(|voter| stays(&voter.id)).count();
     let wrong = [

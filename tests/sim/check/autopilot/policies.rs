@@ -3,8 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use autopilot::{Hand, PlannedStep, Reason, ServerId, ServerState, State, Step, Window};
-use promoter_plugins::{Place, Policies, ReadReplicas, UpgradeMode};
+use autopilot::overrides::MaintenanceWindow;
+use autopilot::plan::PlannedStep;
+use autopilot::{Overrides, Reason, ServerId, ServerState, State, Step};
+use promoter_plugins::{Policies, ReadReplicas, Selector, UpgradeMode};
 
 use crate::check::Verdict;
 
@@ -16,7 +18,7 @@ pub struct Seen<'a> {
     /// The state.
     pub state: &'a State,
     /// The orders that stand.
-    pub hand: &'a Hand,
+    pub hand: &'a Overrides,
     /// The fewest voters that are configured.
     pub min_quorum: usize,
 }
@@ -49,8 +51,9 @@ impl<'a> Seen<'a> {
 
     /// Whether it keeps its vote as far as health and orders go.
     fn lasts(&self, server: &ServerState) -> bool {
-        let maintains =
-            |window: &Window| window.is_open(self.state.at) && window.server.as_ref() == Some(&server.id);
+        let maintains = |window: &MaintenanceWindow| {
+            window.is_open(self.state.at) && window.server.as_ref() == Some(&server.id)
+        };
         let maintained = self.hand.windows.iter().any(maintains);
         let works = server.health.healthy || server.is_leader() || maintained;
         works && !self.hand.drained.contains_key(&server.id)
@@ -64,7 +67,7 @@ impl<'a> Seen<'a> {
 
     /// Who could vote once everybody is stable.
     fn able(self) -> impl Iterator<Item = &'a ServerState> {
-        let free = move |id| !self.hand.holds_back(id, self.state.at);
+        let free = move |id| !self.hand.is_blocked(id, self.state.at);
         self.ordinary().filter(move |server| {
             self.lasts(server) && (server.is_voter() || (server.health.healthy && free(&server.id)))
         })
@@ -378,12 +381,13 @@ impl<'a> Seen<'a> {
 
     fn well_led(&self, voters: &[&ServerState]) -> Verdict {
         let Some(wished) = self.policies.leader.as_ref() else { return Ok(()) };
-        let any = |places: &[Place], server: &ServerState| places.iter().any(|place| place.holds(server));
+        let any =
+            |places: &[Selector], server: &ServerState| places.iter().any(|place| place.matches(server));
         let rank = |server: &ServerState| {
             usize::from(any(&wished.avoided, server)) * 2 + usize::from(!any(&wished.preferred, server))
         };
         let leader = voters.iter().find(|server| server.is_leader());
-        let free = voters.iter().filter(|server| !self.hand.holds_back(&server.id, self.state.at));
+        let free = voters.iter().filter(|server| !self.hand.is_blocked(&server.id, self.state.at));
         let best = free.min_by_key(|server| rank(server));
         match (leader, best) {
             (Some(leader), Some(best))

@@ -9,9 +9,10 @@ mod surveyor;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use autopilot::health::ServerStats;
+use autopilot::membership::{Configuration, EntryId};
 use autopilot::{
-    ClusterError, ClusterView, Configuration, EntryId, Finding, KnownServer, LogIndex, NodeStatus, Server,
-    ServerId, ServerStats, Term,
+    ClusterError, ClusterView, Finding, KnownServer, LogIndex, NodeStatus, Server, ServerId, Term,
 };
 
 use crate::gateway::Gateway;

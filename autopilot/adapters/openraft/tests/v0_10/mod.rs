@@ -7,10 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use autopilot::membership::ConfigurationChange;
 use autopilot::testing::{FakeApplication, FaultyCluster, TestCluster, cluster_conformance, runtime_clock};
-use autopilot::{
-    Autopilot, Cluster, ConfigurationChange, Server, ServerAddress, ServerId, Supervisor, supervise,
-};
+use autopilot::{Autopilot, Cluster, Server, ServerAddress, ServerId, Supervisor, supervise};
 use autopilot_openraft::OpenRaftCluster;
 use memstore10::{ClientRequest, IntoMemClientRequest};
 use openraft10::async_runtime::WatchReceiver;

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use autopilot::{Clock, Time};
+use autopilot::Time;
+use autopilot::config::Clock;
 use autopilot_operator::duration::{format, short};
 use parking_lot::Mutex;
 use serde_json::{Value, json};

@@ -3,7 +3,7 @@
 use std::io::{self, Read};
 use std::path::Path;
 
-use autopilot::{ApplyReport, Proposal};
+use autopilot::plan::{ApplyReport, DryRunPlan};
 use autopilot_operator::api::autopilot::Explained;
 
 use crate::cli::client::{Client, Method, Request};
@@ -41,7 +41,7 @@ pub(super) fn plan(client: &Client, format: Format) -> Result<Outcome, VerbError
     if format == Format::Json {
         return Ok(Outcome::text(json(&body)));
     }
-    let proposal: Proposal = client.read(&request, &body)?;
+    let proposal: DryRunPlan = client.read(&request, &body)?;
     Ok(Outcome::text(lines(&proposal.to_string())))
 }
 

@@ -31,7 +31,7 @@ fn explain_prints_a_sentence_and_its_code_for_each_fact() {
 
 #[test]
 fn plan_prints_every_step_and_apply_sends_the_plan_back() {
-    let proposal = Proposal::compute(&night().inputs, &StablePromoter);
+    let proposal = DryRunPlan::compute(&night().inputs, &StablePromoter);
     let body = serde_json::to_string(&proposal).expect("JSON");
     let answer = body.clone();
     let fake = Fake::start(move |request| {
@@ -47,7 +47,7 @@ fn plan_prints_every_step_and_apply_sends_the_plan_back() {
     let outcome = apply(&fake.client(), &file, "bob", Format::Pretty).expect("an answer");
     std::fs::remove_file(&file).expect("removed");
     assert_eq!(fake.requests()[1], "PUT /v1/operator/autopilot/plan?by=bob");
-    assert_eq!(serde_json::from_slice::<Proposal>(&fake.last_body()).expect("the plan"), proposal);
+    assert_eq!(serde_json::from_slice::<DryRunPlan>(&fake.last_body()).expect("the plan"), proposal);
     assert!(text(&outcome).ends_with("[overtaken]\n1 done, 1 left\n"), "{}", text(&outcome));
     assert_eq!(outcome.code, 2, "it did not do all that was due");
 }

@@ -5,7 +5,8 @@ use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use autopilot::{Config, Record, Replay, ReplayedRound, Time};
+use autopilot::core::{Record, Replay, ReplayedRound};
+use autopilot::{Config, Time};
 use autopilot_node::config::PromoterKind;
 use autopilot_operator::api::Member;
 use autopilot_operator::api::autopilot::RoundsPart;
@@ -321,7 +322,7 @@ fn decide(
 
 /// A round without a timestamp is shown with its offset from the first round.
 fn difference(round: &ReplayedRound, unix_ms: Option<u64>, begin: Time) -> String {
-    let step = |planned: &Option<autopilot::PlannedStep>| {
+    let step = |planned: &Option<autopilot::plan::PlannedStep>| {
         planned.as_ref().map_or_else(|| String::from("nothing"), |planned| planned.step.to_string())
     };
     let at = unix_ms.and_then(date_of_unix_ms);

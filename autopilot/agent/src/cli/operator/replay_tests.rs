@@ -2,8 +2,9 @@
 
 use std::io::Write as _;
 
+use autopilot::StablePromoter;
+use autopilot::core::Round;
 use autopilot::testing::Situation;
-use autopilot::{Round, StablePromoter};
 use clap::Parser;
 use flate2::Compression;
 use flate2::write::GzEncoder;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use autopilot::{Autopilot, Config};
-use autopilot_etcd::{Duty, Report};
+use autopilot_etcd::{Report, WatcherMode};
 use autopilot_operator::api::Reason;
 use autopilot_operator::http::ApiError;
 use autopilot_operator::settings::{AutopilotSettings, Policy, Versioned};
@@ -73,8 +73,10 @@ impl Host for WatchHost {
     fn read_only(&self, autopilot: &Autopilot) -> Option<String> {
         let duty = self.latest.lock().0.as_ref().map(|report| report.duty.clone());
         (!autopilot.is_reconciliation_enabled()).then(|| match duty {
-            Some(Duty::Watching) => "this watcher runs without --act, and writes nothing to etcd".to_owned(),
-            Some(Duty::Waiting(why)) => format!("this watcher is not the active one: {why}"),
+            Some(WatcherMode::Watching) => {
+                "this watcher runs without --act, and writes nothing to etcd".to_owned()
+            }
+            Some(WatcherMode::Waiting(why)) => format!("this watcher is not the active one: {why}"),
             _ => "this watcher is not the active one".to_owned(),
         })
     }

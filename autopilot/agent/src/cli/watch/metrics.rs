@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use autopilot_etcd::{Duty, Report};
+use autopilot_etcd::{Report, WatcherMode};
 
 /// A gauge's name and the name of its member.
 type Series = (&'static str, String);
@@ -22,7 +22,7 @@ impl Gauges {
         set(
             "autopilot_watch_acting",
             "1 if this watcher acts on the cluster, else 0",
-            report.is_some_and(|it| it.duty == Duty::Acting),
+            report.is_some_and(|it| it.duty == WatcherMode::Acting),
         );
         let alarm = report.is_some_and(|report| report.notes.iter().any(|note| note.code == "alarm"));
         set("autopilot_etcd_alarm", "1 while etcd reports a NOSPACE or CORRUPT alarm, else 0", alarm);

@@ -56,9 +56,9 @@ fn watch(args: &EtcdArgs) -> anyhow::Result<ExitCode> {
     let host = WatchHost::new(watcher.runs(), config);
     let api = runtime.block_on(serve::start(args, &host))?;
     let interrupt = Interrupt::listen()?;
-    let mut look = runtime.block_on(watcher.look());
+    let mut look = runtime.block_on(watcher.poll());
     for _ in 1..FIRST_LOOKS {
-        look = look.or_else(|_| runtime.block_on(watcher.look()));
+        look = look.or_else(|_| runtime.block_on(watcher.poll()));
     }
     if args.once {
         look = look.and_then(|first| runtime.block_on(await_progress(&mut watcher, first, stall_wait)));
@@ -79,7 +79,7 @@ fn watch(args: &EtcdArgs) -> anyhow::Result<ExitCode> {
             if args.once || unread || interrupt.wait(pause) {
                 return ExitCode::SUCCESS;
             }
-            look = runtime.block_on(watcher.look());
+            look = runtime.block_on(watcher.poll());
         }
     });
     runtime.block_on(watcher.stop());
@@ -114,7 +114,7 @@ async fn await_progress(
         && tokio::time::Instant::now() < deadline
     {
         tokio::time::sleep(PROGRESS_POLL).await;
-        report = watcher.look().await?;
+        report = watcher.poll().await?;
     }
     Ok(report)
 }

@@ -1,7 +1,8 @@
 //! The result of one poll, as JSON and as text.
 
-use autopilot::{ClusterError, Event, EventKind, Plan, State};
-use autopilot_etcd::{Duty, Report};
+use autopilot::plan::Plan;
+use autopilot::{ClusterError, Event, EventKind, State};
+use autopilot_etcd::{Report, WatcherMode};
 use autopilot_operator::api::Reason;
 use autopilot_operator::api::autopilot::{AutopilotState, ServerState};
 use autopilot_operator::duration::{GoDuration, short};
@@ -65,9 +66,9 @@ impl Picture {
         state.notes = report.notes.iter().map(|note| Reason::new(note.code, &note.text)).collect();
         state.notes.extend(report.findings.iter().map(|finding| Reason::new(&finding.code, &finding.text)));
         let duty = match &report.duty {
-            Duty::Watching => Reason::new("watching", &"nothing is changed without --act"),
-            Duty::Acting => Reason::new("acting", &"this watcher holds the lock"),
-            Duty::Waiting(why) => Reason::new("waiting", why),
+            WatcherMode::Watching => Reason::new("watching", &"nothing is changed without --act"),
+            WatcherMode::Acting => Reason::new("acting", &"this watcher holds the lock"),
+            WatcherMode::Waiting(why) => Reason::new("waiting", why),
         };
         let steps = report.proposal.iter().flat_map(|proposal| &proposal.steps).map(|step| Step {
             action: step.planned.step.action().to_string(),

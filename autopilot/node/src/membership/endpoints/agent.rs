@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
 
-use autopilot::AddServerError;
+use autopilot::error::AddServerError;
 use autopilot_operator::Operator;
 use autopilot_operator::api::Member;
 use autopilot_operator::http::{ApiError, Call, Reply};

@@ -3,10 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use autopilot::{
-    Action, Actor, Autopilot, ClusterError, Decision, LeaveAnswer, Reason, RequestError, Server, ServerId,
-    Topic,
-};
+use autopilot::overrides::{Actor, LeaveResponse};
+use autopilot::plan::{Action, Decision, Topic};
+use autopilot::{Autopilot, ClusterError, Reason, RequestError, Server, ServerId};
 use autopilot_operator::api::{self, autopilot::Stop};
 use autopilot_operator::http::{ApiError, Call, Reply};
 use axum::http::StatusCode;
@@ -33,17 +32,17 @@ pub(super) async fn let_go(membership: &Membership, call: &Call, id: ServerId) -
     loop {
         others_answer(membership, &id).await;
         let (reason, soon) = match autopilot.leave(id.clone()).await {
-            Ok(LeaveAnswer::Left) => {
+            Ok(LeaveResponse::Left) => {
                 // Its tombstone also excludes it, until that expires.
                 let _ = membership.keep_out(&id).await;
                 tracing::info!(%id, "removed a leaving server");
                 return Ok(Reply::empty());
             }
-            Ok(LeaveAnswer::Last) => {
+            Ok(LeaveResponse::Last) => {
                 tracing::info!("the last server is leaving; the cluster resumes when it restarts");
                 return Ok(Reply::empty());
             }
-            Ok(LeaveAnswer::Leads) => match autopilot.transfer_leadership(None).await {
+            Ok(LeaveResponse::Leads) => match autopilot.transfer_leadership(None).await {
                 Ok(heir) => {
                     return Err(ApiError::Unavailable(format!(
                         "{heir} is now the leader and will remove {id}"
@@ -51,7 +50,7 @@ pub(super) async fn let_go(membership: &Membership, call: &Call, id: ServerId) -
                 }
                 Err(error) => (refused(&error), true),
             },
-            Ok(LeaveAnswer::Needed { reason, soon }) => (reason, soon),
+            Ok(LeaveResponse::Needed { reason, soon }) => (reason, soon),
             // Leadership has moved. The next leader sees the outcome of any pending change.
             Err(
                 RequestError::NotRunning
@@ -63,7 +62,7 @@ pub(super) async fn let_go(membership: &Membership, call: &Call, id: ServerId) -
         };
         if !soon || Instant::now() >= deadline {
             // The server counts as available again, and may lead.
-            let _ = autopilot.stay(id.clone()).await;
+            let _ = autopilot.cancel_leave(id.clone()).await;
             if call.params.flag("urgent") {
                 remove_kept_by_min_quorum(&autopilot).await;
             }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use autopilot::RemoveServerError;
+use autopilot::error::RemoveServerError;
 use autopilot_operator::api::{RaftConfiguration, RaftServer, Transferred};
 use autopilot_operator::http::params::Consistency;
 use autopilot_operator::http::{ApiError, Call, Reply};
@@ -160,7 +160,7 @@ pub(super) async fn transfer_leader(membership: Arc<Membership>, call: Arc<Call>
                 "server {id:?} is already the leader; choose another voter"
             )));
         }
-        if let Some(reason) = autopilot.orders().await?.held_back(&server.id, autopilot.now()) {
+        if let Some(reason) = autopilot.overrides().await?.blocked_by(&server.id, autopilot.now()) {
             return Err(ApiError::Conflict(format!(
                 "server {id:?} must not lead: {reason}; retry after that override is lifted or expires"
             )));

@@ -13,16 +13,15 @@ use super::{
 };
 
 /// State carried from one round to the next within a run.
-#[doc(alias = "history")]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Memory {
+pub struct History {
     /// When the first state of the run was computed.
     pub first_state_at: Option<Time>,
     /// When the latest state was computed.
     pub last_state_at: Option<Time>,
     /// The health history of each member, and the flap counts of servers removed as unresponsive.
-    pub servers: BTreeMap<ServerId, ServerMemory>,
+    pub servers: BTreeMap<ServerId, ServerHistory>,
     /// The number of voters, less those that autopilot has since removed as unresponsive.
     pub voters: usize,
     /// The largest number of voters observed all stable, less any intentional reductions since.
@@ -47,7 +46,7 @@ pub struct Memory {
 /// The health history of one member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
-pub struct ServerMemory {
+pub struct ServerHistory {
     /// The last name that the application gave it.
     pub name: Arc<str>,
     /// The last version that the application reported.
@@ -82,7 +81,7 @@ pub struct ServerMemory {
     pub progress_at: Option<Time>,
 }
 
-impl ServerMemory {
+impl ServerHistory {
     /// Returns the time from which an unhealthy server can have been dead.
     pub(crate) fn dead_since(&self) -> Time {
         self.since + self.credit
@@ -122,7 +121,7 @@ pub struct Performed<'a> {
     pub incarnation: Option<u64>,
 }
 
-impl Memory {
+impl History {
     /// How many removed servers are remembered.
     pub const TOMBSTONES_MAX: usize = 256;
 
@@ -169,7 +168,7 @@ impl Memory {
     /// Makes the removal of an unresponsive server permanent, which lowers the stable size. Returns false if the
     /// server was not removed as unresponsive.
     pub fn dismissed(&mut self, id: &ServerId, by: &Actor) -> bool {
-        let Some(stone) = self.tombstones.get(id).filter(|stone| stone.is_for_silence()) else {
+        let Some(stone) = self.tombstones.get(id).filter(|stone| stone.is_for_unresponsive()) else {
             return false;
         };
         let stone = Tombstone { by: by.clone(), why: Reason::Requested, ..stone.clone() };
@@ -180,7 +179,7 @@ impl Memory {
     }
 
     fn was_unresponsive(&self, id: &ServerId) -> bool {
-        self.tombstones.get(id).is_some_and(Tombstone::is_for_silence)
+        self.tombstones.get(id).is_some_and(Tombstone::is_for_unresponsive)
     }
 
     fn note_removal(&mut self, voted: bool, at: Time) {

@@ -42,10 +42,9 @@ impl fmt::Display for Actor {
 }
 
 /// The author, reason and time of an operator override.
-#[doc(alias = "override")]
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the names of the other fields say all")]
-pub struct Order {
+pub struct Override {
     pub by: Actor,
     /// The operator's reason; may be empty.
     #[serde(default)]
@@ -58,16 +57,15 @@ pub struct Order {
 pub struct Pause {
     /// The author, reason and time.
     #[serde(flatten)]
-    pub order: Order,
+    pub order: Override,
     /// When the pause expires.
     pub until: Time,
 }
 
 /// A maintenance window for one server or the whole cluster. Failures that it covers trigger no changes.
-#[doc(alias = "maintenance window")]
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the names of the other fields say all")]
-pub struct Window {
+pub struct MaintenanceWindow {
     /// The server, or `None` for the whole cluster.
     #[serde(default)]
     pub server: Option<ServerId>,
@@ -75,10 +73,10 @@ pub struct Window {
     pub until: Time,
     /// The author, reason and time.
     #[serde(flatten)]
-    pub order: Order,
+    pub order: Override,
 }
 
-impl Window {
+impl MaintenanceWindow {
     /// Whether it is open.
     #[must_use]
     pub fn is_open(&self, now: Time) -> bool {
@@ -95,25 +93,24 @@ impl Window {
 }
 
 /// The set of active operator overrides. Times are on the clock of the autopilot instance that holds it.
-#[doc(alias = "overrides", alias = "operator overrides")]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Hand {
+pub struct Overrides {
     /// The pause of automatic changes, if any.
     pub paused: Option<Pause>,
     /// Servers that are neither promoted nor given leadership.
-    pub cordoned: CopyOnWrite<BTreeMap<ServerId, Order>>,
+    pub cordoned: CopyOnWrite<BTreeMap<ServerId, Override>>,
     /// Servers that give up leadership and are demoted. A drained server also counts as cordoned.
-    pub drained: CopyOnWrite<BTreeMap<ServerId, Order>>,
+    pub drained: CopyOnWrite<BTreeMap<ServerId, Override>>,
     /// Current and future maintenance windows.
-    pub windows: CopyOnWrite<Vec<Window>>,
+    pub windows: CopyOnWrite<Vec<MaintenanceWindow>>,
     /// Stop holds: the servers approved to stop, and until when each counts as down.
     pub leaving: CopyOnWrite<BTreeMap<ServerId, Time>>,
 }
 
-impl Hand {
+impl Overrides {
     /// The maximum number of overrides of each kind.
-    pub const ORDERS_MAX: usize = 4_096;
+    pub const OVERRIDES_MAX: usize = 4_096;
     /// The maximum length of an actor name or a reason, in bytes.
     pub const TEXT_BYTES_MAX: usize = 1_024;
     /// The maximum duration of a pause or window, and the maximum delay before a window starts.
@@ -125,48 +122,52 @@ impl Hand {
     /// Applies an instruction and returns whether anything changed.
     ///
     /// # Errors
-    /// See [`HandError`]. The instruction is not applied.
-    #[doc(alias = "apply")]
-    pub fn follow(&mut self, instruction: Instruction, by: &Actor, now: Time) -> Result<bool, HandError> {
+    /// See [`InvalidOverride`]. The instruction is not applied.
+    pub fn apply(
+        &mut self,
+        instruction: OverrideRequest,
+        by: &Actor,
+        now: Time,
+    ) -> Result<bool, InvalidOverride> {
         self.expire(now);
         let order = Self::order(&instruction, by, now)?;
         match instruction {
-            Instruction::Cordon { server, .. } => Self::put(&mut self.cordoned, server, order),
-            Instruction::Uncordon { server } => {
+            OverrideRequest::Cordon { server, .. } => Self::put(&mut self.cordoned, server, order),
+            OverrideRequest::Uncordon { server } => {
                 Ok(self.stays(&server) | self.cordoned.remove(&server).is_some())
             }
-            Instruction::Drain { server, .. } => Self::put(&mut self.drained, server, order),
-            Instruction::Undrain { server } => {
+            OverrideRequest::Drain { server, .. } => Self::put(&mut self.drained, server, order),
+            OverrideRequest::Undrain { server } => {
                 Ok(self.stays(&server) | self.drained.remove(&server).is_some())
             }
-            Instruction::Pause { lasts, .. } => {
+            OverrideRequest::Pause { lasts, .. } => {
                 check_span(lasts)?;
                 self.paused = Some(Pause { order, until: now + lasts });
                 Ok(true)
             }
-            Instruction::Resume => Ok(self.paused.take().is_some()),
-            Instruction::Schedule { server, starts_in, lasts, .. } => {
+            OverrideRequest::Resume => Ok(self.paused.take().is_some()),
+            OverrideRequest::Schedule { server, starts_in, lasts, .. } => {
                 check_span(lasts)?;
                 if starts_in > Self::SPAN_MAX {
-                    return Err(HandError::Span);
+                    return Err(InvalidOverride::Span);
                 }
                 let from = now + starts_in;
-                let window = Window { server, from, until: from + lasts, order };
+                let window = MaintenanceWindow { server, from, until: from + lasts, order };
                 let again = self.windows.iter().position(|other| window.repeats(other));
-                if again.is_none() && self.windows.len() >= Self::ORDERS_MAX {
-                    return Err(HandError::TooMany);
+                if again.is_none() && self.windows.len() >= Self::OVERRIDES_MAX {
+                    return Err(InvalidOverride::TooMany);
                 }
                 again.into_iter().for_each(|at| drop(self.windows.remove(at)));
                 self.windows.push(window);
                 Ok(true)
             }
-            Instruction::EndWindow { server, why } => {
+            OverrideRequest::EndWindow { server, why } => {
                 let before = self.windows.len();
                 self.windows
                     .retain(|window| window.server.as_ref() != Some(&server) || window.order.why != why);
                 Ok(self.windows.len() != before)
             }
-            Instruction::Unschedule { server } => {
+            OverrideRequest::Unschedule { server } => {
                 let before = self.windows.len();
                 self.windows.retain(|window| window.server != server);
                 Ok(self.windows.len() != before)
@@ -174,13 +175,13 @@ impl Hand {
         }
     }
 
-    fn order(instruction: &Instruction, by: &Actor, now: Time) -> Result<Order, HandError> {
+    fn order(instruction: &OverrideRequest, by: &Actor, now: Time) -> Result<Override, InvalidOverride> {
         let why = instruction.why();
         let bytes = why.len().max(by.as_str().len());
         if bytes > Self::TEXT_BYTES_MAX {
-            return Err(HandError::TooLong { bytes });
+            return Err(InvalidOverride::TooLong { bytes });
         }
-        Ok(Order { by: by.clone(), why: why.to_owned(), at: now })
+        Ok(Override { by: by.clone(), why: why.to_owned(), at: now })
     }
 
     /// Releases the server's stop hold and returns whether it had one.
@@ -190,34 +191,33 @@ impl Hand {
 
     /// Adds an override. An existing one keeps its original author, reason and time.
     fn put(
-        orders: &mut BTreeMap<ServerId, Order>,
+        orders: &mut BTreeMap<ServerId, Override>,
         server: ServerId,
-        order: Order,
-    ) -> Result<bool, HandError> {
+        order: Override,
+    ) -> Result<bool, InvalidOverride> {
         if orders.contains_key(&server) {
             return Ok(false);
         }
-        if orders.len() >= Self::ORDERS_MAX {
-            return Err(HandError::TooMany);
+        if orders.len() >= Self::OVERRIDES_MAX {
+            return Err(InvalidOverride::TooMany);
         }
         orders.insert(server, order);
         Ok(true)
     }
 
     /// Returns whether an override or a stop hold bars the server from promotion and leadership.
-    #[doc(alias = "is_blocked")]
     #[must_use]
-    pub fn holds_back(&self, server: &ServerId, now: Time) -> bool {
-        self.held_back(server, now).is_some()
+    pub fn is_blocked(&self, server: &ServerId, now: Time) -> bool {
+        self.blocked_by(server, now).is_some()
     }
 
     /// Returns why the server is barred from promotion and leadership, if it is.
     #[must_use]
-    pub fn held_back(&self, server: &ServerId, now: Time) -> Option<Reason> {
-        if let Some(Order { by, why, .. }) = self.drained.get(server) {
+    pub fn blocked_by(&self, server: &ServerId, now: Time) -> Option<Reason> {
+        if let Some(Override { by, why, .. }) = self.drained.get(server) {
             return Some(Reason::Drained { by: by.clone(), why: why.clone() });
         }
-        if let Some(Order { by, why, .. }) = self.cordoned.get(server) {
+        if let Some(Override { by, why, .. }) = self.cordoned.get(server) {
             return Some(Reason::Cordoned { by: by.clone(), why: why.clone() });
         }
         let leaving = || Some(Reason::Leaving { left: self.leaves_within(server, now)? });
@@ -268,17 +268,16 @@ impl Hand {
     }
 }
 
-fn check_span(lasts: Duration) -> Result<(), HandError> {
-    if lasts.is_zero() || lasts > Hand::SPAN_MAX { Err(HandError::Span) } else { Ok(()) }
+fn check_span(lasts: Duration) -> Result<(), InvalidOverride> {
+    if lasts.is_zero() || lasts > Overrides::SPAN_MAX { Err(InvalidOverride::Span) } else { Ok(()) }
 }
 
 /// A request to set or lift an operator override.
-#[doc(alias = "override request")]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "order", rename_all = "kebab-case")]
 #[non_exhaustive]
 #[allow(missing_docs, reason = "the names of the other fields say all")]
-pub enum Instruction {
+pub enum OverrideRequest {
     /// Bars the server from promotion and leadership. It keeps its current role.
     Cordon {
         /// The server; it need not be a member.
@@ -297,7 +296,7 @@ pub enum Instruction {
     Undrain { server: ServerId },
     /// Pauses automatic changes; explicit requests are still served. Replaces an earlier pause.
     Pause {
-        /// The duration: greater than zero and at most [`Hand::SPAN_MAX`].
+        /// The duration: greater than zero and at most [`Overrides::SPAN_MAX`].
         #[serde(with = "duration_text")]
         lasts: Duration,
         why: String,
@@ -309,10 +308,10 @@ pub enum Instruction {
     Schedule {
         /// The server, or `None` for the whole cluster.
         server: Option<ServerId>,
-        /// When it begins, at most [`Hand::SPAN_MAX`] from now.
+        /// When it begins, at most [`Overrides::SPAN_MAX`] from now.
         #[serde(with = "duration_text")]
         starts_in: Duration,
-        /// The duration: greater than zero and at most [`Hand::SPAN_MAX`].
+        /// The duration: greater than zero and at most [`Overrides::SPAN_MAX`].
         #[serde(with = "duration_text")]
         lasts: Duration,
         why: String,
@@ -326,7 +325,7 @@ pub enum Instruction {
     },
 }
 
-impl Instruction {
+impl OverrideRequest {
     fn why(&self) -> &str {
         match self {
             Self::Cordon { why, .. }
@@ -386,28 +385,26 @@ impl Instruction {
 }
 
 /// A rejected operator override. Nothing was changed; a retry of the same request fails again.
-#[doc(alias = "OverrideError")]
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum HandError {
+pub enum InvalidOverride {
     /// There are too many active overrides. Lift some first.
-    #[error("too many operator overrides: the limit is {}", Hand::ORDERS_MAX)]
+    #[error("too many operator overrides: the limit is {}", Overrides::ORDERS_MAX)]
     TooMany,
     /// The name or the reason is too long.
-    #[error("a name or reason of {bytes} bytes is too long; the limit is {}", Hand::TEXT_BYTES_MAX)]
+    #[error("a name or reason of {bytes} bytes is too long; the limit is {}", Overrides::TEXT_BYTES_MAX)]
     TooLong {
         /// The length in bytes.
         bytes: usize,
     },
     /// The duration is zero, or the duration or start delay is too long.
-    #[error("the duration must be greater than zero and at most {} days", Hand::SPAN_MAX.as_secs() / 86_400)]
+    #[error("the duration must be greater than zero and at most {} days", Overrides::SPAN_MAX.as_secs() / 86_400)]
     Span,
 }
 
 /// The result of a safe-to-stop check.
-#[doc(alias = "StopResponse")]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StopAnswer {
+pub struct StopResponse {
     /// The server that was checked.
     pub server: ServerId,
     /// Whether it is safe to stop.
@@ -419,10 +416,9 @@ pub struct StopAnswer {
 }
 
 /// The result of a request to leave the cluster.
-#[doc(alias = "LeaveResponse")]
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum LeaveAnswer {
+pub enum LeaveResponse {
     /// The server is no longer a member.
     Left,
     /// It is the last server. It remains the only member, so it recovers its cluster and data on restart.

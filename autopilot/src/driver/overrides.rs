@@ -7,12 +7,13 @@ use std::time::Duration;
 use raft_types::ServerId;
 
 use super::command::Command;
-use super::error::{OrderError, RequestError};
+use super::error::{OverrideError, RequestError};
 use super::handle::Autopilot;
 use super::task::Task;
 use crate::core::{Mode, Probe, Purpose, safe_to_stop};
 use crate::model::{
-    Actor, ClusterError, Event, EventKind, Hand, Instruction, Ledger, Reason, State, StopAnswer, Tombstone,
+    Actor, ClusterError, Event, EventKind, Ledger, OverrideRequest, Overrides, Reason, State, StopResponse,
+    Tombstone,
 };
 
 impl Autopilot {
@@ -29,10 +30,12 @@ impl Autopilot {
     /// Repeating a cordon or drain leaves the original in place. Repeating a pause or window restarts it.
     ///
     /// # Errors
-    /// See [`OrderError`]. Dropping the future does not undo anything.
-    #[doc(alias = "override")]
-    pub async fn order(&self, instruction: Instruction) -> Result<Arc<Hand>, OrderError> {
-        self.call(|reply| Command::Order { instruction, reply }).await
+    /// See [`OverrideError`]. Dropping the future does not undo anything.
+    pub async fn apply_override(
+        &self,
+        instruction: OverrideRequest,
+    ) -> Result<Arc<Overrides>, OverrideError> {
+        self.call(|reply| Command::Override { instruction, reply }).await
     }
 
     /// Excludes a server from promotions and leadership transfers. It keeps its current role.
@@ -43,16 +46,16 @@ impl Autopilot {
         &self,
         server: impl Into<ServerId>,
         why: impl Into<String>,
-    ) -> Result<Arc<Hand>, OrderError> {
-        self.order(Instruction::Cordon { server: server.into(), why: why.into() }).await
+    ) -> Result<Arc<Overrides>, OverrideError> {
+        self.apply_override(OverrideRequest::Cordon { server: server.into(), why: why.into() }).await
     }
 
     /// Lifts [`Autopilot::cordon`].
     ///
     /// # Errors
     /// As for [`Autopilot::order`].
-    pub async fn uncordon(&self, server: impl Into<ServerId>) -> Result<Arc<Hand>, OrderError> {
-        self.order(Instruction::Uncordon { server: server.into() }).await
+    pub async fn uncordon(&self, server: impl Into<ServerId>) -> Result<Arc<Overrides>, OverrideError> {
+        self.apply_override(OverrideRequest::Uncordon { server: server.into() }).await
     }
 
     /// Moves leadership off a server and then demotes it, each as soon as it is safe. It regains neither while
@@ -64,48 +67,50 @@ impl Autopilot {
         &self,
         server: impl Into<ServerId>,
         why: impl Into<String>,
-    ) -> Result<Arc<Hand>, OrderError> {
-        self.order(Instruction::Drain { server: server.into(), why: why.into() }).await
+    ) -> Result<Arc<Overrides>, OverrideError> {
+        self.apply_override(OverrideRequest::Drain { server: server.into(), why: why.into() }).await
     }
 
     /// Lifts [`Autopilot::drain`], which makes the server eligible for promotion again.
     ///
     /// # Errors
     /// As for [`Autopilot::order`].
-    pub async fn undrain(&self, server: impl Into<ServerId>) -> Result<Arc<Hand>, OrderError> {
-        self.order(Instruction::Undrain { server: server.into() }).await
+    pub async fn undrain(&self, server: impl Into<ServerId>) -> Result<Arc<Overrides>, OverrideError> {
+        self.apply_override(OverrideRequest::Undrain { server: server.into() }).await
     }
 
     /// Suspends automatic changes for `lasts`, then resumes them. Explicit requests are still served.
     ///
     /// # Errors
     /// As for [`Autopilot::order`].
-    pub async fn pause(&self, lasts: Duration, why: impl Into<String>) -> Result<Arc<Hand>, OrderError> {
-        self.order(Instruction::Pause { lasts, why: why.into() }).await
+    pub async fn pause(
+        &self,
+        lasts: Duration,
+        why: impl Into<String>,
+    ) -> Result<Arc<Overrides>, OverrideError> {
+        self.apply_override(OverrideRequest::Pause { lasts, why: why.into() }).await
     }
 
     /// Ends [`Autopilot::pause`].
     ///
     /// # Errors
     /// As for [`Autopilot::order`].
-    pub async fn resume(&self) -> Result<Arc<Hand>, OrderError> {
-        self.order(Instruction::Resume).await
+    pub async fn resume(&self) -> Result<Arc<Overrides>, OverrideError> {
+        self.apply_override(OverrideRequest::Resume).await
     }
 
     /// Returns the active operator overrides, including those that earlier leaders stored.
     ///
     /// # Errors
     /// See [`RequestError`]; [`RequestError::LedgerUnread`] until the ledger is loaded. Cancel safe.
-    #[doc(alias = "overrides")]
-    pub async fn orders(&self) -> Result<Arc<Hand>, RequestError> {
+    pub async fn overrides(&self) -> Result<Arc<Overrides>, RequestError> {
         self.call(|reply| Command::Orders { reply }).await
     }
 
     /// Returns the active operator overrides as of the last round, without blocking. Empty after a stop, and
     /// after a failover until the ledger is loaded: see [`Autopilot::orders`].
     #[must_use]
-    #[doc(alias = "overrides")]
-    pub fn hand(&self) -> Arc<Hand> {
+    pub fn last_overrides(&self) -> Arc<Overrides> {
         self.shared.hand.borrow().clone()
     }
 
@@ -113,18 +118,18 @@ impl Autopilot {
     /// call can take as long as [`Config::stall_timeout`](crate::Config::stall_timeout).
     ///
     /// A positive result places a hold, which is stored before the call returns: the server counts as down
-    /// until it has restarted and is healthy, or for [`Hand::LEAVING`]. Two concurrent callers cannot break the
+    /// until it has restarted and is healthy, or for [`Overrides::LEAVING`]. Two concurrent callers cannot break the
     /// quorum.
     ///
     /// # Errors
     /// See [`RequestError`]. Fails on a follower. Dropping the future does not undo anything.
-    pub async fn safe_to_stop(&self, server: impl Into<ServerId>) -> Result<StopAnswer, RequestError> {
+    pub async fn safe_to_stop(&self, server: impl Into<ServerId>) -> Result<StopResponse, RequestError> {
         let id = server.into();
         self.call(|reply| Command::SafeToStop { id, reply }).await
     }
 
     /// Returns the removed servers, each with the actor and the reason: at most
-    /// [`Memory::TOMBSTONES_MAX`](crate::Memory::TOMBSTONES_MAX).
+    /// [`History::TOMBSTONES_MAX`](crate::core::History::TOMBSTONES_MAX).
     ///
     /// # Errors
     /// See [`RequestError`]. Cancel safe.
@@ -156,17 +161,17 @@ impl Autopilot {
 impl Task {
     pub(super) async fn order(
         &mut self,
-        instruction: Instruction,
+        instruction: OverrideRequest,
         by: &Actor,
-    ) -> Result<Arc<Hand>, OrderError> {
+    ) -> Result<Arc<Overrides>, OverrideError> {
         self.ready().await?;
-        if let Instruction::Drain { server, .. } = &instruction {
+        if let OverrideRequest::Drain { server, .. } = &instruction {
             self.check_drain(server).map_err(RequestError::from)?;
         }
         let (what, reason) = (instruction.event(), instruction.reason(by));
         let about = instruction.server().cloned();
         self.expire_orders();
-        if self.hand.follow(instruction, by, self.now())? {
+        if self.hand.apply(instruction, by, self.now())? {
             let server = about.unwrap_or_else(|| self.leader());
             self.emit(Event { actor: by.clone(), ..self.event(what, server, reason) });
             // A drain or a lifted override may make a step possible.
@@ -196,7 +201,7 @@ impl Task {
         &mut self,
         server: ServerId,
         by: &Actor,
-    ) -> Result<StopAnswer, RequestError> {
+    ) -> Result<StopResponse, RequestError> {
         self.ready().await?;
         self.observe(Mode::Watch).await?;
         self.expire_orders();
@@ -208,7 +213,7 @@ impl Task {
     }
 
     /// Decides from the latest round, and confirms a positive result with a probe.
-    async fn check_stop(&mut self, server: &ServerId) -> Result<StopAnswer, RequestError> {
+    async fn check_stop(&mut self, server: &ServerId) -> Result<StopResponse, RequestError> {
         let shared = self.shared.clone();
         let state = shared.state.borrow().clone();
         let mut answer = safe_to_stop(&state, &self.hand, server, self.now());
@@ -244,7 +249,7 @@ impl Task {
 
     /// Places a safe-to-stop hold, so that the server counts as down.
     pub(super) async fn place_hold(&mut self, server: ServerId, by: &Actor) -> Result<(), RequestError> {
-        let until = self.now() + Hand::LEAVING;
+        let until = self.now() + Overrides::LEAVING;
         self.hand.leaving.insert(server.clone(), until);
         let state = self.shared.state.borrow().clone();
         self.end_holds(&state);

@@ -1,0 +1,18 @@
+//! The names of earlier releases. They keep compiling, and rustdoc does not show them.
+
+use autopilot::ServerState;
+
+use crate::Selector;
+
+#[doc(hidden)]
+#[deprecated = "renamed to `Selector`"]
+pub use crate::Selector as Place;
+
+impl Selector {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `matches`")]
+    #[must_use]
+    pub fn holds(&self, server: &ServerState) -> bool {
+        self.matches(server)
+    }
+}
