@@ -1,6 +1,6 @@
 //! A custom promoter: one voter per rack. It is pure, so it can be tested without a cluster.
 
-use autopilot::testing::{Situation, promoter_conformance};
+use autopilot::testing::{Conformance, Situation};
 use autopilot::{Changes, Promoter, PromoterInput};
 
 struct OnePerRack;
@@ -25,7 +25,7 @@ impl Promoter for OnePerRack {
 }
 
 fn main() {
-    promoter_conformance(&OnePerRack);
+    Conformance::new().tag("rack", ["a", "b", "c"]).check(&OnePerRack);
     let situation = Situation::new("n1")
         .meta("n1", "rack", "a")
         .voter("n2")

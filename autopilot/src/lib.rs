@@ -9,12 +9,12 @@
 //!      └─────── one step, on the configuration it was decided on ◀── plan: at most one step, and why
 //! ```
 //!
-//! * [`core`] computes one round as a pure function from [`Inputs`] to a [`State`] and a [`Plan`].
+//! * [`core`] computes one round as a pure function from its inputs to a [`State`] and a [`plan::Plan`].
 //! * A [`Promoter`] is the policy that selects the voters. [`StablePromoter`] is the default.
 //! * [`Cluster`] connects the consensus engine, and [`ApplicationIntegration`] connects the application.
 //! * `Autopilot` (feature `tokio`) runs the rounds. `supervise` runs it while this server is the leader.
 //!
-//! Suggested reading order for the source: model, promoter, core, ports, driver.
+//! `docs/library.md` in the repository is the guide. Read the source in this order: model, promoter, core, ports, driver.
 //!
 //! # Start when this server leads
 //!
@@ -48,7 +48,7 @@
 //! # Write a custom policy
 //!
 //! ```
-//! use autopilot::testing::{Situation, promoter_conformance};
+//! use autopilot::testing::{Conformance, Situation};
 //! use autopilot::{Changes, Promoter, PromoterInput};
 //!
 //! /// At most three voters.
@@ -60,17 +60,11 @@
 //!     }
 //!
 //!     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
-//!         let mut changes = Changes::default();
-//!         let missing = 3_usize.saturating_sub(input.state.voters.len());
-//!         let fit = input.state.servers.values().filter(|server| server.is_promotable(input.now));
-//!         for server in fit.take(missing) {
-//!             changes.promote(&server.id, "fewer than three vote");
-//!         }
-//!         changes // a wish: safety decides what is allowed
+//!         input.changes_to(input.reliable_voters().chain(input.candidates()).take(3), "three servers vote")
 //!     }
 //! }
 //!
-//! promoter_conformance(&Three);
+//! Conformance::new().check(&Three);
 //! let round = Situation::new("n1").voter("n2").nonvoter("n3").nonvoter("n4").round(&Three);
 //! assert_eq!(round.plan.step.unwrap().step.to_string(), "promote server n3 at n3.test:8300");
 //! ```
@@ -153,7 +147,7 @@ pub use model::{
 };
 pub use ports::{ApplicationError, ApplicationIntegration, Cluster};
 #[doc(inline)]
-pub use promoter::{Changes, Promoter, PromoterInput, StablePromoter};
+pub use promoter::{Changes, Promoter, PromoterExt, PromoterInput, StablePromoter};
 pub use raft_types::{LogIndex, Server, ServerAddress, ServerId, Term, Time};
 
 /// The groups of [`Config`] and the intervals of the loops.
@@ -181,7 +175,7 @@ pub mod health {
 
 /// What one leader passes to the next through the application.
 pub mod ledger {
-    pub use crate::model::{Ledger, LedgerError};
+    pub use crate::model::{AuditEntry, Ledger, LedgerError};
     pub use crate::ports::StoredLedger;
 }
 

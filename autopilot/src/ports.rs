@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -174,7 +175,8 @@ pub trait ApplicationIntegration: Send + Sync + 'static {
     /// Returns every server that the application knows, including dead servers and non-members.
     ///
     /// # Errors
-    /// While this fails, autopilot reuses the last result for a few rounds and removes no servers.
+    /// While this fails, autopilot removes no servers. It reuses the last result for three rounds, and then reports
+    /// health as unknown.
     async fn known_servers(&self) -> Result<Vec<KnownServer>, ApplicationError>;
 
     /// Receives each new state. Called after every round, after the round's step, and with an empty state on
@@ -236,13 +238,14 @@ pub trait ApplicationIntegration: Send + Sync + 'static {
     ///
     /// Called after every reconcile, and before autopilot acknowledges an operator override, a positive
     /// safe-to-stop check or a requested removal. Calls are made one at a time. A cancelled call that completes
-    /// late must not overwrite a later one. The default stores nothing, so overrides are lost on failover.
+    /// late must not overwrite a later one. The default stores nothing, so overrides and the promoter's memory
+    /// are lost on failover. The first of them raises the finding `ledger-not-stored`.
     ///
     /// # Errors
     /// If the ledger was not stored, or the outcome is unknown. The caller of an override gets the error, and
     /// the next override retries the store.
     async fn store_ledger(&self, ledger: &Arc<Ledger>) -> Result<(), ApplicationError> {
-        let _ = ledger;
+        ledger.local.discarded.store(true, Ordering::Relaxed);
         Ok(())
     }
 

@@ -102,3 +102,15 @@ fn steady_health_shows_doubt_damping_and_suspension() {
     assert!(lines[8].contains("remove n5: chosen"), "{printed}");
     assert!(lines[9].contains("remove n5: deferred (suspended: "), "{printed}");
 }
+
+#[test]
+fn weighted_voters_follow_new_settings() {
+    let printed = run("weighted_voters");
+    assert!(printed.contains("demote server n1: the three heaviest servers vote"), "{printed}");
+}
+
+#[test]
+fn cool_off_outlasts_a_failover() {
+    let printed = run("cool_off");
+    assert!(printed.contains("after ten minutes: promote server n3"), "{printed}");
+}

@@ -107,7 +107,7 @@ async fn call(chance: &mut Chance, autopilot: &Autopilot) {
             _ => autopilot.disable_reconciliation(),
         },
         18 => {
-            drop((autopilot.explain(&server), autopilot.server_health(&server), autopilot.last_overrides()))
+            drop((autopilot.explain(&server), autopilot.server_health(&server), autopilot.last_overrides()));
         }
         19 => {
             let server = (chance.below(2) == 0).then_some(server);

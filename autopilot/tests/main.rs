@@ -2,9 +2,11 @@
 #![allow(clippy::disallowed_methods, reason = "tests start tasks, wait, and ask the runtime's clock")]
 
 mod ask;
+mod compose;
 mod contain;
 mod docs;
 mod driver;
+mod embedding;
 mod evidence;
 mod examples;
 mod fast_repair;

@@ -30,7 +30,10 @@ impl Promoter for Replacing {
 }
 
 fn three() -> Situation {
-    Situation::new("n1").voter("n2").voter("n3").with(|inputs| inputs.memory.stable_size = Some(3))
+    Situation::new("n1")
+        .voter("n2")
+        .voter("n3")
+        .with(|inputs| (inputs.memory.stable_size, inputs.capabilities.atomic) = (Some(3), false))
 }
 
 /// Three voters, with budget and rate exhausted and the removal cool-down running.

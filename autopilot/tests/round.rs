@@ -80,8 +80,16 @@ fn a_healthy_cluster_is_left_alone_and_counted_right() {
 #[test]
 fn every_health_rule_has_its_code() {
     type Edit = fn(&mut autopilot::core::Inputs);
-    let cases: [(&str, Edit); 7] = [
+    let cases: [(&str, Edit); 9] = [
         ("no-leader", |inputs| (inputs.view.leader, inputs.view.is_leader) = (None, false)),
+        ("on-follower", |inputs| {
+            inputs.view.is_leader = false;
+            inputs.view.stats.clear();
+        }),
+        ("application-failing", |inputs| {
+            inputs.known.servers.clear();
+            inputs.known.error = Some(String::from("timed out"));
+        }),
         ("not-alive", |inputs| {
             inputs.known.servers.get_mut(&"n2".into()).unwrap().node_status = NodeStatus::Left;
         }),
@@ -519,7 +527,7 @@ fn s5_one_unhealthy_voter_is_demoted_once_before_its_replacement_is_promoted() {
 #[test]
 fn s5_the_leader_the_last_voter_and_unfit_targets_are_guarded() {
     let demote = Says { demote: &["n1"], ..NOTHING };
-    assert_eq!(refused(&three().round(&demote), "n1", Action::Demote), "is-leader");
+    assert_eq!(three().round(&demote).plan.step.unwrap().step, Step::Transfer { id: id("n2") });
     assert_eq!(refused(&Situation::plain("n1").round(&demote), "n1", Action::Demote), "is-leader");
     let transfer = Says { leader: Some("n4"), ..NOTHING };
     assert_eq!(refused(&three().nonvoter("n4").round(&transfer), "n4", Action::Transfer), "not-voter");

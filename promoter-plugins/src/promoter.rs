@@ -1,10 +1,11 @@
 //! The [`Promoter`] implementation of [`Policies`].
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use autopilot::health::NodeType;
 use autopilot::membership::DeadClass;
-use autopilot::promoter::{DeadServers, Description};
+use autopilot::promoter::{DeadServers, Description, SettingsError, updated_settings};
 use autopilot::{Changes, NodeStatus, Promoter, PromoterInput, ServerId, ServerState, State};
 
 use crate::goal::{is_replica, never_votes};
@@ -115,6 +116,10 @@ impl Promoter for Policies {
     /// The policies as JSON, which deserializes to the same `Policies`.
     fn settings(&self) -> Option<String> {
         serde_json::to_string(self).ok()
+    }
+
+    fn with_settings(&self, json: &str) -> Result<Arc<dyn Promoter>, SettingsError> {
+        Ok(Arc::new(updated_settings(self, json)?))
     }
 }
 

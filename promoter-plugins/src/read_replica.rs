@@ -3,10 +3,10 @@
 //! A server declares itself with the metadata `read_replica` = `true`. Everything else is left to an inner
 //! policy.
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use autopilot::health::{NodeType, server_order};
-use autopilot::promoter::{DeadServers, Description};
+use autopilot::promoter::{Description, SettingsError};
 use autopilot::{Changes, Promoter, PromoterInput, ServerId, ServerState, StablePromoter, State};
 
 use crate::zones::tag;
@@ -47,7 +47,7 @@ impl<P: Promoter> ReadReplicas<P> {
         // A transfer to a server that must not lead would be refused in every round.
         let fit = |server: &&ServerState| {
             let votes = server.is_undoubted_voter() && !server.is_leader();
-            votes && !is_read_replica(server) && !input.hand.is_blocked(&server.id, input.now)
+            votes && !is_read_replica(server) && !input.overrides().is_blocked(&server.id, input.now)
         };
         input.state.servers.values().filter(fit).min_by(|a, b| server_order(a, b))
     }
@@ -88,24 +88,8 @@ impl<P: Promoter> Promoter for ReadReplicas<P> {
         self.inner.node_type(server, state)
     }
 
-    fn keep_failed(&self, input: &PromoterInput<'_>, dead: &DeadServers) -> BTreeMap<ServerId, String> {
-        self.inner.keep_failed(input, dead)
-    }
-
-    fn keep_voter(&self, input: &PromoterInput<'_>, voter: &ServerState) -> Option<String> {
-        self.inner.keep_voter(input, voter)
-    }
-
-    fn optimistic_failure_tolerance(&self, state: &State) -> Option<usize> {
-        self.inner.optimistic_failure_tolerance(state)
-    }
-
-    fn failure_domain<'a>(&'a self, server: &'a ServerState) -> Option<&'a str> {
-        self.inner.failure_domain(server)
-    }
-
-    fn server_details(&self, server: &ServerState, state: &State) -> BTreeMap<String, String> {
-        self.inner.server_details(server, state)
+    fn wrapped(&self) -> Option<&dyn Promoter> {
+        Some(&self.inner)
     }
 
     fn describe(&self, state: &State, servers: &mut [Description]) {
@@ -117,12 +101,8 @@ impl<P: Promoter> Promoter for ReadReplicas<P> {
         }
     }
 
-    fn state_details(&self, state: &State) -> BTreeMap<String, String> {
-        self.inner.state_details(state)
-    }
-
-    fn settings(&self) -> Option<String> {
-        self.inner.settings()
+    fn with_settings(&self, json: &str) -> Result<Arc<dyn Promoter>, SettingsError> {
+        Ok(Arc::new(ReadReplicas::with_inner(self.inner.with_settings(json)?)))
     }
 }
 

@@ -81,6 +81,12 @@ impl Conditions {
             true => shortfall::findings(state, plan),
             false => self.alarms.clone(),
         };
+        let is_follower = |it: &ServerState| it.health.reasons.contains(&HealthReason::OnFollower);
+        if let Some(leader) = state.leader.as_ref().filter(|_| state.servers.values().any(is_follower)) {
+            let text =
+                format!("health is unknown, because this server is a follower; ask the leader, {leader}");
+            findings.push(Finding::new("health-unknown", text));
+        }
         let slow = self.slow.iter().filter_map(|id| state.server(id));
         for server in slow.filter(|server| !server.health.reasons.iter().any(|reason| reason.is_silence())) {
             let (name, limit) = (server.label(), short(Probe::SLOW));

@@ -19,7 +19,7 @@ pub(super) fn drains(inputs: &Inputs, state: &State, safety: &Safety<'_>) -> Vec
         let Some(server) = state.server(id).filter(|_| !is_drained(state, id)) else { continue };
         let reason = Reason::Drained { by: by.clone(), why: why.clone() };
         if server.is_leader() {
-            candidates.push(transfer_leadership(inputs, state, safety, reason));
+            candidates.push(transfer_leadership(inputs, state, safety, reason, |_| true));
             continue;
         }
         let judged = safety.demotion(server).map(|()| (Step::Demote { id: id.clone() }, reason));
@@ -28,9 +28,16 @@ pub(super) fn drains(inputs: &Inputs, state: &State, safety: &Safety<'_>) -> Vec
     candidates
 }
 
-fn transfer_leadership(inputs: &Inputs, state: &State, safety: &Safety<'_>, reason: Reason) -> Candidate {
+/// Returns a transfer to the best `suitable` voter, or why there is none.
+pub(super) fn transfer_leadership(
+    inputs: &Inputs,
+    state: &State,
+    safety: &Safety<'_>,
+    reason: Reason,
+    suitable: impl Fn(&ServerState) -> bool,
+) -> Candidate {
     let action = Action::Transfer;
-    match (best_successor(inputs, state, safety), &state.leader) {
+    match (best_successor(inputs, state, safety, suitable), &state.leader) {
         (Some(id), _) => {
             Candidate { server: id.clone(), action, judged: Ok((Step::Transfer { id }, reason)) }
         }
@@ -50,11 +57,16 @@ fn transfer_leadership(inputs: &Inputs, state: &State, safety: &Safety<'_>, reas
 #[must_use]
 pub fn successor(inputs: &Inputs, state: &State) -> Option<ServerId> {
     let config = inputs.config.clone().unwrap_or_default();
-    best_successor(inputs, state, &Safety::new(inputs, &config, state))
+    best_successor(inputs, state, &Safety::new(inputs, &config, state), |_| true)
 }
 
-fn best_successor(inputs: &Inputs, state: &State, safety: &Safety<'_>) -> Option<ServerId> {
+fn best_successor(
+    inputs: &Inputs,
+    state: &State,
+    safety: &Safety<'_>,
+    suitable: impl Fn(&ServerState) -> bool,
+) -> Option<ServerId> {
     let free = |server: &ServerState| !inputs.hand.is_blocked(&server.id, inputs.now);
-    let fit = |server: &&ServerState| safety.transfer(server).is_ok() && free(server);
+    let fit = |server: &&ServerState| safety.transfer(server).is_ok() && free(server) && suitable(server);
     state.servers.values().filter(fit).min_by(|a, b| preference(a, b)).map(|server| server.id.clone())
 }

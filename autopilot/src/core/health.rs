@@ -150,7 +150,9 @@ pub(super) fn judge(
     reasons.clear();
     doubts.clear();
     reported_reasons(by, status, sample, reasons);
-    let verdict = if matches!(reasons.last(), Some(HealthReason::NoStats { .. })) {
+    let unmeasured =
+        |it: &HealthReason| matches!(it, HealthReason::NoStats { .. } | HealthReason::OnFollower);
+    let verdict = if reasons.iter().any(unmeasured) {
         None
     } else {
         let limits = if was_healthy == Some(false) { by.recovery } else { by.limits };
@@ -174,9 +176,10 @@ pub(super) fn judge(
     if !healthy && matches!(status, NodeStatus::Alive | NodeStatus::Unknown) {
         seen.credit = now.since(seen.since);
     }
-    // The loss of the leader is not a flap of the other servers.
-    let turned_bad =
-        was_healthy == Some(true) && !healthy && !matches!(reasons.first(), Some(HealthReason::NoLeader));
+    // Neither the loss of the leader nor a failing application is a flap of the server.
+    let is_blameless = matches!(reasons.first(), Some(HealthReason::NoLeader))
+        || reasons.iter().all(HealthReason::is_unknown);
+    let turned_bad = was_healthy == Some(true) && !healthy && !is_blameless;
     flaps::update(seen, policy, now, turned_bad);
     seen.healthy = healthy;
     seen.proven |= healthy;
@@ -198,11 +201,21 @@ fn reported_reasons(
     sample: &Sample,
     reasons: &mut Vec<HealthReason>,
 ) {
+    let view = &by.inputs.view;
+    let on_follower = by.leader.is_none() && !view.is_leader && view.leader.is_some();
     if by.leader.is_none() {
-        reasons.push(HealthReason::NoLeader);
+        reasons.push(if on_follower { HealthReason::OnFollower } else { HealthReason::NoLeader });
     }
     if status != NodeStatus::Alive {
-        reasons.push(HealthReason::NotAlive { status });
+        let is_unlisted = status == NodeStatus::Unknown && by.inputs.known.error.is_some();
+        reasons.push(if is_unlisted {
+            HealthReason::ApplicationFailing
+        } else {
+            HealthReason::NotAlive { status }
+        });
+    }
+    if on_follower {
+        return;
     }
     let limit = by.inputs.stats_age_max;
     match sample.at.map(|at| by.inputs.now.since(at)) {

@@ -58,6 +58,20 @@ pub struct Inputs {
     pub memory: History,
 }
 
+impl Inputs {
+    /// Returns the operator overrides.
+    #[must_use]
+    pub const fn overrides(&self) -> &Overrides {
+        &self.hand
+    }
+
+    /// Returns the state from the previous round.
+    #[must_use]
+    pub const fn history(&self) -> &History {
+        &self.memory
+    }
+}
+
 /// An unresponsive promoter.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct UnresponsivePromoter {
@@ -128,6 +142,14 @@ pub struct Round {
     pub memory: History,
     /// The earliest time at which a timer may change the result.
     pub next_wake: Option<Time>,
+}
+
+impl Round {
+    /// Returns the state to pass to the next round.
+    #[must_use]
+    pub const fn history(&self) -> &History {
+        &self.memory
+    }
 }
 
 /// An event detected by a round.

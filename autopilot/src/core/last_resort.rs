@@ -61,7 +61,7 @@ fn lacks_a_vote(state: &State) -> bool {
 fn has_promotion(inputs: &Inputs, config: &Config, state: &State, policy: &mut Policy<'_>) -> bool {
     let changes = policy.changes(&PromoterInput { now: inputs.now, config, state, hand: &inputs.hand });
     let mut proposed = changes.promotions.iter().filter_map(|wish| state.server(&wish.server));
-    proposed.any(|server| server.is_promotable(inputs.now) && server.blocked_by.is_none())
+    proposed.any(|server| server.is_promotable(inputs.now))
 }
 
 /// Returns the flapping standbys of failure domains that have two votes fewer than another, and no steady standby.

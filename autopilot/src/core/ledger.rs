@@ -11,8 +11,8 @@ use super::hash::fnv;
 use super::inputs::Inputs;
 use super::{flaps, progress};
 use crate::model::{
-    CHANGES_REMEMBERED_MAX, Config, ExportTime, History, Ledger, LedgerError, Override, Overrides,
-    ServerHistory, State,
+    AuditEntry, CHANGES_REMEMBERED_MAX, Config, CopyOnWrite, History, Ledger, LedgerError, Local, Override,
+    Overrides, PromoterMemory, ServerHistory, State, StoredHistory,
 };
 use raft_types::{ServerId, Time};
 
@@ -33,6 +33,20 @@ pub struct Takeover {
     pub refused: Option<LedgerError>,
 }
 
+impl Takeover {
+    /// Returns the active operator overrides.
+    #[must_use]
+    pub const fn overrides(&self) -> &Overrides {
+        &self.hand
+    }
+
+    /// Returns the history for the first round.
+    #[must_use]
+    pub const fn history(&self) -> &History {
+        &self.memory
+    }
+}
+
 impl Ledger {
     /// Creates a ledger from the leader's current state.
     #[must_use]
@@ -43,7 +57,8 @@ impl Ledger {
             flaps::settle(seen, &config.health, now);
         }
         forget_limits(&mut memory, config, now);
-        (memory.refused, memory.drained) = Default::default();
+        memory.refused.retain(|refusal| refusal.server.as_str().is_empty());
+        memory.drained = CopyOnWrite::default();
         let mut hand = hand.clone();
         hand.leaving.retain(|_, until| now < *until);
         shift_memory(&mut memory, now, ORIGIN);
@@ -52,24 +67,54 @@ impl Ledger {
             term: state.term,
             configuration_index: state.configuration_index,
             voters: state.voters.clone(),
-            memory,
+            memory: StoredHistory { history: memory, audit: Vec::new() },
             hand,
-            exported_at: ExportTime(now),
+            local: Local { exported_at: now, ..Local::default() },
         }
+    }
+
+    /// Adds the end of the audit log, with times on the exporting leader's clock.
+    #[must_use]
+    pub fn with_audit(mut self, entries: impl IntoIterator<Item = AuditEntry>) -> Self {
+        let audit = &mut self.memory.audit;
+        *audit = entries.into_iter().collect();
+        audit.drain(..audit.len().saturating_sub(AuditEntry::KEPT_MAX));
+        audit.iter_mut().for_each(|entry| shift(&mut entry.at, self.local.exported_at, ORIGIN));
+        self
+    }
+
+    /// Returns the end of the audit log, oldest first, for a leader that loads a ledger of this age at `now`.
+    #[must_use]
+    pub fn audit(&self, now: Time, age: Duration) -> Vec<AuditEntry> {
+        let mut audit = self.memory.audit.clone();
+        audit.iter_mut().for_each(|entry| shift(&mut entry.at, ORIGIN + age, now));
+        audit
     }
 
     /// Returns whether this ledger differs from an earlier one of the same run only in health history. If writes
     /// are expensive, it then need not be stored.
     #[must_use]
     pub fn adds_only_health_to(&self, earlier: &Self) -> bool {
-        let lasting =
-            |it: &Self| (it.term, it.configuration_index, it.memory.stable_size, it.memory.tombstones.len());
+        let lasting = |it: &Self| {
+            (
+                it.term,
+                it.configuration_index,
+                it.memory.history.stable_size,
+                it.memory.history.tombstones.len(),
+            )
+        };
         // The times in a ledger are relative to its export.
         let mut overrides = self.hand.clone();
-        shift_hand(&mut overrides, earlier.exported_at.0, self.exported_at.0);
+        shift_hand(&mut overrides, earlier.local.exported_at, self.local.exported_at);
+        let mut history = self.memory.history.clone();
+        shift_memory(&mut history, earlier.local.exported_at, self.local.exported_at);
+        let audited =
+            |it: &Self| it.memory.audit.last().map(|entry| (entry.term, entry.sequence, entry.text.clone()));
         lasting(self) == lasting(earlier)
+            && history.encoded_memory() == earlier.memory.history.encoded_memory()
+            && audited(self) == audited(earlier)
             && overrides == earlier.hand
-            && self.memory.changes.len() <= earlier.memory.changes.len()
+            && self.memory.history.changes.len() <= earlier.memory.history.changes.len()
     }
 
     /// Encodes the ledger as a header line with a checksum, followed by JSON.
@@ -108,8 +153,8 @@ impl Ledger {
     /// If the run has already observed the cluster, its observations take precedence and get no health credit.
     ///
     /// If the ledger is too old, is not from an earlier term, or fewer than half of its voters are members, only
-    /// its health history is dropped. Overrides, tombstones, the stable size and rate limit usage are still
-    /// imported.
+    /// its health history is dropped. Overrides, tombstones, the stable size, rate limit usage and the promoter's
+    /// memory are still imported.
     ///
     /// # Errors
     /// Fails if the ledger is corrupt, or belongs to another cluster (none of its voters is a member). See
@@ -151,7 +196,7 @@ impl Ledger {
     }
 
     fn history(&self, now: Time) -> History {
-        let mut memory = self.memory.clone();
+        let mut memory = self.memory.history.clone();
         for seen in memory.servers.values_mut() {
             // This leader must measure for itself how long a server has been dead.
             seen.credit = match seen.healthy {
@@ -171,14 +216,15 @@ impl Ledger {
     /// clock.
     fn without_health(&self, inputs: &Inputs, present: Time) -> History {
         let mut memory = History {
-            changes: self.memory.changes.clone(),
-            removals: self.memory.removals.clone(),
-            voter_removed_at: self.memory.voter_removed_at,
-            tombstones: self.memory.tombstones.clone(),
-            stable_size: self.memory.stable_size,
-            voters: self.memory.voters,
+            changes: self.memory.history.changes.clone(),
+            removals: self.memory.history.removals.clone(),
+            voter_removed_at: self.memory.history.voter_removed_at,
+            tombstones: self.memory.history.tombstones.clone(),
+            stable_size: self.memory.history.stable_size,
+            voters: self.memory.history.voters,
             ..History::default()
         };
+        memory.set_encoded_memory(self.memory.history.encoded_memory());
         // Do this before shifting: a clock that has just started cannot represent earlier times.
         forget_limits(&mut memory, &inputs.config.clone().unwrap_or_default(), present);
         shift_memory(&mut memory, present, inputs.now);
@@ -221,7 +267,7 @@ impl Ledger {
 
     fn check_bounds(&self) -> Result<(), LedgerError> {
         let corrupt = |what| Err(LedgerError::Corrupt { what });
-        let (memory, hand) = (&self.memory, &self.hand);
+        let (memory, hand) = (&self.memory.history, &self.hand);
         if memory.servers.len() > Self::SERVERS_MAX || memory.tombstones.len() > History::TOMBSTONES_MAX {
             return corrupt("too many servers");
         }
@@ -258,6 +304,7 @@ fn forget_limits(memory: &mut History, config: &Config, now: Time) {
 /// Merges into the run's memory the parts of the ledger that cannot be observed.
 fn merge_history(inputs: &Inputs, left: History) -> History {
     let mut memory = inputs.memory.clone();
+    memory.set_encoded_memory(left.encoded_memory());
     for (id, seen) in left.servers {
         let Some(own) = memory.servers.get_mut(&id) else { continue };
         own.proven |= seen.proven;
@@ -299,6 +346,18 @@ fn shift_memory(memory: &mut History, from: Time, to: Time) {
     memory.voter_removed_at.iter_mut().for_each(each);
     memory.suspended.iter_mut().for_each(|suspension| shift(&mut suspension.until, from, to));
     memory.tombstones.values_mut().for_each(|stone| shift(&mut stone.at, from, to));
+    let mut remembered = PromoterMemory::decode(memory.encoded_memory(), from);
+    remembered.times_mut().for_each(each);
+    memory.set_encoded_memory(remembered.encode().as_deref());
+}
+
+impl Inputs {
+    /// Moves the inputs to another clock, on which the present is `now`.
+    pub(crate) fn change_clock(&mut self, now: Time) {
+        shift_memory(&mut self.memory, self.now, now);
+        shift_hand(&mut self.hand, self.now, now);
+        self.now = now;
+    }
 }
 
 fn shift_server(seen: &mut ServerHistory, from: Time, to: Time) {

@@ -73,6 +73,7 @@ use self::impaired::Impaired;
 use self::plan::Considered;
 use self::policy::Policy;
 use self::safety::Safety;
+use crate::model::{Config, State};
 use crate::promoter::{Promoter, PromoterInput};
 
 impl Round {
@@ -88,14 +89,9 @@ impl Round {
     /// Like [`Round::run`], but reuses the allocations in `spare`.
     #[must_use]
     pub fn run_with(inputs: &Inputs, promoter: &dyn Promoter, spare: &mut RoundBuffers) -> Self {
-        let mut policy = match &inputs.silent_promoter {
-            Some(silent) => Policy::absent(&silent.name, &silent.fault),
-            None => Policy::new(promoter),
-        };
+        let mut policy = Policy::of(inputs, promoter);
         let config = inputs.config.clone().unwrap_or_default();
-        let (mut state, servers) = state::state(inputs, &config, &mut policy, spare);
-        let mut memory = state::memory(inputs, &state, servers);
-        last_resort::lift_damping(inputs, &config, &memory, &mut state, &mut policy);
+        let (mut state, mut memory) = observe(inputs, &config, &mut policy, spare);
         memory.suspended = suspension::judge(inputs, &config, &state);
         let suspended = suspension::reason(memory.suspended, inputs.now);
         let safety = Safety::new(inputs, &config, &state);
@@ -108,8 +104,35 @@ impl Round {
         let waits = plan.decisions.iter().filter_map(|decision| Some(inputs.now + decision.reason.left()?));
         let next_wake = waits.chain(vote_at).filter(|at| *at > inputs.now).min();
         let events = events::events(inputs, &state, &plan, &mut memory);
+        memory.set_encoded_memory(state.encoded_memory());
         Self { state, plan, events, memory, next_wake }
     }
+
+    /// Returns the state as the promoter sees it, before any decision.
+    pub(crate) fn promoter_view(inputs: &Inputs, promoter: &dyn Promoter) -> State {
+        let config = inputs.config.clone().unwrap_or_default();
+        observe(inputs, &config, &mut Policy::of(inputs, promoter), &mut RoundBuffers::default()).0
+    }
+}
+
+/// Builds the state on which the round decides, and the history for the next round.
+fn observe(
+    inputs: &Inputs,
+    config: &Config,
+    policy: &mut Policy<'_>,
+    spare: &mut RoundBuffers,
+) -> (State, History) {
+    let (mut state, servers) = state::state(inputs, config, policy, spare);
+    let history = state::memory(inputs, &state, servers);
+    // Until the ledger is loaded, the promoter's memory is unknown.
+    if inputs.orders_unread.is_none() {
+        let input = PromoterInput { now: inputs.now, config, state: &state, hand: &inputs.hand };
+        if let Some(memory) = policy.remember(&input) {
+            state.set_encoded_memory(memory.as_deref());
+        }
+    }
+    last_resort::lift_damping(inputs, config, &history, &mut state, policy);
+    (state, history)
 }
 
 /// Collects the candidate steps, most urgent first.

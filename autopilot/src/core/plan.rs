@@ -197,17 +197,13 @@ fn blocked_by(
         let reason = safety.probation(server);
         return Some(BlockedBy { reason, earliest: Some(server.stable_at) });
     }
-    let Some(decided) = decided else {
-        let held_back = inputs.hand.blocked_by(&server.id, inputs.now);
-        return without_time(
-            held_back.unwrap_or_else(|| Reason::NotWanted { promoter: policy.name().clone() }),
-        );
-    };
-    let reason = match (&decided.verdict, &decided.reason) {
-        (Verdict::Chosen, _) => Reason::NextRound,
+    let reason = match decided.map(|decided| (&decided.verdict, &decided.reason)) {
+        None => (inputs.hand.blocked_by(&server.id, inputs.now))
+            .unwrap_or_else(|| Reason::NotWanted { promoter: policy.name().clone() }),
+        Some((Verdict::Chosen, _)) => Reason::NextRound,
         // The chosen step is a swap that promotes this server.
-        (_, Reason::OneStepAtATime { first }) if *first == server.id => Reason::NextRound,
-        (Verdict::Deferred | Verdict::Refused, reason) => reason.clone(),
+        Some((_, Reason::OneStepAtATime { first })) if *first == server.id => Reason::NextRound,
+        Some((Verdict::Deferred | Verdict::Refused, reason)) => reason.clone(),
     };
     let earliest = match &reason {
         Reason::NextRound => inputs.next_reconcile,

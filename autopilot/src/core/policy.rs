@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use raft_types::ServerId;
 
-use crate::model::{Reason, ServerState, State};
+use super::inputs::{Inputs, UnresponsivePromoter};
+use crate::model::{PromoterMemory, Reason, ServerState, State};
 use crate::promoter::{Changes, DeadServers, Description, Promoter, PromoterInput};
 
 pub(super) struct Policy<'a> {
@@ -18,15 +19,14 @@ pub(super) struct Policy<'a> {
 }
 
 impl<'a> Policy<'a> {
-    pub(super) fn new(promoter: &'a dyn Promoter) -> Self {
+    /// Returns the promoter, or a stand-in if the inputs say that it is unresponsive.
+    pub(super) fn of(inputs: &Inputs, promoter: &'a dyn Promoter) -> Self {
+        if let Some(UnresponsivePromoter { name, fault }) = &inputs.silent_promoter {
+            return Self { promoter: None, name: Arc::from(name.as_str()), fault: Some(fault.clone()) };
+        }
         let mut policy = Self { promoter: Some(promoter), name: Arc::from("unnamed"), fault: None };
         policy.name = policy.ask(|promoter| Arc::from(promoter.name())).unwrap_or_default();
         policy
-    }
-
-    /// Creates a stand-in for an unresponsive promoter.
-    pub(super) fn absent(name: &str, fault: &str) -> Self {
-        Self { promoter: None, name: Arc::from(name), fault: Some(fault.to_owned()) }
     }
 
     /// Returns the fault if the promoter is unresponsive.
@@ -50,6 +50,19 @@ impl<'a> Policy<'a> {
 
     pub(super) fn changes(&mut self, input: &PromoterInput<'_>) -> Changes {
         self.ask(|promoter| promoter.changes(input)).unwrap_or_default()
+    }
+
+    /// Returns the promoter's new memory in encoded form, or `None` if the previous one stays.
+    pub(super) fn remember(&mut self, input: &PromoterInput<'_>) -> Option<Option<String>> {
+        let mut memory = input.memory();
+        self.ask(|promoter| promoter.remember(input, &mut memory))?;
+        let encoded = memory.encode();
+        let (bytes, limit) = (encoded.as_ref().map_or(0, String::len), PromoterMemory::BYTES_MAX);
+        if bytes > limit {
+            self.fault.get_or_insert_with(|| format!("its memory has {bytes} bytes, the limit is {limit}"));
+            return None;
+        }
+        Some(encoded)
     }
 
     /// Returns false if the promoter fails.

@@ -8,7 +8,7 @@ use super::inputs::Inputs;
 use super::plan::Candidate;
 use super::policy::Policy;
 use super::safety::Safety;
-use super::{removal, returning};
+use super::{drain, removal, returning};
 use crate::model::{Action, Reason, ServerState, State, Step};
 use crate::promoter::{Changes, PromoterInput, ProposedChange};
 
@@ -54,6 +54,10 @@ pub(super) fn candidates(
         }
         Ok(Step::Transfer { id: server.id.clone() })
     });
+    let abdication = leader.is_none().then(|| abdicate(inputs, input, safety, policy, &changes)).flatten();
+    if abdication.as_ref().is_some_and(|transfer| transfer.judged.is_ok()) {
+        demotions.retain(|demotion| !matches!(demotion.judged, Err(Reason::IsLeader)));
+    }
     let mut ordered = Vec::new();
     if !input.config.removal.swap && input.state.voters.len() % 2 == 1 {
         let unhealthy = |id: &ServerId| input.state.server(id).is_some_and(|server| !server.health.healthy);
@@ -70,8 +74,25 @@ pub(super) fn candidates(
     }
     ordered.extend(promotions);
     ordered.extend(demotions);
-    ordered.extend(transfer);
+    ordered.extend(transfer.into_iter().chain(abdication));
     ordered
+}
+
+/// Turns a proposal to demote the leader into a transfer to a voter that the promoter keeps. The next leader demotes it.
+fn abdicate(
+    inputs: &Inputs,
+    input: &PromoterInput<'_>,
+    safety: &Safety<'_>,
+    policy: &Policy<'_>,
+    changes: &Changes,
+) -> Option<Candidate> {
+    let leader = input.state.leader.as_ref().filter(|_| inputs.capabilities.demotion)?;
+    let demotion = changes.demotions.iter().find(|demotion| demotion.server == *leader)?;
+    let stays = |server: &ServerState| {
+        !server.is_ruled_out() && changes.demotions.iter().all(|demotion| demotion.server != server.id)
+    };
+    let why = Reason::Policy { promoter: policy.name().clone(), text: demotion.reason.clone() };
+    Some(drain::transfer_leadership(inputs, input.state, safety, why, stays))
 }
 
 /// Holds one demotion back for each promotion that cannot be made now, so that the voters never become fewer than the

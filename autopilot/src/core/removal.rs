@@ -57,7 +57,8 @@ pub(super) fn removals(
         }
     }
     for server in state.servers.values().filter(|s| s.node_status == NodeStatus::Unknown) {
-        removals.push(refused(&server.id, Reason::StatusUnknown));
+        let failure = general.doubt.clone().filter(|_| inputs.known.error.is_some());
+        removals.push(refused(&server.id, failure.unwrap_or(Reason::StatusUnknown)));
     }
     let is_dead = |id: &ServerId| dead.values().any(|ids| ids.contains(id));
     for id in general.keep.iter().flat_map(|keep| keep.keys()).filter(|id| !is_dead(id)) {

@@ -97,6 +97,7 @@ impl Replay {
         self.history = Some(Previous {
             recorded: Round::run(&record.inputs, promoter).memory,
             own: std::mem::take(&mut round.memory),
+            before_ledger: inputs.orders_unread.is_some(),
         });
         let (then, replayed) = (record.step.clone(), round.plan.step.take());
         let ids: Vec<_> = then.iter().chain(&replayed).map(|planned| planned.step.id().clone()).collect();
@@ -115,6 +116,8 @@ struct Previous {
     recorded: History,
     /// Under the replay's configuration.
     own: History,
+    /// Whether the ledger, and with it the promoter's memory, was yet to be loaded.
+    before_ledger: bool,
 }
 
 impl Previous {
@@ -132,9 +135,12 @@ impl Previous {
 
     /// Combines the replay's health history with the steps actually taken before the next record. If the replay
     /// matched the recording, returns the next record's memory unchanged.
-    fn within(self, next: &History) -> History {
+    fn within(mut self, next: &History) -> History {
         if self.own == self.recorded {
             return next.clone();
+        }
+        if self.before_ledger {
+            self.own.set_encoded_memory(next.encoded_memory());
         }
         History {
             // Includes the time for which the run was busy after the last round.

@@ -47,7 +47,7 @@ pub enum Trigger {
 
 /// The state that one autopilot run carries between rounds.
 ///
-/// For each round, get the mode from [`Run::mode`], pass the application's responses to [`Run::heard`], and call
+/// For each round, get the mode from [`Run::mode`], pass the application's responses to [`Run::record_responses`], and call
 /// [`Round::run`](super::Round::run) with [`Run::inputs`]. Store the round's memory in [`Run::memory`]. After a
 /// reconciliation, call [`Run::reconciled`], and report the outcome of its step with [`Run::performed`] or
 /// [`Run::failed`].
@@ -77,7 +77,7 @@ pub struct Run {
     measurements: Measurements,
 }
 
-/// The inputs gathered for one round, other than those passed to [`Run::heard`].
+/// The inputs gathered for one round, other than those passed to [`Run::record_responses`].
 #[derive(Clone, Debug)]
 pub struct Gathered {
     /// The engine's view of the cluster.
@@ -92,6 +92,13 @@ pub struct Gathered {
     pub hand: Overrides,
     /// Whether autopilot may change members on its own.
     pub reconciliation_enabled: bool,
+}
+impl Gathered {
+    /// Returns the operator overrides.
+    #[must_use]
+    pub const fn overrides(&self) -> &Overrides {
+        &self.hand
+    }
 }
 
 impl Run {

@@ -59,6 +59,7 @@ pub(super) fn state(
     summarise(&mut state);
     let observed = limits::stable_size(inputs, &state);
     state.stable_size = inputs.memory.stable_size;
+    state.set_encoded_memory(inputs.memory.encoded_memory());
     let eligible = mark_blocked(inputs, &mut state, policy);
     returning::trust(inputs, config, policy, &mut state);
     describe(inputs, &mut state, policy, &mut said);
@@ -133,8 +134,9 @@ fn evaluate_member(
         Some(before) => reuse::copy(seen, before),
         None => *seen = ServerHistory::default(),
     }
-    // A member that the application does not know counts as left.
-    let node_status = known.map_or(NodeStatus::Left, |server| server.node_status);
+    // A member counts as left if the application omits it, but not if the application failed to respond.
+    let omitted = if inputs.known.error.is_some() { NodeStatus::Unknown } else { NodeStatus::Left };
+    let node_status = known.map_or(omitted, |server| server.node_status);
     let sample = health::sample(inputs, config, view.id == *id, stats, &measured, before);
     let progress = Progress::measure(
         inputs,
@@ -187,7 +189,9 @@ pub(super) fn summarise(state: &mut State) {
     voters.extend(state.servers.values().filter(|server| server.is_voter()));
     voters.sort_unstable_by(|a, b| server_order(a, b));
     let healthy = voters.iter().filter(|voter| voter.health.healthy).count();
-    let all_voters_healthy = !voters.is_empty() && healthy == voters.len();
+    // The severity reports what is known to be wrong.
+    let presumed = healthy + voters.iter().filter(|voter| voter.health.is_unknown()).count();
+    let all_voters_healthy = !voters.is_empty() && presumed == voters.len();
     state.voters = voters.into_iter().map(|voter| voter.id.clone()).collect();
     state.quorum = state.voters.len() / 2 + 1;
     state.failure_tolerance = healthy.saturating_sub(state.quorum);
@@ -195,7 +199,7 @@ pub(super) fn summarise(state: &mut State) {
     state.severity = match (state.healthy, all_voters_healthy) {
         (true, _) => Severity::Healthy,
         (false, true) => Severity::Informational,
-        (false, false) if state.failure_tolerance > 0 => Severity::Degraded,
+        (false, false) if presumed > state.quorum => Severity::Degraded,
         (false, false) => Severity::QuorumAtRisk,
     };
 }
@@ -215,6 +219,7 @@ fn describe(inputs: &Inputs, state: &mut State, policy: &mut Policy<'_>, said: &
         details.append(&mut state.details);
     }
     state.details = details;
+    state.set_encoded_memory(inputs.memory.encoded_memory());
     let (standbys, by_domain) = tolerance::judge(inputs, state, policy);
     state.domain_tolerance = by_domain;
     state.optimistic_failure_tolerance = policy.optimistic_failure_tolerance(state).unwrap_or_else(|| {

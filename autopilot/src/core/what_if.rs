@@ -17,7 +17,8 @@ pub(super) fn accepts_leader(input: &PromoterInput<'_>, policy: &mut Policy<'_>,
     }
     set_role(&mut state, target, RaftState::Leader);
     state.first_state_at = Time::ZERO;
-    ask(input, policy, state).leader.is_none()
+    let changes = ask(input, policy, state);
+    changes.leader.is_none() && changes.demotions.iter().all(|demotion| demotion.server != *target)
 }
 
 /// Returns the standby that the promoter would promote if `voter` were gone, among those that are `suitable`. The
@@ -28,8 +29,7 @@ pub(super) fn replacement<'a>(
     voter: &ServerState,
     suitable: impl Fn(&ServerState) -> bool,
 ) -> Option<&'a ServerState> {
-    let is_candidate =
-        |it: &ServerState| it.is_promotable(input.now) && it.blocked_by.is_none() && suitable(it);
+    let is_candidate = |it: &ServerState| it.is_promotable(input.now) && suitable(it);
     input.state.servers.values().find(|server| is_candidate(server))?;
     let mut without = input.state.clone();
     set_role(&mut without, &voter.id, RaftState::Nonvoter);

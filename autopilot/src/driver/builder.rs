@@ -2,13 +2,14 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use raft_types::{Clock, Term};
 use tokio::sync::{Mutex, broadcast, mpsc};
 use tokio_util::sync::CancellationToken;
 
+use super::faults::Faults;
 use super::handle::{Autopilot, Shared};
 use super::ports::{CallSlots, Ports};
 use super::task::{Published, Subscriptions, Task};
@@ -153,7 +154,7 @@ impl Builder {
 
     /// Sets whether automatic changes are enabled at start. Default: true. Disable them on a follower, or to
     /// monitor only. A run on a follower accepts no operator overrides, and neither loads nor stores the
-    /// ledger.
+    /// ledger. A run that starts disabled moves to each later term in which this server leads.
     #[must_use]
     pub fn reconciliation(mut self, enabled: bool) -> Self {
         self.reconciliation = enabled;
@@ -171,7 +172,8 @@ impl Builder {
         self
     }
 
-    /// Starts autopilot for `term`. It makes decisions only while this server is the leader in that term.
+    /// Starts autopilot for `term`. It makes decisions only while this server is the leader in that term, unless
+    /// it starts with [reconciliation](Builder::reconciliation) disabled.
     /// Returns once the first state is computed, or after one second.
     ///
     /// Any earlier run of this builder is stopped and awaited first. Two builders on one engine do not
@@ -188,7 +190,8 @@ impl Builder {
         let (requests, received) = mpsc::channel(COMMANDS_MAX);
         let (published, Subscriptions { state, plan, status, hand, findings }) = Published::new();
         let shared = Arc::new(Shared {
-            term,
+            term: AtomicU64::new(term.0),
+            follows_terms: AtomicBool::new(!self.reconciliation),
             epoch: self.clock.now(),
             clock: self.clock.clone(),
             cancel: CancellationToken::new(),
@@ -200,6 +203,7 @@ impl Builder {
             hand,
             findings,
             events: broadcast::Sender::new(Autopilot::EVENTS_MAX),
+            inherited_audit: parking_lot::Mutex::default(),
         });
         let ports = Ports {
             cluster: self.cluster.clone(),
@@ -208,6 +212,7 @@ impl Builder {
             intervals: self.intervals.within_bounds(),
             fast_repair: self.fast_repair.unwrap_or(!self.custom_reconcile),
             slots: self.slots.clone(),
+            faults: Faults::default(),
         };
         let started = Autopilot { shared: shared.clone(), by: Actor::REQUESTER, forced: false };
         *last = Some(started.clone());

@@ -7,7 +7,7 @@ use raft_types::{Configuration, LogIndex, ServerAddress, ServerId};
 use tokio::time::Instant;
 
 use super::command::Reply;
-use super::error::RequestError;
+use super::error::{RemoveServerError, RequestError};
 use super::task::Task;
 
 use crate::model::{Actor, ClusterError, ClusterView, Event, EventKind, InputsHash, Performed, Reason, Step};
@@ -66,6 +66,14 @@ impl ChangeRequest {
 pub(super) struct InFlight {
     asked: ChangeRequest,
     reply: Option<Reply<ServerId, RequestError>>,
+}
+
+/// A requested removal, and its log index once it has completed.
+#[derive(Debug)]
+pub(super) struct PendingRemoval {
+    pub(super) id: ServerId,
+    pub(super) index: Option<LogIndex>,
+    pub(super) reply: Reply<LogIndex, RemoveServerError>,
 }
 
 /// How many changes with an unknown outcome are tracked.
@@ -137,6 +145,7 @@ impl Task {
     /// Submits a change, waits for the outcome and emits its event. Returns `None` for a leadership transfer,
     /// which creates no configuration entry.
     pub(super) async fn change(&mut self, asked: ChangeRequest) -> Result<Option<LogIndex>, ClusterError> {
+        self.audit_transfer(&asked).await;
         self.in_flight = Some(InFlight { asked, reply: None });
         self.submit().await
     }
@@ -144,9 +153,29 @@ impl Task {
     /// Like [`Task::change`], for a leadership transfer. A transfer usually stops this run before the engine
     /// responds, and the caller gets a reply even then.
     pub(super) async fn change_leader(&mut self, asked: ChangeRequest, reply: Reply<ServerId, RequestError>) {
+        self.audit_transfer(&asked).await;
         self.in_flight = Some(InFlight { asked, reply: Some(reply) });
         // The outcome has already been sent to the caller.
         let _ = self.submit().await;
+    }
+
+    /// Stores the audit entry of a transfer beforehand, because this server cannot write afterwards. An unhealthy
+    /// leader does not wait for that.
+    async fn audit_transfer(&mut self, asked: &ChangeRequest) {
+        let state = self.shared.state.borrow().clone();
+        let is_healthy =
+            state.leader.as_ref().and_then(|id| state.server(id)).is_some_and(|it| it.health.healthy);
+        if asked.change.moves_leadership() && is_healthy {
+            let ChangeRequest { change, reason, by, .. } = asked;
+            self.add_note(
+                "transferring".to_owned(),
+                by,
+                change.server().clone(),
+                reason.code(),
+                reason.to_string(),
+            )
+            .await;
+        }
     }
 
     async fn submit(&mut self) -> Result<Option<LogIndex>, ClusterError> {
@@ -186,7 +215,7 @@ impl Task {
         self.unsettled.retain(|other| !other.change.repeats(&change));
         let gone = change.loser().and_then(|id| self.known_server(id));
         let incarnation = gone.as_ref().and_then(|server| server.incarnation);
-        let (at, term, why) = (self.now(), self.shared.term, &reason);
+        let (at, term, why) = (self.now(), self.shared.term(), &reason);
         let how = Performed { at, term, by: &by, why, index, incarnation };
         let stones = self.run.memory.tombstones.clone();
         let what = match &change {
@@ -196,6 +225,9 @@ impl Task {
             }
             Change::Remove { id, voted } => {
                 self.run.removed(id, *voted, &how);
+                if let Some(removal) = self.removal.as_mut().filter(|removal| removal.id == *id) {
+                    removal.index = index;
+                }
                 EventKind::Removed
             }
             Change::Add { id, .. } => {
@@ -259,6 +291,14 @@ impl Task {
                 (true, false) => {}
                 (false, _) => self.unsettled.push(asked),
             }
+        }
+    }
+
+    /// On stop, acknowledges a requested removal that has completed.
+    pub(super) fn reply_to_removal(&mut self) {
+        if let Some(PendingRemoval { index: Some(index), reply, .. }) = self.removal.take() {
+            // The caller may have gone.
+            let _ = reply.send(Ok(index));
         }
     }
 

@@ -2,8 +2,9 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use parking_lot::Mutex;
 use raft_types::{Clock, LogIndex, ServerAddress, ServerId, Term, Time};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -13,7 +14,8 @@ use super::command::{Command, Join, Request};
 use super::error::{AddServerError, ApplyError, PruneError, RemoveServerError, RequestError};
 use crate::core::{DryRunPlan, Explanation, Record, RecordedRound, explain};
 use crate::model::{
-    Actor, AddServerOutcome, ApplyReport, Event, Finding, Overrides, Plan, PruneReport, ServerHealth, State,
+    Actor, AddServerOutcome, ApplyReport, AuditEntry, Event, Finding, Overrides, Plan, PruneReport,
+    ServerHealth, State,
 };
 use crate::ports::{ApplicationIntegration, Cluster};
 
@@ -43,7 +45,9 @@ const BEGIN: Time = Time::from_millis(Overrides::SPAN_MAX.as_secs() * 1_000 * 10
 /// What the handles share with the task: channels and flags only.
 #[derive(Debug)]
 pub(super) struct Shared {
-    pub(super) term: Term,
+    pub(super) term: AtomicU64,
+    /// Whether the run continues in each later term in which this server leads.
+    pub(super) follows_terms: AtomicBool,
     pub(super) clock: Clock,
     /// The reading of `clock` that corresponds to [`BEGIN`].
     pub(super) epoch: Time,
@@ -56,9 +60,13 @@ pub(super) struct Shared {
     pub(super) hand: watch::Receiver<Arc<Overrides>>,
     pub(super) findings: watch::Receiver<Arc<[Finding]>>,
     pub(super) events: broadcast::Sender<Event>,
+    pub(super) inherited_audit: Mutex<Arc<[AuditEntry]>>,
 }
 
 impl Shared {
+    pub(super) fn term(&self) -> Term {
+        Term(self.term.load(Ordering::Relaxed))
+    }
     pub(super) fn now(&self) -> Time {
         BEGIN + self.clock.now().since(self.epoch)
     }
@@ -67,7 +75,7 @@ impl Shared {
 impl fmt::Debug for Autopilot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Autopilot")
-            .field("term", &self.shared.term)
+            .field("term", &self.shared.term())
             .field("status", &self.status())
             .finish_non_exhaustive()
     }
@@ -103,7 +111,8 @@ impl Autopilot {
     }
 
     /// Returns what needs an operator's attention as of the last round: the engine's alarms, why failure
-    /// tolerance is lower than it could be (`low-tolerance`), and slow disks (`slow-disk`). Empty after a stop.
+    /// tolerance is lower than it could be (`low-tolerance`), slow disks (`slow-disk`), failing or slow calls to the
+    /// application (`application-error`), and others. Empty after a stop.
     #[must_use]
     pub fn findings(&self) -> Arc<[Finding]> {
         self.shared.findings.borrow().clone()
@@ -131,10 +140,11 @@ impl Autopilot {
         self.shared.now()
     }
 
-    /// Returns the Raft term of this run. It makes no decisions in any other term.
+    /// Returns the Raft term of this run. It makes no decisions in any other term, but see
+    /// [`Autopilot::enable_reconciliation`].
     #[must_use]
     pub fn term(&self) -> Term {
-        self.shared.term
+        self.shared.term()
     }
 
     /// Returns whether autopilot is running.
@@ -148,7 +158,11 @@ impl Autopilot {
     }
 
     /// Enables automatic changes. Requests such as [`Autopilot::add_server`] are not affected.
+    ///
+    /// From then on, the run moves to each later term in which this server leads, with the ledger of the previous
+    /// leader. So a program can start one run per server, and call this whenever it gains leadership.
     pub fn enable_reconciliation(&self) {
+        self.shared.follows_terms.store(true, Ordering::Relaxed);
         self.shared.reconciliation.store(true, Ordering::Relaxed);
     }
 
@@ -353,15 +367,19 @@ impl Autopilot {
         &self,
         command: impl FnOnce(oneshot::Sender<Result<T, E>>) -> Command,
     ) -> Result<T, E> {
-        if self.shared.cancel.is_cancelled() {
-            return Err(RequestError::NotRunning.into());
-        }
         let (reply, answer) = oneshot::channel();
-        let request = Request { by: self.by.clone(), forced: self.forced, command: command(reply) };
+        self.send(command(reply))?;
+        answer.await.map_err(|_| RequestError::Stopped)?
+    }
+
+    pub(super) fn send(&self, command: Command) -> Result<(), RequestError> {
+        if self.shared.cancel.is_cancelled() {
+            return Err(RequestError::NotRunning);
+        }
+        let request = Request { by: self.by.clone(), forced: self.forced, command };
         self.shared.requests.try_send(request).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => RequestError::Overloaded,
             mpsc::error::TrySendError::Closed(_) => RequestError::NotRunning,
-        })?;
-        answer.await.map_err(|_| RequestError::Stopped)?
+        })
     }
 }

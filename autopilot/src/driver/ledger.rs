@@ -52,8 +52,12 @@ impl Task {
         self.unread = None;
         let Some(stored) = stored else { return };
         let read = Ledger::decode(&stored.ledger);
-        let refused = match read.and_then(|read| read.import_between(inputs, stored.age_min, stored.age)) {
-            Ok(Takeover { memory, hand, refused }) => {
+        let imported = read.and_then(|read| {
+            Ok((read.import_between(inputs, stored.age_min, stored.age)?, read.audit(inputs.now, stored.age)))
+        });
+        let refused = match imported {
+            Ok((Takeover { memory, hand, refused }, audit)) => {
+                self.inherit_audit(audit);
                 (inputs.memory, inputs.hand) = (memory, hand.clone());
                 self.run.imported(inputs);
                 self.hand = hand;
@@ -124,7 +128,7 @@ impl Task {
     pub(super) fn export(&self) -> Ledger {
         let state = self.shared.state.borrow().clone();
         let ledger = Ledger::export(&state, &self.run.memory, &self.hand, &self.config, self.now());
-        Ledger { term: self.shared.term, ..ledger }
+        Ledger { term: self.shared.term(), ..ledger }.with_audit(self.timeline.trail())
     }
 
     /// Has the application store the ledger. Fails unless this server is the leader, has observed the cluster
@@ -137,14 +141,16 @@ impl Task {
         let begun = self.now();
         let stored = self.ports.store_ledger(Arc::new(self.export()), timeout).await;
         self.was_busy(begun, timeout);
-        match &stored {
-            Ok(()) => {
-                self.unstored = false;
-                self.run.stored(begun);
-            }
-            Err(error) => tracing::warn!(error, "failed to store the ledger"),
+        let is_kept = stored?;
+        self.unstored = false;
+        self.run.stored(begun);
+        if !is_kept && (!self.hand.is_empty() || self.run.memory.encoded_memory().is_some()) {
+            let text = "operator overrides and the promoter's memory will not survive a change of leader; implement \
+                        `store_ledger` and `load_ledger`";
+            self.ports.faults.set("ledger", "ledger-not-stored", text.to_owned());
+            self.publish_findings();
         }
-        stored
+        Ok(())
     }
 
     /// Stores the ledger after a reconcile. A failure only leaves the stored ledger older until the next one.

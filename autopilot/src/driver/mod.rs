@@ -12,6 +12,7 @@ mod builder;
 mod changes;
 mod command;
 mod error;
+mod faults;
 mod handle;
 mod isolate;
 mod leave;

@@ -1,4 +1,4 @@
-//! Operator overrides ("orders": cordon, drain, pause and maintenance windows), and related queries.
+//! Operator overrides (cordon, drain, pause and maintenance windows), and related queries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -41,7 +41,7 @@ impl Autopilot {
     /// Excludes a server from promotions and leadership transfers. It keeps its current role.
     ///
     /// # Errors
-    /// As for [`Autopilot::order`].
+    /// As for [`Autopilot::apply_override`].
     pub async fn cordon(
         &self,
         server: impl Into<ServerId>,
@@ -53,7 +53,7 @@ impl Autopilot {
     /// Lifts [`Autopilot::cordon`].
     ///
     /// # Errors
-    /// As for [`Autopilot::order`].
+    /// As for [`Autopilot::apply_override`].
     pub async fn uncordon(&self, server: impl Into<ServerId>) -> Result<Arc<Overrides>, OverrideError> {
         self.apply_override(OverrideRequest::Uncordon { server: server.into() }).await
     }
@@ -62,7 +62,7 @@ impl Autopilot {
     /// it is drained. [`EventKind::DrainDone`] reports completion; until then, use [`Autopilot::safe_to_stop`].
     ///
     /// # Errors
-    /// As for [`Autopilot::order`].
+    /// As for [`Autopilot::apply_override`].
     pub async fn drain(
         &self,
         server: impl Into<ServerId>,
@@ -74,7 +74,7 @@ impl Autopilot {
     /// Lifts [`Autopilot::drain`], which makes the server eligible for promotion again.
     ///
     /// # Errors
-    /// As for [`Autopilot::order`].
+    /// As for [`Autopilot::apply_override`].
     pub async fn undrain(&self, server: impl Into<ServerId>) -> Result<Arc<Overrides>, OverrideError> {
         self.apply_override(OverrideRequest::Undrain { server: server.into() }).await
     }
@@ -82,7 +82,7 @@ impl Autopilot {
     /// Suspends automatic changes for `lasts`, then resumes them. Explicit requests are still served.
     ///
     /// # Errors
-    /// As for [`Autopilot::order`].
+    /// As for [`Autopilot::apply_override`].
     pub async fn pause(
         &self,
         lasts: Duration,
@@ -94,7 +94,7 @@ impl Autopilot {
     /// Ends [`Autopilot::pause`].
     ///
     /// # Errors
-    /// As for [`Autopilot::order`].
+    /// As for [`Autopilot::apply_override`].
     pub async fn resume(&self) -> Result<Arc<Overrides>, OverrideError> {
         self.apply_override(OverrideRequest::Resume).await
     }
@@ -108,7 +108,7 @@ impl Autopilot {
     }
 
     /// Returns the active operator overrides as of the last round, without blocking. Empty after a stop, and
-    /// after a failover until the ledger is loaded: see [`Autopilot::orders`].
+    /// after a failover until the ledger is loaded: see [`Autopilot::overrides`].
     #[must_use]
     pub fn last_overrides(&self) -> Arc<Overrides> {
         self.shared.hand.borrow().clone()
@@ -138,6 +138,7 @@ impl Autopilot {
     }
 
     /// Returns the audit log of this run: the last [`Autopilot::AUDIT_MAX`] changes and overrides, oldest first.
+    /// [`Autopilot::inherited_audit`] has those of earlier leaders.
     ///
     /// # Errors
     /// See [`RequestError`]. Cancel safe.

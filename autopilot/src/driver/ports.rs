@@ -2,19 +2,21 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use raft_types::{LogIndex, ServerId, Time};
 
 use super::builder::Intervals;
 use super::changes::Change;
+use super::faults::Faults;
 use super::isolate::{CallError, CallSlot};
 use crate::core::{Gathered, KnownServers, Run, expected};
 use crate::model::{
     Capabilities, ClusterError, ClusterView, Config, Event, Finding, KnownServer, Latency, Ledger, Links,
     NodeStatus, Overrides, ServerStats, State, Step, Witnesses,
 };
-use crate::ports::{ApplicationIntegration, Cluster, StoredLedger};
+use crate::ports::{ApplicationError, ApplicationIntegration, Cluster, StoredLedger};
 use crate::promoter::Promoter;
 
 /// The engine, the application and their timeouts.
@@ -26,6 +28,7 @@ pub(super) struct Ports {
     pub(super) intervals: Intervals,
     pub(super) fast_repair: bool,
     pub(super) slots: Arc<CallSlots>,
+    pub(super) faults: Faults,
 }
 
 /// One slot for each kind of call.
@@ -106,16 +109,14 @@ impl Ports {
     async fn leader_reachability(&self) -> Option<Witnesses> {
         let application = self.application.clone();
         let asked = async move { application.leader_reachability().await };
-        self.slots.reachability.call(self.intervals.query, asked).await.ok().flatten()
+        let answer = self.slots.reachability.call(self.intervals.query, asked).await;
+        self.faults.record("leader_reachability", answer).ok().flatten()
     }
 
     async fn links(&self) -> Links {
         let application = self.application.clone();
-        self.slots
-            .links
-            .call(self.intervals.query, async move { application.links().await })
-            .await
-            .unwrap_or_default()
+        let answer = self.slots.links.call(self.intervals.query, async move { application.links().await });
+        self.faults.record("links", answer.await).unwrap_or_default()
     }
 
     pub(super) async fn caught_up(&self, timeout: Duration) -> Result<(), ClusterError> {
@@ -140,9 +141,6 @@ impl Ports {
         );
         let EngineReport { view, capabilities, alarms, latencies } = engine?;
         run.measured(latencies, links);
-        if let Err(error) = &known {
-            tracing::warn!(%error, "failed to get the known servers from the application");
-        }
         run.record_responses(now, config, known);
         let asked = run.config().is_some_and(|config| config.health.witnesses > 0);
         let known = run.known();
@@ -165,6 +163,7 @@ impl Ports {
         let members = view.configuration.servers().iter().filter(|_| asked);
         let silent: Vec<ServerId> = members.map(|m| m.id.clone()).filter(|id| !alive(id)).collect();
         if silent.is_empty() {
+            self.faults.clear("witnesses");
             return BTreeMap::new();
         }
         let application = self.application.clone();
@@ -172,45 +171,37 @@ impl Ports {
             .slots
             .witnesses
             .call(self.intervals.query, async move { application.witnesses(&silent).await });
-        answer.await.unwrap_or_else(|error| {
-            tracing::warn!(%error, "failed to query witnesses");
-            BTreeMap::new()
-        })
+        self.faults.record("witnesses", answer.await).unwrap_or_default()
     }
 
     pub(super) async fn load_ledger(&self) -> Result<Option<StoredLedger>, String> {
         let application = self.application.clone();
-        let answer = self.slots.load.call(self.intervals.query, async move {
-            application.load_ledger().await.map_err(|error| error.to_string())
-        });
-        answer.await.unwrap_or_else(|error| Err(error.to_string()))
+        let answer =
+            self.slots.load.call(self.intervals.query, async move { application.load_ledger().await });
+        self.faults.record("load_ledger", flattened(answer.await))
     }
 
-    pub(super) async fn store_ledger(&self, ledger: Arc<Ledger>, timeout: Duration) -> Result<(), String> {
+    /// Returns false if the application does not implement `store_ledger`.
+    pub(super) async fn store_ledger(&self, ledger: Arc<Ledger>, timeout: Duration) -> Result<bool, String> {
         let application = self.application.clone();
         let answer = self.slots.store.call(timeout, async move {
-            application.store_ledger(&ledger).await.map_err(|error| error.to_string())
+            application.store_ledger(&ledger).await.map(|()| !ledger.local.discarded.load(Ordering::Relaxed))
         });
-        answer.await.unwrap_or_else(|error| Err(error.to_string()))
+        self.faults.record("store_ledger", flattened(answer.await))
     }
 
     /// Returns `None` if the call fails or the result is invalid, so that the previous configuration stays in use.
     async fn config(&self) -> Option<Option<Config>> {
         let application = self.application.clone();
-        match self.slots.config.call(self.intervals.query, async move { application.config().await }).await {
-            Ok(Some(config)) => match config.validate() {
-                Ok(()) => Some(Some(config)),
-                Err(error) => {
-                    tracing::warn!(%error, "ignoring an invalid autopilot configuration");
-                    None
-                }
-            },
-            Ok(None) => Some(None),
-            Err(error) => {
-                tracing::warn!(%error, "failed to get the configuration from the application");
-                None
-            }
+        let answer = self.slots.config.call(self.intervals.query, async move { application.config().await });
+        let config = self.faults.record("config", answer.await).ok()?;
+        if let Some(Err(error)) = config.as_ref().map(Config::validate) {
+            let text =
+                format!("the configuration is invalid, so the previous one, if any, stays in use: {error}");
+            self.faults.set("config", "invalid-config", text);
+            return None;
         }
+        Some(config)
     }
 
     /// Returns the application's current policy.
@@ -218,15 +209,14 @@ impl Ports {
         let application = self.application.clone();
         let answer =
             self.slots.policy.call(self.intervals.query, async move { application.promoter().await });
-        Ok(answer.await?.unwrap_or_else(|| self.promoter.clone()))
+        Ok(self.faults.record("promoter", answer.await)?.unwrap_or_else(|| self.promoter.clone()))
     }
 
     async fn known(&self) -> Result<Vec<KnownServer>, String> {
         let application = self.application.clone();
-        let answer = self.slots.known.call(self.intervals.query, async move {
-            application.known_servers().await.map_err(|error| error.to_string())
-        });
-        answer.await.unwrap_or_else(|error| Err(error.to_string()))
+        let answer =
+            self.slots.known.call(self.intervals.query, async move { application.known_servers().await });
+        self.faults.record("known_servers", flattened(answer.await))
     }
 
     /// Fetches the application's server statistics. A failure yields an empty map.
@@ -238,10 +228,7 @@ impl Ports {
             .slots
             .fetch
             .call(self.intervals.query, async move { application.fetch_server_stats(&servers).await });
-        answer.await.unwrap_or_else(|error| {
-            tracing::warn!(%error, "failed to fetch server stats");
-            Some(BTreeMap::new())
-        })
+        self.faults.record("fetch_server_stats", answer.await).unwrap_or_else(|_| Some(BTreeMap::new()))
     }
 
     /// Delivers a new state and the events concurrently, so that both fit in one timeout.
@@ -259,12 +246,8 @@ impl Ports {
             }
         });
         let (told, noticed) = tokio::join!(told, noticed);
-        if let Err(error) = told {
-            tracing::warn!(%error, "failed to notify the application of the new state");
-        }
-        if let Err(error) = noticed {
-            tracing::warn!(%error, "failed to deliver events to the application");
-        }
+        let _ = self.faults.record("notify_state", told);
+        let _ = self.faults.record("notify_events", noticed);
     }
 
     pub(super) async fn forget(&self, server: KnownServer) {
@@ -341,4 +324,8 @@ impl Ports {
     ) -> Result<T, CallError> {
         self.slots.promoter.call(self.intervals.query, async move { question(&*promoter) }).await
     }
+}
+
+fn flattened<T>(answer: Result<Result<T, ApplicationError>, CallError>) -> Result<T, String> {
+    answer.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }

@@ -125,8 +125,8 @@ impl Task {
         proposal: &DryRunPlan,
         by: &Actor,
     ) -> Result<ApplyReport, ApplyError> {
-        if proposal.term != self.shared.term {
-            return Err(ApplyError::OtherTerm { proposed: proposal.term, current: self.shared.term });
+        if proposal.term != self.shared.term() {
+            return Err(ApplyError::OtherTerm { proposed: proposal.term, current: self.shared.term() });
         }
         let (proposed, current) =
             (proposal.configuration_index, self.leading_view().await?.configuration_index);

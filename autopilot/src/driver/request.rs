@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use raft_types::{LogIndex, ServerAddress, ServerId};
 
-use super::changes::{Basis, Change, ChangeRequest};
+use super::changes::{Basis, Change, ChangeRequest, PendingRemoval};
 use super::command::{Command, Join, Reply, Request};
 use super::error::{AddServerError, PruneError, RemoveServerError, RequestError};
 use super::task::Task;
 use crate::core::{AddPlan, AddRefusal, Mode, Purpose, Record, may_evict, plan_add, successor};
 use crate::model::{
     Action, Actor, AddServerOutcome, ClusterError, ClusterView, Event, EventKind, InputsHash, KeptServer,
-    Plan, PruneReport, Reason, RemovedServer, State, Step, Verdict,
+    Plan, PruneReport, Reason, RemovedServer, State, Step, Tombstone, Verdict,
 };
 
 impl Task {
@@ -30,7 +30,9 @@ impl Task {
                 let _ = reply.send(self.add_server(join, &by).await);
             }
             Command::RemoveServer { id, reply } => {
-                let _ = reply.send(self.remove_server(id, &by).await);
+                self.removal = Some(PendingRemoval { id: id.clone(), index: None, reply });
+                let result = self.remove_server(id, &by).await;
+                let _ = self.removal.take().map(|removal| removal.reply.send(result));
             }
             Command::CheckRemoval { id, reply } => drop(reply.send(self.check_removal(&id).await)),
             Command::Transfer { to, reply } => self.transfer_leadership(to, &by, reply).await,
@@ -53,15 +55,10 @@ impl Task {
                 let read = self.ledger_read().await;
                 let _ = reply.send(read.map(|()| Arc::new(self.hand.clone())));
             }
-            Command::Tombstones { reply } => {
-                let read = self.ledger_read().await;
-                let state = self.shared.state.borrow().clone();
-                let stones = self.run.memory.tombstones.values();
-                let gone = stones.filter(|stone| state.server(&stone.id).is_none());
-                let _ = reply.send(read.map(|()| gone.cloned().collect()));
-            }
-            Command::Audit { reply } => {
-                let _ = reply.send(Ok(self.timeline.changes()));
+            Command::Tombstones { reply } => drop(reply.send(self.tombstones().await)),
+            Command::Audit { reply } => drop(reply.send(Ok(self.timeline.changes()))),
+            Command::Note { kind, text } => {
+                self.add_note(kind, &by, self.leader(), Reason::Requested.code(), text).await;
             }
             Command::Ledger { reply } => {
                 let ready = self.ready().await;
@@ -90,6 +87,19 @@ impl Task {
                 let _ = reply.send(count.map_err(Into::into));
             }
         }
+    }
+
+    async fn tombstones(&mut self) -> Result<Vec<Tombstone>, RequestError> {
+        self.ledger_read().await?;
+        let state = self.shared.state.borrow().clone();
+        Ok(self
+            .run
+            .memory
+            .tombstones
+            .values()
+            .filter(|stone| state.server(&stone.id).is_none())
+            .cloned()
+            .collect())
     }
 
     pub(super) async fn leading_view(&self) -> Result<ClusterView, ClusterError> {

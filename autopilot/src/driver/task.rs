@@ -9,7 +9,7 @@ use raft_types::{ServerId, Time};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::changes::{ChangeRequest, InFlight};
+use super::changes::{ChangeRequest, InFlight, PendingRemoval};
 use super::command::Request;
 use super::handle::{Shared, Status};
 use super::isolate::CallError;
@@ -28,6 +28,9 @@ use crate::promoter::{Promoter, StablePromoter};
 
 /// How long `start` waits for the first state.
 const FIRST_STATE_WAIT: Duration = Duration::from_secs(1);
+/// Why the ledger is not loaded at the start of a term.
+const UNREAD: &str = "it has not been requested yet";
+
 /// The values that the task publishes to handles. Cleared when the task exits, even by a panic.
 #[derive(Debug)]
 pub(super) struct Published {
@@ -106,6 +109,10 @@ pub(super) struct Task {
     /// Whether the request in progress skips the gate.
     pub(super) forced: bool,
 
+    /// The findings of the last round, without the application's faults.
+    cluster_findings: Vec<Finding>,
+    /// The requested removal in progress. Removing the leader stops this run, and the caller gets a reply even then.
+    pub(super) removal: Option<PendingRemoval>,
     /// The change that the engine is executing.
     pub(super) in_flight: Option<InFlight>,
     /// Changes with an unknown outcome, which a later observation may resolve.
@@ -123,8 +130,7 @@ impl Task {
         requests: mpsc::Receiver<Request>,
         published: Published,
     ) -> Self {
-        let run = Run::new(shared.term, shared.now(), ports.intervals.update, ports.intervals.reconcile)
-            .with_fast_repair(ports.fast_repair);
+        let run = Self::new_run(&ports, &shared);
         Self {
             ports,
             shared,
@@ -140,10 +146,12 @@ impl Task {
             settings: None,
             records: Records::default(),
             caught_up: false,
-            unread: Some(String::from("it has not been requested yet")),
+            unread: Some(String::from(UNREAD)),
             unstored: false,
             forced: false,
 
+            cluster_findings: Vec::new(),
+            removal: None,
             in_flight: None,
             unsettled: Vec::new(),
             notify_pending: false,
@@ -161,16 +169,17 @@ impl Task {
 
     async fn run_until_stopped(mut self, ready: oneshot::Sender<()>) {
         let cancel = self.shared.cancel.clone();
-        tracing::info!(term = %self.shared.term, "autopilot started");
+        tracing::info!(term = %self.shared.term(), "autopilot started");
         // A stop cancels the work in progress, so that it never waits for the engine or the application.
         let _ = cancel.run_until_cancelled(self.first_round()).await;
         let _ = ready.send(());
         let _ = cancel.run_until_cancelled(self.serve()).await;
         self.periodic_probe = None;
         self.settle_on_stop().await;
+        self.reply_to_removal();
         self.published.clear();
         self.ports.notify(Arc::default(), self.timeline.take_undelivered()).await;
-        tracing::info!(term = %self.shared.term, "autopilot stopped");
+        tracing::info!(term = %self.shared.term(), "autopilot stopped");
     }
 
     async fn serve(&mut self) {
@@ -184,12 +193,44 @@ impl Task {
             // The next round reuses the state's allocations if nothing else refers to it.
             drop(state);
             tokio::select! {
-                Some(request) = self.requests.recv() => self.handle_request(request).await,
-                _ = updates.tick() => self.update(Trigger::Interval).await,
+                Some(request) = self.requests.recv() => {
+                    self.follow_term().await;
+                    self.handle_request(request).await;
+                }
+                _ = updates.tick() => {
+                    self.follow_term().await;
+                    self.update(Trigger::Interval).await;
+                }
                 () = tokio::time::sleep(pause), if early.is_some() => self.update(trigger).await,
                 () = RunningProbe::due(self.periodic_probe.as_mut()) => self.poll_periodic_probe().await,
             }
         }
+    }
+
+    /// If this server leads in a later term and the run follows terms, starts over in that term. Another leader may
+    /// have changed everything that the run knew.
+    async fn follow_term(&mut self) {
+        if !self.shared.follows_terms.load(Ordering::Relaxed) {
+            return;
+        }
+        let Ok(view) = self.ports.view().await else { return };
+        if !view.is_leader || view.term <= self.shared.term() {
+            return;
+        }
+        tracing::info!(term = %view.term, "autopilot continues in a new term");
+        self.shared.term.store(view.term.0, Ordering::Relaxed);
+        self.run = Self::new_run(&self.ports, &self.shared);
+        (self.hand, self.conditions, self.periodic_probe) = Default::default();
+        (self.caught_up, self.unstored, self.unread) = (false, false, Some(String::from(UNREAD)));
+        self.unsettled.clear();
+        self.publish_overrides();
+        // If this fails, the next update tries again.
+        let _ = self.first_round().await;
+    }
+
+    fn new_run(ports: &Ports, shared: &Shared) -> Run {
+        Run::new(shared.term(), shared.now(), ports.intervals.update, ports.intervals.reconcile)
+            .with_fast_repair(ports.fast_repair)
     }
 
     /// Returns the published state and plan.
@@ -308,11 +349,8 @@ impl Task {
             tokio::join!(self.ports.gather(asked_at, &mut self.run), self.ports.policy());
         match policy {
             Ok(policy) => self.policy = Ok(policy),
-            Err(error) => {
-                tracing::warn!(%error, "failed to get the current policy from the application");
-                // Keep the previous policy.
-                self.policy = self.policy.clone().or(Err(error));
-            }
+            // Keep the previous policy.
+            Err(error) => self.policy = self.policy.clone().or(Err(error)),
         }
         let (gathered, alarms) = match gathered {
             Ok(gathered) => gathered,
@@ -349,7 +387,8 @@ impl Task {
         self.spare.memory = self.records.push(inputs, step, settings).unwrap_or_default();
         self.run.memory = round.memory;
         self.conditions.apply(&mut round.state);
-        self.publish_findings(self.conditions.findings(&round.state, &round.plan));
+        self.cluster_findings = self.conditions.findings(&round.state, &round.plan);
+        self.publish_findings();
         self.end_holds(&round.state);
         let plan = Arc::new(round.plan);
         let overtaken = self.published.state.send_replace(Arc::new(round.state));
@@ -360,8 +399,9 @@ impl Task {
     }
 
     /// Publishes the findings and logs the new ones.
-    fn publish_findings(&self, findings: Vec<Finding>) {
-        let findings: Arc<[Finding]> = findings.into();
+    pub(super) fn publish_findings(&self) {
+        let findings: Arc<[Finding]> =
+            self.cluster_findings.iter().cloned().chain(self.ports.faults.findings()).collect();
         let before = self.published.findings.send_replace(findings.clone());
         for finding in findings.iter() {
             if !before.iter().any(|old| old.code == finding.code && old.server == finding.server) {
@@ -384,7 +424,7 @@ impl Task {
 
     /// Whether this server leads in the term of this run.
     pub(super) fn leads(&self, view: &ClusterView) -> bool {
-        view.is_leader && view.term == self.shared.term
+        view.is_leader && view.term == self.shared.term()
     }
 
     /// Handles a failed engine query. The last state stays published until it is older than a measurement may be.

@@ -23,6 +23,11 @@ pub struct ServerHealth {
 }
 
 impl ServerHealth {
+    /// Whether the server counts as unhealthy only because its health could not be evaluated.
+    #[must_use]
+    pub fn is_unknown(&self) -> bool {
+        !self.reasons.is_empty() && self.reasons.iter().all(HealthReason::is_unknown)
+    }
     /// Whether the server has been healthy for at least `min` at `now`.
     #[must_use]
     pub fn is_stable(&self, min: Duration, now: Time) -> bool {
@@ -37,6 +42,10 @@ impl ServerHealth {
 pub enum HealthReason {
     /// There is no leader's log to compare with, so no server counts as healthy.
     NoLeader,
+    /// Health is unknown, because only the leader measures it and this server follows.
+    OnFollower,
+    /// Health is unknown, because the application has not listed its servers for three rounds.
+    ApplicationFailing,
     /// The application does not report the server as alive.
     NotAlive {
         /// The reported status.
@@ -111,6 +120,11 @@ impl HealthReason {
         matches!(self, Self::NoStats { .. } | Self::NoContact | Self::LastContact { .. })
     }
 
+    /// Returns whether the reason says nothing about the server, only that its health could not be evaluated.
+    pub(crate) const fn is_unknown(&self) -> bool {
+        matches!(self, Self::OnFollower | Self::ApplicationFailing)
+    }
+
     pub(crate) const fn is_stall(&self) -> bool {
         matches!(self, Self::Stalled { .. })
     }
@@ -120,6 +134,10 @@ impl fmt::Display for HealthReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoLeader => f.write_str("no leader is known"),
+            Self::OnFollower => f.write_str("health unknown: only the leader measures it"),
+            Self::ApplicationFailing => {
+                f.write_str("health unknown: the application fails to list its servers")
+            }
             Self::NotAlive { status: NodeStatus::Unknown } => f.write_str("liveness unknown"),
             Self::NotAlive { status: NodeStatus::Left } => f.write_str("reported as having left"),
             Self::NotAlive { status } => write!(f, "reported as {status}"),
@@ -156,11 +174,11 @@ impl fmt::Display for HealthReason {
 pub enum Severity {
     /// Every member is healthy.
     Healthy,
-    /// Only non-voters are unhealthy.
+    /// Only non-voters are known to be unhealthy. Health may be unknown: see [`ServerHealth::is_unknown`].
     Informational,
     /// A voter is unhealthy, and the cluster survives one more failure.
     Degraded,
-    /// A voter is unhealthy and failure tolerance is 0, or quorum is lost, or the state is unknown.
+    /// A voter is unhealthy and failure tolerance is 0, or quorum is lost, or there is no state.
     #[default]
     QuorumAtRisk,
 }

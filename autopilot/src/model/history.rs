@@ -37,7 +37,8 @@ pub struct History {
     /// Removed servers; the oldest are evicted. A server that autopilot removed as unresponsive stays here, even
     /// after it rejoins, until it is a voter again.
     pub tombstones: CopyOnWrite<BTreeMap<ServerId, Tombstone>>,
-    /// The refusals of the previous round, so that each is reported once.
+    /// The refusals of the previous round, so that each is reported once. An entry with an empty server id holds
+    /// the [`PromoterMemory`](super::PromoterMemory).
     pub refused: Vec<Refusal>,
     /// The servers whose drain has been reported as complete.
     pub drained: CopyOnWrite<Vec<ServerId>>,

@@ -1,14 +1,17 @@
 //! The autopilot state that one leader passes to the next.
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use raft_types::{LogIndex, ServerId, Term, Time};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::{History, Overrides};
+use super::{AuditEntry, History, Overrides};
 
-/// Autopilot state that survives a failover: health history, rate limit usage, tombstones and operator overrides.
+/// Autopilot state that survives a failover: health history, rate limit usage, tombstones, operator overrides,
+/// the promoter's memory and the end of the audit log.
 ///
 /// Stored as the output of [`Ledger::encode`]. New fields must be marked `#[serde(default)]`. Older versions reject
 /// unknown fields, because these may contain an override that they would otherwise ignore.
@@ -19,17 +22,33 @@ pub struct Ledger {
     pub(crate) term: Term,
     pub(crate) configuration_index: LogIndex,
     pub(crate) voters: Vec<ServerId>,
-    pub(crate) memory: History,
+    pub(crate) memory: StoredHistory,
     pub(crate) hand: Overrides,
     #[serde(skip)]
-    pub(crate) exported_at: ExportTime,
+    pub(crate) local: Local,
 }
 
-/// When a ledger was exported, on its leader's clock. It is neither stored nor compared.
-#[derive(Clone, Copy, Debug, Default, Eq)]
-pub(crate) struct ExportTime(pub(crate) Time);
+/// The part of a ledger in which earlier versions ignore unknown fields.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StoredHistory {
+    #[serde(flatten)]
+    pub(crate) history: History,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) audit: Vec<AuditEntry>,
+}
 
-impl PartialEq for ExportTime {
+/// What only the exporting leader knows about a ledger. It is neither stored nor compared.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Local {
+    /// When it was exported, on that leader's clock.
+    pub(crate) exported_at: Time,
+    /// Set by the default `ApplicationIntegration::store_ledger`, which stores nothing.
+    pub(crate) discarded: Arc<AtomicBool>,
+}
+
+impl Eq for Local {}
+
+impl PartialEq for Local {
     fn eq(&self, _: &Self) -> bool {
         true
     }

@@ -3,11 +3,12 @@
 //! This module reads no clock and does no I/O. Each [`Time`](raft_types::Time) is on the clock of the autopilot
 //! instance that computed it; `Autopilot::now` reads that clock.
 //!
-//! Read in this order: config, cluster, server, health, reason, state, decision, orders, report, memory,
+//! Read in this order: config, cluster, server, health, reason, state, decision, overrides, report, history,
 //! ledger.
 
 pub(crate) mod duration_text;
 
+mod audit;
 mod cluster;
 mod cluster_error;
 mod config;
@@ -19,6 +20,7 @@ mod history;
 mod latency;
 mod ledger;
 mod overrides;
+mod promoter_memory;
 mod reason;
 mod report;
 mod server;
@@ -26,6 +28,7 @@ mod state;
 mod tolerance;
 mod tombstone;
 
+pub use audit::AuditEntry;
 pub use cluster::{Capabilities, ClusterView};
 pub use cluster_error::ClusterError;
 pub use config::{ChangePolicy, Config, ConfigError, HealthPolicy, RemovalPolicy};
@@ -36,12 +39,13 @@ pub use health::{HealthReason, ServerHealth, Severity};
 pub use history::{History, Performed, Refusal, ServerHistory, Suspension};
 pub(crate) use latency::Measured;
 pub use latency::{Latency, Links};
-pub(crate) use ledger::ExportTime;
 pub use ledger::{Ledger, LedgerError};
+pub(crate) use ledger::{Local, StoredHistory};
 pub use overrides::{
     Actor, InvalidOverride, LeaveResponse, MaintenanceWindow, Override, OverrideRequest, Overrides, Pause,
     StopResponse,
 };
+pub use promoter_memory::PromoterMemory;
 pub use reason::{BlockedBy, Reason, SuspensionCause};
 pub use report::{
     AddServerOutcome, AppliedStep, ApplyReport, Event, EventKind, InputsHash, KeptServer, PruneReport,

@@ -389,7 +389,7 @@ impl OverrideRequest {
 #[non_exhaustive]
 pub enum InvalidOverride {
     /// There are too many active overrides. Lift some first.
-    #[error("too many operator overrides: the limit is {}", Overrides::ORDERS_MAX)]
+    #[error("too many operator overrides: the limit is {}", Overrides::OVERRIDES_MAX)]
     TooMany,
     /// The name or the reason is too long.
     #[error("a name or reason of {bytes} bytes is too long; the limit is {}", Overrides::TEXT_BYTES_MAX)]

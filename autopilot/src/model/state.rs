@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raft_types::{EntryId, LogIndex, ServerAddress, ServerId, Suffrage, Term, Time};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    BlockedBy, DomainTolerance, Latency, Measured, Metadata, NodeStatus, NodeType, RaftState, ServerHealth,
-    ServerStats, Severity,
+    BlockedBy, DomainTolerance, HealthReason, Latency, Measured, Metadata, NodeStatus, NodeType, RaftState,
+    Reason, ServerHealth, ServerStats, Severity,
 };
 
 /// The cluster state computed by one round. The default, empty and unhealthy, is the state of a stopped autopilot.
@@ -73,6 +74,22 @@ impl State {
         self.servers.is_empty()
     }
 
+    /// Returns whether health was evaluated. It is not on a follower without the leader's statistics, while the
+    /// application fails to list its servers, and in an empty state. The failure tolerance is then 0.
+    #[must_use]
+    pub fn is_health_known(&self) -> bool {
+        let is_unknown = |server: &ServerState| server.health.reasons.iter().any(HealthReason::is_unknown);
+        !self.is_empty() && !self.servers.values().any(is_unknown)
+    }
+
+    /// Reads the promoter's details about the cluster, as [`details`](crate::promoter::details) wrote them.
+    ///
+    /// # Errors
+    /// If a field is missing or has another type.
+    pub fn details_as<T: DeserializeOwned>(&self) -> Result<T, serde_json::Error> {
+        read_details(&self.details)
+    }
+
     /// The member with this id.
     #[must_use]
     pub fn server(&self, id: &ServerId) -> Option<&ServerState> {
@@ -101,6 +118,12 @@ impl State {
     }
 }
 
+/// A detail that is not JSON counts as a string.
+fn read_details<T: DeserializeOwned>(details: &BTreeMap<String, String>) -> Result<T, serde_json::Error> {
+    let value = |text: &str| serde_json::from_str(text).unwrap_or_else(|_| serde_json::Value::from(text));
+    serde_json::from_value(details.iter().map(|(key, text)| (key.clone(), value(text))).collect())
+}
+
 /// One member of the configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServerState {
@@ -116,7 +139,8 @@ pub struct ServerState {
     pub meta: Metadata,
     /// Whether the application knows it. A member that it does not know is stale.
     pub known: bool,
-    /// Its liveness according to the application; `Left` if the application does not know it.
+    /// Its liveness according to the application; `Left` if the application does not know it, and `Unknown`
+    /// while the application fails to list its servers.
     pub node_status: NodeStatus,
     /// Whether it counts towards quorums.
     pub suffrage: Suffrage,
@@ -179,10 +203,38 @@ impl ServerState {
         self.is_healthy_voter() && self.health.doubts.is_empty()
     }
 
-    /// Whether it is a healthy non-voter whose stabilization time has passed.
+    /// Whether it is a healthy non-voter whose stabilization time has passed, and that neither an operator override
+    /// nor the promoter's `may_vote` rules out.
     #[must_use]
     pub fn is_promotable(&self, now: Time) -> bool {
-        self.raft_state == RaftState::Nonvoter && self.is_stable(now)
+        self.raft_state == RaftState::Nonvoter && self.is_stable(now) && !self.is_ruled_out()
+    }
+
+    /// Whether an operator override or `may_vote` bars it. After a round, that is recorded only for non-voters.
+    pub(crate) fn is_ruled_out(&self) -> bool {
+        matches!(
+            self.blocked_by.as_ref().map(|blocked| &blocked.reason),
+            Some(
+                Reason::NeverVotes { .. }
+                    | Reason::Cordoned { .. }
+                    | Reason::Drained { .. }
+                    | Reason::Maintenance { .. }
+                    | Reason::Leaving { .. }
+            )
+        )
+    }
+
+    /// Whether the promoter's `may_vote` bars it. After a round, that is recorded only for non-voters.
+    pub(crate) fn never_votes(&self) -> bool {
+        self.blocked_by.as_ref().is_some_and(|blocked| matches!(blocked.reason, Reason::NeverVotes { .. }))
+    }
+
+    /// Reads the promoter's details about this server, as [`details`](crate::promoter::details) wrote them.
+    ///
+    /// # Errors
+    /// If a field is missing or has another type.
+    pub fn details_as<T: DeserializeOwned>(&self) -> Result<T, serde_json::Error> {
+        read_details(&self.details)
     }
 
     /// Whether it is healthy and has been for long enough.
@@ -233,8 +285,8 @@ impl ServerState {
     pub fn severity(&self) -> Severity {
         match (self.health.healthy, self.is_voter()) {
             (true, _) => Severity::Healthy,
-            (false, false) => Severity::Informational,
-            (false, true) => Severity::Degraded,
+            (false, true) if !self.health.is_unknown() => Severity::Degraded,
+            (false, _) => Severity::Informational,
         }
     }
 }

@@ -1,22 +1,39 @@
-//! Promotion policies. A promoter proposes changes, and `core::safety` decides which are allowed.
+//! Promotion policies. A [`Promoter`] proposes changes, and autopilot decides which are safe.
+//!
+//! | to | use |
+//! |---|---|
+//! | narrow or extend an existing promoter | [`PromoterExt`] |
+//! | wrap one in a type of your own | [`Promoter::wrapped`] |
+//! | change settings at run time | [`Configurable`] |
+//! | show typed details | [`details`] |
+//! | keep state between rounds | [`Promoter::remember`] |
+//! | test one | [`testing`](crate::testing) |
 
+mod compose;
+mod forward;
+mod settings;
 mod stable;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use raft_types::{ServerId, Time};
 use serde::{Deserialize, Serialize};
 
+pub use compose::{Extended, PromoterExt, Restricted};
+pub use settings::{Configurable, SettingsError, updated_settings};
 pub use stable::StablePromoter;
 
-use crate::model::{Config, DeadClass, NodeType, Overrides, ServerState, State};
+pub use crate::model::PromoterMemory;
+use crate::model::{Config, DeadClass, NodeType, Overrides, ServerState, State, preference};
 
 /// A policy that chooses the voters. It must be pure (results depend only on the arguments), so that recorded
 /// rounds can be replayed.
 ///
-/// Only the name and [`Promoter::changes`] are required. Test one with
-/// `autopilot::testing::promoter_conformance`.
+/// Only the name and [`Promoter::changes`] are required. Every other method defaults to the
+/// [wrapped](Promoter::wrapped) promoter, if there is one. Test a promoter with
+/// [`Conformance`](crate::testing::Conformance).
 pub trait Promoter: Send + Sync + 'static {
     /// A short name for decisions and logs.
     fn name(&self) -> &str;
@@ -25,72 +42,102 @@ pub trait Promoter: Send + Sync + 'static {
     /// step; the promoter is called again in the next round.
     fn changes(&self, input: &PromoterInput<'_>) -> Changes;
 
+    /// Returns the promoter that this one wraps. It answers every method that this one does not implement, except
+    /// [`Promoter::with_settings`]. Default: none.
+    fn wrapped(&self) -> Option<&dyn Promoter> {
+        None
+    }
+
     /// Whether this server could ever vote. Default: every server could.
     fn may_vote(&self, server: &ServerState) -> bool {
-        let _ = server;
-        true
+        self.wrapped().is_none_or(|inner| inner.may_vote(server))
     }
 
     /// Returns the server's intended role. Default: [`NodeType::VOTER`].
     fn node_type(&self, server: &ServerState, state: &State) -> NodeType {
-        let _ = (server, state);
-        NodeType::VOTER
+        self.wrapped().map_or(NodeType::VOTER, |inner| inner.node_type(server, state))
     }
 
     /// Returns the dead members that must not be removed yet, each with a reason. Default: none.
     fn keep_failed(&self, input: &PromoterInput<'_>, dead: &DeadServers) -> BTreeMap<ServerId, String> {
-        let _ = (input, dead);
-        BTreeMap::new()
+        self.wrapped().map(|inner| inner.keep_failed(input, dead)).unwrap_or_default()
     }
 
     /// Returns a reason to leave this voter's vote alone, although it is hung or an
     /// [outlier](ServerState::is_outlier). Default: `None`, and autopilot may demote or replace it.
     fn keep_voter(&self, input: &PromoterInput<'_>, voter: &ServerState) -> Option<String> {
-        let _ = (input, voter);
-        None
+        self.wrapped()?.keep_voter(input, voter)
     }
 
     /// Returns how many servers can fail one after another, given time to replace each. Default (`None`): the
     /// failure tolerance plus the number of healthy non-voters that may be promoted.
     fn optimistic_failure_tolerance(&self, state: &State) -> Option<usize> {
-        let _ = state;
-        None
+        self.wrapped()?.optimistic_failure_tolerance(state)
     }
 
     /// Returns the server's failure domain, such as a zone or a rack. Default: unknown. Every round calls this for
     /// every server, so the name is borrowed from the server's metadata or from the promoter.
     fn failure_domain<'a>(&'a self, server: &'a ServerState) -> Option<&'a str> {
-        let _ = server;
-        None
+        self.wrapped()?.failure_domain(server)
     }
 
-    /// Returns details about the server to show to operators. Default: none.
+    /// Returns details about the server, for [`ServerState::details`]. [`details`] builds them from a struct.
+    /// Default: none.
     fn server_details(&self, server: &ServerState, state: &State) -> BTreeMap<String, String> {
-        let _ = (server, state);
-        BTreeMap::new()
+        self.wrapped().map(|inner| inner.server_details(server, state)).unwrap_or_default()
     }
 
     /// Fills in [`Promoter::node_type`] and [`Promoter::server_details`] for all servers, in id order. Entries hold
-    /// values from an earlier round, which remain unless overwritten. Default: calls both methods for each server.
-    /// With thousands of servers, override it to compute shared data once and skip entries that are up to date.
+    /// values from an earlier round, which remain unless overwritten. Default: calls both methods of `self` for each
+    /// server. With thousands of servers, override it to compute shared data once; the results must be the same.
     fn describe(&self, state: &State, servers: &mut [Description]) {
-        for (server, said) in state.servers.values().zip(servers) {
-            said.node_type = self.node_type(server, state);
-            said.details = self.server_details(server, state);
+        for (server, description) in state.servers.values().zip(servers) {
+            description.node_type = self.node_type(server, state);
+            description.details = self.server_details(server, state);
         }
     }
 
-    /// Returns details about the cluster to show to operators. Default: none.
+    /// Returns details about the cluster, for [`State::details`]. Default: none.
     fn state_details(&self, state: &State) -> BTreeMap<String, String> {
-        let _ = state;
-        BTreeMap::new()
+        self.wrapped().map(|inner| inner.state_details(state)).unwrap_or_default()
+    }
+
+    /// Updates the promoter's memory. Each round calls it once, before [`Promoter::changes`], which reads the result
+    /// from [`PromoterInput::memory`]. Default: leaves it unchanged.
+    fn remember(&self, input: &PromoterInput<'_>, memory: &mut PromoterMemory) {
+        if let Some(inner) = self.wrapped() {
+            inner.remember(input, memory);
+        }
     }
 
     /// Returns the promoter's settings, as text from which the application can rebuild it. They are recorded with
     /// each round ([`RecordedRound`](crate::core::RecordedRound)) for replay. Default: none.
     fn settings(&self) -> Option<String> {
-        None
+        self.wrapped()?.settings()
     }
+
+    /// Returns this promoter with the fields of a JSON object in place of its own settings. [`Configurable`]
+    /// implements it for any promoter that can be serialized.
+    ///
+    /// # Errors
+    /// If the settings are invalid, or the promoter has none, which is the default.
+    fn with_settings(&self, json: &str) -> Result<Arc<dyn Promoter>, SettingsError> {
+        let _ = json;
+        Err(SettingsError::new(format!("the promoter {} has no settings that can be changed", self.name())))
+    }
+}
+
+/// Converts a struct to details, one per field, with JSON values. [`ServerState::details_as`] and
+/// [`State::details_as`] read it back.
+///
+/// # Panics
+/// If the value is not a JSON object. The round reports that as a promoter fault.
+#[must_use]
+pub fn details(value: &impl Serialize) -> BTreeMap<String, String> {
+    let Ok(serde_json::Value::Object(fields)) = serde_json::to_value(value) else {
+        panic!("details must be a struct or a map")
+    };
+    fields.into_iter().map(|(name, value)| (name, value.to_string())).collect()
 }
 
 /// The input to a promoter.
@@ -102,12 +149,66 @@ pub struct PromoterInput<'a> {
     pub config: &'a Config,
     /// The cluster, with health, roles and node types filled in.
     pub state: &'a State,
-    /// The operator overrides. They are enforced whatever the promoter proposes; use [`Overrides::holds_back`] to choose
-    /// among eligible servers.
+    /// The operator overrides; see [`PromoterInput::overrides`].
     pub hand: &'a Overrides,
 }
 
-impl PromoterInput<'_> {
+impl<'a> PromoterInput<'a> {
+    /// Returns the servers that can be promoted now, best first: healthy and stable non-voters that neither an
+    /// operator override nor [`Promoter::may_vote`] rules out.
+    pub fn candidates(&self) -> impl Iterator<Item = &'a ServerState> + use<'a> {
+        let mut servers: Vec<_> =
+            self.state.servers.values().filter(|it| it.is_promotable(self.now)).collect();
+        servers.sort_by(|a, b| preference(a, b));
+        servers.into_iter()
+    }
+
+    /// Returns the voters, healthy or not: the leader first, then the longest healthy.
+    pub fn voters(&self) -> impl Iterator<Item = &'a ServerState> + use<'a> {
+        let state = self.state;
+        state.voters.iter().filter_map(|id| state.server(id))
+    }
+
+    /// Returns the voters that the cluster can rely on: those that are healthy and not drained, and that
+    /// [`Promoter::may_vote`] allows. The order is that of [`PromoterInput::voters`].
+    pub fn reliable_voters(&self) -> impl Iterator<Item = &'a ServerState> + use<'a> {
+        let overrides = self.hand;
+        self.voters()
+            .filter(|it| it.health.healthy && !it.never_votes() && !overrides.drained.contains_key(&it.id))
+    }
+
+    /// Returns the changes that make these servers the voters. An unhealthy voter that is not among them is demoted
+    /// only if another server replaces it.
+    pub fn changes_to(&self, voters: impl IntoIterator<Item = &'a ServerState>, reason: &str) -> Changes {
+        let (mut changes, mut chosen) = (Changes::default(), BTreeSet::new());
+        for server in voters {
+            if chosen.insert(&server.id) && !server.is_voter() {
+                changes.promote(&server.id, reason);
+            }
+        }
+        let others = self.state.voters.iter().rev().filter(|id| !chosen.contains(id));
+        let surplus = self.state.voters.len().saturating_sub(self.state.stable_size.unwrap_or(usize::MAX));
+        let mut replacements = changes.promotions.len() + surplus;
+        for server in others.filter_map(|id| self.state.server(id)) {
+            if server.health.healthy || replacements > 0 {
+                replacements = replacements.saturating_sub(1);
+                changes.demote(&server.id, reason);
+            }
+        }
+        changes
+    }
+
+    /// Returns the operator overrides. Autopilot enforces them whatever the promoter proposes.
+    #[must_use]
+    pub const fn overrides(&self) -> &'a Overrides {
+        self.hand
+    }
+
+    /// Returns what [`Promoter::remember`] has stored.
+    #[must_use]
+    pub fn memory(&self) -> PromoterMemory {
+        self.state.promoter_memory()
+    }
     /// How long a server must be healthy before it may vote.
     #[must_use]
     pub const fn stabilization(&self) -> Duration {
@@ -145,7 +246,7 @@ impl Changes {
         self.promotions.push(ProposedChange { server: id.clone(), reason: reason.into() });
     }
 
-    /// Proposes demoting a voter.
+    /// Proposes demoting a voter. If it is the leader, autopilot first transfers leadership to a voter that stays.
     pub fn demote(&mut self, id: &ServerId, reason: impl Into<String>) {
         self.demotions.push(ProposedChange { server: id.clone(), reason: reason.into() });
     }

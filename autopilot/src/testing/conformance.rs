@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use raft_types::{Configuration, ServerId, Time};
+use raft_types::ServerId;
 
 use super::Situation;
-use crate::core::{Round, removal};
-use crate::model::{NodeStatus, ServerState, Step};
-use crate::promoter::{Changes, Promoter, PromoterInput, ProposedChange};
+use super::settle::later_clock;
+use crate::core::removal;
+use crate::model::{NodeStatus, NodeType, ServerState};
+use crate::promoter::{Changes, Description, Promoter, PromoterInput, ProposedChange};
 
 /// The state of a server other than the leader.
 #[derive(Clone, Copy, Debug)]
@@ -32,35 +33,155 @@ const KINDS: [Kind; 6] = [
 const ZONES: [&str; 3] = ["a", "b", "c"];
 const VERSIONS: [&str; 2] = ["1.0.0", "1.1.0"];
 const OTHERS_MAX: usize = 3;
-/// How many waits without a step mean that the cluster has converged.
-const WAITS_MAX: usize = 3;
 /// The number of rounds in the churn test.
 const CHURN_ROUNDS: usize = 1_000;
 /// The number of servers in the churn test. Half of them start as voters.
 const CHURN_SERVERS: usize = 8;
 
-/// Checks a promoter against every cluster of up to four servers. Each server is a voter or non-voter; healthy,
-/// new, failed or stale; a declared read replica or not; in one of three zones and on one of two versions. Then
-/// checks a larger cluster in which servers fail and recover for a thousand rounds.
-///
-/// The promoter must have a name and be deterministic. It may name only members, each once. It may promote only
-/// eligible non-voters, demote only voters other than the leader, transfer leadership only to a healthy voter,
-/// and keep only dead members. It must converge as its changes are applied, also after each failure and
-/// recovery.
+/// Runs the [`Conformance`] suite with the tags `zone`, `rack` and `read_replica`. Unlike [`Conformance::check`], it
+/// only prints a warning if the promoter never proposes anything.
 ///
 /// # Panics
 /// If the promoter breaks a rule or panics. The message shows the situation.
 pub fn promoter_conformance(promoter: &dyn Promoter) {
-    assert!(!promoter.name().trim().is_empty(), "a promoter needs a name");
-    let options = KINDS.len() * 2;
-    for others in 0..=OTHERS_MAX {
-        for code in 0..2 * options.pow(u32::try_from(others).expect("a small number")) {
-            let situation = situation(others, code, options);
-            situation.ask(promoter, |input| check(promoter, input));
-            comes_to_rest(promoter, &mut { situation });
+    if !Conformance::new().tag("rack", ["a", "b", "c"]).run(promoter) {
+        eprintln!("warning: {}", untested(promoter));
+    }
+}
+
+fn untested(promoter: &dyn Promoter) -> String {
+    format!(
+        "promoter {} proposed nothing, so nothing was tested; add its tags with `Conformance::tag`",
+        promoter.name()
+    )
+}
+
+/// The conformance suite for promoters.
+///
+/// It checks every cluster of up to four servers. Each server is a voter or non-voter; healthy, new, failed or stale;
+/// a declared read replica or not; in one of three zones and on one of two versions. It then checks a larger cluster
+/// in which servers fail and recover for a thousand rounds, and your own situations.
+///
+/// The promoter must have a name and be deterministic. It may name only members, each once. It may promote only
+/// eligible non-voters, demote only voters, transfer leadership only to a healthy voter, and keep only dead members.
+/// [`Promoter::describe`] must agree with the methods that it replaces, and its memory must not depend on the
+/// leader's clock. It must converge as its changes are applied, also after each failure and recovery.
+#[derive(Clone, Debug, Default)]
+pub struct Conformance {
+    tags: Vec<(String, Vec<String>)>,
+    situations: Vec<Situation>,
+}
+
+impl Conformance {
+    /// Creates the suite, with the tags `zone` and `read_replica`.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Gives each generated server one of these values under a metadata key. An empty value omits the key.
+    ///
+    /// # Panics
+    /// Without values.
+    #[must_use]
+    pub fn tag(mut self, key: &str, values: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        let values: Vec<String> = values.into_iter().map(Into::into).collect();
+        assert!(!values.is_empty(), "the tag {key} needs a value");
+        self.tags.push((key.to_owned(), values));
+        self
+    }
+
+    /// Adds a situation. It is also checked with each follower failed in turn.
+    #[must_use]
+    pub fn situation(mut self, situation: Situation) -> Self {
+        self.situations.push(situation);
+        self
+    }
+
+    /// Runs the suite.
+    ///
+    /// # Panics
+    /// If the promoter breaks a rule or panics; the message shows the situation. Also if it never proposes anything.
+    pub fn check(&self, promoter: &dyn Promoter) {
+        assert!(self.run(promoter), "{}", untested(promoter));
+    }
+
+    /// Returns whether the promoter proposed anything.
+    fn run(&self, promoter: &dyn Promoter) -> bool {
+        assert!(!promoter.name().trim().is_empty(), "a promoter needs a name");
+        let mut proposed = false;
+        let mut examine = |mut situation: Situation| {
+            proposed |= situation.ask(promoter, |input| check(promoter, input));
+            check_memory(promoter, &situation);
+            situation.settle(promoter);
+        };
+        let (options, mut dice) = (KINDS.len() * 2, Dice(1));
+        for others in 0..=OTHERS_MAX {
+            for code in 0..2 * options.pow(u32::try_from(others).expect("a small number")) {
+                examine(
+                    (0..=others)
+                        .fold(situation(others, code, options), |it, at| self.tagged(it, at, &mut dice)),
+                );
+            }
+        }
+        for situation in &self.situations {
+            examine(situation.clone());
+            let view = &situation.inputs.view;
+            for follower in view.configuration.servers().iter().filter(|it| it.id != view.id) {
+                examine(situation.clone().failed(follower.id.as_str()));
+            }
+        }
+        self.outlasts_churn(promoter);
+        proposed
+    }
+
+    /// Assigns the user's tags to the server with this number.
+    fn tagged(&self, mut situation: Situation, number: usize, dice: &mut Dice) -> Situation {
+        for (key, values) in &self.tags {
+            let value = &values[dice.below(values.len())];
+            if !value.is_empty() {
+                situation = situation.meta(&format!("n{number}"), key, value);
+            }
+        }
+        situation
+    }
+
+    /// Fails or recovers one server at a time.
+    fn outlasts_churn(&self, promoter: &dyn Promoter) {
+        let (mut dice, mut tag_dice) = (Dice(1), Dice(2));
+        let mut place = |situation, number| self.tagged(placed(situation, number), number, &mut tag_dice);
+        let mut situation = place(Situation::new("n0"), 0);
+        for number in 1..CHURN_SERVERS {
+            let id = format!("n{number}");
+            situation =
+                place(if number % 2 == 0 { situation.voter(&id) } else { situation.nonvoter(&id) }, number);
+        }
+        let mut rounds = 0;
+        while rounds < CHURN_ROUNDS {
+            let number = dice.below(CHURN_SERVERS);
+            let id = ServerId::from(format!("n{number}"));
+            let inputs = &situation.inputs;
+            situation = match inputs.known.servers.get(&id).map(|server| server.node_status) {
+                _ if inputs.view.id == id => situation,
+                _ if inputs.view.configuration.server(&id).is_none() => {
+                    place(situation.nonvoter(id.as_str()), number)
+                }
+                Some(NodeStatus::Alive) => situation.failed(id.as_str()),
+                _ => situation.recovered(id.as_str()),
+            };
+            rounds += situation.settle_counting(promoter).1;
         }
     }
-    outlasts_churn(promoter);
+}
+
+/// A fixed pseudorandom sequence.
+struct Dice(usize);
+
+impl Dice {
+    const fn below(&mut self, limit: usize) -> usize {
+        self.0 = self.0.wrapping_mul(1_103_515_245).wrapping_add(12_345) % (1 << 31);
+        (self.0 >> 16) % limit
+    }
 }
 
 /// Decodes a situation from its number, one digit per server.
@@ -100,7 +221,8 @@ fn placed(situation: Situation, number: usize) -> Situation {
     })
 }
 
-fn check(promoter: &dyn Promoter, input: &PromoterInput<'_>) {
+/// Returns whether the promoter proposed anything.
+fn check(promoter: &dyn Promoter, input: &PromoterInput<'_>) -> bool {
     let state = input.state;
     let changes = promoter.changes(input);
     let name = promoter.name();
@@ -110,7 +232,7 @@ fn check(promoter: &dyn Promoter, input: &PromoterInput<'_>) {
     each(name, input, promotions, "the promotion of", |server| {
         !server.is_voter() && !server.is_leader() && promoter.may_vote(server)
     });
-    each(name, input, demotions, "the demotion of", |server| server.is_voter() && !server.is_leader());
+    each(name, input, demotions, "the demotion of", ServerState::is_voter);
     each(name, input, leader.as_slice(), "a leadership transfer to", |server| {
         server.is_healthy_voter() && !server.is_leader()
     });
@@ -119,6 +241,17 @@ fn check(promoter: &dyn Promoter, input: &PromoterInput<'_>) {
         let is_dead = dead.values().any(|ids| ids.contains(id));
         assert!(is_dead, "promoter {name} keeps {id}, which is not a dead member, in\n{state:#?}");
     }
+    let mut described = vec![Description::default(); state.servers.len()];
+    promoter.describe(state, &mut described);
+    for (server, Description { node_type, details }) in state.servers.values().zip(described) {
+        // A promoter may describe its servers in `describe` alone.
+        let (own_type, own_details) =
+            (promoter.node_type(server, state), promoter.server_details(server, state));
+        let is_kept = (own_type == node_type || own_type == NodeType::VOTER)
+            && own_details.iter().all(|(key, value)| details.get(key) == Some(value));
+        assert!(is_kept, "`describe` of promoter {name} drops its node type or details of {}", server.id);
+    }
+    !changes.is_empty()
 }
 
 fn each(
@@ -138,80 +271,17 @@ fn each(
     }
 }
 
-/// Applies steps until the policy converges, advancing time when a step must wait. A policy that undoes its own
-/// changes never converges. Returns the number of rounds.
-fn comes_to_rest(promoter: &dyn Promoter, situation: &mut Situation) -> usize {
-    let start = situation.inputs.view.clone();
-    let steps_max = start.configuration.servers().len() * 3;
-    let (mut steps, mut rounds, mut waits) = (Vec::new(), 0, 0);
-    while steps.len() <= steps_max {
-        rounds += 1;
-        let Round { plan, memory, next_wake, .. } = situation.round(promoter);
-        let inputs = &mut situation.inputs;
-        inputs.memory = memory;
-        let Some(planned) = plan.step else {
-            waits += 1;
-            match next_wake.filter(|_| waits <= WAITS_MAX) {
-                Some(at) => pass(situation, at),
-                None => return rounds,
-            }
-            continue;
-        };
-        waits = 0;
-        let view = &mut inputs.view;
-        if let Step::Transfer { id } = &planned.step {
-            // The new leader keeps the old one's memory; only the leader's identity matters here.
-            (view.id, view.leader) = (id.clone(), Some(id.clone()));
-        } else {
-            view.configuration =
-                planned.step.apply(&view.configuration).expect("safety allows only valid changes");
-        }
-        let next = inputs.now + Duration::from_secs(10);
-        steps.push(planned);
-        pass(situation, next);
+/// Checks that the promoter remembers the same values on a leader with another clock.
+fn check_memory(promoter: &dyn Promoter, situation: &Situation) {
+    let memory = |situation: &Situation| situation.ask(promoter, |input| input.memory());
+    let here = memory(situation);
+    if !here.values().is_empty() {
+        let there = memory(&situation.clone().with(|inputs| inputs.change_clock(later_clock(inputs.now))));
+        let name = promoter.name();
+        assert_eq!(
+            here.values(),
+            there.values(),
+            "promoter {name} remembers a time, which the next leader cannot interpret; use `PromoterMemory::age`"
+        );
     }
-    let name = promoter.name();
-    panic!("promoter {name} does not converge within {steps_max} steps: {steps:#?} from\n{start:#?}");
-}
-
-/// Advances time as if autopilot had observed the cluster throughout and nothing had changed.
-fn pass(situation: &mut Situation, until: Time) {
-    situation.inputs.now = until;
-    situation.inputs.memory.last_state_at = Some(until);
-}
-
-/// Fails or recovers one server at a time, in a fixed pseudorandom order.
-fn outlasts_churn(promoter: &dyn Promoter) {
-    let mut situation = placed(Situation::new("n0"), 0);
-    for number in 1..CHURN_SERVERS {
-        let id = format!("n{number}");
-        situation = if number % 2 == 0 { situation.voter(&id) } else { situation.nonvoter(&id) };
-        situation = placed(situation, number);
-    }
-    let (mut rounds, mut dice) = (0, 1_usize);
-    while rounds < CHURN_ROUNDS {
-        dice = dice.wrapping_mul(1_103_515_245).wrapping_add(12_345) % (1 << 31);
-        let number = (dice >> 16) % CHURN_SERVERS;
-        let id = ServerId::from(format!("n{number}"));
-        if situation.inputs.view.leader.as_ref() != Some(&id) {
-            situation = fail_or_return(situation, number, &id);
-        }
-        rounds += comes_to_rest(promoter, &mut situation);
-    }
-}
-
-fn fail_or_return(situation: Situation, number: usize, id: &ServerId) -> Situation {
-    let status = situation.inputs.known.servers.get(id).map(|server| server.node_status);
-    let configuration = &situation.inputs.view.configuration;
-    let Some(member) = configuration.servers().iter().find(|server| server.id == *id) else {
-        return placed(situation.nonvoter(id.as_str()), number);
-    };
-    if status == Some(NodeStatus::Alive) {
-        return situation.failed(id.as_str());
-    }
-    // It is still a member, with the same suffrage.
-    let suffrage = member.suffrage;
-    let others = configuration.servers().iter().filter(|server| server.id != *id).cloned().collect();
-    let situation = situation.with(|inputs| inputs.view.configuration = Configuration::new(others));
-    placed(situation.member(id.as_str(), suffrage), number).healthy_for(id.as_str(), Duration::ZERO)
 }

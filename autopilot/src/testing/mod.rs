@@ -11,11 +11,12 @@ mod fake;
 mod faults;
 #[cfg(feature = "tokio")]
 mod pilots;
+mod settle;
 mod situation;
 
 #[cfg(feature = "tokio")]
 pub use clock::runtime_clock;
-pub use conformance::promoter_conformance;
+pub use conformance::{Conformance, promoter_conformance};
 #[cfg(feature = "tokio")]
 pub use engine::{TestCluster, cluster_conformance};
 pub use fake::{Behaviour, FakeApplication, FakeCluster};

@@ -14,7 +14,7 @@ use crate::model::{
 use crate::promoter::{Promoter, PromoterInput};
 
 /// The inputs of a round, starting from a leader that has led for an hour. Servers are alive, up to date and
-/// healthy for an hour unless said otherwise. Everything can be changed through [`Situation::inputs`].
+/// healthy for an hour unless said otherwise, and the engine can do all that `raft::Raft` can. Everything can be changed through [`Situation::inputs`].
 #[derive(Clone, Debug)]
 pub struct Situation {
     /// The inputs built so far.
@@ -47,7 +47,7 @@ impl Situation {
             now,
             term: TERM,
             config: Some(Config::default()),
-            capabilities: Capabilities::default(),
+            capabilities: Capabilities { atomic: true, ..Capabilities::default() },
             view,
             known: KnownServers::default(),
             fetched: None,
@@ -136,6 +136,23 @@ impl Situation {
         self
     }
 
+    /// Brings a failed or stale member back. It has been healthy for no time.
+    #[must_use]
+    pub fn recovered(mut self, id: &str) -> Self {
+        let (server, now) = (ServerId::from(id), self.inputs.now);
+        if let Some(member) = self.inputs.view.configuration.server(&server) {
+            let alive = KnownServer::alive(server.clone(), member.address.clone());
+            self.inputs.known.servers.entry(server.clone()).or_insert(alive);
+        }
+        if let Some(stats) = self.inputs.view.stats.get_mut(&server) {
+            stats.last_contact = Some(Duration::from_millis(10));
+        }
+        if let Some(seen) = self.inputs.memory.servers.get_mut(&server) {
+            (seen.healthy, seen.since, seen.credit, seen.samples) = (true, now, Duration::ZERO, 0);
+        }
+        self.status(id, NodeStatus::Alive)
+    }
+
     /// Sets a metadata entry of the server.
     #[must_use]
     pub fn meta(mut self, id: &str, key: &str, value: &str) -> Self {
@@ -206,7 +223,7 @@ impl Situation {
 
     /// Calls `look` with the input that the promoter would receive.
     pub fn ask<T>(&self, promoter: &dyn Promoter, look: impl FnOnce(&PromoterInput<'_>) -> T) -> T {
-        let state = self.state(promoter);
+        let state = Round::promoter_view(&self.inputs, promoter);
         let config = self.inputs.config.clone().unwrap_or_default();
         let Inputs { now, hand, .. } = &self.inputs;
         look(&PromoterInput { now: *now, config: &config, state: &state, hand })

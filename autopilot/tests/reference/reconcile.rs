@@ -137,7 +137,14 @@ fn check(case: &Value) -> BTreeSet<&'static str> {
     }
     let (there, here) = (Wishes::there(case), Wishes::here(case));
     assert_eq!(there.granted(case), calls, "{name}: what this test takes their rule to be");
-    let ours: Vec<Call> = round.plan.decisions.iter().filter_map(wanted).collect();
+    let mut ours: Vec<Call> = round.plan.decisions.iter().filter_map(wanted).collect();
+    // Here, a proposal to demote the leader becomes a transfer.
+    let Told(changes) = promoter(case);
+    if changes.leader.is_none()
+        && changes.demotions.iter().any(|it| Some(&it.server) == round.state.leader.as_ref())
+    {
+        ours.pop_if(|(op, _)| *op == "leadership_transfer");
+    }
     // There, a round ends with the first phase that did something, and with the first call that failed; here they all wait
     // their turn.
     assert_eq!(ours, here.in_order(), "{name}");

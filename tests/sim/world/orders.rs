@@ -155,10 +155,10 @@ impl World {
         let always = (Duration::ZERO, Duration::MAX);
         match instruction.clone() {
             OverrideRequest::Cordon { server, .. } => {
-                self.note_promise(node, Promised::Cordoned(server), always)
+                self.note_promise(node, Promised::Cordoned(server), always);
             }
             OverrideRequest::Drain { server, .. } => {
-                self.note_promise(node, Promised::Drained(server), always)
+                self.note_promise(node, Promised::Drained(server), always);
             }
             OverrideRequest::Pause { lasts, .. } => {
                 if stood.paused.is_some() {

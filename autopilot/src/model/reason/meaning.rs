@@ -98,6 +98,8 @@ meanings! { Reason {
 
 meanings! { HealthReason {
     Self::NoLeader => "no-leader", "there is no leader's log to compare with, so no server counts as healthy";
+    Self::OnFollower => "on-follower", "health is unknown, because only the leader measures it";
+    Self::ApplicationFailing => "application-failing", "health is unknown, because the application has not listed its servers for three rounds";
     Self::NotAlive { .. } => "not-alive", "the application does not report the server as alive";
     Self::NoStats { .. } => "no-stats", "the server has no statistics, or none from the last three rounds";
     Self::NoContact => "no-contact", "the leader has never had contact with the server";

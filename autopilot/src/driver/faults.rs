@@ -1,0 +1,38 @@
+//! Reports faults of the application as findings, until the call that failed succeeds again.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+
+use parking_lot::Mutex;
+
+use crate::model::Finding;
+
+/// The current faults, by the name of the call.
+#[derive(Debug, Default)]
+pub(super) struct Faults(Mutex<BTreeMap<&'static str, Finding>>);
+
+impl Faults {
+    /// Records the result of a call to the application, and returns it.
+    pub(super) fn record<T, E: Display>(&self, call: &'static str, result: Result<T, E>) -> Result<T, E> {
+        match &result {
+            Ok(_) => self.clear(call),
+            Err(error) => {
+                tracing::warn!(call, %error, "a call to the application failed");
+                self.set(call, "application-error", format!("the application's `{call}` failed: {error}"));
+            }
+        }
+        result
+    }
+
+    pub(super) fn set(&self, key: &'static str, code: &str, text: String) {
+        self.0.lock().insert(key, Finding::new(code, text));
+    }
+
+    pub(super) fn clear(&self, key: &'static str) {
+        self.0.lock().remove(key);
+    }
+
+    pub(super) fn findings(&self) -> Vec<Finding> {
+        self.0.lock().values().cloned().collect()
+    }
+}

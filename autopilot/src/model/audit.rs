@@ -1,0 +1,69 @@
+//! The part of the audit log that one leader passes to the next.
+
+use std::time::Duration;
+
+use raft_types::{LogIndex, Term, Time};
+use serde::{Deserialize, Serialize};
+
+use super::Event;
+
+/// A change or an operator override, as text, so that every version can read it from a ledger.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct AuditEntry {
+    /// The term of the leader that recorded it.
+    pub term: Term,
+    /// The [`Event::sequence`] in that term; for a note, that of the preceding event.
+    pub sequence: u64,
+    /// When it happened.
+    pub at: Time,
+    /// The actor.
+    pub actor: String,
+    /// The [`EventKind`](super::EventKind), or the kind of a note.
+    pub kind: String,
+    /// The affected server.
+    pub server: String,
+    /// The code of the reason.
+    pub code: String,
+    /// The reason.
+    pub text: String,
+    /// See [`Event::decided_on`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub decided_on: Option<LogIndex>,
+    /// See [`Event::index`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub index: Option<LogIndex>,
+    /// See [`Event::inputs`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub inputs: Option<String>,
+}
+
+impl AuditEntry {
+    /// How many of the latest entries a ledger holds. The ledger is written in every reconcile, so it stays small.
+    pub const KEPT_MAX: usize = 64;
+
+    /// Returns how long before `now` it happened.
+    #[must_use]
+    pub fn age(&self, now: Time) -> Duration {
+        now.since(self.at)
+    }
+}
+
+impl From<&Event> for AuditEntry {
+    fn from(event: &Event) -> Self {
+        Self {
+            term: event.term,
+            sequence: event.sequence,
+            at: event.at,
+            actor: event.actor.to_string(),
+            kind: event.what.to_string(),
+            server: event.server.to_string(),
+            code: event.reason.code().to_owned(),
+            text: event.reason.to_string(),
+            decided_on: event.decided_on,
+            index: event.index,
+            inputs: event.inputs.map(|hash| hash.to_string()),
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Builds promoters from other promoters.
+
+use std::fmt;
+use std::sync::Arc;
+
+use raft_types::ServerId;
+
+use super::{Changes, Description, Promoter, PromoterInput, SettingsError};
+use crate::model::{ServerState, State};
+
+/// Combinators for every [`Promoter`]. The result keeps the name, details, memory and settings of the original.
+pub trait PromoterExt: Promoter + Sized {
+    /// Lets only the servers vote for which `may_vote` returns true. Other voters are demoted with this reason, after
+    /// any replacement is promoted.
+    fn restrict(
+        self,
+        reason: impl Into<String>,
+        may_vote: impl Fn(&ServerState) -> bool + Send + Sync + 'static,
+    ) -> Restricted {
+        Restricted { inner: Arc::new(self), reason: reason.into(), may_vote: Arc::new(may_vote) }
+    }
+
+    /// Lets `edit` add to or remove from the proposed changes.
+    fn extend_with(
+        self,
+        edit: impl Fn(&PromoterInput<'_>, &mut Changes) + Send + Sync + 'static,
+    ) -> Extended {
+        Extended { inner: Arc::new(self), edit: Arc::new(edit) }
+    }
+}
+
+impl<P: Promoter> PromoterExt for P {}
+
+/// The result of [`PromoterExt::restrict`].
+#[derive(Clone)]
+pub struct Restricted {
+    inner: Arc<dyn Promoter>,
+    reason: String,
+    may_vote: Arc<dyn Fn(&ServerState) -> bool + Send + Sync>,
+}
+
+impl Promoter for Restricted {
+    fn name(&self) -> &str {
+        self.inner.name()
+    }
+
+    fn changes(&self, input: &PromoterInput<'_>) -> Changes {
+        let is_excluded = |id: &ServerId| input.state.server(id).is_some_and(|it| !(self.may_vote)(it));
+        let mut changes = self.inner.changes(input);
+        // A promotion that an override bars would hold the demotions back.
+        let is_barred = |id: &ServerId| is_excluded(id) || input.overrides().is_blocked(id, input.now);
+        changes.promotions.retain(|promotion| !is_barred(&promotion.server));
+        changes.leader.take_if(|transfer| is_excluded(&transfer.server));
+        for demotion in changes.demotions.iter_mut().filter(|demotion| is_excluded(&demotion.server)) {
+            demotion.reason.clone_from(&self.reason);
+        }
+        let is_stabilizing = |it: &ServerState| {
+            let is_steady = it.health.healthy && it.flapping_until.is_none();
+            !it.is_voter() && is_steady && !it.is_stable(input.now) && !it.is_ruled_out()
+        };
+        if changes.is_empty() && !input.state.servers.values().any(is_stabilizing) {
+            for voter in input.voters().filter(|voter| is_excluded(&voter.id)) {
+                changes.demote(&voter.id, &self.reason);
+            }
+        }
+        changes
+    }
+
+    fn wrapped(&self) -> Option<&dyn Promoter> {
+        Some(&*self.inner)
+    }
+
+    fn may_vote(&self, server: &ServerState) -> bool {
+        (self.may_vote)(server) && self.inner.may_vote(server)
+    }
+
+    fn describe(&self, state: &State, servers: &mut [Description]) {
+        self.inner.describe(state, servers);
+    }
+
+    fn with_settings(&self, json: &str) -> Result<Arc<dyn Promoter>, SettingsError> {
+        Ok(Arc::new(Self { inner: self.inner.with_settings(json)?, ..self.clone() }))
+    }
+}
+
+impl fmt::Debug for Restricted {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Restricted")
+            .field("name", &self.name())
+            .field("reason", &self.reason)
+            .finish_non_exhaustive()
+    }
+}
+
+type Edit = dyn Fn(&PromoterInput<'_>, &mut Changes) + Send + Sync;
+
+/// The result of [`PromoterExt::extend_with`].
+#[derive(Clone)]
+pub struct Extended {
+    inner: Arc<dyn Promoter>,
+    edit: Arc<Edit>,
+}
+
+impl Promoter for Extended {
+    fn name(&self) -> &str {
+        self.inner.name()
+    }
+
+    fn changes(&self, input: &PromoterInput<'_>) -> Changes {
+        let mut changes = self.inner.changes(input);
+        (self.edit)(input, &mut changes);
+        changes
+    }
+
+    fn wrapped(&self) -> Option<&dyn Promoter> {
+        Some(&*self.inner)
+    }
+
+    fn describe(&self, state: &State, servers: &mut [Description]) {
+        self.inner.describe(state, servers);
+    }
+
+    fn with_settings(&self, json: &str) -> Result<Arc<dyn Promoter>, SettingsError> {
+        Ok(Arc::new(Self { inner: self.inner.with_settings(json)?, edit: self.edit.clone() }))
+    }
+}
+
+impl fmt::Debug for Extended {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Extended").field("name", &self.name()).finish_non_exhaustive()
+    }
+}

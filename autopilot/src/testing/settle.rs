@@ -1,0 +1,104 @@
+//! Runs a [`Situation`] over several rounds.
+
+use std::time::Duration;
+
+use raft_types::{Term, Time};
+
+use super::Situation;
+use crate::core::Round;
+use crate::model::{History, Ledger, PlannedStep, Step};
+use crate::promoter::Promoter;
+
+/// How many waits without a step mean that the cluster has settled.
+const WAITS_MAX: usize = 3;
+/// The time that one step takes.
+const STEP_TIME: Duration = Duration::from_secs(10);
+
+impl Situation {
+    /// Runs rounds and applies their steps until none remains, and returns the steps. It advances time over
+    /// autopilot's own waits, such as stabilization; use [`Situation::wait`] for those of the promoter.
+    ///
+    /// # Panics
+    /// If the promoter does not converge within three steps per server.
+    pub fn settle(&mut self, promoter: &dyn Promoter) -> Vec<PlannedStep> {
+        self.settle_counting(promoter).0
+    }
+
+    /// Like [`Situation::settle`], and also returns the number of rounds.
+    pub(super) fn settle_counting(&mut self, promoter: &dyn Promoter) -> (Vec<PlannedStep>, usize) {
+        let start = self.inputs.view.clone();
+        let steps_max = start.configuration.servers().len() * 3;
+        let (mut steps, mut rounds, mut waits) = (Vec::new(), 0, 0);
+        while steps.len() <= steps_max {
+            rounds += 1;
+            let Round { plan, memory, next_wake, .. } = self.round(promoter);
+            self.inputs.memory = memory;
+            let Some(planned) = plan.step else {
+                waits += 1;
+                match next_wake.filter(|_| waits <= WAITS_MAX) {
+                    Some(at) => self.wait(at.since(self.inputs.now)),
+                    None => return (steps, rounds),
+                }
+                continue;
+            };
+            waits = 0;
+            let view = &mut self.inputs.view;
+            if let Step::Transfer { id } = &planned.step {
+                // The new leader keeps the old one's history; only the leader's identity matters here.
+                (view.id, view.leader) = (id.clone(), Some(id.clone()));
+            } else {
+                view.configuration =
+                    planned.step.apply(&view.configuration).expect("safety allows only valid changes");
+            }
+            steps.push(planned);
+            self.wait(STEP_TIME);
+        }
+        let name = promoter.name();
+        panic!("promoter {name} does not converge within {steps_max} steps: {steps:#?} from\n{start:#?}");
+    }
+
+    /// Advances time as if autopilot had observed the cluster throughout and nothing had changed.
+    pub fn wait(&mut self, time: Duration) {
+        self.inputs.now = self.inputs.now + time;
+        self.inputs.memory.last_state_at = Some(self.inputs.now);
+    }
+
+    /// Makes this voter the leader of the next term. It has another clock, and knows only what the ledger holds.
+    ///
+    /// # Panics
+    /// If the server is not a voter.
+    pub fn fail_over(&mut self, promoter: &dyn Promoter, leader: &str) {
+        assert!(self.voters().contains(&leader), "{leader} is not a voter");
+        let Round { state, memory, .. } = self.round(promoter);
+        let inputs = &mut self.inputs;
+        let config = inputs.config.clone().unwrap_or_default();
+        let stored = Ledger::export(&state, &memory, &inputs.hand, &config, inputs.now).encode();
+        (inputs.now, inputs.memory) = (later_clock(inputs.now), History::default());
+        inputs.term = Term(inputs.term.0 + 1);
+        (inputs.view.id, inputs.view.leader, inputs.view.term) =
+            (leader.into(), Some(leader.into()), inputs.term);
+        let imported = Ledger::decode(&stored).and_then(|ledger| ledger.import(inputs, Duration::ZERO));
+        let takeover = imported.expect("the ledger is of this cluster");
+        (inputs.memory, inputs.hand) = (takeover.memory, takeover.hand);
+    }
+
+    /// Returns the ids of the voters, sorted.
+    #[must_use]
+    pub fn voters(&self) -> Vec<&str> {
+        let mut voters: Vec<_> =
+            self.inputs.view.configuration.voters().map(|voter| voter.id.as_str()).collect();
+        voters.sort_unstable();
+        voters
+    }
+
+    /// Returns the id of the leader.
+    #[must_use]
+    pub fn leader(&self) -> Option<&str> {
+        self.inputs.view.leader.as_ref().map(|leader| leader.as_str())
+    }
+}
+
+/// Returns the same moment on the clock of another leader.
+pub(super) fn later_clock(now: Time) -> Time {
+    now + Duration::from_secs(30 * 86_400)
+}

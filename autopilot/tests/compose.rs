@@ -1,0 +1,282 @@
+//! Composition, settings, details and memory of promoters, and the conformance suite.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use autopilot::core::{History, Record, replay};
+use autopilot::health::NodeType;
+use autopilot::ledger::Ledger;
+use autopilot::promoter::{Configurable, Description, PromoterMemory, details};
+use autopilot::testing::{Conformance, Situation};
+use autopilot::{Changes, Config, Promoter, PromoterExt, PromoterInput, ServerState, StablePromoter, State};
+use serde::{Deserialize, Serialize};
+
+fn three() -> Situation {
+    Situation::new("n1").voter("n2").voter("n3")
+}
+
+fn steps(situation: &mut Situation, promoter: &dyn Promoter) -> Vec<String> {
+    situation.settle(promoter).iter().map(|planned| planned.step.to_string()).collect()
+}
+
+fn no_spot() -> impl Promoter {
+    StablePromoter.restrict("spot", |server| !server.meta.contains_key("spot"))
+}
+
+/// The first `voters` servers by id vote.
+#[derive(Serialize, Deserialize)]
+struct First {
+    voters: usize,
+    label: String,
+}
+
+fn first(voters: usize) -> Configurable<First> {
+    Configurable::new(First { voters, label: String::from("7") })
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct Label {
+    label: String,
+    voters: usize,
+}
+
+impl Promoter for First {
+    fn name(&self) -> &'static str {
+        "first"
+    }
+
+    fn changes(&self, input: &PromoterInput<'_>) -> Changes {
+        let mut servers: Vec<_> = input.reliable_voters().chain(input.candidates()).collect();
+        servers.sort_by_key(|server| &server.id);
+        input.changes_to(servers.into_iter().take(self.voters), "by id")
+    }
+
+    fn server_details(&self, _: &ServerState, state: &State) -> BTreeMap<String, String> {
+        self.state_details(state)
+    }
+
+    fn state_details(&self, _: &State) -> BTreeMap<String, String> {
+        details(&Label { label: self.label.clone(), voters: self.voters })
+    }
+}
+
+/// Wraps a promoter, and optionally forwards `describe`.
+struct Witnessed(Box<dyn Promoter>, bool);
+
+impl Promoter for Witnessed {
+    fn name(&self) -> &'static str {
+        "witnessed"
+    }
+
+    fn changes(&self, input: &PromoterInput<'_>) -> Changes {
+        self.0.changes(input)
+    }
+
+    fn wrapped(&self) -> Option<&dyn Promoter> {
+        Some(&self.0)
+    }
+
+    fn node_type(&self, _: &ServerState, _: &State) -> NodeType {
+        NodeType::READ_REPLICA
+    }
+
+    fn describe(&self, state: &State, servers: &mut [Description]) {
+        self.0.describe(state, servers);
+        if !self.1 {
+            servers.iter_mut().for_each(|it| it.node_type = NodeType::READ_REPLICA);
+        }
+    }
+}
+
+/// Runs a function as `remember`.
+struct Remembering(fn(&PromoterInput<'_>, &mut PromoterMemory));
+
+impl Promoter for Remembering {
+    fn name(&self) -> &'static str {
+        "remembering"
+    }
+
+    /// Promotes from the third round on.
+    fn changes(&self, input: &PromoterInput<'_>) -> Changes {
+        let is_due = input.memory().get::<u32>("rounds").is_none_or(|rounds| rounds >= 3);
+        if is_due { StablePromoter.changes(input) } else { Changes::default() }
+    }
+
+    fn remember(&self, input: &PromoterInput<'_>, memory: &mut PromoterMemory) {
+        self.0(input, memory);
+    }
+}
+
+const COUNTING: Remembering = Remembering(|_, memory| {
+    memory.set("rounds", memory.get::<u32>("rounds").unwrap_or(0) + 1);
+    if memory.age("start").is_none() {
+        memory.set("start", ());
+    }
+});
+
+#[test]
+fn restricted_leader_is_replaced_before_its_demotion() {
+    let cluster = three().nonvoter("n4").healthy_for("n4", Duration::ZERO).nonvoter("n5").cordoned("n5");
+    let mut cluster = cluster.meta("n1", "spot", "true");
+    let expected =
+        ["promote server n4 at n4.test:8300", "transfer leadership to server n2", "demote server n1"];
+    assert_eq!(steps(&mut cluster, &no_spot()), expected);
+    Conformance::new().tag("spot", ["", "true"]).check(&no_spot());
+}
+
+#[test]
+fn leadership_never_moves_to_a_demoted_voter() {
+    let mut cluster = three().meta("n1", "spot", "true").meta("n2", "spot", "true");
+    cluster.settle(&no_spot());
+    assert_eq!((cluster.voters(), cluster.leader()), (vec!["n3"], Some("n3")));
+    let alone = Situation::new("n1").meta("n1", "spot", "true").round(&no_spot()).plan;
+    assert!(alone.decisions.iter().any(|decision| decision.reason.code() == "no-successor"), "{alone:?}");
+}
+
+#[test]
+fn candidates_exclude_overrides_and_restrictions() {
+    let cluster = ["n4", "n5", "n6", "n7"].iter().fold(three(), |cluster, id| cluster.nonvoter(id));
+    let cluster = cluster.cordoned("n4").drained("n5").meta("n6", "spot", "true");
+    let ids =
+        cluster.ask(&no_spot(), |input| input.candidates().map(|it| it.id.to_string()).collect::<Vec<_>>());
+    assert_eq!(ids, ["n7"]);
+}
+
+#[test]
+fn failed_voter_is_demoted_only_for_a_replacement() {
+    let cluster = three().with(|inputs| inputs.memory.stable_size = Some(3)).failed("n3");
+    assert!(cluster.ask(&first(3), |input| first(3).changes(input).is_empty()));
+    for atomic in [true, false] {
+        let mut cluster = cluster.clone().nonvoter("n4").config(|config| config.cleanup_dead_servers = false);
+        cluster.inputs.capabilities.atomic = atomic;
+        cluster.settle(&first(3));
+        assert_eq!(cluster.voters(), ["n1", "n2", "n4"]);
+    }
+}
+
+#[test]
+fn settings_and_details_pass_through_wrappers() {
+    let inner: Arc<dyn Promoter> = Arc::new(first(3));
+    let promoter = inner.restrict("never", |_| true).extend_with(|_, changes| changes.demotions.truncate(1));
+    let changed = promoter.with_settings(r#"{"voters": 1}"#).unwrap();
+    assert_eq!(changed.settings().unwrap(), r#"{"voters":1,"label":"7"}"#);
+    assert_eq!(three().ask(&changed, |input| changed.changes(input).demotions.len()), 1);
+    let state = three().state(&changed);
+    let label = Label { label: String::from("7"), voters: 1 };
+    assert_eq!(state.servers[&"n2".into()].details_as::<Label>().unwrap(), label);
+    assert_eq!(state.details_as::<Label>().unwrap(), label);
+}
+
+#[test]
+fn invalid_settings_are_refused() {
+    for (json, expected) in [
+        (r#"{"votres": 1}"#, "unknown setting votres; the promoter has label, voters"),
+        (r#"{"voters": -1}"#, "invalid settings (voters)"),
+        ("[1]", "not a JSON object"),
+    ] {
+        let error = first(3).with_settings(json).err().expect(json).to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+    assert!(no_spot().with_settings("{}").is_err());
+}
+
+#[test]
+fn wrapper_keeps_its_own_and_the_inner_descriptions() {
+    let promoter = Witnessed(Box::new(first(3)), false);
+    let state = three().state(&promoter);
+    assert_eq!(state.servers[&"n2".into()].node_type, NodeType::READ_REPLICA);
+    assert_eq!(state.details["voters"], "3");
+    Conformance::new().check(&promoter);
+}
+
+#[test]
+#[should_panic = "drops its node type"]
+fn conformance_rejects_a_forwarded_describe() {
+    Conformance::new().check(&Witnessed(Box::new(StablePromoter), true));
+}
+
+fn seesaw(is_affected: fn(&ServerState) -> bool) -> impl Promoter {
+    StablePromoter.extend_with(move |input, changes| {
+        changes.promotions.retain(|it| input.state.server(&it.server).is_some_and(is_affected));
+        for voter in input.reliable_voters().filter(|it| is_affected(it) && !it.is_leader()) {
+            changes.demote(&voter.id, "it votes");
+        }
+    })
+}
+
+#[test]
+#[should_panic = "does not converge"]
+fn conformance_uses_the_given_tags() {
+    Conformance::new().tag("tier", ["gold"]).check(&seesaw(|it| it.meta.contains_key("tier")));
+}
+
+#[test]
+#[should_panic = "does not converge"]
+fn conformance_uses_the_given_situations() {
+    Conformance::new().situation(three().voter("db7")).check(&seesaw(|it| it.id.as_str() == "db7"));
+}
+
+#[test]
+#[should_panic = "nothing was tested"]
+fn conformance_rejects_an_untested_promoter() {
+    Conformance::new().check(&seesaw(|it| it.meta.contains_key("tier")));
+}
+
+#[test]
+#[should_panic = "remembers a time"]
+fn conformance_rejects_a_remembered_time() {
+    Conformance::new().check(&Remembering(|input, memory| memory.set("seen", input.now)));
+}
+
+#[test]
+fn memory_and_its_age_survive_a_failover() {
+    let mut cluster = three();
+    cluster.settle(&COUNTING);
+    cluster.wait(Duration::from_secs(90));
+    cluster.fail_over(&COUNTING, "n2");
+    let memory = cluster.state(&COUNTING).promoter_memory();
+    assert_eq!((memory.get("rounds"), memory.age("start")), (Some(3), Some(Duration::from_secs(90))));
+    assert_eq!(memory.get::<String>("rounds"), None);
+}
+
+#[test]
+fn memory_survives_an_outdated_ledger() {
+    let cluster = three();
+    let round = cluster.round(&COUNTING);
+    let inputs = &cluster.inputs;
+    let ledger =
+        Ledger::export(&round.state, round.history(), inputs.overrides(), &Config::default(), inputs.now);
+    let mut next = three().with(|inputs| inputs.memory = History::default());
+    let takeover = ledger.import(&next.inputs, Ledger::AGE_MAX * 2).unwrap();
+    assert!(takeover.refused.is_some());
+    next.inputs.memory = takeover.memory;
+    let memory = next.state(&COUNTING).promoter_memory();
+    assert_eq!((memory.get("rounds"), memory.age("start")), (Some(2), Some(Ledger::AGE_MAX * 2)));
+}
+
+#[test]
+fn replay_reproduces_decisions_from_memory() {
+    let (mut cluster, mut records) = (three().nonvoter("n4"), Vec::new());
+    for _ in 0..3 {
+        let round = cluster.round(&COUNTING);
+        let record = Record { inputs: cluster.inputs.clone(), step: round.plan.step };
+        records.push(serde_json::from_value::<Record>(serde_json::json!(record)).unwrap());
+        cluster.inputs.memory = round.memory;
+    }
+    let replayed = replay(&records[1..], Config::clone, &COUNTING);
+    assert_eq!(
+        replayed.iter().map(|it| (it.replayed.is_some(), it.differs())).collect::<Vec<_>>(),
+        [(false, false), (true, false)]
+    );
+}
+
+#[test]
+fn oversized_memory_is_a_fault() {
+    let mut cluster = three();
+    cluster.settle(&COUNTING);
+    let round =
+        cluster.round(&Remembering(|_, memory| memory.set("rounds", "x".repeat(PromoterMemory::BYTES_MAX))));
+    assert_eq!(round.plan.decisions[0].reason.code(), "promoter-fault");
+    assert_eq!(round.state.promoter_memory().get("rounds"), Some(1));
+}

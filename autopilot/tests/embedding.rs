@@ -1,0 +1,186 @@
+//! Starting and querying autopilot as an application does.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use autopilot::membership::Configuration;
+use autopilot::overrides::Actor;
+use autopilot::testing::{Behaviour, FakeApplication, FakeCluster, runtime_clock};
+use autopilot::{
+    ApplicationError, ApplicationIntegration, Autopilot, Builder, Cluster, Config, KnownServer, NodeStatus,
+    Server, Severity, Term, supervise,
+};
+use raft::Raft;
+use raft::transport::MemoryNetwork;
+use tokio::time::{sleep, timeout};
+
+use crate::raft::{Nothing, server};
+
+const IDS: [&str; 4] = ["n1", "n2", "n3", "n4"];
+
+fn builder(cluster: impl Cluster, application: impl ApplicationIntegration) -> Builder {
+    Autopilot::builder(cluster, application).clock(runtime_clock())
+}
+
+fn codes(autopilot: &Autopilot) -> Vec<String> {
+    autopilot.findings().iter().map(|finding| finding.code.clone()).collect()
+}
+
+fn fake() -> (FakeCluster, FakeApplication) {
+    let voters = IDS[..3].iter().map(|id| Server::voter(*id, format!("{id}.test:8300")));
+    (FakeCluster::new(voters.collect()), FakeApplication::knowing(&IDS[..3]))
+}
+
+async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+    let wait = async {
+        while !holds().await {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(Duration::from_secs(60), wait).await.unwrap_or_else(|_| panic!("timed out: {what}"));
+}
+
+/// Starts four servers, of which the first three vote and n1 leads. Each gets a builder with short intervals.
+async fn servers() -> (Vec<Raft>, Vec<Builder>) {
+    let (network, application, mut rafts) = (MemoryNetwork::new(), FakeApplication::default(), Vec::new());
+    let (last_contact_threshold, server_stabilization_time) =
+        (Duration::from_secs(3), Duration::from_millis(200));
+    application.set_config(Some(Config {
+        last_contact_threshold,
+        server_stabilization_time,
+        ..Config::default()
+    }));
+    for id in IDS {
+        application.know(KnownServer::alive(id, format!("{id}:1")));
+        rafts.push(server(&network, id, Nothing).await);
+    }
+    rafts[0].bootstrap(Configuration::new(vec![Server::voter("n1", "n1:1")])).await.unwrap();
+    for id in &IDS[1..3] {
+        until("a voter joins", async || {
+            rafts[0].add_voter((*id).into(), format!("{id}:1").into(), None).await.is_ok()
+        })
+        .await;
+    }
+    let builder = |raft: &Raft| {
+        let builder = Autopilot::builder(raft.clone(), application.clone());
+        builder.update_interval(Duration::from_millis(400)).reconcile_interval(Duration::from_millis(400))
+    };
+    let builders = rafts.iter().map(builder).collect();
+    (rafts, builders)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_run_per_server_follows_leadership() {
+    let (rafts, builders) = servers().await;
+    let mut runs = Vec::new();
+    for (raft, builder) in rafts.iter().zip(builders).take(2) {
+        runs.push(builder.reconciliation(false).start(raft.current_metrics().term).await);
+    }
+    until("the follower reports", async || codes(&runs[1]) == ["health-unknown"]).await;
+    let state = runs[1].state();
+    assert_eq!(
+        (state.is_health_known(), state.healthy, state.severity),
+        (false, false, Severity::Informational)
+    );
+
+    // Each leader must see the previous leader's overrides and audit log, also when it leads again.
+    let mut leader = 0;
+    for turn in 0..4 {
+        let (run, next) = (runs[leader].acting_as(Actor::named("ops")), 1 - leader);
+        run.enable_reconciliation();
+        until("a cordon", async || run.cordon(format!("gone{turn}"), "").await.is_ok()).await;
+        assert_eq!(run.overrides().await.unwrap().cordoned.len(), turn + 1);
+        let inherited =
+            |kind| run.inherited_audit().iter().filter(|it| it.kind == kind && it.actor == "ops").count();
+        assert!(
+            inherited("cordoned") == turn && inherited("transferring") >= turn,
+            "{:?}",
+            run.inherited_audit()
+        );
+        until("a transfer", async || {
+            let _ = run.transfer_leadership(Some(IDS[next].into())).await;
+            rafts[next].verify_leader().await.is_ok()
+        })
+        .await;
+        run.disable_reconciliation();
+        leader = next;
+    }
+    runs[leader].enable_reconciliation();
+    until("n4 joins", async || runs[leader].add_server("n4", "n4:1").await.is_ok()).await;
+    until("n4 votes", async || rafts[leader].configuration().configuration.is_voter(&"n4".into())).await;
+    assert!(runs[leader].state().is_health_known());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn removal_of_the_leader_returns_its_index() {
+    for _ in 0..3 {
+        let (rafts, builders) = servers().await;
+        let supervisor = supervise(rafts[0].leadership(), builders[0].clone());
+        until("health", async || supervisor.current().is_some_and(|run| run.state().healthy)).await;
+        let index = supervisor.current().unwrap().remove_server("n1").await.unwrap();
+        until("the removal", async || rafts[1].configuration().index == index).await;
+        assert!(rafts[1].configuration().configuration.server(&"n1".into()).is_none());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn failing_application_makes_health_unknown() {
+    let (cluster, application) = fake();
+    let autopilot = builder(cluster.clone(), application.clone()).start(Term(1)).await;
+    application.fail(Some("database is down"));
+    sleep(Duration::from_secs(60)).await;
+    let state = autopilot.state();
+    assert!(state.servers.values().all(|it| it.node_status == NodeStatus::Unknown && it.health.is_unknown()));
+    assert_eq!((state.severity, cluster.performed().len()), (Severity::Informational, 0));
+    assert_eq!(autopilot.findings()[0].text, "the application's `known_servers` failed: database is down");
+
+    // What the engine measures still counts.
+    cluster.silent("n3", Duration::from_secs(30));
+    sleep(Duration::from_secs(10)).await;
+    assert_eq!(autopilot.state().severity, Severity::QuorumAtRisk);
+
+    cluster.in_contact("n3");
+    application.fail(None);
+    sleep(Duration::from_secs(30)).await;
+    assert!(autopilot.state().healthy && autopilot.findings().is_empty(), "{:?}", autopilot.findings());
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_calls_and_invalid_config_are_findings() {
+    let (cluster, application) = fake();
+    let autopilot = builder(cluster, application.clone()).start(Term(1)).await;
+    application.set_config(Some(Config { last_contact_threshold: Duration::ZERO, ..Config::default() }));
+    sleep(Duration::from_secs(3)).await;
+    assert_eq!(codes(&autopilot), ["invalid-config"]);
+    application.behave(Behaviour::Hang);
+    sleep(Duration::from_secs(5)).await;
+    let findings = autopilot.findings();
+    assert!(findings.iter().any(|it| it.text.contains("`known_servers` failed: timed out")), "{findings:?}");
+}
+
+/// Implements only the required methods.
+struct Minimal(FakeApplication);
+
+#[async_trait]
+impl ApplicationIntegration for Minimal {
+    async fn config(&self) -> Option<Config> {
+        Some(Config::default())
+    }
+
+    async fn known_servers(&self) -> Result<Vec<KnownServer>, ApplicationError> {
+        self.0.known_servers().await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_unstored_override_is_a_finding() {
+    let (cluster, application) = fake();
+    let storing = builder(cluster.clone(), application.clone()).start(Term(1)).await;
+    let minimal = builder(cluster, Minimal(application)).start(Term(1)).await;
+    sleep(Duration::from_secs(30)).await;
+    assert!(minimal.findings().is_empty());
+    for autopilot in [&storing, &minimal] {
+        autopilot.cordon("n2", "").await.unwrap();
+    }
+    assert_eq!((codes(&storing), codes(&minimal)), (vec![], vec![String::from("ledger-not-stored")]));
+}
