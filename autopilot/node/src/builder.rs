@@ -236,7 +236,8 @@ impl<S: Send + Sync + 'static> Builder<S> {
         self
     }
 
-    /// Sets the promoter, in place of the policies that operators configure.
+    /// Sets the promoter, in place of the policies that operators configure. If it implements
+    /// [`Promoter::with_settings`], operators change its settings with `set-config --promoter-settings`.
     pub fn promoter(mut self, promoter: impl Promoter + 'static) -> Self {
         self.plan.promoter = Some(Arc::new(promoter));
         self

@@ -1,10 +1,10 @@
-//! A buffer of the local autopilot's recent events.
+//! A buffer of the local autopilot's recent events, and of the audit log of earlier leaders.
 
-use std::collections::VecDeque;
-use std::time::Duration;
+use std::collections::{BTreeSet, VecDeque};
 
+use autopilot::ledger::AuditEntry;
 use autopilot::overrides::Actor;
-use autopilot::{Autopilot, Event, State};
+use autopilot::{Autopilot, Event, State, Time};
 use parking_lot::Mutex;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
@@ -56,23 +56,25 @@ impl EventLog {
         self.last.subscribe()
     }
 
-    /// Adds an event of the given age.
-    fn push(&self, event: &Event, age: Duration) {
-        let age = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-        self.keep(api::Event {
-            index: (event.term.0 << TERM_SHIFT) + event.sequence,
-            time_unix_ms: unix_ms().saturating_sub(age),
-            kind: event.what.to_string(),
-            server: event.server.to_string(),
-            reason: event.reason.code().to_owned(),
-            text: event.reason.to_string(),
-            by: event.actor.to_string(),
-            term: event.term.0,
-            change: event.is_change(),
-            decided_on: event.decided_on.map(|index| index.0),
-            configuration_index: event.index.map(|index| index.0),
-            inputs: event.inputs.map(|hash| hash.to_string()),
-        });
+    /// Adds an event of this run.
+    fn push(&self, event: &Event, now: Time) {
+        self.keep(api::Event { change: event.is_change(), ..shown(&event.into(), now) });
+    }
+
+    /// Adds the audit log of earlier leaders, except for terms in which this process led.
+    pub(crate) fn inherit(&self, autopilot: &Autopilot) {
+        let mut ring = self.ring.lock();
+        let known: BTreeSet<u64> = ring.changes.iter().map(|event| event.term).collect();
+        let mut previous = 0;
+        for entry in autopilot.inherited_audit().iter().filter(|entry| !known.contains(&entry.term.0)) {
+            let event = shown(entry, autopilot.now());
+            previous = event.index.max(previous + 1);
+            ring.changes.push_back(api::Event { index: previous, ..event });
+        }
+        ring.changes.make_contiguous().sort_by_key(|event| event.index);
+        let excess = ring.changes.len().saturating_sub(EVENTS_MAX);
+        ring.changes.drain(..excess);
+        ring.last_index = ring.last_index.max(previous);
     }
 
     /// Adds a change that did not pass through autopilot to the audit log.
@@ -110,6 +112,24 @@ impl EventLog {
     }
 }
 
+fn shown(entry: &AuditEntry, now: Time) -> api::Event {
+    let age = u64::try_from(entry.age(now).as_millis()).unwrap_or(u64::MAX);
+    api::Event {
+        index: (entry.term.0 << TERM_SHIFT) + entry.sequence,
+        time_unix_ms: unix_ms().saturating_sub(age),
+        kind: entry.kind.clone(),
+        server: entry.server.clone(),
+        reason: entry.code.clone(),
+        text: entry.text.clone(),
+        by: entry.actor.clone(),
+        term: entry.term.0,
+        change: true,
+        decided_on: entry.decided_on.map(|index| index.0),
+        configuration_index: entry.index.map(|index| index.0),
+        inputs: entry.inputs.clone(),
+    }
+}
+
 /// Copies the events of each local autopilot run until it ends.
 pub(crate) async fn record(mut changes: watch::Receiver<Option<Autopilot>>, log: &EventLog) {
     loop {
@@ -133,7 +153,8 @@ async fn copy(log: &EventLog, autopilot: &Autopilot) {
             told = event.sequence;
             tracing::info!(what = %event.what, server = %event.server, by = %event.actor, reason = %event.reason, "autopilot");
             metrics::count_event(event);
-            log.push(event, autopilot.now().since(event.at));
+
+            log.push(event, autopilot.now());
         }
     };
     // Events from before this subscription.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use autopilot::{Autopilot, Config, ServerId, State, Supervisor};
+use autopilot::{Autopilot, Config, Promoter, ServerId, State, Supervisor};
 use tokio::sync::watch;
 
 use crate::api::Reason;
@@ -44,6 +44,12 @@ pub trait Host: Send + Sync + 'static {
     fn candidate(&self, settings: AutopilotSettings, policy: Policy) -> (Config, Option<Rules>) {
         let _ = policy;
         (settings.config(), None)
+    }
+
+    /// Returns the program's own promoter with its default settings, if it applies [`Policy::promoter`] to one.
+    /// Without one, that group is refused.
+    fn own_promoter(&self) -> Option<Arc<dyn Promoter>> {
+        None
     }
 
     /// Returns why this autopilot must not write to the cluster, if so. It then takes no overrides and approves no stop.

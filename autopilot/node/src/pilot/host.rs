@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use autopilot::{Autopilot, Config, NodeStatus, Severity, State};
+use autopilot::{Autopilot, Config, NodeStatus, Promoter, Severity, StablePromoter, State};
 use autopilot_operator::api::Reason;
 use autopilot_operator::api::autopilot::LockedOut;
 use autopilot_operator::http::{ApiError, Reply};
@@ -14,6 +14,7 @@ use raft::Role;
 use tokio::sync::watch;
 
 use super::integration::config_for;
+use super::own_promoter::configured;
 use super::reachability::Reachability;
 use crate::disk::DiskGuard;
 use crate::gossip::Liveness;
@@ -29,7 +30,7 @@ pub(crate) struct NodeHost {
     pub(crate) monitor: Arc<SecurityMonitor>,
     pub(crate) reachability: Arc<Reachability>,
     pub(crate) logger: Option<Arc<dyn Logger>>,
-    pub(crate) has_own_promoter: bool,
+    pub(crate) own_promoter: Option<Arc<dyn Promoter>>,
 }
 
 #[async_trait]
@@ -69,11 +70,15 @@ impl Host for NodeHost {
     fn candidate(&self, settings: AutopilotSettings, policy: Policy) -> (Config, Option<Rules>) {
         let Membership { raft, config, .. } = &*self.membership;
         let effective = config_for(&settings, raft.configuration().configuration.voters_count());
-        (effective, (!self.has_own_promoter).then(|| Rules::new(settings, policy, config.promoter)))
+        (effective, self.own_promoter.is_none().then(|| Rules::new(settings, policy, config.promoter)))
+    }
+
+    fn own_promoter(&self) -> Option<Arc<dyn Promoter>> {
+        self.own_promoter.clone()
     }
 
     fn rules(&self) -> Rules {
-        if self.has_own_promoter { Rules::default() } else { self.membership.control.rules() }
+        if self.own_promoter.is_some() { Rules::default() } else { self.membership.control.rules() }
     }
 
     /// Full disks are not an engine alarm, because an alarm would also block the replacement of those servers.
@@ -101,7 +106,14 @@ impl Host for NodeHost {
         );
         note("many-voters", many_voters::note(state.voters.len()));
         note("fewer-voters", self.membership.found.shrunk.lock().clone());
-        if self.has_own_promoter && self.membership.control.rules() != Rules::default() {
+        let mut rules = self.membership.control.rules();
+        let own = self.own_promoter.clone().unwrap_or_else(|| Arc::new(StablePromoter));
+        for error in configured(&own, &std::mem::take(&mut rules.policy.promoter)).1 {
+            let text =
+                format!("a stored promoter setting has no effect: {error} (set-config --promoter-settings)");
+            note("promoter-setting-ignored", Some(text));
+        }
+        if self.own_promoter.is_some() && rules != Rules::default() {
             note(
                 "policy-ignored",
                 Some(

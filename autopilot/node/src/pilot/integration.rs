@@ -22,6 +22,7 @@ use raft::{ProposeError, Raft};
 use thiserror::Error;
 
 use super::links::LinkSurvey;
+use super::own_promoter::configured;
 use super::reachability::Reachability;
 use super::witnesses::witnesses;
 use crate::control::codec::Outcome;
@@ -129,7 +130,11 @@ impl ApplicationIntegration for Integration {
     }
 
     async fn promoter(&self) -> Option<Arc<dyn Promoter>> {
-        Some(Arc::new(self.promoter.clone().map_or_else(|| self.control.rules().promoter(), ByRules::custom)))
+        let rules = self.control.rules();
+        Some(Arc::new(match &self.promoter {
+            Some(own) => ByRules::custom(configured(own, &rules.policy.promoter).0),
+            None => rules.promoter(),
+        }))
     }
 
     async fn known_servers(&self) -> Result<Vec<KnownServer>, ApplicationError> {

@@ -4,6 +4,7 @@ pub(crate) mod canary;
 pub(crate) mod host;
 pub(crate) mod integration;
 pub(crate) mod links;
+mod own_promoter;
 pub(crate) mod reachability;
 pub(crate) mod seed;
 pub(crate) mod witnesses;

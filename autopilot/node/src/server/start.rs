@@ -118,7 +118,7 @@ fn assemble(plan: Plan, replica: Replica, metrics: Metrics, runtimes: Runtimes) 
     let Replica { control, initial_state, security, transport, addresses, members, provider } = replica;
     let (layers, config) = (setup.layers(), Arc::new(setup.config));
     let peers = PeerClient::new(Arc::clone(&security), partition);
-    let has_own_promoter = promoter.is_some();
+    let own_promoter = promoter.clone();
     let (supervisor, reachability) = start_autopilot(&config, &control, &members, &peers, promoter);
     let membership = Membership::new(application, config, addresses, control, members, supervisor, peers);
     let policy = setup.extra.policy;
@@ -141,7 +141,7 @@ fn assemble(plan: Plan, replica: Replica, metrics: Metrics, runtimes: Runtimes) 
         monitor: Arc::clone(&monitor),
         reachability,
         logger,
-        has_own_promoter,
+        own_promoter,
     };
     let operator = Arc::new(Operator::with(Arc::new(host), metrics.clone(), Some(config.data_dir.clone())));
     let (started, tasks) = (Instant::now(), TaskTracker::new());

@@ -5,6 +5,7 @@
 mod cluster;
 mod failures;
 mod jobs;
+mod promoter;
 mod services;
 mod settings;
 mod upgrades;

@@ -133,6 +133,7 @@ impl AutopilotConfiguration {
             .map(|group| given.keys().any(|name| name.eq_ignore_ascii_case(group)));
         let mut known = serde_json::to_value(Self::default()).expect("its own values are JSON");
         known["Policy"] = serde_json::to_value(Policy::default()).expect("its own values are JSON");
+        known["Policy"]["Promoter"] = json!({});
         for omitted in ["TargetVersion", "HaltedVersion"] {
             known["Policy"]["Upgrade"][omitted] = Value::Null;
         }

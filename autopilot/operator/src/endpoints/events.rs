@@ -10,6 +10,9 @@ use crate::http::{ApiError, Call, Reply};
 pub(crate) async fn events(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let after = call.params.number("index")?.unwrap_or(0);
     let audit = call.params.flag("audit");
+    if let Ok(autopilot) = context.autopilot() {
+        context.events.inherit(&autopilot);
+    }
     let look = || context.events.after(after, audit);
     let Some(wait) = call.params.wait()? else {
         return Ok(Reply::json(&call, &look()));

@@ -62,5 +62,10 @@ impl Context {
     pub(crate) fn audit(&self, kind: &str, by: &Actor, text: &str) {
         let state = self.autopilot().map(|autopilot| autopilot.state()).unwrap_or_default();
         self.events.note_change(&state, kind, by, text);
+        if let Ok(autopilot) = self.autopilot()
+            && let Err(error) = autopilot.acting_as(by.clone()).add_audit_note(kind, text)
+        {
+            tracing::warn!(%error, kind, "the next leader will lack this audit entry");
+        }
     }
 }

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use autopilot::Promoter;
 
 use super::Context;
-use super::state::{invalid, shown, validated};
+use super::state::{changed_promoter, invalid, shown, validated};
 use crate::api::Reason;
 use crate::api::autopilot::Preview;
 use crate::http::{ApiError, Call, Reply};
-use crate::settings::{PromoterKind, Rules};
+use crate::settings::{ByRules, PromoterKind, Rules};
 
 pub(crate) async fn preview(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let current = context.host.configuration(false).await?.map(shown).unwrap_or_default();
@@ -19,9 +19,10 @@ pub(crate) async fn preview(context: Arc<Context>, call: Arc<Call>) -> Result<Re
     let changes = current.changes_to(&wanted);
     let (settings, policy) = validated(wanted)?;
     let has_policy =
-        Rules::new(settings.clone(), policy.clone(), PromoterKind::default()) != Rules::default();
+        Rules::new(settings.clone(), policy.without_promoter(), PromoterKind::default()) != Rules::default();
+    let own = changed_promoter(&context, &current, &policy)?.map(ByRules::custom);
     let (config, rules) = context.host.candidate(settings, policy);
-    let promoter = rules.clone().map(|rules| Arc::new(rules.promoter()) as Arc<dyn Promoter>);
+    let promoter = rules.clone().map(Rules::promoter).or(own).map(|it| Arc::new(it) as Arc<dyn Promoter>);
     let autopilot = context.autopilot()?;
     let autopilot::plan::Preview { proposal, state, .. } = autopilot.preview(config, promoter).await?;
 

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
-use autopilot::{Autopilot, NodeStatus, ServerId, Severity, State};
+use autopilot::{Autopilot, NodeStatus, Promoter, ServerId, Severity, State};
 use axum::http::StatusCode;
 use promoter_plugins::Policies;
 
@@ -46,6 +46,7 @@ pub(crate) async fn configure(context: Arc<Context>, call: Arc<Call>) -> Result<
         let body = current.updated(&call.body).map_err(invalid)?;
         let (changes, by) = (describe_changes(&current, &body), call.actor()?);
         let (settings, policy) = validated(body)?;
+        changed_promoter(&context, &current, &policy)?;
         let applied = context.host.store_configuration(settings, policy, cas.unwrap_or(index)).await;
         match &applied {
             Ok(true) => context.audit("configured", &by, &changes),
@@ -80,6 +81,27 @@ pub(super) fn validated(body: AutopilotConfiguration) -> Result<(AutopilotSettin
     settings.validate().and_then(|()| policy.validate()).map_err(invalid)?;
     settings.config().validate().map_err(invalid)?;
     Ok((settings, policy))
+}
+
+/// Returns the program's own promoter with the settings in `policy`, if they differ from the current ones. Settings
+/// that an upgrade made invalid therefore do not block other changes.
+pub(super) fn changed_promoter(
+    context: &Context,
+    current: &AutopilotConfiguration,
+    policy: &Policy,
+) -> Result<Option<Arc<dyn Promoter>>, ApiError> {
+    if policy.promoter == current.policy.promoter {
+        return Ok(None);
+    }
+    let refused = |why: &dyn Display| invalid(format!("Policy.Promoter: {why}; nothing was changed"));
+    match context.host.own_promoter() {
+        own if policy.promoter.is_empty() => Ok(own),
+        Some(own) => {
+            let settings = serde_json::Value::Object(policy.promoter.clone()).to_string();
+            own.with_settings(&settings).map(Some).map_err(|error| refused(&error))
+        }
+        None => Err(refused(&"this program has no promoter of its own")),
+    }
 }
 
 /// Returns the local autopilot and its latest state.

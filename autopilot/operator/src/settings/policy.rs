@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 
 use crate::duration::GoDuration;
 
@@ -13,6 +14,8 @@ pub const POLICY_BYTES_MAX: usize = 16 * 1024;
 /// Starts the entry of `Leader.Avoided` that stores the upgrade keys which earlier versions do not know. They stop at
 /// an unknown key, but keep this entry and match no server with it: a metadata name has no blank.
 const EXTENSION: &str = "upgrade settings=";
+/// Starts the entry of `Leader.Avoided` that stores [`Policy::promoter`], in the same way.
+const PROMOTER_EXTENSION: &str = "promoter settings=";
 /// The canary time that earlier versions read while [`EXTENSION`] is in use, so that their leaders do not undo a
 /// rollback.
 const FOREVER: Duration = Duration::from_secs(100 * 365 * 86_400);
@@ -45,12 +48,21 @@ pub struct Policy {
     #[serde(alias = "upgrade")]
     /// How new versions replace old ones.
     pub upgrade: Upgrade,
+    /// The settings of the program's own promoter, by field. An omitted field keeps the program's value.
+    #[serde(alias = "promoter", skip_serializing_if = "Map::is_empty")]
+    pub promoter: Map<String, Value>,
 }
 
 impl Policy {
     /// Returns whether nothing is set.
     pub fn is_default(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// Returns the policy without the settings of the program's own promoter.
+    #[must_use]
+    pub fn without_promoter(&self) -> Self {
+        Self { promoter: Map::new(), ..self.clone() }
     }
 
     /// # Errors
@@ -72,11 +84,20 @@ impl Policy {
             let extension = serde_json::json!(Extension { target, halted, canary });
             stored.leader.avoided.push(format!("{EXTENSION}{extension}"));
         }
+        if !stored.promoter.is_empty() {
+            let settings = Value::Object(std::mem::take(&mut stored.promoter));
+            stored.leader.avoided.push(format!("{PROMOTER_EXTENSION}{settings}"));
+        }
         serde_json::to_vec(&stored).expect("plain numbers and texts are always JSON")
     }
 
     /// Converts the stored form back.
     pub fn unpacked(mut self) -> Self {
+        self.leader.avoided.retain(|place| {
+            let settings =
+                place.strip_prefix(PROMOTER_EXTENSION).and_then(|json| serde_json::from_str(json).ok());
+            settings.map(|settings| self.promoter = settings).is_none()
+        });
         let upgrade = &mut self.upgrade;
         self.leader.avoided.retain(|place| {
             let extension = place.strip_prefix(EXTENSION).and_then(|json| serde_json::from_str(json).ok());
@@ -149,17 +170,20 @@ pub enum Mode {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::*;
 
     #[test]
     fn the_stored_form_has_only_keys_that_earlier_versions_know() {
         let upgrade = json!({"Canary": "1h", "TargetVersion": "1.3", "HaltedVersion": "1.4"});
-        let policy = Policy::deserialize(json!({"Upgrade": upgrade, "Leader": {"Avoided": ["n1"]}}))
-            .expect("a policy");
+        let policy = Policy::deserialize(
+            json!({"Upgrade": upgrade, "Leader": {"Avoided": ["n1"]}, "Promoter": {"voters": 5}}),
+        )
+        .expect("a policy");
         let stored: Value = serde_json::from_slice(&policy.json()).expect("JSON");
         assert_eq!(stored["Upgrade"], json!({"Mode": null, "Canary": "876000h0m0s", "Tolerance": 0}));
+        assert_eq!(stored.get("Promoter"), None);
         assert_eq!(Policy::deserialize(stored).expect("a policy").unpacked(), policy);
     }
 }

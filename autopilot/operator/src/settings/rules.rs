@@ -1,11 +1,9 @@
 //! Selects the promotion policy: the server's startup promoter, or the cluster's configured policies.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use autopilot::health::NodeType;
-use autopilot::promoter::{DeadServers, Description};
-use autopilot::{Changes, Promoter, PromoterInput, ServerId, ServerState, StablePromoter, State};
+use autopilot::promoter::Description;
+use autopilot::{Changes, Promoter, PromoterInput, ServerState, StablePromoter, State};
 use promoter_plugins::{
     LeaderPreference, Policies, ReadReplicas, Selector, Spread, Upgrade, UpgradeMode, Warning, Zones,
 };
@@ -139,7 +137,7 @@ impl Rules {
     pub fn promoter(self) -> ByRules {
         // Disabling upgrades alone does not set a policy.
         let tag = given(&self.redundancy_zone_tag).or(given(&self.upgrade_version_tag));
-        let is_plain = tag.is_none() && self.policy.is_default();
+        let is_plain = tag.is_none() && self.policy.without_promoter().is_default();
         let inner: Arc<dyn Promoter> = match self.promoter {
             _ if !is_plain => Arc::new(self.policies()),
             PromoterKind::Stable => Arc::new(StablePromoter),
@@ -171,7 +169,11 @@ impl ByRules {
     /// Wraps a program's own promoter, which takes the place of the configured policies.
     #[must_use]
     pub fn custom(inner: Arc<dyn Promoter>) -> Self {
-        Self { rules: Rules::default(), inner }
+        let mut rules = Rules::default();
+        // Recorded with each round.
+        let settings = inner.settings().and_then(|json| serde_json::from_str(&json).ok());
+        rules.policy.promoter = settings.unwrap_or_default();
+        Self { rules, inner }
     }
 }
 
@@ -190,40 +192,16 @@ impl Promoter for ByRules {
         self.inner.changes(input)
     }
 
-    fn may_vote(&self, server: &ServerState) -> bool {
-        self.inner.may_vote(server)
-    }
-
-    fn node_type(&self, server: &ServerState, state: &State) -> NodeType {
-        self.inner.node_type(server, state)
-    }
-
-    fn keep_failed(&self, input: &PromoterInput<'_>, dead: &DeadServers) -> BTreeMap<ServerId, String> {
-        self.inner.keep_failed(input, dead)
-    }
-
-    fn keep_voter(&self, input: &PromoterInput<'_>, voter: &ServerState) -> Option<String> {
-        self.inner.keep_voter(input, voter)
-    }
-
-    fn optimistic_failure_tolerance(&self, state: &State) -> Option<usize> {
-        self.inner.optimistic_failure_tolerance(state)
+    fn wrapped(&self) -> Option<&dyn Promoter> {
+        Some(&*self.inner)
     }
 
     fn failure_domain<'a>(&'a self, server: &'a ServerState) -> Option<&'a str> {
         self.inner.failure_domain(server).or_else(|| server.meta.get(META_ZONE).map(String::as_str))
     }
 
-    fn server_details(&self, server: &ServerState, state: &State) -> BTreeMap<String, String> {
-        self.inner.server_details(server, state)
-    }
-
     fn describe(&self, state: &State, servers: &mut [Description]) {
         self.inner.describe(state, servers);
-    }
-
-    fn state_details(&self, state: &State) -> BTreeMap<String, String> {
-        self.inner.state_details(state)
     }
 
     /// Returns the rules as JSON; `None` for the default.
@@ -236,6 +214,9 @@ impl Promoter for ByRules {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
+    use autopilot::ServerId;
     use autopilot::testing::{Situation, promoter_conformance};
 
     use super::*;

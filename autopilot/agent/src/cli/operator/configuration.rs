@@ -72,6 +72,10 @@ pub(crate) struct ConfigChanges {
     /// Failure tolerance to keep while a voter restarts in a rolling upgrade
     #[arg(long, value_name = "COUNT")]
     upgrade_tolerance: Option<usize>,
+    /// Settings of the application's own promoter, as a JSON object or @FILE. Each field replaces the current one; null
+    /// restores the application's default
+    #[arg(long, value_name = "OBJECT", value_parser = json_object)]
+    promoter_settings: Option<Map<String, Value>>,
     /// Any settings, including the Health, Removal, Changes and Policy groups, as a JSON object or @FILE: '{"Removal":
     /// {"Budget": 2}}'
     #[arg(long, value_name = "OBJECT", value_parser = json_object)]
@@ -137,6 +141,12 @@ impl ConfigChanges {
 
     fn apply(&self, config: &mut Map<String, Value>) {
         overlay(config, self.nested());
+        for (name, value) in self.promoter_settings.iter().flatten() {
+            // The first pass keeps an object from being merged with the current one.
+            for value in [&Value::Null, value] {
+                overlay(config, Map::from_iter([("Policy".to_owned(), json!({"Promoter": {name: value}}))]));
+            }
+        }
         config.extend(self.values().into_iter().map(|(name, value)| (name.to_owned(), value)));
     }
 

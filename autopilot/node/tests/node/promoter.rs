@@ -1,0 +1,77 @@
+//! An application's own promoter: run-time settings, memory and the audit log across failovers.
+
+use autopilot_node::autopilot::promoter::{Configurable, PromoterMemory};
+use autopilot_node::autopilot::{Changes, Promoter, PromoterInput};
+use autopilot_node::testing::TestCluster;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::{counter, http, text, until};
+
+#[derive(Serialize, Deserialize)]
+struct FixedSize {
+    voters: usize,
+}
+
+impl Promoter for FixedSize {
+    fn name(&self) -> &'static str {
+        "sized"
+    }
+
+    fn changes(&self, input: &PromoterInput<'_>) -> Changes {
+        input.changes_to(input.reliable_voters().chain(input.candidates()).take(self.voters), "sized")
+    }
+
+    fn remember(&self, input: &PromoterInput<'_>, memory: &mut PromoterMemory) {
+        if memory.age("first leader").is_none() {
+            memory.set("first leader", &input.state.leader);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn settings_memory_and_audit_survive_a_crash() {
+    let mut cluster =
+        TestCluster::start(4, || counter().promoter(Configurable::new(FixedSize { voters: 5 }))).await;
+    let leader = cluster.leader().await;
+    let (first, address) = (cluster.node(leader).raft().id().clone(), cluster.node(leader).addresses().http);
+    let put = async |path: &str, settings: Value| {
+        let (_, current) = http(address, "GET /v1/operator/autopilot/configuration", b"").await;
+        let mut body: Value = serde_json::from_slice(&current).expect("JSON");
+        body["Policy"] = json!({ "Promoter": settings });
+        let request = format!("PUT /v1/operator/autopilot/{path}");
+        let (status, body) = http(address, &request, body.to_string().as_bytes()).await;
+        (status, text(&body))
+    };
+    for path in ["preview", "configuration"] {
+        let (status, body) = put(path, json!({ "votres": 3 })).await;
+        assert!(status == 400 && body.contains("unknown setting votres"), "{status} {body}");
+    }
+    let (_, preview) = put("preview", json!({ "voters": 3 })).await;
+    assert!(preview.contains("demote") && !preview.contains("policy-ignored"), "{preview}");
+    assert_eq!(cluster.node(leader).raft().configuration().configuration.voters_count(), 4);
+
+    assert_eq!(put("configuration", json!({ "voters": 3 })).await.0, 200);
+    let voters = || cluster.node(leader).raft().configuration().configuration.voters_count();
+    until("three servers vote", async || voters() == 3).await;
+    // An override returns once the ledger is stored.
+    cluster.node(leader).autopilot().expect("the leader").cordon("spare", "").await.expect("stored");
+
+    cluster.crash(leader).await;
+    let next = cluster.node(cluster.leader().await);
+    until("the audit log is inherited", async || {
+        let (_, audit) = http(next.addresses().http, "GET /v1/agent/autopilot/events?audit", b"").await;
+        ["Policy.Promoter.voters: null -> 3", "demoted", "cordoned"]
+            .iter()
+            .all(|part| text(&audit).contains(part))
+    })
+    .await;
+    let autopilot = next.autopilot().expect("the leader");
+    assert_eq!(
+        autopilot.compute_state().await.expect("a state").promoter_memory().get("first leader"),
+        Some(first)
+    );
+    let settings = autopilot.recorded_rounds().await.expect("rounds").pop().and_then(|round| round.settings);
+    assert!(settings.expect("settings").contains(r#""Promoter":{"voters":3}"#));
+    cluster.shutdown().await;
+}
