@@ -103,6 +103,8 @@ fn no_file_imports_another_in_a_circle() {
     for folder in FOLDERS {
         let mut sources = files(folder, ".rs");
         sources.retain(|source| !source.is_test());
+        // It only gives earlier names to the items of the modules that re-export it.
+        sources.iter_mut().filter(|it| it.path.ends_with("/deprecated.rs")).for_each(|it| it.text.clear());
         assert!(imports(&sources).values().any(|imports| imports.len() > 1), "{folder} has moved");
         let circles = circles(&sources);
         assert!(circles.is_empty(), "a circle in {folder}:\n{}", circles.join("\n"));

@@ -43,7 +43,7 @@ impl RaftCore {
             || self.configurations.since(self.commit).any(|known| number(known) == regard.epoch)
     }
 
-    /// Whether requests from `from` are accepted: [`RaftCore::listens_to`] accepts them, or the sender is a
+    /// Whether requests from `from` are accepted: [`RaftCore::accepts_cluster`] accepts them, or the sender is a
     /// member with a legitimate reason to have a different cluster id.
     #[must_use]
     pub fn accepts_sender(&self, from: &ServerId, regard: Option<ExpectedPeer>) -> bool {
@@ -65,7 +65,7 @@ impl RaftCore {
             || (founding && reported && self.log.last() == BOOTSTRAP_ENTRY)
     }
 
-    /// Like [`RaftCore::hears`], but also checks the sender's address where its id is not enough.
+    /// Like [`RaftCore::accepts_sender`], but also checks the sender's address where its id is not enough.
     ///
     /// A bootstrap member that has entries from a leader may not know that they are committed, for example
     /// after a restart. Another cluster may use the same server ids, so it accepts a different cluster id

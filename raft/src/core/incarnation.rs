@@ -1,7 +1,7 @@
 //! Incarnations: detecting servers that have lost their persistent state.
 //!
 //! Quorums count pairs of server id and [`Incarnation`]. Bootstrap members, and servers that report no
-//! incarnation, have [`Incarnation::FOUNDER`]. A server starts a new incarnation when a running cluster
+//! incarnation, have [`Incarnation::BOOTSTRAP`]. A server starts a new incarnation when a running cluster
 //! contacts it while its disk is empty, or when it learns that it has lost acknowledged entries. It then
 //! votes and counts only in configurations that name that incarnation, so the promises of an earlier
 //! incarnation are never attributed to it.

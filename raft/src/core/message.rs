@@ -144,7 +144,7 @@ pub struct ExpectedPeer {
     /// The index up to which that incarnation is known to have stored the log durably, with no truncation
     /// since. A receiver with a shorter log has lost data.
     pub held: LogIndex,
-    /// The sender's cluster id ([`Configuration::epoch`]).
+    /// The sender's cluster id ([`Configuration::raw_cluster_id`]).
     pub epoch: u64,
 }
 

@@ -22,7 +22,7 @@
 //! entry after the restore been committed, this leader would have the restore (leader completeness, Raft
 //! paper, section 5.4.3). So none was, and the restore can be abandoned like any conflicting entry. But the
 //! log before the restore is gone, so truncation is impossible. The follower instead requests the leader's
-//! snapshot by rejecting the append with [`Features::LEFT_BEHIND`].
+//! snapshot by rejecting the append with [`Features::DIVERGED`].
 //!
 //! **Entries acknowledged before the restore** may have been committed because of that acknowledgement, and
 //! the leader's snapshot may end before them. The restore's id was above all of them, so no candidate that

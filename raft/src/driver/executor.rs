@@ -23,7 +23,7 @@ use crate::storage::StorageError;
 /// By default each has its own thread, so that blocking delays nothing else. For tests with a paused clock
 /// ([`Executor::tasks`]) they are runtime tasks: the server has no threads and uses the runtime's clock. On a
 /// single-threaded runtime with fixed seeds ([`RaftBuilder::seed`](crate::RaftBuilder::seed),
-/// `MemoryNetwork::weather`), such a run is deterministic.
+/// `MemoryNetwork::inject_faults`), such a run is deterministic.
 ///
 /// By default, leases and timeouts use the system clock, which advances while the machine is suspended
 /// ([`Clock::system`]). Timers use the runtime's clock, which may not. They then fire late, as after a

@@ -440,7 +440,7 @@ impl MutualTls {
     }
 
     /// Like [`MutualTls::new`], from PEM files of up to 1 MiB. The files are read once; to rotate
-    /// certificates without a restart, see [`TlsLayer::renewed_by`].
+    /// certificates without a restart, see [`TlsLayer::with_reload`].
     ///
     /// # Errors
     /// See [`TlsError`]. Nothing was changed.

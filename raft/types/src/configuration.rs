@@ -25,7 +25,7 @@ pub struct Server {
     /// Whether it votes.
     pub suffrage: Suffrage,
     /// For a voter, the only incarnation that counts towards quorums. For a non-voter, any value other than
-    /// [`Incarnation::FOUNDER`] tells the leader to promote it once it has responded and caught up.
+    /// [`Incarnation::BOOTSTRAP`] tells the leader to promote it once it has responded and caught up.
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Incarnation::is_bootstrap"))]
     pub incarnation: Incarnation,
 }
@@ -60,7 +60,7 @@ pub struct Configuration {
     /// The members of the old configuration; empty unless joint.
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Vec::is_empty"))]
     outgoing: Vec<Server>,
-    /// See [`Configuration::epoch`].
+    /// See [`Configuration::raw_cluster_id`].
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "is_zero"))]
     epoch: u64,
 }
@@ -157,7 +157,7 @@ impl Configuration {
         Self::new(self.servers.clone()).with_raw_cluster_id(self.epoch)
     }
 
-    /// The bootstrap form of this configuration: not joint, with [`Incarnation::FOUNDER`] for every member.
+    /// The bootstrap form of this configuration: not joint, with [`Incarnation::BOOTSTRAP`] for every member.
     #[must_use]
     pub fn for_bootstrap(&self) -> Self {
         let founder = |server: &Server| Server { incarnation: Incarnation::BOOTSTRAP, ..server.clone() };

@@ -61,7 +61,7 @@ string_id! {
 /// incarnation, which is not bound by the votes and acknowledgements of the previous one.
 ///
 /// A server that joins a running cluster with empty storage gets a random incarnation. Bootstrap members and
-/// servers of other implementations all use [`Incarnation::FOUNDER`].
+/// servers of other implementations all use [`Incarnation::BOOTSTRAP`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(transparent))]
 pub struct Incarnation(pub u64);
@@ -72,7 +72,7 @@ impl Incarnation {
     /// Placeholder that matches no server: the member has yet to report its incarnation.
     pub const PENDING: Self = Self(u64::MAX);
 
-    /// Whether this is [`Incarnation::FOUNDER`], the bootstrap incarnation.
+    /// Whether this is [`Incarnation::BOOTSTRAP`], the bootstrap incarnation.
     #[must_use]
     pub const fn is_bootstrap(&self) -> bool {
         self.0 == 0

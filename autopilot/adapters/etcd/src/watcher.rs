@@ -76,7 +76,7 @@ pub struct Report {
     pub databases: Vec<Database>,
 }
 
-/// Runs autopilot alongside an etcd cluster. Call [`Watcher::look`] in a loop, and [`Watcher::stop`] at the end.
+/// Runs autopilot alongside an etcd cluster. Call [`Watcher::poll`] in a loop, and [`Watcher::stop`] at the end.
 #[derive(Debug)]
 pub struct Watcher {
     cluster: Arc<EtcdCluster>,
@@ -90,10 +90,10 @@ pub struct Watcher {
 }
 
 impl Watcher {
-    /// The longest interval between two calls of [`Watcher::look`] that safely keeps the lock.
+    /// The longest interval between two calls of [`Watcher::poll`] that safely keeps the lock.
     pub const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-    /// Creates a watcher. Nothing runs until the first [`Watcher::look`].
+    /// Creates a watcher. Nothing runs until the first [`Watcher::poll`].
     #[must_use]
     pub fn new(mut cluster: EtcdCluster, settings: Settings) -> Self {
         cluster.lock = settings.act_as.clone().map(Lock::new);
