@@ -1,10 +1,11 @@
-//! What `docs/promoters.md` shows works in a crate of its own, outside this workspace.
+//! The promoters of the manual work in a crate of its own, outside this workspace.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const PAGE: &str = include_str!("../../docs/promoters.md");
+const POLICIES: &str = include_str!("../../docs/promoters.md");
+const GUIDE: &str = include_str!("../../docs/library.md");
 
 fn manifest(repository: &Path) -> String {
     let path = |folder: &str| repository.join(folder).display().to_string();
@@ -27,12 +28,16 @@ promoter-plugins = {{ path = {:?} }}
 
 /// The blocks of the page, the ready-made policies first, and both together.
 fn program() -> String {
-    let mut blocks = PAGE.split("```rust\n").skip(1).map(|rest| rest.split("```").next().expect("an end"));
-    let (ready_made, own) = (blocks.next().expect("policies"), blocks.next().expect("a policy"));
+    let block = |page: &'static str, with: &str| {
+        let mut blocks =
+            page.split("```rust\n").skip(1).map(|rest| rest.split("```").next().expect("an end"));
+        blocks.find(|block| block.contains(with)).expect(with)
+    };
+    let (ready_made, own) = (block(POLICIES, "Policies"), block(GUIDE, "OnePerRack"));
     format!(
         "fn ready_made() -> promoter_plugins::Policies {{\n{ready_made}\npolicies\n}}\n\nfn main() {{\n{own}
-promoter_conformance(&ready_made());
-promoter_conformance(&promoter_plugins::ReadReplicas::with_inner(OnePerRack));
+autopilot::testing::promoter_conformance(&ready_made());
+autopilot::testing::promoter_conformance(&promoter_plugins::ReadReplicas::with_inner(OnePerRack));
 }}\n"
     )
 }

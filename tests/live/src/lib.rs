@@ -19,6 +19,11 @@ struct Readme;
 #[doc = include_str!("../../../docs/promoters.md")]
 struct Promoters;
 
+/// The programs in docs/library.md run.
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/library.md")]
+struct Library;
+
 /// The program in docs/raft.md runs.
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/raft.md")]
