@@ -4,6 +4,7 @@ What runs now, as JSON. Without a connection, as in "helm template", it is {}.
   name       the release's StatefulSet, if it exists
   crowded    whether its pods share fewer than three hosts, and the StatefulSet permits that
   unsafe     whether a rolling update would stop a server that the quorum needs
+  defaulted  whether its rollingUpdate is the API server's default, which a server-side apply cannot remove
 */}}
 {{- define "autopilot.current" -}}
 {{- $current := dict }}
@@ -29,6 +30,8 @@ What runs now, as JSON. Without a connection, as in "helm template", it is {}.
     {{- $_ := set $current "unsafe" (and $skipsUnready (le (mul 2 (sub (len $ready) 1)) $replicas)) }}
     {{- $strict := contains "minDomains" (toJson $set.spec.template.spec.topologySpreadConstraints) }}
     {{- $_ := set $current "crowded" (and (not $strict) (lt (len (uniq $hosts)) 3)) }}
+    {{- $owned := contains "f:rollingUpdate" (toJson $set.metadata.managedFields) }}
+    {{- $_ := set $current "defaulted" (and (hasKey $set.spec.updateStrategy "rollingUpdate") (not $owned)) }}
     {{- $_ := set $current "name" $set.metadata.name }}
   {{- end }}
 {{- end }}

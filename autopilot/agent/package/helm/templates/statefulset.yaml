@@ -21,11 +21,17 @@ spec:
   # No pod is ready without a quorum, so they must start together.
   podManagementPolicy: Parallel
   updateStrategy:
-    type: {{ $strategy }}
-    {{- if eq $strategy "RollingUpdate" }}
+    {{- if and (eq $strategy "OnDelete") $current.defaulted }}
+    # A partition above the last pod also restarts none. The next upgrade can switch to OnDelete.
+    type: RollingUpdate
+    rollingUpdate:
+      partition: {{ int .Values.replicas }}
+    {{- else if eq $strategy "RollingUpdate" }}
+    type: RollingUpdate
     rollingUpdate:
       {{- merge (dict) (dig "rollingUpdate" dict (.Values.updateStrategy | default dict)) (dict "partition" 0) | toYaml | nindent 6 }}
     {{- else }}
+    type: OnDelete
     rollingUpdate: null
     {{- end }}
   selector:
