@@ -268,7 +268,7 @@ pub(super) fn run(args: &ReplayArgs) -> Result<Outcome, VerbError> {
         Some(_) => ask(&args.ask.client()?, since)?,
         None => (Source::open_all(&args.files)?, Vec::new()),
     };
-    let (rounds, dates) = decide(sources, since, args)?;
+    let (rounds, dates) = decide(sources, since, args, &mut complaints)?;
     let differ = || rounds.iter().zip(&dates).filter(|(round, _)| round.differs());
     let count = differ().count();
     let mut outcome = if args.ask.format() == Format::Json {
@@ -292,11 +292,15 @@ pub(super) fn run(args: &ReplayArgs) -> Result<Outcome, VerbError> {
     }))
 }
 
+const OWN_PROMOTER: &str =
+    "the application's own promoter decided these rounds, but the replay uses the built-in policies";
+
 /// Replays line by line to limit memory use. Also returns each round's timestamp, if known.
 fn decide(
     sources: Vec<Source>,
     since_unix_ms: u64,
     args: &ReplayArgs,
+    complaints: &mut Vec<String>,
 ) -> Result<(Vec<ReplayedRound>, Vec<Option<u64>>), VerbError> {
     let mut under = Under::new(args);
     let mut replay = Replay::default();
@@ -310,6 +314,9 @@ fn decide(
         let Stamp { unix_ms, rules } = serde_json::from_str(&line).map_err(wrong)?;
         if unix_ms.is_some_and(|at| at < since_unix_ms) {
             continue;
+        }
+        if !rules.policy.promoter.is_empty() && !complaints.iter().any(|it| it == OWN_PROMOTER) {
+            complaints.push(OWN_PROMOTER.to_owned());
         }
         let record: Record = serde_json::from_str(&line).map_err(wrong)?;
         let config = record.inputs.config.as_ref().map(|config| under.config(config)).transpose()?;
