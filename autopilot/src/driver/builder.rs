@@ -74,6 +74,7 @@ pub struct Builder {
     /// Whether the caller chose the reconcile interval.
     custom_reconcile: bool,
     fast_repair: Option<bool>,
+    pub(super) is_supervised: bool,
     clock: Clock,
     /// Shared between runs, because a call that blocks its thread outlives the run that made it.
     slots: Arc<CallSlots>,
@@ -101,6 +102,7 @@ impl Builder {
             reconciliation: true,
             custom_reconcile: false,
             fast_repair: None,
+            is_supervised: false,
             clock: Clock::system(),
             slots: Arc::default(),
             last: Arc::default(),
@@ -192,6 +194,7 @@ impl Builder {
         let shared = Arc::new(Shared {
             term: AtomicU64::new(term.0),
             follows_terms: AtomicBool::new(!self.reconciliation),
+            is_supervised: self.is_supervised,
             epoch: self.clock.now(),
             clock: self.clock.clone(),
             cancel: CancellationToken::new(),

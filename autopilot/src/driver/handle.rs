@@ -48,6 +48,8 @@ pub(super) struct Shared {
     pub(super) term: AtomicU64,
     /// Whether the run continues in each later term in which this server leads.
     pub(super) follows_terms: AtomicBool,
+    /// Whether a supervisor starts a new run for each term instead.
+    pub(super) is_supervised: bool,
     pub(super) clock: Clock,
     /// The reading of `clock` that corresponds to [`BEGIN`].
     pub(super) epoch: Time,
@@ -159,8 +161,9 @@ impl Autopilot {
 
     /// Enables automatic changes. Requests such as [`Autopilot::add_server`] are not affected.
     ///
-    /// From then on, the run moves to each later term in which this server leads, with the ledger of the previous
-    /// leader. So a program can start one run per server, and call this whenever it gains leadership.
+    /// From then on, a run without a supervisor moves to each later term in which this server leads, with the ledger
+    /// of the previous leader. So a program can start one run per server, and call this whenever it gains
+    /// leadership.
     pub fn enable_reconciliation(&self) {
         self.shared.follows_terms.store(true, Ordering::Relaxed);
         self.shared.reconciliation.store(true, Ordering::Relaxed);

@@ -99,7 +99,8 @@ const RESTART_MAX: Duration = Duration::from_secs(60);
 ///
 /// # Panics
 /// Outside a tokio runtime with time enabled.
-pub fn supervise(source: impl LeadershipSource, builder: Builder) -> Supervisor {
+pub fn supervise(source: impl LeadershipSource, mut builder: Builder) -> Supervisor {
+    builder.is_supervised = true;
     let cancel = CancellationToken::new();
     let (current_to, current) = watch::channel(None);
     let supervisor = Supervisor { cancel: cancel.clone(), current };

@@ -210,7 +210,7 @@ impl Task {
     /// If this server leads in a later term and the run follows terms, starts over in that term. Another leader may
     /// have changed everything that the run knew.
     async fn follow_term(&mut self) {
-        if !self.shared.follows_terms.load(Ordering::Relaxed) {
+        if self.shared.is_supervised || !self.shared.follows_terms.load(Ordering::Relaxed) {
             return;
         }
         let Ok(view) = self.ports.view().await else { return };

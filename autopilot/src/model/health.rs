@@ -42,10 +42,6 @@ impl ServerHealth {
 pub enum HealthReason {
     /// There is no leader's log to compare with, so no server counts as healthy.
     NoLeader,
-    /// Health is unknown, because only the leader measures it and this server follows.
-    OnFollower,
-    /// Health is unknown, because the application has not listed its servers for three rounds.
-    ApplicationFailing,
     /// The application does not report the server as alive.
     NotAlive {
         /// The reported status.
@@ -112,6 +108,10 @@ pub enum HealthReason {
         /// How many tried.
         of: usize,
     },
+    /// Health is unknown, because only the leader measures it and this server follows.
+    OnFollower,
+    /// Health is unknown, because the application has not listed its servers for three rounds.
+    ApplicationFailing,
 }
 
 impl HealthReason {
