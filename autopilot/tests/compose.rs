@@ -135,6 +135,14 @@ fn leadership_never_moves_to_a_demoted_voter() {
 }
 
 #[test]
+fn promoter_that_demotes_every_leader_moves_nothing() {
+    let promoter = StablePromoter.extend_with(|input, changes| {
+        input.state.leader.iter().for_each(|leader| changes.demote(leader, "it leads"));
+    });
+    assert_eq!(steps(&mut three(), &promoter), [""; 0]);
+}
+
+#[test]
 fn candidates_exclude_overrides_and_restrictions() {
     let cluster = ["n4", "n5", "n6", "n7"].iter().fold(three(), |cluster, id| cluster.nonvoter(id));
     let cluster = cluster.cordoned("n4").drained("n5").meta("n6", "spot", "true");

@@ -8,7 +8,7 @@ use super::inputs::Inputs;
 use super::plan::Candidate;
 use super::policy::Policy;
 use super::safety::Safety;
-use super::{drain, removal, returning};
+use super::{drain, removal, returning, what_if};
 use crate::model::{Action, Reason, ServerState, State, Step};
 use crate::promoter::{Changes, PromoterInput, ProposedChange};
 
@@ -83,16 +83,23 @@ fn abdicate(
     inputs: &Inputs,
     input: &PromoterInput<'_>,
     safety: &Safety<'_>,
-    policy: &Policy<'_>,
+    policy: &mut Policy<'_>,
     changes: &Changes,
 ) -> Option<Candidate> {
     let leader = input.state.leader.as_ref().filter(|_| inputs.capabilities.demotion)?;
     let demotion = changes.demotions.iter().find(|demotion| demotion.server == *leader)?;
-    let stays = |server: &ServerState| {
-        !server.is_ruled_out() && changes.demotions.iter().all(|demotion| demotion.server != server.id)
+    let stays = |it: &&ServerState| {
+        !it.is_ruled_out() && changes.demotions.iter().all(|demotion| demotion.server != it.id)
     };
+    // Under a promoter that demotes every leader, leadership would move for ever.
+    let successors: BTreeSet<&ServerId> = input
+        .voters()
+        .filter(stays)
+        .map(|it| &it.id)
+        .filter(|id| what_if::accepts_leader(input, policy, id))
+        .collect();
     let why = Reason::Policy { promoter: policy.name().clone(), text: demotion.reason.clone() };
-    Some(drain::transfer_leadership(inputs, input.state, safety, why, stays))
+    Some(drain::transfer_leadership(inputs, input.state, safety, why, |it| successors.contains(&it.id)))
 }
 
 /// Holds one demotion back for each promotion that cannot be made now, so that the voters never become fewer than the
