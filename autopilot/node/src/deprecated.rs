@@ -4,6 +4,9 @@ pub(crate) mod control {
     #[doc(hidden)]
     #[deprecated = "renamed to `LedgerVersion`"]
     pub use crate::control::LedgerVersion as Made;
+    #[doc(hidden)]
+    #[deprecated = "internal"]
+    pub use crate::control::encoding as codec;
 }
 
 pub(crate) mod ca {

@@ -8,6 +8,9 @@ use parking_lot::RwLock;
 #[derive(Debug, Default)]
 pub(crate) struct Partition(pub(crate) RwLock<Vec<(String, Option<SocketAddr>)>>);
 
+// A panic cannot leave it half updated, and the public `GossipSocket`, which holds one, is unwind safe.
+impl std::panic::RefUnwindSafe for Partition {}
+
 impl Partition {
     pub(crate) fn blocks(&self, id: &str) -> bool {
         self.0.read().iter().any(|(blocked, _)| blocked == id)

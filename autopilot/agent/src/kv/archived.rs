@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 
-use autopilot_node::control::codec::DecodeError;
+use autopilot_node::control::encoding::DecodeError;
 use autopilot_node::control::{ControlState, StagedBackup, StateError};
 
 use super::limits::{FORMAT_LONG_KEYS, FORMAT_SESSIONS};

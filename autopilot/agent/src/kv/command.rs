@@ -8,8 +8,8 @@
 //! read a new command or ledger format one release before any server writes it.
 
 pub use crate::deprecated::kv::*;
-pub use autopilot_node::control::codec::{DecodeError, Outcome};
-use autopilot_node::control::codec::{Reader, put_bytes, put_cas};
+pub use autopilot_node::control::encoding::{DecodeError, Outcome};
+use autopilot_node::control::encoding::{Reader, put_bytes, put_cas};
 use autopilot_node::control::{ControlCommand, KeptLedger};
 pub use autopilot_node::control::{LEDGER_BYTES_MAX, LedgerVersion};
 pub use autopilot_operator::settings::AutopilotSettings;

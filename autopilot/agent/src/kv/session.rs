@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use autopilot_node::control::codec::{DecodeError, Reader, put_bytes};
+use autopilot_node::control::encoding::{DecodeError, Reader, put_bytes};
 use bytes::{BufMut, Bytes};
 
 use super::entries::{Entries, Entry};

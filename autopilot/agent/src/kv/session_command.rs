@@ -2,7 +2,7 @@
 //!
 //! Earlier versions stop at them, so none is written before every member supports sessions.
 
-use autopilot_node::control::codec::{DecodeError, Reader, put_bytes};
+use autopilot_node::control::encoding::{DecodeError, Reader, put_bytes};
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};

@@ -4,7 +4,7 @@
 use std::io::{self, Read, Write};
 
 use autopilot_node::control::ControlState;
-use autopilot_node::control::codec::{DecodeError, Reader, put_bytes};
+use autopilot_node::control::encoding::{DecodeError, Reader, put_bytes};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::command::{KEY_BYTES_MAX, VALUE_BYTES_MAX};

@@ -7,8 +7,8 @@ use autopilot_operator::settings::{AutopilotSettings, Policy, PromoterKind, Rule
 use bytes::Bytes;
 use raft::{ProposeError, Raft};
 
-use super::codec::Outcome;
 use super::command::ControlCommand;
+use super::encoding::Outcome;
 use super::state::ControlState;
 use super::store::ControlStore;
 

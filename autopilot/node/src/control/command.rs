@@ -12,7 +12,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::codec::{DecodeError, Reader, put_bytes, put_cas};
+use super::encoding::{DecodeError, Reader, put_bytes, put_cas};
 
 /// The largest ledger in bytes, enough for about a thousand servers.
 pub const LEDGER_BYTES_MAX: usize = 512 * 1024;

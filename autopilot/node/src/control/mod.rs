@@ -5,7 +5,7 @@
 //! see [`Node::controlled_builder`](crate::Node::controlled_builder).
 
 #[doc(hidden)]
-pub mod codec;
+pub mod encoding;
 
 mod client;
 mod command;
@@ -15,5 +15,6 @@ mod store;
 pub use crate::deprecated::control::*;
 pub(crate) use client::{Control, MARK};
 pub use command::{ControlCommand, KeptLedger, LEDGER_BYTES_MAX, LedgerVersion};
+pub use encoding::{DecodeError, Outcome};
 pub use state::{ControlState, KEPT_OUT_MAX};
 pub use store::{ControlStore, StagedBackup, StateError};

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use autopilot_operator::settings::{AutopilotSettings, Policy, Versioned};
 use bytes::{BufMut, Bytes};
 
-use super::codec::{DecodeError, Outcome, Reader, put_bytes};
 use super::command::{
     ControlCommand, ID_BYTES_MAX, KeptLedger, LedgerVersion, put_ledger, put_policy, put_settings,
 };
+use super::encoding::{DecodeError, Outcome, Reader, put_bytes};
 
 /// How many removed servers are remembered. Beyond that, the one with the oldest generation is forgotten.
 pub const KEPT_OUT_MAX: usize = 256;

@@ -21,7 +21,7 @@ use raft::{Checkpoint, Configuration, LogIndex, SnapshotWriter, StateMachine};
 use super::SnapshotCheck;
 use super::packed::{self, PACKED};
 use super::progress::Progress;
-use crate::control::codec::{DecodeError, Reader, put_bytes};
+use crate::control::encoding::{DecodeError, Reader, put_bytes};
 use crate::control::{ControlCommand, ControlState, ControlStore, MARK, StagedBackup, StateError};
 
 const MAGIC: &[u8; 8] = b"APNSNAP1";

@@ -10,7 +10,7 @@
 use bytes::Bytes;
 use raft::core::Entry;
 
-use crate::control::codec::{DecodeError, Reader, put_bytes};
+use crate::control::encoding::{DecodeError, Reader, put_bytes};
 
 pub(crate) const PACKED: &[u8] = b"APb1";
 /// The most commands in an entry.

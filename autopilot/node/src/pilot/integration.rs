@@ -25,7 +25,7 @@ use super::links::LinkSurvey;
 use super::own_promoter::configured;
 use super::reachability::Reachability;
 use super::witnesses::witnesses;
-use crate::control::codec::Outcome;
+use crate::control::encoding::Outcome;
 use crate::control::{Control, ControlCommand, KeptLedger, LEDGER_BYTES_MAX, LedgerVersion};
 use crate::gossip::{Liveness, MemberView, Members};
 use crate::peer_client::PeerClient;

@@ -16,7 +16,7 @@ use futures_util::future::join_all;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
-use crate::control::codec::{DecodeError, Reader, put_bytes};
+use crate::control::encoding::{DecodeError, Reader, put_bytes};
 use crate::machine::packed::COMMANDS_MAX;
 
 /// A batch takes no further entry once it has this size or length.
