@@ -141,13 +141,23 @@ async function all(...requests) {
   return Promise.all(requests);
 }
 
+/// Returns the plan as text. A dry run that the leader gives up on must not hide the cluster's state.
+async function dryRun() {
+  try {
+    return await request("GET", "operator/autopilot/plan", { format: "text" });
+  } catch (error) {
+    if (!(error instanceof HttpError) || error.denied) throw error;
+    return `Plan\nThe next steps are unknown: ${error.message}`;
+  }
+}
+
 async function refresh() {
   const age = stopwatch();
   try {
     // Browsers open six connections to a server. Small batches leave some for the probe and for operator actions.
     const state = await get("operator/autopilot/state");
     const [members, explained, orders] = await all(get("agent/members"), get("operator/autopilot/explain"), get("operator/autopilot/orders"));
-    const [plan, history, recent] = await all(request("GET", "operator/autopilot/plan", { format: "text" }), get("agent/history"),
+    const [plan, history, recent] = await all(dryRun(), get("agent/history"),
       get("agent/autopilot/events", { index: events.at(-1)?.Index ?? 0 }));
     const tombstones = await get("operator/autopilot/tombstones");
     for (const member of members) names.set(member.Tags.id, member.Name);
