@@ -32,6 +32,7 @@ mod snapshot_duty;
 mod snapshot_streams;
 mod storage_conformance;
 mod storage_crash;
+mod storage_repair;
 mod stream_layer;
 mod tcp_cluster;
 #[cfg(feature = "tls")]

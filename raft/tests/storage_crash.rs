@@ -836,7 +836,7 @@ fn a_snapshot_in_a_new_directory_survives_a_power_failure() {
 #[test]
 fn what_a_start_finds_survives_the_next_power_failure() {
     let nothing = Always { kept: Kept::NOTHING, names: false };
-    for operations in 0..60 {
+    for operations in 0..70 {
         let fs = MemoryFileSystem::new();
         let open = || DataDirectory::open_on(Arc::new(fs.clone()), "srv/data");
         let stores = || -> Result<_, StorageError> {

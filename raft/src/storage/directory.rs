@@ -16,7 +16,8 @@ use raft_types::ServerId;
 use serde::{Deserialize, Serialize};
 
 use super::fs::{FileSystem, LockGuard, StdFileSystem, read_file, replace_file};
-use super::{FileLog, FileSnapshots, LogOptions, StorageError};
+use super::{FileLog, FileSnapshots, LogOptions, Scrubber, SnapshotStore, StorageError};
+use crate::core::SnapshotMeta;
 
 const MAGIC: &str = "raft data directory";
 const FORMAT: u32 = 1;
@@ -174,6 +175,57 @@ impl DataDirectory {
         let path = self.path.join("snapshots");
         self.make_child(&path)?;
         Ok(FileSnapshots::open_on(Arc::clone(&self.fs), path, retain)?.holding(Arc::clone(&self.lock)))
+    }
+
+    /// Returns a checker for the files of the log and the snapshots.
+    #[must_use]
+    pub fn scrubber(&self) -> Scrubber {
+        Scrubber { fs: Arc::clone(&self.fs), path: self.path.clone() }
+    }
+
+    /// Replaces a damaged log or snapshot with a snapshot from another server. The old directories stay, as
+    /// `log.SUFFIX` and `snapshots.SUFFIX`. No store may be open.
+    ///
+    /// The server then starts a new [incarnation](raft_types::Incarnation), and does not vote until a leader admits it.
+    /// So take the snapshot after a leader has confirmed its quorum. The directory is never empty, so the server cannot
+    /// bootstrap. After a crash, it holds sound data or reports damage again.
+    ///
+    /// # Errors
+    /// Any I/O error, or the state does not have the size in `meta`. A retry with another suffix is safe.
+    pub fn replace_damaged(
+        &mut self,
+        meta: &SnapshotMeta,
+        state: &mut dyn io::Read,
+        suffix: &str,
+    ) -> Result<(), StorageError> {
+        let failed = |error| StorageError::io("replace the data in", self.path.display(), error);
+        let ignore_missing = |result: io::Result<()>| match result {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed(error)),
+            _ => Ok(()),
+        };
+        // In the other order, a crash could leave an empty directory.
+        let names = ["snapshots", "log"];
+        let new = names.map(|name| self.path.join(format!("{name}.new")));
+        for path in &new {
+            ignore_missing(self.fs.remove_dir_all(path))?;
+            self.make_child(path)?;
+        }
+        let mut sink =
+            FileSnapshots::open_on(Arc::clone(&self.fs), &new[0], 0)?.with_clock(|| 0).create(meta)?;
+        if io::copy(state, &mut sink).map_err(failed)? != meta.size {
+            return Err(failed(io::ErrorKind::UnexpectedEof.into()));
+        }
+        sink.finish()?;
+        FileLog::new(Arc::clone(&self.fs), &new[1], LogOptions::default()).initialise()?;
+        for (name, new) in names.iter().zip(&new) {
+            let path = self.path.join(name);
+            ignore_missing(self.fs.rename(&path, &path.with_extension(suffix)))?;
+            (self.fs.sync_dir(&self.path))
+                .and_then(|()| self.fs.rename(new, &path))
+                .and_then(|()| self.fs.sync_dir(&self.path))
+                .map_err(failed)?;
+        }
+        Ok(())
     }
 
     fn make_child(&self, path: &Path) -> Result<(), StorageError> {

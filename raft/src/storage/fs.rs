@@ -136,6 +136,30 @@ pub(super) fn read_file(fs: &dyn FileSystem, path: &Path) -> io::Result<Vec<u8>>
     Ok(bytes)
 }
 
+/// Called with the size of each chunk that was read. It may sleep, or fail to end the reading.
+pub(super) type Pace<'a> = &'a mut dyn FnMut(usize) -> io::Result<()>;
+
+/// Passes a file to `take` in chunks.
+pub(super) fn read_chunks(
+    fs: &dyn FileSystem,
+    path: &Path,
+    pace: Pace<'_>,
+    mut take: impl FnMut(&[u8]),
+) -> io::Result<()> {
+    let (mut reader, mut buffer) = (fs.reader(path)?, vec![0; 256 << 10]);
+    loop {
+        match reader.read(&mut buffer) {
+            Ok(0) => return Ok(()),
+            Ok(count) => {
+                take(&buffer[..count]);
+                pace(count)?;
+            }
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+}
+
 /// Replaces a file atomically: writes a temporary file, syncs it, renames it and syncs the directory.
 ///
 /// # Errors

@@ -8,6 +8,7 @@
 mod directory;
 mod fs;
 mod memory;
+mod scrub;
 mod shape;
 mod snapshot_file;
 mod wal;
@@ -23,6 +24,7 @@ pub use crate::deprecated::storage::*;
 pub use directory::DataDirectory;
 pub use fs::{File, FileSystem, LockGuard, StdFileSystem};
 pub use memory::{MemoryLog, MemorySnapshots};
+pub use scrub::{Scrubber, StoredFile, StoredKind};
 pub use snapshot_file::FileSnapshots;
 pub use wal::{FileLog, LogOptions};
 
@@ -66,6 +68,16 @@ pub trait LogStore: Send + 'static {
     #[doc(alias = "retryable")]
     fn may_try_again(&self) -> bool {
         false
+    }
+
+    /// Atomically replaces the store's files with new ones that hold `state`, which equals the result of all writes so
+    /// far. It reads nothing, so it repairs damage.
+    ///
+    /// # Errors
+    /// The store is unchanged, or poisoned as after a failed write. By default the call is unsupported.
+    fn rewrite(&mut self, state: &Recovered) -> Result<(), StorageError> {
+        let _ = state;
+        Err(StorageError::io("rewrite", "the log", io::ErrorKind::Unsupported.into()))
     }
 }
 
@@ -274,6 +286,20 @@ impl StorageError {
     /// Wraps an I/O error.
     pub fn io(action: &'static str, path: impl fmt::Display, source: io::Error) -> Self {
         Self::Io { action, path: path.to_string(), source }
+    }
+
+    /// Returns whether stored data is corrupt, or the device cannot read it.
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        // EIO, and the codes with which Linux file systems report a checksum mismatch: EBADMSG and EUCLEAN.
+        const UNREADABLE: &[i32] = if cfg!(target_os = "linux") { &[5, 74, 117] } else { &[5] };
+        match self {
+            Self::Corrupt { .. } => true,
+            Self::Io { action: "read", source, .. } => {
+                source.raw_os_error().is_some_and(|code| UNREADABLE.contains(&code))
+            }
+            _ => false,
+        }
     }
 
     /// Returns whether the disk is full or the user's quota is exceeded.

@@ -4,6 +4,7 @@
 //! snapshots/
 //!   7-42-1795176681949/        <term>-<index>-<milliseconds since 1970>
 //!     meta.json                one line: metadata, size and checksum of the state
+//!     meta.crc                 the CRC-32 of meta.json in hex; absent if another implementation or version wrote it
 //!     state.bin                the state machine's bytes
 //!     applied                  empty; present if a state machine on disk holds this snapshot
 //!   8-50-1795176690000.tmp/    being written, or left behind by a crash and removed at the next start
@@ -11,9 +12,10 @@
 //! ```
 //!
 //! The write order ensures that a crash leaves a complete snapshot or none: write meta.json without the
-//! checksum, write and sync state.bin, rewrite and sync meta.json, sync the directory, rename it, sync
-//! `snapshots`, and only then remove old snapshots.
+//! checksum, write and sync state.bin, rewrite and sync meta.json and meta.crc, sync the directory, rename
+//! it, sync `snapshots`, and only then remove old snapshots.
 
+mod check;
 mod incoming;
 mod meta;
 
@@ -26,9 +28,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use crc64fast::Digest;
 use raft_types::EntryId;
 
+pub(super) use self::check::check_folder;
 use self::meta::StoredMeta;
 use super::directory::sync_parents;
-use super::fs::{File, FileSystem, LockGuard, StdFileSystem, read_file};
+use super::fs::{File, FileSystem, LockGuard, StdFileSystem};
 use super::{RETAINED_MIN, SnapshotSink, SnapshotStore, StorageError, is_full};
 use crate::core::SnapshotMeta;
 
@@ -43,9 +46,6 @@ const CHECKPOINT: u64 = 16 << 20;
 const PROBE: &str = "probe.tmp";
 /// The file behind [`SnapshotStore::mark_applied`].
 const APPLIED: &str = "applied";
-/// The size limit for meta.json, far above any real configuration.
-const META_BYTES_MAX: u64 = 16 << 20;
-
 /// Snapshots in a directory. Cheap to clone; clones share it.
 #[derive(Clone, Debug)]
 pub struct FileSnapshots {
@@ -173,7 +173,7 @@ impl FileSnapshots {
             if name.ends_with(".tmp") || self.is_damaged(&name) {
                 continue;
             }
-            match self.read_meta(&name) {
+            match check::read_meta(&*self.fs, &self.directory.join(&name)) {
                 Ok(meta) => stored.push(Stored { name, meta }),
                 Err(error) => tracing::warn!(snapshot = name, %error, "skipping an unreadable snapshot"),
             }
@@ -187,54 +187,12 @@ impl FileSnapshots {
         Ok(self.directory.join(found.ok_or(StorageError::NoSnapshot { last })?.name))
     }
 
-    fn read_meta(&self, name: &str) -> io::Result<StoredMeta> {
-        let path = self.directory.join(name);
-        let file = path.join("meta.json");
-        if self.fs.file_len(&file)? > META_BYTES_MAX {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "meta.json is too large"));
-        }
-        let meta = StoredMeta::decode(&read_file(self.fs.as_ref(), &file)?)
-            .map_err(|detail| io::Error::new(io::ErrorKind::InvalidData, detail))?;
-        let length = self.fs.file_len(&path.join("state.bin"))?;
-        if length != meta.meta.size {
-            let detail = format!("state.bin has {length} bytes instead of {}", meta.meta.size);
-            return Err(io::Error::new(io::ErrorKind::InvalidData, detail));
-        }
-        Ok(meta)
-    }
-
     fn is_damaged(&self, name: &str) -> bool {
         self.damaged.lock().unwrap_or_else(PoisonError::into_inner).contains(name)
     }
 
     fn set_damaged(&self, name: &str) {
         self.damaged.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned());
-    }
-
-    /// Reads all of the state once to compare the checksum.
-    fn verify(&self, path: &Path, expected: u64) -> Result<(), StorageError> {
-        let read = || -> io::Result<u64> {
-            let mut reader = self.fs.reader(path)?;
-            let mut crc = Digest::new();
-            let mut buffer = vec![0; BUFFER];
-            loop {
-                match reader.read(&mut buffer) {
-                    Ok(0) => return Ok(crc.sum64()),
-                    Ok(count) => crc.write(&buffer[..count]),
-                    Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                    Err(error) => return Err(error),
-                }
-            }
-        };
-        let found = read().map_err(|error| StorageError::io("read", path.display(), error))?;
-        if found == expected {
-            return Ok(());
-        }
-        Err(StorageError::Corrupt {
-            path: path.display().to_string(),
-            offset: 0,
-            detail: format!("the checksum is {found:016x} instead of {expected:016x}"),
-        })
     }
 
     /// Opens a sink in an existing directory, appending after the first `written` bytes of state.
@@ -354,11 +312,13 @@ impl SnapshotStore for FileSnapshots {
         let found = self.stored()?.into_iter().find(|stored| stored.meta.meta.last == last);
         let Stored { name, meta } = found.ok_or(StorageError::NoSnapshot { last })?;
         let path = self.directory.join(&name).join("state.bin");
-        self.verify(&path, meta.crc.unwrap_or(0)).inspect_err(|error| {
-            if matches!(error, StorageError::Corrupt { .. }) {
-                self.set_damaged(&name);
-            }
-        })?;
+        check::verify_state(&*self.fs, &path, meta.crc.unwrap_or(0), &mut |_| Ok(())).inspect_err(
+            |error| {
+                if matches!(error, StorageError::Corrupt { .. }) {
+                    self.set_damaged(&name);
+                }
+            },
+        )?;
         let reader =
             self.fs.reader(&path).map_err(|error| StorageError::io("read", path.display(), error))?;
         Ok((meta.meta, Box::new(BufReader::with_capacity(BUFFER, reader))))
@@ -464,6 +424,7 @@ impl FileSink {
         self.meta_file.write_at(0, &text)?;
         self.meta_file.sync_data()?;
         let store = &self.store;
+        check::write_meta_checksum(&*store.fs, unfinished, &text)?;
         store.fs.sync_dir(unfinished)?;
         let finished = store.directory.join(&self.name);
         store.fs.rename(unfinished, &finished)?;

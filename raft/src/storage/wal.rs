@@ -19,9 +19,11 @@
 //!
 //! Byte layouts: frames in `wal/frame.rs`, records in `wal/record.rs`.
 
+mod check;
 mod frame;
 mod record;
 mod recovery;
+mod rewrite;
 mod sealed;
 mod segment;
 mod spare;
@@ -39,6 +41,7 @@ use super::memory::misfit;
 use super::shape::Shape;
 use super::{LogStore, Recovered, StorageError, is_full};
 use crate::core::Write;
+pub(super) use check::{check_segment, existing_segments};
 use spare::{Progress, Spare};
 
 /// Options for a [`FileLog`].
@@ -224,15 +227,7 @@ impl FileLog {
         spare: Option<Box<dyn File>>,
     ) -> Result<(Box<dyn File>, u64), StorageError> {
         let path = self.segment_path(sequence);
-        let mut bytes = Vec::with_capacity(256);
-        frame::put_preamble(&mut bytes);
-        let start = bytes.len();
-        frame::begin(&mut bytes);
-        record::put_start(&mut bytes, record::Start { base: shape.base, last: shape.last, first_segment });
-        record::put_hard_state(&mut bytes, &shape.hard_state);
-        record::put_commit(&mut bytes, shape.commit);
-        frame::finish(&mut bytes, start, sequence, start as u64, 0)
-            .map_err(|detail| misfit(path.display(), &detail))?;
+        let bytes = first_frame(&path, sequence, shape, first_segment)?;
         let make = || -> io::Result<Box<dyn File>> {
             let (beside, mut file) = match spare {
                 Some(file) => (Spare::path(&self.directory), file),
@@ -444,6 +439,25 @@ impl Active {
     }
 }
 
+/// Encodes the preamble and the first frame of a segment.
+fn first_frame(
+    path: &Path,
+    sequence: u64,
+    shape: &Shape,
+    first_segment: u64,
+) -> Result<Vec<u8>, StorageError> {
+    let mut bytes = Vec::with_capacity(256);
+    frame::put_preamble(&mut bytes);
+    let start = bytes.len();
+    frame::begin(&mut bytes);
+    record::put_start(&mut bytes, record::Start { base: shape.base, last: shape.last, first_segment });
+    record::put_hard_state(&mut bytes, &shape.hard_state);
+    record::put_commit(&mut bytes, shape.commit);
+    frame::finish(&mut bytes, start, sequence, start as u64, 0)
+        .map_err(|detail| misfit(path.display(), &detail))?;
+    Ok(bytes)
+}
+
 fn segment_path(directory: &Path, sequence: u64) -> PathBuf {
     directory.join(format!("{sequence:020}.log"))
 }
@@ -487,6 +501,10 @@ impl LogStore for FileLog {
 
     fn may_try_again(&self) -> bool {
         !self.poisoned
+    }
+
+    fn rewrite(&mut self, state: &Recovered) -> Result<(), StorageError> {
+        rewrite::run(self, state)
     }
 }
 

@@ -104,6 +104,11 @@ impl<S: LogStore> LogStore for Faulty<S> {
         self.faults.check_stored(Operation::Write)?;
         self.store.write(writes)
     }
+
+    fn rewrite(&mut self, state: &Recovered) -> Result<(), StorageError> {
+        self.faults.check_stored(Operation::Write)?;
+        self.store.rewrite(state)
+    }
 }
 
 impl<S: SnapshotStore> SnapshotStore for Faulty<S> {

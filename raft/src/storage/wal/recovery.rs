@@ -36,6 +36,19 @@ pub(super) fn sequences(fs: &dyn FileSystem, directory: &Path) -> Result<Vec<u64
     Ok(sequences)
 }
 
+/// Like [`sequences`], for a log that must exist.
+pub(super) fn existing_sequences(fs: &dyn FileSystem, directory: &Path) -> Result<Vec<u64>, StorageError> {
+    let found = match sequences(fs, directory) {
+        Err(StorageError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Vec::new(),
+        found => found?,
+    };
+    if found.is_empty() {
+        let (path, detail) = (directory.display().to_string(), "all log segments are missing".to_owned());
+        return Err(StorageError::Corrupt { path, offset: 0, detail });
+    }
+    Ok(found)
+}
+
 /// The result of recovery.
 pub(super) struct Found {
     pub(super) recovered: Recovered,
@@ -47,15 +60,9 @@ pub(super) struct Found {
 /// Reads and validates the whole log before changing anything on disk.
 pub(super) fn run(log: &FileLog) -> Result<Found, StorageError> {
     let fs = log.fs.as_ref();
-    let mut found = sequences(fs, &log.directory)?;
+    let mut found =
+        if log.must_exist { existing_sequences(fs, &log.directory)? } else { sequences(fs, &log.directory)? };
     if found.is_empty() {
-        if log.must_exist {
-            return Err(StorageError::Corrupt {
-                path: log.directory.display().to_string(),
-                offset: 0,
-                detail: "all log segments are missing".to_owned(),
-            });
-        }
         log.initialise()?;
         found.push(1);
     }

@@ -1,0 +1,83 @@
+//! Replaces all segments with one that is written from memory.
+//!
+//! The new segment skips a sequence number. Recovery ignores the segments before a gap, so one rename replaces the log.
+
+use std::io;
+use std::path::Path;
+
+use super::super::shape::Shape;
+use super::super::{Recovered, StorageError};
+use super::{Active, FileLog, Segments, first_frame, recovery, remove_segment};
+use crate::core::{Entry, Write};
+
+/// A frame takes no further entries beyond this size.
+const FRAME_BYTES: usize = 1 << 20;
+
+pub(super) fn run(log: &mut FileLog, state: &Recovered) -> Result<(), StorageError> {
+    let Some(current) = log.active.as_ref().filter(|_| !log.poisoned).map(|active| active.segments.current())
+    else {
+        return Err(StorageError::io(
+            "rewrite",
+            log.directory.display(),
+            io::Error::other("the log is not open"),
+        ));
+    };
+    // A failed rotation may have left the next segment in place.
+    let sequence = current + 3;
+    let path = log.segment_path(sequence);
+    let temporary = path.with_extension("tmp");
+    let mut active =
+        fill(log, &temporary, sequence, state).inspect_err(|_| drop(log.fs.remove_file(&temporary)))?;
+
+    (log.active, log.poisoned) = (None, true);
+    let parent = log.directory.parent().unwrap_or(&log.directory);
+    (log.fs.rename(&temporary, &path))
+        .and_then(|()| log.fs.sync_dir(&log.directory))
+        .and_then(|()| log.fs.sync_dir(parent))
+        .map_err(|error| StorageError::io("rewrite", path.display(), error))?;
+    (active.path, log.poisoned) = (path, false);
+    log.seal_for_next(active);
+    for old in recovery::sequences(&*log.fs, &log.directory)?.into_iter().filter(|old| *old < sequence) {
+        remove_segment(&*log.fs, &log.segment_path(old));
+    }
+    Ok(())
+}
+
+/// Writes and syncs the segment.
+fn fill(log: &mut FileLog, path: &Path, sequence: u64, state: &Recovered) -> Result<Active, StorageError> {
+    let failed = |error| StorageError::io("rewrite", path.display(), error);
+    let Recovered { hard_state, base, entries, commit } = state;
+    let shape = Shape { hard_state: hard_state.clone(), base: *base, last: base.index, commit: *commit };
+    let start = first_frame(path, sequence, &shape, sequence)?;
+    let mut segments = Segments::default();
+    segments.push(sequence);
+    let file = log.fs.create_dir_all(&log.directory).and_then(|()| log.fs.create(path)).map_err(failed)?;
+    let mut active = Active {
+        file,
+        path: path.to_owned(),
+        offset: 0,
+        synced: 0,
+        filled: 0,
+        writes: 0,
+        closed: false,
+        shape,
+        segments,
+    };
+    active.append(&start)?;
+    let mut rest = entries.as_slice();
+    while !rest.is_empty() {
+        let mut bytes = 0;
+        let fits = |entry: &&Entry| {
+            let before = bytes;
+            bytes += entry.size();
+            before < FRAME_BYTES
+        };
+        let entries: Vec<Entry> = rest.iter().take_while(fits).cloned().collect();
+        rest = &rest[entries.len()..];
+        log.encode(&mut active, &[Write { entries, ..Write::default() }])?;
+        active.append(&log.buffer)?;
+    }
+    active.file.sync_data().map_err(failed)?;
+    active.synced = active.offset;
+    Ok(active)
+}

@@ -1,0 +1,173 @@
+//! Finding and repairing damaged files, with a crash after every operation on the disk.
+
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use raft::core::SnapshotMeta;
+use raft::storage::{
+    DataDirectory, FileLog, FileSystem, LogOptions, LogStore, Recovered, SnapshotStore, StorageError,
+};
+use raft::testing::{Always, Kept, MemoryFileSystem};
+use raft::{Configuration, EntryId, LogIndex, Server};
+
+use crate::storage_support::{append, vote};
+
+const CRASHES: [Always; 3] = [
+    Always { kept: Kept::NOTHING, names: false },
+    Always { kept: Kept::NOTHING, names: true },
+    Always { kept: Kept::ALL, names: true },
+];
+
+fn directory(fs: &MemoryFileSystem) -> Result<DataDirectory, StorageError> {
+    DataDirectory::open_on(Arc::new(fs.clone()), "data")
+}
+
+fn meta(index: u64) -> SnapshotMeta {
+    let configuration = Configuration::new(vec![Server::voter("a", "a:1")]);
+    SnapshotMeta { last: EntryId::new(1, index), configuration, configuration_index: LogIndex(1), size: 5 }
+}
+
+/// Reads everything, as a server does at its start.
+fn start(fs: &MemoryFileSystem) -> Result<(FileLog, Recovered, Option<EntryId>), StorageError> {
+    let (mut directory, mut options) = (directory(fs)?, LogOptions::default());
+    options.segment_bytes = 400;
+    let (mut log, snapshots) = (directory.log(options)?, directory.snapshots(2)?);
+    let recovered = log.recover()?;
+    let snapshot = recovered.newest_snapshot(&snapshots)?.map(|meta| meta.last);
+    snapshot.map(|last| snapshots.open(last)).transpose()?;
+    Ok((log, recovered, snapshot))
+}
+
+/// A log of three segments and a snapshot, all durable.
+fn stored() -> MemoryFileSystem {
+    let fs = MemoryFileSystem::new();
+    let mut log = start(&fs).unwrap().0;
+    log.write(&[vote(1, "a")]).unwrap();
+    for first in [1, 3, 5, 7, 9] {
+        log.write(&[append(1, first..=first + 1, 10)]).unwrap();
+    }
+    drop(log);
+    let mut sink = directory(&fs).unwrap().snapshots(2).unwrap().create(&meta(4)).unwrap();
+    sink.write_all(b"state").unwrap();
+    sink.finish().unwrap();
+    fs.crash(&mut Always { kept: Kept::ALL, names: true });
+    fs
+}
+
+fn files(fs: &MemoryFileSystem, path: &Path) -> Vec<PathBuf> {
+    fs.list(path).map_or_else(
+        |_| vec![path.to_owned()],
+        |names| names.iter().flat_map(|name| files(fs, &path.join(name))).collect(),
+    )
+}
+
+fn scrub(fs: &MemoryFileSystem) -> Result<(), StorageError> {
+    let scrubber = directory(fs)?.scrubber();
+    scrubber.files()?.iter().try_for_each(|file| scrubber.check(file, |_| Ok(())))
+}
+
+#[test]
+fn scrubbing_finds_every_flip_that_a_start_would_notice() {
+    let sound = stored();
+    scrub(&sound).expect("no false alarm");
+    let (_, expected, snapshot) = start(&sound.image()).unwrap();
+    let paths = [files(&sound, "data/log".as_ref()), files(&sound, "data/snapshots".as_ref())].concat();
+    assert!(paths.len() >= 6, "{paths:?}");
+    let mut harmless = 0;
+    for path in paths {
+        for offset in 0..sound.file_len(&path).unwrap() {
+            let fs = sound.image();
+            fs.flip(&path, offset, 1);
+            if scrub(&fs).is_err_and(|error| error.is_damage()) {
+                continue;
+            }
+            let (_, found, newest) =
+                start(&fs).unwrap_or_else(|error| panic!("{} at {offset}: {error}", path.display()));
+            assert_eq!((&found, newest), (&expected, snapshot), "{} at {offset}", path.display());
+            harmless += 1;
+        }
+    }
+    assert!(harmless <= 40, "only the final sync marker holds no data: {harmless}");
+}
+
+#[test]
+fn a_rewrite_is_atomic_and_repairs_any_segment() {
+    let sound = stored();
+    for damaged in files(&sound, "data/log".as_ref()) {
+        for mut crash in CRASHES {
+            for operations in 0.. {
+                let fs = sound.image();
+                let (mut log, mut state, _) = start(&fs).unwrap();
+                fs.flip(&damaged, 20, 1);
+                fs.stop_after(Some(operations));
+                let next = append(1, 11..=11, 10);
+                let is_rewritten = log.rewrite(&state).is_ok();
+                let is_done = is_rewritten && log.write(std::slice::from_ref(&next)).is_ok();
+                drop(log);
+                fs.crash(&mut crash);
+                match start(&fs) {
+                    Ok((_, found, _)) => {
+                        state.entries.extend(
+                            next.entries.into_iter().filter(|_| is_done || found.entries.len() == 11),
+                        );
+                        assert_eq!(found, state, "after {operations} operations");
+                    }
+                    Err(error) => {
+                        assert!(error.is_damage() && !is_rewritten, "after {operations} operations: {error}");
+                    }
+                }
+                if is_done {
+                    scrub(&fs).expect("the damaged segment is gone");
+                    break;
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn replacing_damaged_data_never_leaves_an_empty_directory() {
+    let replace =
+        |fs: &MemoryFileSystem, suffix| directory(fs)?.replace_damaged(&meta(20), &mut &b"newer"[..], suffix);
+    let sound = stored();
+    let (_, old, _) = start(&sound.image()).unwrap();
+    let state = files(&sound, "data/snapshots".as_ref()).pop().unwrap();
+    for damaged in [files(&sound, "data/log".as_ref()).remove(0), state] {
+        for mut crash in CRASHES {
+            for operations in 0.. {
+                let fs = sound.image();
+                fs.flip(&damaged, 2, 1);
+                fs.stop_after(Some(operations));
+                let is_done = replace(&fs, "first").is_ok();
+                fs.crash(&mut crash);
+                if start(&fs).is_err_and(|error| error.is_damage()) {
+                    assert!(!is_done);
+                    replace(&fs, "second").expect("a repetition");
+                }
+                let (_, log, snapshot) = start(&fs).unwrap();
+                let is_replaced = log == Recovered::default() && snapshot == Some(meta(20).last);
+                assert!(
+                    is_replaced || (log == old && !is_done),
+                    "after {operations} operations: {log:?}, {snapshot:?}"
+                );
+                if is_done {
+                    assert!(files(&fs, "data/log.first".as_ref()).len() >= 3, "the evidence is kept");
+                    break;
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn a_truncated_snapshot_replaces_nothing() {
+    let fs = stored();
+    let (_, before, snapshot) = start(&fs).unwrap();
+    directory(&fs)
+        .unwrap()
+        .replace_damaged(&meta(20), &mut io::repeat(0).take(4), "old")
+        .expect_err("one byte is missing");
+    let (_, after, newest) = start(&fs).unwrap();
+    assert_eq!((after, newest), (before, snapshot));
+}
