@@ -13,9 +13,10 @@ async fn members(raft: &Raft) -> Result<ConfigurationState, ChangeError> {
     raft.verify_leader().await.map_err(|error| match error {
         ReadError::NotLeader { leader } => ChangeError::NotLeader { leader },
         ReadError::NotSpoken { leader } => ChangeError::NotLeader { leader: Some(leader) },
-        ReadError::Unconfirmed | ReadError::Overloaded | ReadError::WithinStateMachine => {
-            ChangeError::NotReady
-        }
+        ReadError::Unconfirmed
+        | ReadError::Quarantined
+        | ReadError::Overloaded
+        | ReadError::WithinStateMachine => ChangeError::NotReady,
         ReadError::Stopped => ChangeError::Stopped,
     })?;
     let state = raft.configuration();

@@ -155,6 +155,9 @@ pub enum ReadError {
     /// Called from this server's state machine, which would deadlock. A retry from there fails again.
     #[error("a state machine cannot wait for its own server to be up to date")]
     WithinStateMachine,
+    /// The local state is [quarantined](crate::Raft::set_quarantined). Read from another server.
+    #[error("the state of this server differs from the cluster's, so it serves no reads until it is rebuilt")]
+    Quarantined,
 }
 
 /// Why a membership change failed.
@@ -358,6 +361,43 @@ pub enum RestoreError {
     OutcomeUnknown,
     /// The server was shut down or its store failed before the restore began, or before it was durable.
     /// Nothing was changed.
+    #[error("the server has stopped")]
+    Stopped,
+}
+
+/// Why a server has no digest at an index. Nothing was changed.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum DigestError {
+    /// The state machine computes none. A retry fails again.
+    #[error("the state machine has no digest")]
+    Unsupported,
+    /// A snapshot or a later request has overtaken that index. Request the digests again.
+    #[error("the server has passed that index without a digest")]
+    Skipped,
+    /// The state machine returned an error or panicked.
+    #[error("the digest failed: {0}")]
+    Failed(String),
+    /// The server has stopped.
+    #[error("the server has stopped")]
+    Stopped,
+}
+
+/// Why a running server was not repaired or recovered.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum RepairError {
+    /// The server is writing a snapshot, or another repair is running. Nothing was changed; retry shortly.
+    #[error("the server is busy with a snapshot or another repair")]
+    Busy,
+    /// The request does not fit the server's state. Nothing was changed.
+    #[error("{0}")]
+    Refused(&'static str),
+    /// The disk or the state machine failed. If [`Metrics::storage_failed`](crate::Metrics::storage_failed) is not set
+    /// afterwards, nothing was changed.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    /// The server has stopped. Its data is as before the call or as after it.
     #[error("the server has stopped")]
     Stopped,
 }

@@ -15,6 +15,7 @@
 //!   `tls`) or in memory.
 //! * `Raft` (feature `tokio`) is the handle of a running server.
 //! * [`recovery`] recovers a cluster from quorum loss; [`sessions`] apply a request exactly once.
+//! * [`digest`] finds replicas whose state has diverged.
 //! * [`election`] is leader election alone, without a log.
 //!
 //! # A single-server cluster on disk
@@ -70,6 +71,7 @@
 #[cfg(feature = "tokio")]
 pub mod compat;
 pub mod core;
+pub mod digest;
 pub mod election;
 pub mod recovery;
 pub mod sessions;
@@ -95,12 +97,12 @@ pub use core::Role;
 #[cfg(feature = "tokio")]
 pub use driver::{
     Applied, ConfigurationState, Executor, Leadership, LeadershipWatch, LeaseRead, Metrics, Observation,
-    Observer, Operation, PeerMetrics, Proposed, Raft, RaftBuilder, Stats, WeakRaft,
+    Observer, Operation, PeerMetrics, Proposed, Raft, RaftBuilder, Rebuild, StartFailure, Stats, WeakRaft,
 };
 #[cfg(feature = "tokio")]
 pub use error::{
-    BootstrapError, ChangeError, ProposeError, ReadError, ReloadError, RestoreError, SnapshotError,
-    StartError, TransferError,
+    BootstrapError, ChangeError, DigestError, ProposeError, ReadError, ReloadError, RepairError,
+    RestoreError, SnapshotError, StartError, TransferError,
 };
 #[cfg(feature = "tokio")]
 pub use raft_types::Clock;
@@ -108,4 +110,4 @@ pub use raft_types::{
     ClusterId, Configuration, ConfigurationChange, ConfigurationError, EntryId, Incarnation, LogIndex,
     Server, ServerAddress, ServerId, Suffrage, Term, Time,
 };
-pub use state_machine::{Checkpoint, SnapshotWriter, StateMachine};
+pub use state_machine::{Checkpoint, Digester, SnapshotWriter, StateMachine};

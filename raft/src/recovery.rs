@@ -15,9 +15,12 @@
 //! finds no match in the log. The entry depends only on the last entry: survivors with equal logs recover to
 //! the same one, and otherwise the survivor that would have won an election is ahead.
 //!
-//! **Choosing a survivor** is up to the operator. Recover the server whose last entry is newest by term, then
-//! index; clear the data of the others and let them join it. Never recover several survivors whose logs end
-//! differently.
+//! **Choosing a survivor** is up to the caller. Recover the server whose last entry is newest by term, then
+//! index ([`last_stored`]); clear the data of the others and let them join it. Never recover several survivors whose
+//! logs end differently.
+//!
+//! **Without a restart**, `Raft::recover` does the same on a running server, and `Raft::join_recovered` moves the other
+//! survivors to its cluster.
 
 use std::fmt;
 use std::io::{self, Read as _};
@@ -232,19 +235,7 @@ pub fn recover_cluster(
     configuration.validate()?;
     // An earlier configuration names incarnations of the old cluster, with which no server could vote.
     let configuration = &configuration.for_bootstrap();
-    let recovered = log.recover()?;
-    let snapshot = recovered.newest_snapshot(snapshots)?;
-    let Recovered { hard_state, base, entries, .. } = recovered;
-    let from = snapshot.as_ref().map_or_else(EntryId::default, |meta| meta.last);
-    // As in `RaftCore::restore`: if the snapshot has a newer term, the log belongs to an abandoned history.
-    if base.index > from.index && base.term >= from.term {
-        return Err(RecoverError::Gap { base, snapshot: from });
-    }
-    // A log that does not hold the snapshot's last entry was to be replaced by the snapshot.
-    let continues = term_at(base, &entries, from.index) == Some(from.term);
-    let tail: Vec<Entry> =
-        entries.into_iter().filter(|entry| continues && entry.id.index > from.index).collect();
-    let last = tail.last().map_or(from, |entry| entry.id);
+    let Stored { hard_state, snapshot, tail, last, continues } = read(log, snapshots)?;
     if last.index == LogIndex::ZERO {
         return Err(RecoverError::Empty);
     }
@@ -253,7 +244,7 @@ pub fn recover_cluster(
         found => {
             let id = recovered_entry(last)?;
             let before = found.as_ref().map_or(0, |meta| meta.configuration.raw_cluster_id());
-            let forced = configuration.clone().with_raw_cluster_id(epoch(before, last, configuration));
+            let forced = forced(before, last, configuration);
             replay(snapshots, machine, found.as_ref(), &tail, id)?;
             (store_snapshot(snapshots, machine, id, &forced)?, false)
         }
@@ -270,6 +261,55 @@ pub fn recover_cluster(
         log.write(&[Write { id: WriteId(1), hard_state, reset_to: Some(meta.last), ..Write::default() }])?;
     }
     Ok(Recovery { last, snapshot: meta, repeated })
+}
+
+/// The contents of a stopped server's stores.
+struct Stored {
+    hard_state: HardState,
+    snapshot: Option<SnapshotMeta>,
+    /// The entries after the snapshot.
+    tail: Vec<Entry>,
+    last: EntryId,
+    /// Whether the log holds the snapshot's last entry. Otherwise the snapshot was about to replace it.
+    continues: bool,
+}
+
+fn read(log: &mut dyn LogStore, snapshots: &dyn SnapshotStore) -> Result<Stored, RecoverError> {
+    let recovered = log.recover()?;
+    let snapshot = recovered.newest_snapshot(snapshots)?;
+    let Recovered { hard_state, base, entries, .. } = recovered;
+    let from = snapshot.as_ref().map_or_else(EntryId::default, |meta| meta.last);
+    // As in `RaftCore::restore`: if the snapshot has a newer term, the log belongs to an abandoned history.
+    if base.index > from.index && base.term >= from.term {
+        return Err(RecoverError::Gap { base, snapshot: from });
+    }
+    let continues = term_at(base, &entries, from.index) == Some(from.term);
+    let tail: Vec<Entry> =
+        entries.into_iter().filter(|entry| continues && entry.id.index > from.index).collect();
+    let last = tail.last().map_or(from, |entry| entry.id);
+    Ok(Stored { hard_state, snapshot, tail, last, continues })
+}
+
+/// Returns the last entry and the latest configuration of a stopped server, to compare it with other survivors. `log`
+/// must not have been recovered yet. All calls block.
+///
+/// # Errors
+/// The stores cannot be read, or entries are missing.
+pub fn last_stored(
+    log: &mut dyn LogStore,
+    snapshots: &dyn SnapshotStore,
+) -> Result<(EntryId, Configuration), RecoverError> {
+    let Stored { snapshot, tail, last, .. } = read(log, snapshots)?;
+    let logged = tail.into_iter().rev().find_map(|entry| match entry.kind {
+        EntryKind::Configuration(configuration) => Some(configuration),
+        _ => None,
+    });
+    Ok((last, logged.or_else(|| snapshot.map(|meta| meta.configuration)).unwrap_or_default()))
+}
+
+/// Returns the configuration with the id of the recovered cluster.
+pub(crate) fn forced(before: u64, last: EntryId, configuration: &Configuration) -> Configuration {
+    configuration.clone().with_raw_cluster_id(epoch(before, last, configuration))
 }
 
 /// Whether a recovery to this configuration wrote the snapshot. Compaction may have written one with the same
@@ -310,7 +350,7 @@ fn term_at(base: EntryId, entries: &[Entry], index: LogIndex) -> Option<Term> {
     entries.get(usize::try_from(offset).ok()?).map(|entry| entry.id.term)
 }
 
-fn recovered_entry(last: EntryId) -> Result<EntryId, RecoverError> {
+pub(crate) fn recovered_entry(last: EntryId) -> Result<EntryId, RecoverError> {
     let term = last.term.0.checked_add(RECOVERY_TERMS);
     let index = last.index.0.checked_add(1);
     term.zip(index).map(|(term, index)| EntryId::new(term, index)).ok_or(RecoverError::Exhausted { last })
@@ -347,12 +387,22 @@ fn replay(
         }
         _ => {}
     }
+    apply_tail(machine, persistence, &tail[held.unwrap_or(0)..], recovered).map_err(RecoverError::Apply)
+}
+
+/// Applies entries, and commits once, at `recovered`.
+pub(crate) fn apply_tail(
+    machine: &mut dyn StateMachine,
+    persistence: Persistence,
+    tail: &[Entry],
+    recovered: EntryId,
+) -> io::Result<()> {
     let is_command = |entry: &Entry| matches!(entry.kind, EntryKind::Command);
-    for run in tail[held.unwrap_or(0)..].chunk_by(|one, next| is_command(one) && is_command(next)) {
+    for run in tail.chunk_by(|one, next| is_command(one) && is_command(next)) {
         match &run[0].kind {
             EntryKind::Command => {
                 for commands in run.chunks(APPLY_BATCH) {
-                    persistence::apply(machine, commands).map_err(RecoverError::Apply)?;
+                    persistence::apply(machine, commands)?;
                 }
             }
             EntryKind::Configuration(configuration) => {
@@ -361,22 +411,22 @@ fn replay(
             EntryKind::Noop | EntryKind::Barrier => {}
         }
     }
-    persistence.commit(machine, recovered).map_err(RecoverError::Apply)
+    persistence.commit(machine, recovered)
 }
 
-fn store_snapshot(
+pub(crate) fn store_snapshot(
     snapshots: &dyn SnapshotStore,
     machine: &mut dyn StateMachine,
     last: EntryId,
     configuration: &Configuration,
-) -> Result<SnapshotMeta, RecoverError> {
+) -> Result<SnapshotMeta, StorageError> {
     let meta =
         SnapshotMeta { last, configuration: configuration.clone(), configuration_index: last.index, size: 0 };
     machine.configuration_committed(last.index, configuration);
     let writer = machine.snapshot();
     let mut sink = snapshots.create(&meta)?;
     writer(&mut *sink).map_err(|error| StorageError::io("write", "the recovered snapshot", error))?;
-    Ok(sink.finish()?)
+    sink.finish()
 }
 
 /// Applies the `peers.json` in a data directory, if there is one, and removes it. Call it before the server

@@ -37,7 +37,7 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use raft_types::{Configuration, LogIndex};
 
 use crate::core::Entry;
-use crate::state_machine::{Checkpoint, SnapshotWriter, StateMachine, persistence};
+use crate::state_machine::{Checkpoint, Digester, SnapshotWriter, StateMachine, persistence};
 
 #[cfg(feature = "tokio")]
 mod client;
@@ -436,6 +436,14 @@ impl<S: StateMachine> StateMachine for SessionStateMachine<S> {
         });
         self.table = table;
         Ok(())
+    }
+
+    /// Leaves out the cached responses, because equal values may be encoded differently.
+    fn digest(&self) -> Option<Digester> {
+        let inner = self.inner.digest()?;
+        let numbers =
+            self.table.sessions.iter().flat_map(|(id, known)| [*id, known.drawn, known.number, known.used]);
+        Some(crate::digest::with_bytes(inner, numbers.flat_map(u64::to_le_bytes).collect()))
     }
 
     /// Without its sessions it would refuse what the other servers apply.

@@ -96,6 +96,15 @@ pub trait StateMachine: Send + 'static {
     /// Any failure that leaves the state unusable. The server stops participating.
     fn restore(&mut self, state: &mut dyn io::Read) -> io::Result<()>;
 
+    /// Captures the current state and returns a function that hashes it later, so that [replicas can be
+    /// compared](crate::digest). The default, `None`, opts out.
+    ///
+    /// Equal states must have equal digests, however they were reached. Like [`StateMachine::snapshot`], this call
+    /// pauses all commands, and the function runs on its own thread.
+    fn digest(&self) -> Option<Digester> {
+        None
+    }
+
     /// Whether later entries depend on state that is held only in memory. If so, it is restored at startup
     /// regardless of [`Config::restore_on_start`](crate::Config::restore_on_start). False by default; a
     /// wrapper returns true if it or the inner state machine needs a restore.
@@ -145,6 +154,10 @@ impl StateMachine for Box<dyn StateMachine> {
         (**self).restore(state)
     }
 
+    fn digest(&self) -> Option<Digester> {
+        (**self).digest()
+    }
+
     fn needs_restore(&self) -> bool {
         (**self).needs_restore()
     }
@@ -160,6 +173,9 @@ impl StateMachine for Box<dyn StateMachine> {
 
 /// Writes the state captured by [`StateMachine::snapshot`].
 pub type SnapshotWriter = Box<dyn FnOnce(&mut dyn io::Write) -> io::Result<()> + Send>;
+
+/// Hashes the state captured by [`StateMachine::digest`].
+pub type Digester = Box<dyn FnOnce() -> io::Result<u64> + Send>;
 
 /// The position in the log of a durable state machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -54,12 +54,12 @@ impl RaftCore {
         self.replicate_to_all();
     }
 
-    pub(super) fn on_barrier(&mut self, request: RequestId) {
+    pub(super) fn on_barrier(&mut self, request: RequestId, extensions: Bytes) {
         if let Err(refusal) = self.may_append() {
             self.refuse(request, refusal);
             return;
         }
-        let first = self.append_own(EntryKind::Barrier, Bytes::new(), Bytes::new());
+        let first = self.append_own(EntryKind::Barrier, Bytes::new(), extensions);
         self.out.push(Effect::Resolve { request, outcome: Outcome::Proposed { first, count: 1 } });
         self.replicate_to_all();
     }

@@ -260,6 +260,43 @@ impl RaftCore {
         self.finish(effects);
     }
 
+    /// Like a step with [`Input::Barrier`], for an entry with extensions. Versions that do not know them ignore them.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn step_marked_barrier(
+        &mut self,
+        now: Time,
+        request: RequestId,
+        extensions: bytes::Bytes,
+        effects: &mut Vec<Effect>,
+    ) {
+        if self.storage_failed {
+            return self.step(now, Input::Barrier { request }, effects);
+        }
+        self.take_time(now);
+        self.on_barrier(request, extensions);
+        self.step(now, Input::Tick, effects);
+    }
+
+    /// Continues from other persistent state, as after a restart. No write may be pending.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn restart(
+        &mut self,
+        now: Time,
+        persisted: Persisted,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), RestoreError> {
+        let seed = rand::RngExt::random(&mut self.rng);
+        let core = Self::restore(self.me.clone(), &self.config, seed, now, persisted, effects)?;
+        // Responses to the old requests may still arrive.
+        *self = Self { next_sequence: self.next_sequence, ..core };
+        let events = [
+            Event::Role { role: self.role(), term: self.term() },
+            Event::Configuration { index: self.configuration_index() },
+        ];
+        effects.extend(events.map(Effect::Notify));
+        Ok(())
+    }
+
     fn take_time(&mut self, now: Time) {
         if self.lease.note_clock(now < self.now) {
             self.out.push(Effect::Notify(Event::ClockWentBack { by: self.now.since(now) }));
@@ -294,7 +331,7 @@ impl RaftCore {
             Input::SnapshotTaken { meta } => self.on_snapshot_taken(meta),
             Input::Bootstrap { request, configuration } => self.on_bootstrap(request, &configuration),
             Input::Propose { request, commands } => self.on_propose(request, commands),
-            Input::Barrier { request } => self.on_barrier(request),
+            Input::Barrier { request } => self.on_barrier(request, bytes::Bytes::new()),
             Input::Read { request } => self.on_read(request),
             Input::VerifyLeader { request } => self.on_verify_leader(request),
             Input::LeaseRead { request } => self.on_lease_read(request),

@@ -29,6 +29,7 @@ use super::observe::watchers::Publisher;
 use super::proposals::HeldBack;
 use super::queues::{Command, Report};
 use super::reads::{Reader, Reads};
+use super::repair::Repair;
 use super::requests::pending::Pending;
 use super::requests::waiters::{Client, Waiter};
 use super::restores::Storing;
@@ -60,15 +61,16 @@ pub(super) struct Actor {
     pub(super) core: RaftCore,
     pub(super) config: Config,
     now: Time,
-    effects: Vec<Effect>,
+    pub(super) effects: Vec<Effect>,
     /// A reusable buffer for the next effects.
     spare: Vec<Effect>,
     pub(super) transport: Arc<dyn Transport>,
     pub(super) snapshots: Arc<dyn SnapshotStore>,
     pub(super) jobs: Jobs,
-    disk: Disk,
-    disk_busy: bool,
-    writes: Vec<Write>,
+    pub(super) disk: Disk,
+    pub(super) disk_busy: bool,
+    pub(super) writes: Vec<Write>,
+    pub(super) repair: Repair,
     pub(super) apply: Apply,
     pub(super) persistence: Persistence,
     pub(super) apply_busy: bool,
@@ -84,7 +86,7 @@ pub(super) struct Actor {
     /// Whether this server is or was a member, and when it was removed.
     pub(super) membership: Membership,
     next_id: u64,
-    replies: BTreeMap<ReplyToken, Responder>,
+    pub(super) replies: BTreeMap<ReplyToken, Responder>,
     pub(super) waiters: BTreeMap<RequestId, Waiter>,
     pub(super) foreign_peers: ForeignPeers,
     /// The external snapshot that is being stored, and its request.
@@ -93,7 +95,7 @@ pub(super) struct Actor {
     pub(super) held_back: HeldBack,
     pub(super) backlog: Backlog,
     pub(super) reads: Reads,
-    lease: LeaseSource,
+    pub(super) lease: LeaseSource,
     reports: mpsc::Receiver<Report>,
     pub(super) report_sender: mpsc::Sender<Report>,
     pub(super) metrics: Publisher,
@@ -138,6 +140,7 @@ impl Actor {
             disk: Disk::start(log_store, report_sender.clone(), &jobs)?,
             disk_busy: false,
             writes: Vec::new(),
+            repair: Repair::default(),
             apply: Apply::start(
                 state_machine,
                 persistence,
@@ -186,6 +189,7 @@ impl Actor {
             reloadable: reloadable_receiver,
             observations,
             lease: actor.lease.subscribe(),
+            digests: actor.apply.digests.subscribe(),
             within,
         };
         Ok((actor, views))
@@ -251,6 +255,9 @@ impl Actor {
             self.drain_backlog();
             self.perform();
             self.publish();
+            if let Some(recovery) = self.repair.recovery.take() {
+                stop.run_until_cancelled(self.recover(*recovery)).await;
+            }
             if self.has_been_removed() {
                 info!("removed from the cluster: stopping");
                 break;
@@ -300,7 +307,7 @@ impl Actor {
         self.next_id
     }
 
-    fn on_report(&mut self, report: Report) {
+    pub(super) fn on_report(&mut self, report: Report) {
         match report {
             Report::Persisted { through } => {
                 self.disk_busy = false;
@@ -313,6 +320,7 @@ impl Actor {
                 self.apply_busy = false;
                 self.step(Input::Applied { index: last.index });
                 self.observers.tell(Observation::SnapshotInstalled { last });
+                self.repair.restored(last);
                 self.serve_reads();
             }
             Report::SnapshotStarted { started } => {
@@ -322,6 +330,8 @@ impl Actor {
                 }
             }
             Report::SnapshotTaken { result } => self.on_snapshot_taken(result),
+            Report::ReplacementStored { result, reply } => self.on_replacement_stored(result, reply),
+            Report::LogRewritten { result, reply } => self.repair.log_rewritten(result, reply),
             Report::SnapshotReceived(received) => self.on_snapshot_received(*received),
             Report::SnapshotDiscarded { last, what, removed } => self.on_discarded(last, what, &removed),
             Report::RestoreStored { request, last, stored } => {
@@ -420,11 +430,18 @@ impl Actor {
             Command::Barrier { .. } if self.core.is_transferring_leadership() => {
                 return self.hold_back(command);
             }
-            Command::Barrier { reply } => {
+            Command::Barrier { extensions, reply } => {
                 metrics::counter!(telemetry::BARRIER).increment(1);
                 let client = Client { placed: None, done: reply, term: None };
-                Input::Barrier { request: self.wait(Waiter::Proposals(vec![client])) }
+                let request = self.wait(Waiter::Proposals(vec![client]));
+                if !extensions.is_empty() {
+                    self.core.step_marked_barrier(self.now, request, extensions, &mut self.effects);
+                    self.lease.check(&self.core);
+                    return self.settle();
+                }
+                Input::Barrier { request }
             }
+            Command::Repair(command) => return self.on_repair(*command),
             Command::Read { reply } => Input::Read { request: self.wait(Waiter::Read(reply)) },
             Command::Verify { reply } => {
                 metrics::counter!(telemetry::VERIFY_LEADER).increment(1);
@@ -475,7 +492,7 @@ impl Actor {
     }
 
     /// Performs effects until none is left, and keeps disk and state machine busy.
-    fn perform(&mut self) {
+    pub(super) fn perform(&mut self) {
         self.settle();
         self.feed_disk();
         self.feed_state_machine();
@@ -504,10 +521,12 @@ impl Actor {
         match effect {
             Effect::Persist(write) => self.writes.push(write),
             Effect::Send { to, sequence, request, regard } => {
-                if matches!(request, Request::InstallSnapshot { .. }) {
-                    self.send_snapshot(&to, sequence, &request, regard);
-                } else {
+                if !matches!(request, Request::InstallSnapshot { .. }) {
                     self.transport.send(&to, sequence, request, regard);
+                } else if self.repair.is_quarantined {
+                    self.step(Input::SendFailed { to: to.id, sequence });
+                } else {
+                    self.send_snapshot(&to, sequence, &request, regard);
                 }
             }
             Effect::Respond { reply, response } => {
@@ -542,6 +561,12 @@ impl Actor {
     fn resolve(&mut self, request: RequestId, outcome: Outcome) {
         let Some(waiter) = self.waiters.remove(&request) else { return };
         match (outcome, waiter) {
+            (_, Waiter::Read(reply)) if self.repair.is_quarantined => {
+                let _ = reply.send(Err(ReadError::Quarantined));
+            }
+            (_, Waiter::LeaseRead(reply)) if self.repair.is_quarantined => {
+                let _ = reply.send(Err(ReadError::Quarantined));
+            }
             (Outcome::Proposed { first, .. }, Waiter::Proposals(replies)) => {
                 let mut index = first.index;
                 let since = Instant::now().into_std();
@@ -608,14 +633,15 @@ impl Actor {
                 self.settle();
             }
         }
+        self.begin_rewrite();
     }
 
     async fn stop(mut self) {
+        let metrics = self.current_metrics().stopped();
         drop(self.lease);
         // Stopping may take a while, so report immediately that this server is neither leader nor follower.
         self.leadership.tell(Leadership::Follower { leader: None });
-        self.metrics
-            .publish(metrics_of(&self.core, &self.observers, self.duty.failure.as_deref()).stopped(), true);
+        self.metrics.publish(metrics, true);
         self.held_back.reject_as_stopped();
         self.backlog.refuse(&ProposeError::Stopped);
         self.transport.shutdown();
@@ -623,9 +649,9 @@ impl Actor {
         if let Some(storing) = &self.storing {
             storing.give_up();
         }
-        let Self { disk, apply, jobs, reports, pending, waiters, reads, replies, .. } = self;
+        let Self { disk, apply, jobs, reports, pending, waiters, reads, replies, repair, .. } = self;
         // Dropping the replies tells the callers that the server has stopped.
-        drop((reports, pending, waiters, reads, replies, disk));
+        drop((reports, pending, waiters, reads, replies, repair, disk));
         let unanswered = apply.close();
         if tokio::time::timeout(STOP_LIMIT, jobs.ended()).await.is_err() {
             warn!("timed out waiting for the disk or state machine thread; detaching it");

@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 
 use super::Applied;
 use super::actor::Actor;
+use super::digests::{self, Digests};
 use super::executor::{Jobs, Operation, catch_panic, catch_panic_async};
 use super::queues::Report;
 use super::requests::replies::ApplyReply;
@@ -153,8 +154,11 @@ pub(super) struct Apply {
     work: mpsc::Sender<Work>,
     release: Release,
     reached: Arc<Reached>,
-    /// Set if the state machine never blocks. The lock is uncontended, because one work item runs at a time.
-    inline: Option<Arc<Mutex<ApplyWorker>>>,
+    /// The lock is uncontended, because one work item runs at a time.
+    worker: Arc<Mutex<ApplyWorker>>,
+    /// Whether the state machine never blocks.
+    inline: bool,
+    pub(super) digests: Digests,
 }
 
 /// The state machine and what its work needs.
@@ -166,6 +170,7 @@ struct ApplyWorker {
     waiting: Waiting,
     jobs: Jobs,
     within: ReentryGuard,
+    digests: Digests,
 }
 
 impl Apply {
@@ -183,7 +188,9 @@ impl Apply {
         // A test may inject an apply delay.
         let inline =
             state_machine.never_blocks() && persistence != Persistence::Checkpointed && !jobs.are_tasks();
+        let digests = Digests::new();
         let worker = ApplyWorker {
+            digests: digests.clone(),
             state_machine,
             persistence,
             snapshots,
@@ -193,13 +200,29 @@ impl Apply {
             within,
         };
         let worker = Arc::new(Mutex::new(worker));
-        let inline = inline.then(|| Arc::clone(&worker));
-        jobs.start("raft-apply", serve(worker, receiver, Arc::clone(&reached), reports, jobs.clone()))?;
-        Ok(Self { work, release: Release(waiting), reached, inline })
+        jobs.start(
+            "raft-apply",
+            serve(Arc::clone(&worker), receiver, Arc::clone(&reached), reports, jobs.clone()),
+        )?;
+        Ok(Self { work, release: Release(waiting), reached, worker, inline, digests })
     }
 
     pub(super) const fn is_inline(&self) -> bool {
-        self.inline.is_some()
+        self.inline
+    }
+
+    /// Returns a blocking call of `work` on the state machine. No other work may be submitted until it returns.
+    pub(super) fn exclusive<T, F: FnOnce(&mut dyn StateMachine) -> Result<T, StorageError>>(
+        &self,
+        work: F,
+    ) -> impl FnOnce() -> Result<T, StorageError> + use<T, F> {
+        let worker = Arc::clone(&self.worker);
+        move || {
+            let mut worker = worker.lock().unwrap_or_else(PoisonError::into_inner);
+            let within = worker.within;
+            catch_panic(RUN, "the state machine", || within.run(|| work(&mut *worker.state_machine)))
+                .flatten()
+        }
     }
 
     /// Takes the last index of the submitted entries, if they are applied.
@@ -228,14 +251,10 @@ impl Apply {
         more: bool,
     ) -> Result<(), StorageError> {
         self.release.0.replace(replies);
-        let work = Work::Entries(entries);
-        match self.inline.as_ref().filter(|_| !more) {
-            None => self.submit(work),
-            Some(worker) => {
-                if let Done::Entries(through) = run(worker, work)? {
-                    self.reached.note(through);
-                }
-            }
+        if !self.inline || more || entries.iter().any(digests::is_request) {
+            self.submit(Work::Entries(entries));
+        } else if let Done::Entries(through) = run(&self.worker, Work::Entries(entries))? {
+            self.reached.note(through);
         }
         Ok(())
     }
@@ -332,7 +351,15 @@ impl ApplyWorker {
                     self.state_machine.configuration_committed(id.index, configuration);
                 }
                 EntryKind::Noop => {}
-                EntryKind::Barrier => self.waiting.answer(position, run, &mut [Bytes::new()]),
+                EntryKind::Barrier => {
+                    // A replay passes many old requests.
+                    if digests::is_request(&run[0])
+                        && !entries[position + 1..].iter().any(digests::is_request)
+                    {
+                        self.digests.begin(id.index, &*self.state_machine, &self.jobs);
+                    }
+                    self.waiting.answer(position, run, &mut [Bytes::new()]);
+                }
             }
             position += run.len();
         }
@@ -358,6 +385,7 @@ impl ApplyWorker {
             RestoreFailure::Machine(error) => StorageError::io(RESTORE, meta.last, error),
         })?;
         self.persistence.mark_applied(&*self.snapshots, meta.last);
+        self.digests.replaced(meta.last.index);
         telemetry::restored(since);
         Ok(Report::Restored { last: meta.last })
     }

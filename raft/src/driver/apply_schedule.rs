@@ -22,6 +22,7 @@ impl Actor {
     /// the next start can check its checkpoint against the log.
     pub(super) fn applicable(&self) -> LogIndex {
         match self.persistence {
+            _ if self.repair.is_paused() => self.handed,
             Persistence::Checkpointed => self.core.commit_index().min(self.core.durable_index()),
             Persistence::Memory | Persistence::Unreported => self.core.commit_index(),
         }

@@ -10,13 +10,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::actor::{Actor, Parts};
 use super::executor::{Executor, Jobs};
-use super::resume::{Resumed, resume};
+use super::resume::{Resumed, gap, resume};
 use super::{INBOX, Inner, Raft};
 use crate::config::Config;
 use crate::core::{Input, Peer, RaftCore};
 use crate::error::StartError;
 use crate::state_machine::StateMachine;
-use crate::storage::{LogStore, SnapshotStore, StorageError};
+use crate::storage::{LogStore, SnapshotStore};
 use crate::telemetry;
 use crate::transport::Transport;
 
@@ -30,6 +30,27 @@ pub struct RaftBuilder {
     transport: Option<Arc<dyn Transport>>,
     executor: Executor,
     seed: Option<u64>,
+}
+
+/// Why [`RaftBuilder::try_start`] failed.
+#[non_exhaustive]
+pub struct StartFailure {
+    /// The cause.
+    pub error: StartError,
+    /// The state machine, if the stored data could not be loaded. It may hold an older snapshot.
+    pub state_machine: Option<Box<dyn StateMachine>>,
+}
+
+impl StartFailure {
+    fn of(error: impl Into<StartError>) -> Self {
+        Self { error: error.into(), state_machine: None }
+    }
+}
+
+impl fmt::Debug for StartFailure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("StartFailure").field("error", &self.error).finish_non_exhaustive()
+    }
 }
 
 impl RaftBuilder {
@@ -87,7 +108,19 @@ impl RaftBuilder {
     /// If the log store, snapshot store or transport is missing, outside a tokio runtime, or if a store or
     /// the state machine panics.
     pub async fn start(self) -> Result<Raft, StartError> {
-        self.config.validate()?;
+        self.try_start().await.map_err(|failure| failure.error)
+    }
+
+    /// Like [`RaftBuilder::start`]. If the stored data cannot be loaded, it returns the state machine, so that the caller
+    /// can [replace damaged data](crate::storage::DataDirectory::replace_damaged) and start again.
+    ///
+    /// # Errors
+    /// See [`StartFailure`].
+    ///
+    /// # Panics
+    /// As [`RaftBuilder::start`].
+    pub async fn try_start(self) -> Result<Raft, StartFailure> {
+        self.config.validate().map_err(StartFailure::of)?;
         let mut log_store = self.log_store.expect("a log store is required");
         let snapshots = self.snapshots.expect("a snapshot store is required");
         let transport = self.transport.expect("a transport is required");
@@ -96,28 +129,29 @@ impl RaftBuilder {
         let store = Arc::clone(&snapshots);
         let restore_on_start = self.config.restore_on_start;
         let read = move || {
-            let resumed = resume(&mut *log_store, &*store, &mut *state_machine, restore_on_start)?;
-            Ok::<_, StartError>((log_store, state_machine, resumed))
+            let resumed = resume(&mut *log_store, &*store, &mut *state_machine, restore_on_start);
+            (log_store, state_machine, resumed)
         };
         self.executor.recorded(async { telemetry::register() }).await;
-        let (log_store, state_machine, Resumed { persisted, persistence, applied }) =
-            self.executor.run(async move { read() }).await.expect("reading the disk does not panic")?;
+        let (log_store, state_machine, resumed) =
+            self.executor.run(async move { read() }).await.expect("reading the disk does not panic");
 
         let me = Peer { id: self.id, address: transport.local_address() };
         let seed = self.seed.unwrap_or_else(|| rand::rng().random());
-        let clock = self.executor.clock().clone();
-        let mut effects = Vec::new();
-        let mut core =
-            RaftCore::restore(me.clone(), &self.config, seed, clock.now(), persisted, &mut effects).map_err(
-                |error| StorageError::Corrupt {
-                    path: "the log".to_owned(),
-                    offset: 0,
-                    detail: error.to_string(),
-                },
-            )?;
-        if applied > core.applied_index() {
-            core.step(clock.now(), Input::Applied { index: applied }, &mut effects);
-        }
+        let (clock, mut effects) = (self.executor.clock().clone(), Vec::new());
+        let loaded = resumed.and_then(|Resumed { persisted, persistence, applied }| {
+            let mut core =
+                RaftCore::restore(me.clone(), &self.config, seed, clock.now(), persisted, &mut effects)
+                    .map_err(gap)?;
+            if applied > core.applied_index() {
+                core.step(clock.now(), Input::Applied { index: applied }, &mut effects);
+            }
+            Ok((core, persistence))
+        });
+        let (core, persistence) = match loaded {
+            Ok(loaded) => loaded,
+            Err(error) => return Err(StartFailure { error, state_machine: Some(state_machine) }),
+        };
 
         let (commands, commands_receiver) = mpsc::channel(self.config.proposal_queue);
         let (inbox, inbox_receiver) = mpsc::channel(INBOX);
@@ -133,7 +167,7 @@ impl RaftBuilder {
             transport: Arc::clone(&transport),
             jobs,
         };
-        let (actor, views) = Actor::new(core, self.config.clone(), seed, parts)?;
+        let (actor, views) = Actor::new(core, self.config.clone(), seed, parts).map_err(StartFailure::of)?;
         transport.start(me.clone(), inbox);
         drop(transport);
         let (signal, actor_stop) = (StopSignal(stopped_sender), stop.clone());

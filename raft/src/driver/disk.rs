@@ -3,88 +3,120 @@
 //!
 //! A store that never blocks needs no thread: the actor writes to it directly.
 
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 
-use super::executor::{Jobs, Operation, catch_panic, catch_panic_async};
+use super::executor::{Jobs, Operation, catch_panic};
 use super::queues::Report;
+use super::repair::RepairReply;
 use crate::core::{Write, WriteId};
-use crate::storage::{LogStore, StorageError};
+use crate::storage::{LogStore, Recovered, StorageError};
 use crate::telemetry;
 
 /// The retry interval on a full disk.
 const FULL_PAUSE: Duration = Duration::from_millis(250);
 
+pub(super) type SharedLog = Arc<Mutex<Box<dyn LogStore>>>;
+
+/// The lock is uncontended, because the store does one job at a time.
+pub(super) fn lock(store: &SharedLog) -> MutexGuard<'_, Box<dyn LogStore>> {
+    store.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+enum Job {
+    Write(Vec<Write>),
+    Rewrite(Box<Recovered>, RepairReply),
+}
+
 /// Writes one batch at a time. The thread exits when this is dropped.
-pub(super) enum Disk {
+pub(super) struct Disk {
+    pub(super) store: SharedLog,
     /// While the thread syncs one batch, the actor gathers the next: that is the group commit.
-    Thread(mpsc::Sender<Vec<Write>>),
-    Here(Box<dyn LogStore>),
+    thread: Option<mpsc::Sender<Job>>,
 }
 
 impl Disk {
     pub(super) fn start(
-        mut store: Box<dyn LogStore>,
+        store: Box<dyn LogStore>,
         reports: mpsc::Sender<Report>,
         jobs: &Jobs,
     ) -> Result<Self, StorageError> {
         // A test may inject a write delay.
-        if store.never_waits() && !jobs.are_tasks() {
-            return Ok(Self::Here(store));
+        let is_inline = store.never_waits() && !jobs.are_tasks();
+        let store = Arc::new(Mutex::new(store));
+        if is_inline {
+            return Ok(Self { store, thread: None });
         }
-        let (batches, mut receiver) = mpsc::channel::<Vec<Write>>(1);
-        let pace = jobs.clone();
-        jobs.start("raft-disk", async move {
-            while let Some(batch) = receiver.recv().await {
-                let through = last_of(&batch);
-                pace.pause(Operation::Write).await;
-                let since = std::time::Instant::now();
-                let mut full = false;
-                let result = loop {
-                    let written = async { store.write(&batch) };
-                    let result = catch_panic_async("write to", "the log", written).await.flatten();
-                    match &result {
-                        Err(error) if store.may_try_again() && !receiver.is_closed() => {
-                            if !std::mem::replace(&mut full, true) {
-                                warn!(%error, "the disk is full: retrying the write until space is available");
-                            }
-                            pace.wait(FULL_PAUSE).await;
-                        }
-                        _ => break result,
-                    }
-                };
-                if full && result.is_ok() {
-                    info!("disk space is available again");
-                }
-                telemetry::took(telemetry::DISPATCH_LOG, since);
-                pace.pause(Operation::Written).await;
-                let failed = result.is_err();
-                if reports.send(written(through, result)).await.is_err() || failed {
-                    break;
-                }
-            }
-        })?;
-        Ok(Self::Thread(batches))
+        let (thread, receiver) = mpsc::channel(2);
+        jobs.start("raft-disk", serve(Arc::clone(&store), receiver, reports, jobs.clone()))?;
+        Ok(Self { store, thread: Some(thread) })
     }
 
-    /// Writes a batch, or passes it to the thread, which reports later. The actor sends the next only after
-    /// that report, so the channel is never full.
-    pub(super) fn submit(&mut self, batch: Vec<Write>) -> Option<Report> {
-        match self {
-            Self::Thread(batches) => {
-                let _ = batches.try_send(batch);
-                None
-            }
-            Self::Here(store) => {
-                let through = last_of(&batch);
-                let since = std::time::Instant::now();
-                let result = catch_panic("write to", "the log", || store.take(batch)).flatten();
-                telemetry::took(telemetry::DISPATCH_LOG, since);
-                Some(written(through, result))
-            }
+    /// Writes a batch, or passes it to the thread, which reports later. The actor has at most one batch and one rewrite
+    /// outstanding, so the channel is never full.
+    pub(super) fn submit(&self, batch: Vec<Write>) -> Option<Report> {
+        if let Some(thread) = &self.thread {
+            let _ = thread.try_send(Job::Write(batch));
+            return None;
         }
+        let through = last_of(&batch);
+        let since = std::time::Instant::now();
+        let result = catch_panic("write to", "the log", || lock(&self.store).take(batch)).flatten();
+        telemetry::took(telemetry::DISPATCH_LOG, since);
+        Some(written(through, result))
+    }
+
+    /// Like [`Disk::submit`], for the state after all submitted batches.
+    pub(super) fn submit_rewrite(&self, state: Recovered, reply: RepairReply) -> Option<Report> {
+        let Some(thread) = &self.thread else { return Some(rewrite(&self.store, &state, reply)) };
+        let _ = thread.try_send(Job::Rewrite(Box::new(state), reply));
+        None
+    }
+}
+
+/// The loop of the disk thread.
+async fn serve(store: SharedLog, mut jobs: mpsc::Receiver<Job>, reports: mpsc::Sender<Report>, pace: Jobs) {
+    while let Some(job) = jobs.recv().await {
+        let report = match job {
+            Job::Write(batch) => write(&store, &batch, &jobs, &pace).await,
+            Job::Rewrite(state, reply) => rewrite(&store, &state, reply),
+        };
+        let failed = matches!(report, Report::StorageFailed { .. });
+        if reports.send(report).await.is_err() || failed {
+            break;
+        }
+    }
+}
+
+async fn write(store: &SharedLog, batch: &[Write], jobs: &mpsc::Receiver<Job>, pace: &Jobs) -> Report {
+    let through = last_of(batch);
+    pace.pause(Operation::Write).await;
+    let since = std::time::Instant::now();
+    let mut full = false;
+    let result = loop {
+        let result = catch_panic("write to", "the log", || lock(store).write(batch)).flatten();
+        let may_try_again = result.is_err() && lock(store).may_try_again() && !jobs.is_closed();
+        let Some(error) = result.as_ref().err().filter(|_| may_try_again) else { break result };
+        if !std::mem::replace(&mut full, true) {
+            warn!(%error, "the disk is full: retrying the write until space is available");
+        }
+        pace.wait(FULL_PAUSE).await;
+    };
+    if full && result.is_ok() {
+        info!("disk space is available again");
+    }
+    telemetry::took(telemetry::DISPATCH_LOG, since);
+    pace.pause(Operation::Written).await;
+    written(through, result)
+}
+
+fn rewrite(store: &SharedLog, state: &Recovered, reply: RepairReply) -> Report {
+    match catch_panic("rewrite", "the log", || lock(store).rewrite(state)) {
+        Ok(result) => Report::LogRewritten { result, reply },
+        Err(error) => Report::StorageFailed { error },
     }
 }
 

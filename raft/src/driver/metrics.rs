@@ -61,6 +61,8 @@ pub struct Metrics {
     pub storage_failed: bool,
     /// Why its last attempt to take a snapshot failed; `None` if it succeeded. The log grows until one does.
     pub snapshot_failure: Option<String>,
+    /// Whether its state is [quarantined](crate::Raft::set_quarantined).
+    pub quarantined: bool,
 }
 
 impl Metrics {
@@ -214,5 +216,6 @@ pub(super) fn metrics_of(core: &RaftCore, observers: &Observers, snapshot_failur
         incarnation: core.incarnation(),
         storage_failed: core.storage_failed(),
         snapshot_failure: snapshot_failure.map(str::to_owned),
+        quarantined: false,
     }
 }

@@ -91,6 +91,10 @@ impl Actor {
         self.take_held_back();
         for command in commands.drain(..) {
             match command {
+                Command::Propose { .. } | Command::ProposeAll(_) if self.repair.is_quarantined => {
+                    let leader = self.core.leader().filter(|leader| *leader != self.core.me()).cloned();
+                    command.refuse(ProposeError::NotLeader { leader });
+                }
                 Command::Propose { client, .. }
                     if client.term.is_some_and(|term| term != self.core.term()) =>
                 {
@@ -238,9 +242,13 @@ impl Raft {
     /// # Errors
     /// See [`ProposeError`]. Dropping the future does not undo the call.
     pub async fn barrier(&self) -> Result<EntryId, ProposeError> {
+        self.barrier_with(Bytes::new()).await
+    }
+
+    pub(super) async fn barrier_with(&self, extensions: Bytes) -> Result<EntryId, ProposeError> {
         self.refuse_state_machine()?;
         let (reply, done) = oneshot::channel();
-        self.queue_now(Command::Barrier { reply: ApplyReply::One(reply) })?;
+        self.queue_now(Command::Barrier { extensions, reply: ApplyReply::One(reply) })?;
         let done = done.await.unwrap_or(Err(ProposeError::OutcomeUnknown));
         self.answer(done.map(|applied| applied.id)).await
     }

@@ -6,6 +6,7 @@ use tokio::sync::oneshot;
 
 use super::LeaseRead;
 use super::batches::Piece;
+use super::repair::{RepairCommand, RepairReply};
 use super::requests::replies::ApplyReply;
 use super::requests::waiters::Client;
 use super::restores::{ExternalSnapshot, Stored};
@@ -26,6 +27,7 @@ pub(super) enum Command {
     },
     ProposeAll(Piece),
     Barrier {
+        extensions: Bytes,
         reply: ApplyReply,
     },
     Read {
@@ -74,6 +76,7 @@ pub(super) enum Command {
         reply: oneshot::Sender<()>,
     },
     Restore(Box<ExternalSnapshot>),
+    Repair(Box<RepairCommand>),
 }
 
 impl Command {
@@ -90,7 +93,7 @@ impl Command {
         match self {
             Self::Propose { client, .. } => client.refuse(error),
             Self::ProposeAll(piece) => piece.refuse(&error),
-            Self::Barrier { reply } => reply.fail(error),
+            Self::Barrier { reply, .. } => reply.fail(error),
             _ => {}
         }
     }
@@ -114,6 +117,7 @@ impl Command {
             | Self::Bootstrap { .. }
             | Self::Transfer { .. }
             | Self::Snapshot { .. }
+            | Self::Repair(_)
             | Self::Compact { .. } => {}
         }
     }
@@ -158,6 +162,15 @@ pub(super) enum Report {
         result: Result<SnapshotMeta, StorageError>,
     },
     SnapshotReceived(Box<Received>),
+    /// Another server's snapshot was stored to replace the state.
+    ReplacementStored {
+        result: Result<SnapshotMeta, StorageError>,
+        reply: RepairReply,
+    },
+    LogRewritten {
+        result: Result<(), StorageError>,
+        reply: RepairReply,
+    },
     RestoreStored {
         request: RequestId,
         last: EntryId,

@@ -4,11 +4,11 @@ use std::time::Instant;
 
 use raft_types::{EntryId, LogIndex};
 
-use crate::core::{EntryKind, Persisted};
+use crate::core::{EntryKind, Persisted, RestoreError};
 use crate::error::StartError;
 use crate::state_machine::StateMachine;
 use crate::state_machine::persistence::{Persistence, RestoreFailure, entries_after, included};
-use crate::storage::{LogStore, Recovered, SnapshotStore};
+use crate::storage::{LogStore, Recovered, SnapshotStore, StorageError};
 use crate::telemetry;
 
 /// The state from which a server continues.
@@ -30,6 +30,10 @@ pub(super) fn resume(
     let snapshot = recovered.newest_snapshot(snapshots)?;
     let Recovered { hard_state, base, entries, commit } = recovered;
     let from = snapshot.as_ref().map_or_else(EntryId::default, |meta| meta.last);
+    // As in `RaftCore::restore`, but before the state machine is changed or blamed.
+    if base.index > from.index && base.term >= from.term {
+        return Err(gap(RestoreError { base, snapshot: from }));
+    }
     let after = entries_after(from, base, &entries);
 
     let last = entries.last().map_or(base, |entry| entry.id);
@@ -69,4 +73,8 @@ pub(super) fn resume(
     // Only committed entries are ever applied.
     let persisted = Persisted { hard_state, snapshot, base, entries, commit: commit.max(applied) };
     Ok(Resumed { persisted, persistence, applied })
+}
+
+pub(super) fn gap(error: RestoreError) -> StartError {
+    StorageError::Corrupt { path: "the log".to_owned(), offset: 0, detail: error.to_string() }.into()
 }

@@ -52,6 +52,11 @@ impl LeaseSource {
         }
     }
 
+    pub(super) fn withdraw(&mut self) {
+        self.current = None;
+        self.shared.set(None);
+    }
+
     /// Withdraws the read if the core would no longer grant it. Must follow every step.
     pub(super) fn check(&mut self, core: &RaftCore) {
         if self.current.take_if(|(index, until)| !is_current(*index, *until, core)).is_some() {

@@ -30,7 +30,7 @@ type SnapshotReply = oneshot::Sender<Result<SnapshotMeta, SnapshotError>>;
 /// The actor's snapshot state.
 pub(super) struct SnapshotDuty {
     /// Whether a snapshot is being written.
-    taking: bool,
+    pub(super) taking: bool,
     /// The entry threshold triggers no snapshot before this time.
     after: Time,
     /// After a failure, no automatic snapshot starts before this time.
@@ -39,9 +39,8 @@ pub(super) struct SnapshotDuty {
     pub(super) failure: Option<String>,
     /// Staggers the snapshots of a cluster's servers.
     jitter: Xoshiro256PlusPlus,
-    /// The newest snapshot was corrupt or missing when it was to be sent, so another is taken even without
-    /// new entries.
-    lost: bool,
+    /// The newest snapshot is corrupt or missing, so another is taken even without new entries.
+    pub(super) lost: bool,
     waiters: Vec<SnapshotWaiter>,
     receiving: Option<Receiving>,
     /// A snapshot from a newer leader, waiting for the current transfer to end.
@@ -117,6 +116,10 @@ impl SnapshotDuty {
 
     fn pause(&mut self, now: Time, interval: Duration) {
         self.after = now + interval.mul_f64(self.jitter.random_range(1.0..2.0));
+    }
+
+    pub(super) const fn is_storing(&self) -> bool {
+        self.taking || self.receiving.is_some()
     }
 
     pub(super) fn is_asked_for(&self) -> bool {
@@ -323,6 +326,7 @@ impl Actor {
         let full = self.snapshot_threshold_reached() && self.now() >= duty.after;
         // The state machine must be idle at exactly the applied index.
         !duty.taking
+            && !self.repair.is_paused()
             && !self.core.is_abandoning_restore()
             && applied == self.handed
             && (new_entries > 0 || again)

@@ -12,7 +12,8 @@ use crate::config::{ConfigError, ReloadableConfig};
 use crate::core::Role;
 use crate::driver::actor::Actor;
 use crate::driver::apply::ReentryGuard;
-use crate::driver::metrics::{Leadership, metrics_of};
+use crate::driver::digests::Latest;
+use crate::driver::metrics::{Leadership, Metrics, metrics_of};
 use crate::driver::shared_lease::SharedLease;
 use crate::telemetry;
 
@@ -28,6 +29,7 @@ pub(in crate::driver) struct Views {
     pub(in crate::driver) reloadable: watch::Receiver<ReloadableConfig>,
     pub(in crate::driver) observations: Source,
     pub(in crate::driver) lease: SharedLease,
+    pub(in crate::driver) digests: watch::Receiver<Latest>,
     pub(in crate::driver) within: ReentryGuard,
 }
 
@@ -81,13 +83,18 @@ impl Actor {
         self.publish();
     }
 
+    pub(in crate::driver) fn current_metrics(&self) -> Metrics {
+        let metrics = metrics_of(&self.core, &self.observers, self.duty.failure.as_deref());
+        Metrics { quarantined: self.repair.is_quarantined, ..metrics }
+    }
+
     pub(in crate::driver) fn publish(&mut self) {
         let now = self.now();
         let is_routine = !self.metrics_now && now < self.metrics_due;
         if is_routine && now < self.polled_metrics_due {
             return;
         }
-        let metrics = metrics_of(&self.core, &self.observers, self.duty.failure.as_deref());
+        let metrics = self.current_metrics();
         self.polled_metrics_due = now + POLLED_INTERVAL;
         if is_routine {
             return self.metrics.replace_quietly(metrics);

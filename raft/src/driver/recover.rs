@@ -1,0 +1,198 @@
+//! [Recovery from quorum loss](crate::recovery) on a running server.
+//!
+//! The actor stops serving, changes the stores as an offline recovery would, and continues with a new core. The snapshot
+//! is the commit point: after a crash the server starts in the old cluster without it, and in the new one with it.
+
+use std::io::Read;
+use std::sync::Arc;
+
+use raft_types::{Configuration, EntryId, Incarnation, LogIndex};
+use rand::RngExt;
+use tokio::sync::oneshot;
+use tracing::warn;
+
+use super::Raft;
+use super::actor::Actor;
+use super::disk::{self, SharedLog};
+use super::observe::views::Membership;
+use super::repair::{self, Action, RepairReply};
+use crate::core::{HardState, Persisted, Refusal, SnapshotMeta, Write};
+use crate::error::RepairError;
+use crate::recovery;
+use crate::state_machine::StateMachine;
+use crate::state_machine::persistence::RestoreFailure;
+use crate::storage::StorageError;
+
+pub(super) struct Recovery {
+    /// The last entry that the caller saw.
+    expected: EntryId,
+    source: Source,
+}
+
+enum Source {
+    OwnLog(Configuration),
+    Snapshot { meta: SnapshotMeta, state: Box<dyn Read + Send>, is_founder: bool },
+}
+
+/// Blocking work that returns the snapshot to continue from.
+type Work = Box<dyn FnOnce(&mut dyn StateMachine) -> Result<SnapshotMeta, StorageError> + Send>;
+
+impl Raft {
+    /// Forces a configuration on this running server after a quorum was lost permanently, as
+    /// [`recover_cluster`](crate::recovery::recover_cluster) does on a stopped one. The other members must then call
+    /// [`Raft::join_recovered`].
+    ///
+    /// It is refused if the server has a leader, or its log no longer ends at `expected`.
+    ///
+    /// # Errors
+    /// See [`RepairError`]. Dropping the future does not undo the call.
+    pub async fn recover(&self, expected: EntryId, configuration: Configuration) -> Result<(), RepairError> {
+        self.repair(Action::Recover(Recovery {
+            expected,
+            source: Source::OwnLog(configuration.for_bootstrap()),
+        }))
+        .await
+    }
+
+    /// Discards this server's log and state, and continues from a snapshot of the cluster that another survivor has
+    /// [recovered](Raft::recover). `state` must fail instead of ending early.
+    ///
+    /// A founder votes at once. Pass `is_founder` only right after that recovery, when this server cannot have taken part
+    /// in the new cluster yet. Any other server starts a new incarnation, which needs a leader.
+    ///
+    /// # Errors
+    /// As [`Raft::recover`].
+    pub async fn join_recovered(
+        &self,
+        expected: EntryId,
+        meta: SnapshotMeta,
+        state: impl Read + Send + 'static,
+        is_founder: bool,
+    ) -> Result<(), RepairError> {
+        let source = Source::Snapshot { meta, state: Box::new(state), is_founder };
+        self.repair(Action::Recover(Recovery { expected, source })).await
+    }
+}
+
+impl Actor {
+    pub(super) async fn recover(&mut self, (recovery, reply): (Recovery, RepairReply)) {
+        let result = match self.check_recovery(&recovery) {
+            Ok(()) => self.run_recovery(recovery.source).await.map_err(|error| {
+                // The state machine may be ahead of the log.
+                self.on_storage_failed(&error);
+                error.into()
+            }),
+            refused => refused,
+        };
+        self.perform();
+        self.publish_now();
+        let _ = reply.send(result);
+    }
+
+    fn check_recovery(&self, Recovery { expected, source }: &Recovery) -> Result<(), RepairError> {
+        let core = &self.core;
+        let (members, is_newer) = match source {
+            Source::OwnLog(configuration) => (configuration, expected.index > LogIndex::ZERO),
+            Source::Snapshot { meta, .. } => (
+                &meta.configuration,
+                meta.last.term > core.term() && meta.configuration.cluster() != core.cluster(),
+            ),
+        };
+        let refusals = [
+            (core.leader().is_some(), "this server has a leader"),
+            (core.last() != *expected, "the log of this server has changed"),
+            (members.validate().is_err(), "the configuration is invalid"),
+            (members.server(&core.me().id).is_none(), "the configuration does not list this server"),
+            (!is_newer, "there is no newer data to continue from"),
+        ];
+        if let Some((_, reason)) = refusals.into_iter().find(|(holds, _)| *holds) {
+            return Err(RepairError::Refused(reason));
+        }
+        let is_writing = self.disk_busy || !self.writes.is_empty() || self.repair.is_rewriting;
+        let is_storing = self.duty.is_storing() || self.storing.is_some();
+        if is_writing || is_storing || self.apply_busy || self.restore.is_some() || core.storage_failed() {
+            return Err(RepairError::Busy);
+        }
+        Ok(())
+    }
+
+    async fn run_recovery(&mut self, source: Source) -> Result<(), StorageError> {
+        let incarnation = match source {
+            Source::Snapshot { is_founder: false, .. } => {
+                Incarnation(rand::rng().random_range(1..Incarnation::PENDING.0))
+            }
+            _ => Incarnation::BOOTSTRAP,
+        };
+        let (log, before, work) =
+            (Arc::clone(&self.disk.store), self.core.hard_state().clone(), self.work(source)?);
+        let (snapshots, persistence) = (Arc::clone(&self.snapshots), self.persistence);
+        let call = self.apply.exclusive(move |machine| {
+            if !incarnation.is_bootstrap() {
+                // After a crash, the old incarnation must not count in the new cluster.
+                write(&log, HardState { incarnation, ..before.clone() }, None)?;
+            }
+            let meta = work(machine)?;
+            persistence.mark_applied(&*snapshots, meta.last);
+            let hard_state =
+                HardState { term: before.term.max(meta.last.term), voted_for: None, incarnation };
+            write(&log, hard_state.clone(), Some(meta.last))?;
+            Ok(Persisted { hard_state, base: meta.last, snapshot: Some(meta), ..Persisted::default() })
+        });
+        let failed = |error| StorageError::io("recover", "the cluster", error);
+        let (done, result) = oneshot::channel();
+        self.jobs.run(async move { drop(done.send(call())) });
+        let persisted = result.await.map_err(|error| failed(std::io::Error::other(error)))??;
+        let last = persisted.base;
+        self.fail_requests();
+        self.core
+            .restart(self.jobs.clock().now(), persisted, &mut self.effects)
+            .map_err(|error| failed(std::io::Error::other(error)))?;
+        (self.handed, self.membership) = (last.index, Membership::Unknown);
+        (self.repair.is_quarantined, self.repair.pause) = (false, None);
+        self.apply.digests.replaced(last.index);
+        warn!(%last, cluster = %super::shown(self.core.cluster()), "continuing in a recovered cluster");
+        Ok(())
+    }
+
+    fn work(&self, source: Source) -> Result<Work, StorageError> {
+        let (core, snapshots, persistence) = (&self.core, Arc::clone(&self.snapshots), self.persistence);
+        Ok(match source {
+            Source::OwnLog(configuration) => {
+                let id = recovery::recovered_entry(core.last()).map_err(|error| {
+                    StorageError::io("recover", "the cluster", std::io::Error::other(error))
+                })?;
+                let forced =
+                    recovery::forced(core.configuration().raw_cluster_id(), core.last(), &configuration);
+                let tail = core.entries(self.handed.next(), core.last().index, usize::MAX);
+                Box::new(move |machine| {
+                    recovery::apply_tail(machine, persistence, &tail, id)
+                        .map_err(|error| StorageError::io("apply", "the log", error))?;
+                    recovery::store_snapshot(&*snapshots, machine, id, &forced)
+                })
+            }
+            Source::Snapshot { meta, mut state, .. } => Box::new(move |machine| {
+                let meta = repair::store(&*snapshots, &meta, &mut state)?;
+                persistence.restore(machine, &*snapshots, &meta).map_err(|failure| match failure {
+                    RestoreFailure::Store(error) => error,
+                    RestoreFailure::Machine(error) => StorageError::io("restore", meta.last, error),
+                })?;
+                Ok(meta)
+            }),
+        })
+    }
+
+    /// Ends everything that waits for the old core.
+    fn fail_requests(&mut self) {
+        self.replies.clear();
+        for waiter in std::mem::take(&mut self.waiters).into_values() {
+            waiter.refuse(&Refusal::NotLeader { leader: None });
+        }
+        self.pending.abandon_from(LogIndex::ZERO);
+        self.reads.overtaken(LogIndex(u64::MAX - 1));
+        self.duty.overtaken();
+    }
+}
+
+fn write(log: &SharedLog, hard_state: HardState, reset_to: Option<EntryId>) -> Result<(), StorageError> {
+    disk::lock(log).write(&[Write { hard_state: Some(hard_state), reset_to, ..Write::default() }])
+}

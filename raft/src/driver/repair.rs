@@ -1,0 +1,271 @@
+//! Repairs a running server: rewrites its files from memory, and replaces a state that has diverged.
+//!
+//! The log stays intact throughout, so the server keeps its vote and goes on acknowledging entries.
+
+use std::io::{self, Read};
+use std::sync::Arc;
+
+use raft_types::{EntryId, LogIndex};
+use tokio::sync::oneshot;
+
+use super::Raft;
+use super::actor::Actor;
+use super::executor::catch_panic;
+use super::queues::{Command, Report};
+use super::recover::Recovery;
+use crate::core::{Input, SnapshotMeta};
+use crate::error::{ProposeError, RepairError, SnapshotError};
+use crate::storage::{Recovered, SnapshotStore, StorageError};
+
+pub(super) type RepairReply = oneshot::Sender<Result<(), RepairError>>;
+
+pub(super) struct RepairCommand {
+    action: Action,
+    reply: RepairReply,
+}
+
+pub(super) enum Action {
+    Quarantine(bool),
+    /// Stops applying until the receiver is dropped.
+    Pause(oneshot::Sender<()>),
+    Replace {
+        last: EntryId,
+        state: Box<dyn Read + Send>,
+    },
+    DistrustSnapshot,
+    RewriteLog,
+    Recover(Recovery),
+}
+
+/// The actor's state.
+#[derive(Default)]
+pub(super) struct Repair {
+    pub(super) is_quarantined: bool,
+    pub(super) pause: Option<oneshot::Sender<()>>,
+    /// The replacement that the state machine is restoring.
+    restoring: Option<(EntryId, RepairReply)>,
+    /// A rewrite that waits until all writes are submitted.
+    rewrite: Option<RepairReply>,
+    pub(super) is_rewriting: bool,
+    /// Runs at the end of this iteration.
+    pub(super) recovery: Option<Box<(Recovery, RepairReply)>>,
+}
+
+impl Repair {
+    pub(super) fn is_paused(&self) -> bool {
+        self.pause.as_ref().is_some_and(|pause| !pause.is_closed())
+    }
+
+    pub(super) fn restored(&mut self, last: EntryId) {
+        match self.restoring.take_if(|(wanted, _)| wanted.index <= last.index) {
+            Some((wanted, reply)) if wanted == last => drop(reply.send(Ok(()))),
+            Some((_, reply)) => drop(reply.send(Err(OVERTAKEN))),
+            None => {}
+        }
+    }
+
+    pub(super) fn log_rewritten(&mut self, result: Result<(), StorageError>, reply: RepairReply) {
+        self.is_rewriting = false;
+        let _ = reply.send(result.map_err(RepairError::from));
+    }
+}
+
+const OVERTAKEN: RepairError = RepairError::Refused("the snapshot is not newer than this server's state");
+
+/// A server that applies no entries and takes no snapshots while it waits for a sound state. Dropping this resumes both.
+#[derive(Debug)]
+pub struct Rebuild {
+    raft: Raft,
+    _pause: oneshot::Receiver<()>,
+}
+
+impl Rebuild {
+    /// Replaces the state with another server's snapshot at `last`, which was taken after [`Raft::begin_rebuild`]
+    /// returned. It first waits until that entry is committed here, so use a timeout. It does not end a quarantine.
+    ///
+    /// `state` must fail instead of ending early.
+    ///
+    /// # Errors
+    /// See [`RepairError`]. A snapshot is refused unless it is newer than this server's own.
+    pub async fn finish(self, last: EntryId, state: impl Read + Send + 'static) -> Result<(), RepairError> {
+        let mut metrics = self.raft.metrics();
+        let is_committed = metrics.wait_for(|metrics| metrics.commit_index >= last.index).await.is_ok();
+        if !is_committed {
+            return Err(RepairError::Stopped);
+        }
+        self.raft.repair(Action::Replace { last, state: Box::new(state) }).await
+    }
+}
+
+impl Raft {
+    pub(super) async fn repair(&self, action: Action) -> Result<(), RepairError> {
+        let command = |reply| Command::Repair(Box::new(RepairCommand { action, reply }));
+        self.ask(command).await.unwrap_or(Err(RepairError::Stopped))
+    }
+
+    /// Sets whether the local state is known to be wrong, until the process exits. A quarantined server serves no reads,
+    /// accepts no commands and sends no snapshots. It still votes and may be elected, because it may be the only server
+    /// with the latest entries; transfer its leadership then.
+    pub async fn set_quarantined(&self, quarantined: bool) {
+        let _ = self.repair(Action::Quarantine(quarantined)).await;
+    }
+
+    /// Pauses the state machine, so that another server's snapshot can replace its state.
+    ///
+    /// # Errors
+    /// [`RepairError::Busy`] while a snapshot is written or another rebuild runs.
+    pub async fn begin_rebuild(&self) -> Result<Rebuild, RepairError> {
+        let (pause, receiver) = oneshot::channel();
+        self.repair(Action::Pause(pause)).await.map(|()| Rebuild { raft: self.clone(), _pause: receiver })
+    }
+
+    /// Writes term, vote and log to new files from memory, which repairs damage to the old ones. Other writes wait.
+    ///
+    /// # Errors
+    /// See [`RepairError`] and [`LogStore::rewrite`](crate::storage::LogStore::rewrite).
+    pub async fn rewrite_log(&self) -> Result<(), RepairError> {
+        self.repair(Action::RewriteLog).await
+    }
+
+    /// Like [`Raft::snapshot`], even if nothing was applied since the newest snapshot. Use it if that one is damaged.
+    ///
+    /// # Errors
+    /// See [`SnapshotError`].
+    pub async fn retake_snapshot(&self) -> Result<SnapshotMeta, SnapshotError> {
+        self.repair(Action::DistrustSnapshot).await.map_err(|_| SnapshotError::Stopped)?;
+        match self.snapshot().await {
+            // The server took one in between.
+            Err(SnapshotError::NothingNew) => {
+                let metrics = self.current_metrics();
+                let last = EntryId { term: metrics.snapshot_term, index: metrics.snapshot_index };
+                Ok(self.open_snapshot(last).await?.0)
+            }
+            taken => taken,
+        }
+    }
+}
+
+impl Actor {
+    pub(super) fn on_repair(&mut self, RepairCommand { action, reply }: RepairCommand) {
+        let result = match action {
+            _ if self.core.storage_failed() => Err(RepairError::Stopped),
+            Action::Quarantine(quarantined) => {
+                self.quarantine(quarantined);
+                Ok(())
+            }
+            Action::Pause(_) if self.repair.is_paused() || self.duty.taking => Err(RepairError::Busy),
+            Action::Pause(pause) => {
+                self.repair.pause = Some(pause);
+                Ok(())
+            }
+            Action::Replace { last, state } => match self.check_replacement(last) {
+                Ok(()) => return self.store_replacement(last, state, reply),
+                refused => refused,
+            },
+            Action::DistrustSnapshot => {
+                self.duty.lost = self.core.snapshot().is_some();
+                Ok(())
+            }
+            Action::RewriteLog if self.repair.is_rewriting => Err(RepairError::Busy),
+            Action::RewriteLog => {
+                (self.repair.rewrite, self.repair.is_rewriting) = (Some(reply), true);
+                return;
+            }
+            Action::Recover(_) if self.repair.recovery.is_some() => Err(RepairError::Busy),
+            Action::Recover(recovery) => {
+                self.repair.recovery = Some(Box::new((recovery, reply)));
+                return;
+            }
+        };
+        let _ = reply.send(result);
+    }
+
+    fn quarantine(&mut self, quarantined: bool) {
+        self.repair.is_quarantined = quarantined;
+        if quarantined {
+            self.lease.withdraw();
+            self.reads.overtaken(self.core.last().index);
+            self.duty.stop_sending();
+        }
+        self.publish_now();
+    }
+
+    /// Submits a requested rewrite once the submitted writes add up to the core's state.
+    pub(super) fn begin_rewrite(&mut self) {
+        let is_submitted = self.writes.is_empty() && self.effects.is_empty();
+        let Some(reply) = self.repair.rewrite.take_if(|_| is_submitted) else { return };
+        let (core, first) = (&self.core, self.core.first_index());
+        let state = Recovered {
+            hard_state: core.hard_state().clone(),
+            base: EntryId {
+                term: core.term_at(first.previous()).unwrap_or_default(),
+                index: first.previous(),
+            },
+            entries: core.entries(first, core.last().index, usize::MAX),
+            commit: core.commit_index(),
+        };
+        if let Some(report) = self.disk.submit_rewrite(state, reply) {
+            self.on_report(report);
+        }
+    }
+
+    fn is_newer_than_state(&self, index: LogIndex) -> bool {
+        index >= self.handed && index > self.snapshot_index()
+    }
+
+    fn check_replacement(&self, last: EntryId) -> Result<(), RepairError> {
+        if self.duty.is_storing() || self.storing.is_some() || self.core.is_abandoning_restore() {
+            Err(RepairError::Busy)
+        } else if !self.repair.is_paused() || !self.is_newer_than_state(last.index) {
+            Err(OVERTAKEN)
+        } else if last.index > self.core.commit_index() || self.core.term_at(last.index) != Some(last.term) {
+            Err(RepairError::Refused("the snapshot does not end at a committed entry of this server's log"))
+        } else {
+            Ok(())
+        }
+    }
+
+    fn store_replacement(&mut self, last: EntryId, mut state: Box<dyn Read + Send>, reply: RepairReply) {
+        let (configuration_index, configuration) = self.core.configuration_at(last.index);
+        let meta = SnapshotMeta { last, configuration: configuration.clone(), configuration_index, size: 0 };
+        self.duty.taking = true;
+        let (snapshots, reports) = (Arc::clone(&self.snapshots), self.report_sender.clone());
+        self.jobs.run(async move {
+            let result =
+                catch_panic("store", "a snapshot", || store(&*snapshots, &meta, &mut state)).flatten();
+            let _ = reports.send(Report::ReplacementStored { result, reply }).await;
+        });
+    }
+
+    pub(super) fn on_replacement_stored(
+        &mut self,
+        result: Result<SnapshotMeta, StorageError>,
+        reply: RepairReply,
+    ) {
+        self.duty.taking = false;
+        match result {
+            Ok(meta) if self.is_newer_than_state(meta.last.index) => {
+                self.step(Input::SnapshotTaken { meta: meta.clone() });
+                // No start may fall back to an older snapshot, which may be wrong.
+                self.core.compact_to_snapshot();
+                self.pending.fail_through(meta.last.index, &ProposeError::OutcomeUnknown);
+                self.duty.overtaken();
+                self.repair.restoring = Some((meta.last, reply));
+                self.restore = Some(meta);
+            }
+            Ok(_) => drop(reply.send(Err(OVERTAKEN))),
+            Err(error) => drop(reply.send(Err(error.into()))),
+        }
+    }
+}
+
+/// Stores another server's snapshot.
+pub(super) fn store(
+    snapshots: &dyn SnapshotStore,
+    meta: &SnapshotMeta,
+    state: &mut dyn Read,
+) -> Result<SnapshotMeta, StorageError> {
+    let mut sink = snapshots.create(meta)?;
+    io::copy(state, &mut sink).map_err(|error| StorageError::io("store", "a snapshot", error))?;
+    sink.finish()
+}
