@@ -4,12 +4,12 @@ use std::collections::{BTreeSet, VecDeque};
 
 use autopilot::ledger::AuditEntry;
 use autopilot::overrides::Actor;
-use autopilot::{Autopilot, Event, State, Time};
+use autopilot::{Autopilot, Event, Time};
 use parking_lot::Mutex;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
 
-use crate::api::autopilot as api;
+use crate::api::{Reason, autopilot as api};
 use crate::clock::unix_ms;
 use crate::metrics;
 
@@ -78,16 +78,22 @@ impl EventLog {
     }
 
     /// Adds a change that did not pass through autopilot to the audit log.
-    pub(crate) fn note_change(&self, state: &State, kind: &str, by: &Actor, text: &str) {
+    pub(crate) fn note_change(
+        &self,
+        term: u64,
+        kind: &str,
+        server: &str,
+        by: &Actor,
+        Reason { code, text }: Reason,
+    ) {
         tracing::info!(what = %kind, %by, reason = %text, "autopilot");
-        let term = state.term.0;
         self.keep(api::Event {
             index: term << TERM_SHIFT,
             time_unix_ms: unix_ms(),
             kind: kind.to_owned(),
-            server: state.leader.as_ref().map(ToString::to_string).unwrap_or_default(),
-            reason: "requested".to_owned(),
-            text: text.to_owned(),
+            server: server.to_owned(),
+            reason: code,
+            text,
             by: by.to_string(),
             term,
             change: true,

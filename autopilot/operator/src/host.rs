@@ -9,6 +9,7 @@ use tokio::sync::watch;
 
 use crate::api::Reason;
 use crate::api::autopilot::LockedOut;
+use crate::api::repair::Backup;
 use crate::http::{ApiError, Reply};
 use crate::settings::{AutopilotSettings, Policy, Rules, Versioned};
 
@@ -77,6 +78,11 @@ pub trait Host: Send + Sync + 'static {
     fn notes(&self, state: &State) -> Vec<Reason> {
         let _ = state;
         Vec::new()
+    }
+
+    /// Returns the cluster's latest scheduled backup.
+    fn last_backup(&self) -> Option<Backup> {
+        None
     }
 
     /// Returns the servers that a request may name in addition to those in autopilot's state.

@@ -12,6 +12,7 @@ use axum::http::Method;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
+use crate::api::Reason;
 use crate::endpoints::{
     Context, events, metrics, overrides, plan, preview, restart, standalone, state, target, ui,
 };
@@ -174,6 +175,24 @@ impl Operator {
     /// Adds a change that did not pass through autopilot to the audit log.
     pub fn audit(&self, kind: &str, by: &Actor, text: &str) {
         self.0.audit(kind, by, text);
+    }
+
+    /// Adds something that happened to a server, such as a repair, to the audit log.
+    ///
+    /// # Errors
+    /// Autopilot does not run here, or is overloaded. Nothing was added.
+    pub fn audit_server(
+        &self,
+        kind: &str,
+        server: &ServerId,
+        by: &Actor,
+        reason: Reason,
+    ) -> Result<(), ApiError> {
+        let autopilot = self.0.autopilot()?.acting_as(by.clone());
+        let term = self.0.state().ok_or(ApiError::NoLeader)?.term.0;
+        autopilot.add_server_note(kind, server.clone(), &reason.code, &reason.text)?;
+        self.0.events.note_change(term, kind, server.as_str(), by, reason);
+        Ok(())
     }
 
     /// Finds a server by id, or else by name.

@@ -61,7 +61,7 @@ pub(super) enum Command {
     Orders { reply: Reply<Arc<Overrides>, RequestError> },
     Tombstones { reply: Reply<Vec<Tombstone>, RequestError> },
     Audit { reply: Reply<Vec<Arc<Event>>, RequestError> },
-    Note { kind: String, text: String },
+    Note { kind: String, about: Option<(ServerId, String)>, text: String },
     Ledger { reply: Reply<Ledger, RequestError> },
     ComputeState { reply: Reply<Arc<State>, RequestError> },
     Plan { reply: Reply<DryRunPlan, RequestError> },

@@ -57,8 +57,10 @@ impl Task {
             }
             Command::Tombstones { reply } => drop(reply.send(self.tombstones().await)),
             Command::Audit { reply } => drop(reply.send(Ok(self.timeline.changes()))),
-            Command::Note { kind, text } => {
-                self.add_note(kind, &by, self.leader(), Reason::Requested.code(), text).await;
+            Command::Note { kind, about, text } => {
+                let (server, code) =
+                    about.unwrap_or_else(|| (self.leader(), Reason::Requested.code().to_owned()));
+                self.add_note(kind, &by, server, &code, text).await;
             }
             Command::Ledger { reply } => {
                 let ready = self.ready().await;

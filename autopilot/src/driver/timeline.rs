@@ -81,7 +81,22 @@ impl Autopilot {
         kind: impl Into<String>,
         text: impl Into<String>,
     ) -> Result<(), RequestError> {
-        self.send(Command::Note { kind: kind.into(), text: text.into() })
+        self.send(Command::Note { kind: kind.into(), about: None, text: text.into() })
+    }
+
+    /// Like [`Autopilot::add_audit_note`], for something that happened to a server without a request, such as a repair.
+    /// `code` names the reason.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn add_server_note(
+        &self,
+        kind: impl Into<String>,
+        server: ServerId,
+        code: impl Into<String>,
+        text: impl Into<String>,
+    ) -> Result<(), RequestError> {
+        self.send(Command::Note { kind: kind.into(), about: Some((server, code.into())), text: text.into() })
     }
 }
 

@@ -88,6 +88,9 @@ pub struct AutopilotState {
     /// Extension: notes for operators.
     #[serde(deserialize_with = "none_is_default", skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<Reason>,
+    /// Extension: the latest scheduled backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_backup: Option<super::repair::Backup>,
 }
 
 /// How many failure domains may be lost at once.

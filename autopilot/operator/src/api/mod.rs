@@ -6,6 +6,7 @@
 
 pub mod autopilot;
 pub mod configuration;
+pub mod repair;
 mod state;
 
 use std::collections::BTreeMap;

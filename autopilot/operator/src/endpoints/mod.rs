@@ -19,6 +19,7 @@ use autopilot::{Autopilot, State};
 use tokio::sync::{Mutex, Semaphore};
 use tokio_util::sync::CancellationToken;
 
+use crate::api::Reason;
 use crate::events::EventLog;
 use crate::history::History;
 use crate::host::Host;
@@ -61,7 +62,8 @@ impl Context {
 
     pub(crate) fn audit(&self, kind: &str, by: &Actor, text: &str) {
         let state = self.autopilot().map(|autopilot| autopilot.state()).unwrap_or_default();
-        self.events.note_change(&state, kind, by, text);
+        let leader = state.leader.as_ref().map(ToString::to_string).unwrap_or_default();
+        self.events.note_change(state.term.0, kind, &leader, by, Reason::new("requested", &text));
         if let Ok(autopilot) = self.autopilot()
             && let Err(error) = autopilot.acting_as(by.clone()).add_audit_note(kind, text)
         {

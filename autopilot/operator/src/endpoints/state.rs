@@ -169,6 +169,7 @@ pub(crate) async fn state(context: Arc<Context>, call: Arc<Call>) -> Result<Repl
         redundancy_zones: policies.zones(&state).into_iter().map(|(name, it)| (name, it.into())).collect(),
         upgrade: policies.upgrade(&state).map(|info| Upgrade::new(info, |id| zone_of(&policies, &state, id))),
         notes: notes(&context, &autopilot, &state),
+        last_backup: context.host.last_backup(),
         ..AutopilotState::new(&state, &autopilot.last_plan(), autopilot.now())
     };
     for server in state.servers.values() {

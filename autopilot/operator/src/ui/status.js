@@ -56,9 +56,11 @@ export function verdict(state) {
   return { level: "good", text: `All is well: ${tolerance}` };
 }
 
+const lastBackup = (backup) => (backup ? ` · last backup ${new Date(backup.TimeUnixMs).toLocaleString()} on ${backup.Node}` : "");
+
 export function showSummary(state, orders, named) {
   by("details").textContent = `Leader ${named(state.Leader) || "none"} · ${state.Voters.length} ${state.Voters.length === 1 ? "voter" : "voters"}`
-    + ` · quorum ${state.Quorum} · updated ${new Date().toLocaleTimeString()}`;
+    + ` · quorum ${state.Quorum}${lastBackup(state.LastBackup)} · updated ${new Date().toLocaleTimeString()}`;
   const notes = [
     ...(state.Notes ?? []).map((note) => sentence(named(note.Text))),
     ...(orders.Paused ? [`${attributed("Autopilot is paused", orders.Paused)} (${roughly(milliseconds(orders.Paused.Left))} left)`] : []),
