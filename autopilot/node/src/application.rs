@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::path::Path;
 use std::sync::OnceLock;
 
 use crate::config::ConfigError;
+use crate::files;
 
 /// The file in the data directory that names the application. The agent has none.
-const FILE: &str = "application";
+pub(crate) const FILE: &str = "application";
 const NAME_BYTES_MAX: usize = 32;
 
 /// The name and version of the program that embeds a node.
@@ -70,13 +71,18 @@ impl Application {
 
     /// Identifies the build by its executable, because a program need not set a version. Blocks.
     pub(crate) fn identify_build(&mut self) {
-        static EXECUTABLE: OnceLock<u32> = OnceLock::new();
         if self.checks_commands {
-            let executable =
-                EXECUTABLE.get_or_init(|| checksum_of_executable().unwrap_or_else(|_| rand::random()));
-            let identity = format!("{executable} {} {} {:?}", self.version, self.format, self.state_type);
-            self.build = crc32fast::hash(identity.as_bytes()) | 1;
+            self.build = self.compute_build();
         }
+    }
+
+    /// Returns [`Application::build`], even for an application that does not need it at the start. Blocks the first time.
+    pub(crate) fn compute_build(&self) -> u32 {
+        static EXECUTABLE: OnceLock<u32> = OnceLock::new();
+        let executable =
+            EXECUTABLE.get_or_init(|| checksum_of_executable().unwrap_or_else(|_| rand::random()));
+        let identity = format!("{executable} {} {} {:?}", self.version, self.format, self.state_type);
+        crc32fast::hash(identity.as_bytes()) | 1
     }
 
     pub(crate) fn validate(&self, may_be_agent: bool) -> Result<(), ConfigError> {
@@ -118,12 +124,7 @@ impl Application {
         if self.is_agent() {
             return Ok(());
         }
-        let temporary = data_dir.join(FILE).with_extension("new");
-        let mut file = File::create(&temporary)?;
-        writeln!(file, "{}", self.name)?;
-        file.sync_all()?;
-        std::fs::rename(temporary, data_dir.join(FILE))?;
-        File::open(data_dir)?.sync_all()
+        files::replace(&data_dir.join(FILE), format!("{}\n", self.name).as_bytes())
     }
 }
 

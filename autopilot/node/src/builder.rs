@@ -153,6 +153,7 @@ impl<S: Send + Sync + 'static> Builder<S> {
                 logger: None,
                 progress: Arc::default(),
                 partition: Arc::default(),
+                repair_at_start: None,
             },
             open,
             is_controlled: false,
@@ -227,6 +228,15 @@ impl<S: Send + Sync + 'static> Builder<S> {
     /// state machines, see [`Node::check_format`].
     pub const fn format(mut self, format: u32) -> Self {
         self.plan.application.format = format;
+        self
+    }
+
+    /// Sets whether a damaged log or snapshot is replaced with the cluster's data, instead of failing the start. The
+    /// setting `repair_at_start` overrides it. It is off by default, and on in `run` and `main`.
+    ///
+    /// The damaged files are kept. The start still fails unless a leader with a quorum responds within 15 s.
+    pub const fn repair_at_start(mut self, repair: bool) -> Self {
+        self.plan.repair_at_start = Some(repair);
         self
     }
 

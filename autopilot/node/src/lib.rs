@@ -66,6 +66,7 @@ mod builder;
 mod codec;
 mod deprecated;
 mod disk;
+mod files;
 mod http;
 mod log;
 mod machine;
@@ -76,6 +77,8 @@ mod partition;
 mod peer_client;
 mod pilot;
 mod proposer;
+mod recovery;
+mod repair;
 mod server;
 #[cfg(test)]
 mod tests;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use autopilot_operator::http::params::Consistency;
 use autopilot_operator::http::{ApiError, Reply};
-use raft::Raft;
 use raft::core::Role;
+use raft::{Raft, ReadError};
 
 /// Consul's header for the requested mode: `leader`, `consistent` or `stale`.
 pub(crate) const EFFECTIVE_CONSISTENCY: &str = "x-consul-effective-consistency";
@@ -48,6 +48,7 @@ pub async fn read<T>(
     look: impl Fn() -> Result<T, ApiError>,
 ) -> Result<(T, ReadBy), ApiError> {
     match wanted {
+        Consistency::Stale if raft.current_metrics().quarantined => return Err(ReadError::Quarantined.into()),
         Consistency::Stale => return Ok((look()?, ReadBy::Local)),
         Consistency::Default => {
             let permission = raft.lease_read().await?;

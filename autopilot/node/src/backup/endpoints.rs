@@ -20,15 +20,16 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 use raft::core::SnapshotMeta;
 use raft::transport::SnapshotState;
-use raft::{Configuration, EntryId, LogIndex, Raft, RestoreError, SnapshotError, Term};
+use raft::{Configuration, EntryId, LogIndex, Raft, RestoreError, Term};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 use super::pack::Packer;
-use super::{ArchiveError, Meta, unpack};
+use super::{ArchiveError, Meta, archive, unpack};
 use crate::application::Application;
 use crate::control::{ControlStore, StagedBackup, StateError};
 use crate::disk::DiskGuard;
+use crate::files;
 use crate::membership::{Membership, earlier_version, format};
 use crate::peer_client::hops;
 use crate::read::{self, with_freshness, with_source};
@@ -40,9 +41,6 @@ const HANDED_ON_MAX: Duration = Duration::from_secs(6 * 3600);
 /// How long to wait until the leader can start, and the retry interval.
 const BEGIN_WITHIN: Duration = Duration::from_secs(10);
 const BEGIN_PAUSE: Duration = Duration::from_millis(100);
-/// The staging file, visible only after a crash before it is unlinked.
-const UNPACKED_FILE: &str = "restore.tmp";
-
 pub(crate) struct Backups {
     pub(crate) application: Application,
     pub(crate) membership: Arc<Membership>,
@@ -75,14 +73,7 @@ async fn save(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiError>
     let ((), by) = read::read(raft, wanted, || Ok(())).await?;
     let failed =
         |error: &dyn std::fmt::Display| ApiError::Unavailable(format!("cannot take a snapshot: {error}"));
-    let last = match raft.snapshot().await {
-        Ok(meta) => meta.last,
-        Err(SnapshotError::NothingNew) => {
-            let metrics = raft.current_metrics();
-            EntryId { term: metrics.snapshot_term, index: metrics.snapshot_index }
-        }
-        Err(error) => return Err(failed(&error)),
-    };
+    let last = archive::take_snapshot(raft).await?;
     let application = &backups.application;
     // A typed state machine has decoded its snapshot before storing it.
     if application.checks_snapshots && !application.is_typed() {
@@ -124,7 +115,7 @@ async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiErr
         Arc::clone(restoring).try_acquire_owned().map_err(busy)
     });
     let (store, name) = (Arc::clone(&membership.control.store), application.name.clone());
-    let path = membership.config.data_dir.join(UNPACKED_FILE);
+    let path = membership.config.data_dir.clone();
     let mut upload = Upload { body, piece: Bytes::new(), runtime: Handle::current() };
     let unpacked = tokio::task::spawn_blocking(move || {
         let unpacked = only.and_then(|only| Ok((only, receive(&mut upload, &path, &*store, &name)?)));
@@ -217,11 +208,11 @@ fn not_restored(error: RestoreError) -> ApiError {
 /// Verifies an archive and stages its snapshot in a file.
 fn receive(
     upload: &mut Upload,
-    path: &Path,
+    directory: &Path,
     store: &dyn ControlStore,
     application: &str,
 ) -> Result<(Meta, StagedBackup, File), ApiError> {
-    let mut file = BufWriter::new(nameless(path).map_err(not_written)?);
+    let mut file = BufWriter::new(files::unlinked(directory).map_err(not_written)?);
     let stage = |meta: &Meta, state: &mut dyn Read| {
         (meta.application() == application).then(|| store.stage_backup(state, &mut file)).transpose()
     };
@@ -233,13 +224,6 @@ fn receive(
         ))
     })?;
     Ok((meta, staged, file.into_inner().map_err(|error| not_written(error.into_error()))?))
-}
-
-/// Creates an unlinked file, which is freed when closed, even after a crash.
-fn nameless(path: &Path) -> io::Result<File> {
-    let file = File::options().read(true).write(true).create(true).truncate(true).open(path)?;
-    std::fs::remove_file(path)?;
-    Ok(file)
 }
 
 /// A blocking reader for a body.

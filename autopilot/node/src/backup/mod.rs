@@ -3,8 +3,13 @@
 //! An archive is a gzipped tar file, as Consul's is, with three files in this order: `meta.json`, `state.bin` (a
 //! snapshot) and `SHA256SUMS`. It is written and read as a stream. `meta.json` names the application that made it.
 
+pub(crate) mod archive;
 pub(crate) mod endpoints;
+pub(crate) mod schedule;
+pub(crate) mod status;
 
+mod command;
+mod directory;
 mod meta;
 mod pack;
 mod unpack;

@@ -19,7 +19,7 @@ pub(crate) enum Order {
 /// The names of the fields and variants in a value.
 pub(super) type Names = BTreeSet<&'static str>;
 
-pub(super) fn digest(value: &impl Serialize) -> Result<u64, Error> {
+pub(crate) fn digest(value: &impl Serialize) -> Result<u64, Error> {
     value.serialize(&mut Digester::default())
 }
 

@@ -13,7 +13,7 @@ mod plain;
 mod tests;
 
 pub(crate) use checked::{Encoder, Unverified, changed, encode_checked};
-pub(crate) use digest::{Order, difference};
+pub(crate) use digest::{Order, difference, digest};
 pub(crate) use lossless::decode_lossless;
 pub(crate) use msgpack::after_value;
 pub(crate) use plain::{decode, encode};

@@ -9,6 +9,7 @@ use serde::Deserialize;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
+use super::backup::{BackupConfig, BackupSection};
 use super::error::ConfigError;
 use super::gossip::GossipSection;
 use super::name::check_name;
@@ -30,6 +31,9 @@ pub(crate) struct ExtraConfig {
     pub(crate) cluster_name: Option<String>,
     /// How long a stop waits until it is safe for the quorum.
     pub(crate) shutdown_wait: Option<Duration>,
+    /// Whether damaged data is replaced at the start; `None` leaves it to the program.
+    pub(crate) repair_at_start: Option<bool>,
+    pub(crate) backup: Option<BackupConfig>,
 }
 
 /// The arguments of `autopilot agent` that [`AgentArgs`](super::AgentArgs) does not have.
@@ -68,16 +72,24 @@ struct TopLevelKeys {
     /// After SIGTERM or SIGINT, keep serving for up to this long, until stopping is safe for the quorum [default: stop at once]
     #[cfg_attr(feature = "cli", arg(long, value_name = "DURATION"))]
     shutdown_wait: Option<Span>,
+    /// Replace a damaged log or snapshot with the cluster's data, instead of failing to start [default: true]
+    #[cfg_attr(feature = "cli", arg(long, value_name = "BOOL"))]
+    repair_at_start: Option<bool>,
+    #[cfg_attr(feature = "cli", command(flatten))]
+    #[serde(default)]
+    backup: BackupSection,
 }
 
 impl TopLevelKeys {
-    const KEYS: [&str; 3] = ["log_json", "cluster_name", "shutdown_wait"];
+    const KEYS: [&str; 5] = ["log_json", "cluster_name", "shutdown_wait", "repair_at_start", "backup"];
 
     fn under(self, higher: Self) -> Self {
         Self {
             log_json: higher.log_json.or(self.log_json),
             cluster_name: higher.cluster_name.or(self.cluster_name),
             shutdown_wait: higher.shutdown_wait.or(self.shutdown_wait),
+            repair_at_start: higher.repair_at_start.or(self.repair_at_start),
+            backup: self.backup.under(higher.backup),
         }
     }
 }
@@ -119,6 +131,8 @@ impl ExtraFile {
             log_json: self.keys.log_json.unwrap_or(false),
             cluster_name: self.keys.cluster_name,
             shutdown_wait: self.keys.shutdown_wait.map(|Span(wait)| wait),
+            repair_at_start: self.keys.repair_at_start,
+            backup: self.keys.backup.validate()?,
         })
     }
 }

@@ -7,6 +7,7 @@
 
 mod agent;
 mod api;
+mod backup;
 mod error;
 mod extra;
 mod gossip;
@@ -20,6 +21,7 @@ pub use agent::{AgentConfig, RaftTls};
 pub use api::ApiArgs;
 pub use autopilot_operator::duration::Span;
 pub use autopilot_operator::settings::PromoterKind;
+pub(crate) use backup::BackupConfig;
 pub use error::ConfigError;
 pub(crate) use extra::ExtraConfig;
 pub(crate) use layers::Layer;

@@ -13,7 +13,7 @@ mod greetings;
 mod identity;
 pub(crate) mod labels;
 mod member;
-mod places;
+pub(crate) mod places;
 mod seal;
 mod swim;
 

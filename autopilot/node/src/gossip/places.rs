@@ -1,8 +1,8 @@
 //! Persists peer addresses in a small file next to the Raft data, so that servers find each other after a power
 //! failure regardless of their join settings.
 
-use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::fs::File;
+use std::io::{self, Read};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,6 +15,8 @@ pub(super) const PLACES_MAX: usize = 128;
 /// Maximum file size to read, in bytes.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 const FORMAT: u32 = 1;
+/// The file in the data directory.
+pub(crate) const FILE: &str = "known-servers.json";
 
 /// What was last known about a server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,7 +44,7 @@ struct Places<T> {
 }
 
 /// Reads the file. An unusable file counts as empty, since the join addresses are tried as well.
-pub(super) fn load(path: &Path) -> Vec<Place> {
+pub(crate) fn load(path: &Path) -> Vec<Place> {
     match read(path) {
         Ok(places) => places,
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -76,12 +78,7 @@ fn read(path: &Path) -> io::Result<Vec<Place>> {
 fn write(path: &Path, places: &[Place]) -> io::Result<()> {
     let mut bytes = serde_json::to_vec_pretty(&Places { format: FORMAT, servers: places })?;
     bytes.push(b'\n');
-    let temporary = path.with_extension("new");
-    let mut file = File::create(&temporary)?;
-    file.write_all(&bytes)?;
-    file.sync_all()?;
-    fs::rename(&temporary, path)?;
-    path.parent().map_or(Ok(()), |directory| File::open(directory)?.sync_all())
+    crate::files::replace(path, &bytes)
 }
 
 /// Persists each change until the sender is dropped. Changes made during a write are coalesced.
@@ -102,6 +99,7 @@ pub(super) async fn keep(path: PathBuf, mut places: watch::Receiver<Arc<[Place]>
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::fs;
 
     fn place(port: u16) -> Place {
         let at = SocketAddr::from(([127, 0, 0, 1], port));

@@ -73,6 +73,7 @@ impl NodeGateway {
             Place::Local => true,
             Place::LeaderUnlessStale | Place::Anywhere => {
                 call.params.consistency()? == Consistency::Stale
+                    && !raft.current_metrics().quarantined
                     && call.params.max_stale()?.is_none_or(|limit| staleness(raft) <= limit)
             }
             _ => false,

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 use raft::core::Entry;
 use raft::sessions::SessionStateMachine;
-use raft::{Checkpoint, Configuration, LogIndex, SnapshotWriter, StateMachine};
+use raft::{Checkpoint, Configuration, Digester, LogIndex, SnapshotWriter, StateMachine};
 
 use super::SnapshotCheck;
 use super::packed::{self, PACKED};
@@ -149,6 +149,10 @@ impl StateMachine for Envelope {
         (*self.control.write(), self.changed) = (control, true);
         self.progress.changed.notify_waiters();
         Ok(())
+    }
+
+    fn digest(&self) -> Option<Digester> {
+        Some(raft::digest::with_bytes(self.inner.digest()?, encode(&self.control.read())))
     }
 
     fn needs_restore(&self) -> bool {

@@ -47,6 +47,14 @@ pub trait Replicated: Serialize + DeserializeOwned + Send + Sync + 'static {
         let _ = command;
         0
     }
+
+    /// Returns a hash by which replicas are compared, in place of the default one. That covers every serialized field, but
+    /// ignores the order of map entries and sequence elements, because a sequence may be a `HashSet`.
+    ///
+    /// Equal states must have equal hashes in every process, so do not use `RandomState`. No command is applied meanwhile.
+    fn digest(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// What every server knows about a command. It is the same on all of them, and when the log is replayed.

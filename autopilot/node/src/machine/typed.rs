@@ -17,7 +17,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use parking_lot::RwLock;
 use raft::core::Entry;
-use raft::{SnapshotWriter, StateMachine};
+use raft::{Digester, SnapshotWriter, StateMachine};
 use serde::de::DeserializeOwned;
 
 use super::progress::{Progress, Recording};
@@ -176,6 +176,16 @@ impl<S: Replicated> StateMachine for Typed<S> {
             out.write_all(&encoder.verify(encoded?, || codec::changed(&*state.read()))?)?;
             out.write_all(&trailer)
         })
+    }
+
+    fn digest(&self) -> Option<Digester> {
+        let state = self.state.read();
+        let digest = match self.progress.is_initialized.load(Ordering::Acquire) {
+            true => Replicated::digest(&*state).map_or_else(|| codec::digest(&*state), Ok),
+            // Each server still has its own initial value.
+            false => Ok(0),
+        };
+        Some(Box::new(|| digest.map_err(io::Error::other)))
     }
 
     fn restore(&mut self, snapshot: &mut dyn Read) -> io::Result<()> {

@@ -26,7 +26,7 @@ type Reports = Vec<(String, Option<Status>)>;
 fn others(membership: &Membership) -> Vec<(String, ServerId)> {
     let configuration = membership.raft.configuration().configuration;
     let ids = configuration.all_servers().map(|server| server.id.clone()).filter(|id| *id != membership.id);
-    ids.map(|id| (membership.members.name(id.as_str()).unwrap_or_else(|| id.to_string()), id)).collect()
+    ids.map(|id| (membership.name(&id), id)).collect()
 }
 
 async fn ask(membership: &Membership, members: Vec<(String, ServerId)>) -> Reports {

@@ -51,8 +51,7 @@ fn voters_lost(configuration: &Configuration, members: &[MemberView], own: &Serv
     let names = names.collect::<Vec<_>>().join(", ");
     Some(format!(
         "{quorum} of the {voters} voters are needed, and {names} cannot be reached: restart the failed servers. Only \
-         if the quorum is permanently lost, disks included, recover with peers.json; see \"Recover from quorum loss\" in \
-         docs/operations.md"
+         if the quorum is permanently lost, disks included, run: autopilot operator raft recover"
     ))
 }
 
@@ -68,7 +67,7 @@ mod tests {
         let three = Configuration::new(servers.to_vec());
         let lost = voters_lost(&three, &[], &"n1".into()).expect("one of three lives");
         assert!(lost.starts_with("2 of the 3 voters are needed, and n2 (n2:8300), n3 (n3:8300)"), "{lost}");
-        assert!(lost.contains("peers.json") && lost.contains("docs/operations.md"), "{lost}");
+        assert!(lost.ends_with("autopilot operator raft recover"), "{lost}");
         let one = Configuration::new(servers[..1].to_vec());
         assert_eq!(voters_lost(&one, &[], &"n1".into()), None);
     }

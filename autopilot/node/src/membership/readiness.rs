@@ -14,6 +14,8 @@ use crate::read::staleness;
 /// How far a ready server's state may trail the leader's, unless the election timeout is longer.
 const STALENESS_MAX: Duration = Duration::from_secs(2);
 
+pub(crate) const QUARANTINED: &str = "its state differs from the cluster's";
+
 /// Returns why this server should get no requests; `None` if it is ready.
 pub(crate) fn not_ready(membership: &Membership) -> Option<&'static str> {
     let raft = &membership.raft;
@@ -22,6 +24,7 @@ pub(crate) fn not_ready(membership: &Membership) -> Option<&'static str> {
     let problems = [
         (membership.progress.failure.get().is_some(), "the state machine has failed"),
         (metrics.storage_failed, "storage has failed"),
+        (metrics.quarantined, QUARANTINED),
         (membership.stopping.is_cancelled() || membership.departure.stage() != Stage::Stays, "shutting down"),
         (metrics.configuration.server(&membership.id).is_none(), "not a cluster member"),
         (metrics.leader.is_none() || (metrics.role == Role::Leader && !metrics.ready), "no leader"),

@@ -20,9 +20,9 @@ use crate::address::Addresses;
 use crate::application::Application;
 use crate::config::AgentConfig;
 use crate::control::Control;
-use crate::gossip::Members;
+use crate::gossip::{Liveness, Members};
 use crate::machine::progress::Progress;
-use crate::peer_client::{LeaderClient, PeerClient};
+use crate::peer_client::{LeaderClient, Peer, PeerClient};
 
 pub(crate) struct Membership {
     pub(crate) application: Application,
@@ -112,6 +112,17 @@ impl Membership {
             }
             None => "this server has stopped".to_owned(),
         })
+    }
+
+    /// Returns a server's name, or else its id.
+    pub(crate) fn name(&self, id: &ServerId) -> String {
+        self.members.name(id.as_str()).unwrap_or_else(|| id.to_string())
+    }
+
+    /// Returns the HTTP endpoint of a server that gossip lists as alive.
+    pub(crate) fn live_peer(&self, id: &ServerId) -> Option<Peer> {
+        self.leader
+            .http_of(&self.members.member(id.as_str()).filter(|member| member.liveness == Liveness::Alive)?)
     }
 
     /// Returns the running autopilot, acting in the name of the caller.

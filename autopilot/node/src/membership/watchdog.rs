@@ -9,6 +9,7 @@ use raft::{LogIndex, Role, ServerId};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
+use super::readiness::QUARANTINED;
 use super::{Membership, survey};
 use crate::peer_client::cluster_of;
 
@@ -41,6 +42,7 @@ async fn detect_stalls(membership: &Membership, runtime: &Handle) {
         (applied, stalled_ticks) =
             (metrics.applied_index, if is_waiting { stalled_ticks.saturating_add(1) } else { 0 });
         let problems = [
+            (metrics.quarantined, QUARANTINED),
             (blocked_ticks >= STALLED_TICKS, "the application's runtime is blocked"),
             (stalled_ticks >= STALLED_TICKS, "the state machine applies no commands"),
             (is_unreachable(membership), "the other voters cannot reach its HTTP port"),

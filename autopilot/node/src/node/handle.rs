@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use autopilot::Autopilot;
 use autopilot_operator::api::autopilot::{Health, Pruned};
+use autopilot_operator::api::repair::Verification;
 use autopilot_operator::http::params::{decode, encode};
 use autopilot_operator::http::{ApiError, Call};
 use autopilot_operator::{Metrics, Operator};
@@ -118,6 +119,15 @@ impl<S> Node<S> {
     pub async fn remove_dead_servers(&self) -> Result<Pruned, ApiError> {
         let query = format!("by={}", encode(&self.config().node_name, ""));
         self.ask(Method::PUT, "/v1/operator/autopilot/prune", &query).await
+    }
+
+    /// Has the leader compare the states of all members now, as it does every five minutes. A server that differs from a
+    /// majority is rebuilt. It works on any server.
+    ///
+    /// # Errors
+    /// No leader responded, or the state machine has no digest. A retry is safe.
+    pub async fn verify(&self) -> Result<Verification, ApiError> {
+        self.ask(Method::POST, crate::repair::verify::PATH, "").await
     }
 
     async fn ask<T: DeserializeOwned>(&self, method: Method, path: &str, query: &str) -> Result<T, ApiError> {

@@ -11,6 +11,8 @@ use hyper::body::Incoming;
 use hyper_util::client::legacy::{Client, Error};
 use hyper_util::rt::TokioExecutor;
 use raft::{ClusterId, Raft};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::runtime::Handle;
 use tokio_util::context::TokioContext;
 
@@ -24,6 +26,9 @@ use crate::security::Security;
 const IDLE_MAX: Duration = Duration::from_secs(5);
 /// The size limit of a small response.
 const SMALL_BYTES_MAX: usize = 16 * 1024;
+const JSON_BYTES_MAX: usize = 1 << 20;
+/// The timeout and interval of the probes during a slow request.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A connection pool for the other servers.
 #[derive(Clone, Debug)]
@@ -87,6 +92,64 @@ impl PeerClient {
             return None;
         }
         self.exchange(of_cluster(self.request(Method::GET, to, path).header(OWN, 1), cluster), within).await
+    }
+
+    /// Sends a request on this server's own behalf whose response may take minutes, and waits for as long as the server
+    /// responds to probes. Any status but 200 is an error.
+    pub(crate) async fn send_slow(
+        &self,
+        cluster: Option<ClusterId>,
+        to: &Peer,
+        method: Method,
+        path: &str,
+        body: Vec<u8>,
+    ) -> Result<Incoming, String> {
+        let silent = || format!("{} does not respond", to.http);
+        let request =
+            of_cluster(self.request(method, to, path).header(OWN, 1), cluster).body(Body::from(body));
+        let exchange = async {
+            let response =
+                self.send(request.map_err(|error| error.to_string())?).await.map_err(|_| silent())?;
+            let (parts, body) = response.into_parts();
+            if parts.status == StatusCode::OK {
+                return Ok(body);
+            }
+            let text = Limited::new(body, SMALL_BYTES_MAX).collect().await.map_err(|_| silent())?.to_bytes();
+            Err(match parts.status {
+                StatusCode::NOT_FOUND => format!("{} runs an earlier version", to.http),
+                _ => format!("{} responds: {}", to.http, String::from_utf8_lossy(&text)),
+            })
+        };
+        let probes = async {
+            while self.get(None, to, "/livez", PROBE_TIMEOUT).await.is_some() {
+                tokio::time::sleep(PROBE_TIMEOUT).await;
+            }
+        };
+        tokio::select! {
+            response = exchange, if !self.is_cut(to) => response,
+            () = probes => Err(silent()),
+        }
+    }
+
+    /// Like [`PeerClient::send_slow`], with JSON in both directions.
+    pub(crate) async fn call<T: DeserializeOwned>(
+        &self,
+        cluster: Option<ClusterId>,
+        to: &Peer,
+        method: Method,
+        path: &str,
+        body: &impl Serialize,
+    ) -> Result<T, String> {
+        let body = if method == Method::GET {
+            Vec::new()
+        } else {
+            serde_json::to_vec(body).expect("serializable as JSON")
+        };
+        let response =
+            Limited::new(self.send_slow(cluster, to, method, path, body).await?, JSON_BYTES_MAX).collect();
+        let response = tokio::time::timeout(PROBE_TIMEOUT, response).await.ok().and_then(Result::ok);
+        let value = response.and_then(|body| serde_json::from_slice(&body.to_bytes()).ok());
+        value.ok_or_else(|| format!("{} sent an incomplete response", to.http))
     }
 
     /// Sends a request over plain HTTP, and therefore without credentials.

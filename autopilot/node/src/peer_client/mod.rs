@@ -2,6 +2,7 @@
 
 mod client;
 mod connector;
+pub(crate) mod former;
 mod leader;
 
 pub(crate) use client::{PeerClient, cluster_of};

@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use autopilot::{Autopilot, Config, NodeStatus, Promoter, Severity, StablePromoter, State};
 use autopilot_operator::api::Reason;
 use autopilot_operator::api::autopilot::LockedOut;
+use autopilot_operator::api::repair::Backup;
 use autopilot_operator::http::{ApiError, Reply};
 use autopilot_operator::settings::{AutopilotSettings, Policy, Rules, Versioned};
 use autopilot_operator::{Host, LogProgress, ServerName};
@@ -22,6 +23,8 @@ use crate::log::Logger;
 use crate::membership::{Membership, earlier_version, many_voters};
 use crate::monitor::{self, SecurityMonitor};
 use crate::read;
+use crate::repair::conditions::Conditions;
+use crate::repair::verify::Verifier;
 use crate::security::certificates::left;
 
 pub(crate) struct NodeHost {
@@ -31,6 +34,8 @@ pub(crate) struct NodeHost {
     pub(crate) reachability: Arc<Reachability>,
     pub(crate) logger: Option<Arc<dyn Logger>>,
     pub(crate) own_promoter: Option<Arc<dyn Promoter>>,
+    pub(crate) conditions: Arc<Conditions>,
+    pub(crate) verifier: Arc<Verifier>,
 }
 
 #[async_trait]
@@ -96,6 +101,9 @@ impl Host for NodeHost {
         let mut note =
             |code: &str, text: Option<String>| notes.extend(text.map(|text| Reason::new(code, &text)));
         note("out-of-space", self.disk.refusal());
+        for (code, text) in self.verifier.notes().into_iter().chain(self.conditions.notes()) {
+            note(code, Some(text));
+        }
         if let Some(finding) = self.reachability.finding() {
             note(&finding.code, Some(finding.text.clone()));
         }
@@ -129,6 +137,10 @@ impl Host for NodeHost {
             .into_iter()
             .for_each(|text| note("certificate-ends", Some(text)));
         notes
+    }
+
+    fn last_backup(&self) -> Option<Backup> {
+        self.conditions.last_backup()
     }
 
     fn names(&self) -> Vec<ServerName> {
@@ -193,6 +205,9 @@ impl Host for NodeHost {
             "1 if this server's last snapshot failed, else 0",
             raft.snapshot_failure.is_some().into(),
         );
+        self.conditions.gauges().into_iter().for_each(|(name, help, value)| set(name, help, value));
+        let help = "1 if this leader found differing states that no rebuild resolves, else 0";
+        set("autopilot_replicas_differ", help, self.verifier.replicas_differ().into());
         if let Some(expiry) = self.monitor.security.expires() {
             let help = "seconds until the first certificate in this server's chain expires";
             set("consul_agent_tls_cert_expiry", help, left(expiry).as_secs_f64());
@@ -214,7 +229,7 @@ fn application_notes(membership: &Membership) -> Vec<(&'static str, String)> {
     );
     let mut problems = vec![(membership.config.node_name.clone(), own)];
     for (id, (_, status)) in membership.statuses.members.lock().iter() {
-        let name = membership.members.name(id.as_str()).unwrap_or_else(|| id.to_string());
+        let name = membership.name(id);
         problems.extend(status.clone().map(|status| (name, (status.stall, status.snapshot_failure))));
     }
     let mut notes = Vec::new();

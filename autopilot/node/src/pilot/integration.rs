@@ -29,6 +29,7 @@ use crate::control::encoding::Outcome;
 use crate::control::{Control, ControlCommand, KeptLedger, LEDGER_BYTES_MAX, LedgerVersion};
 use crate::gossip::{Liveness, MemberView, Members};
 use crate::peer_client::PeerClient;
+use crate::repair::conditions::Quarantined;
 
 /// For this long after startup, a member that gossip has never shown counts as unknown, which autopilot leaves alone,
 /// and not as gone: gossip may not have converged yet.
@@ -54,6 +55,7 @@ pub(crate) struct Integration {
     pub(crate) witness_within: Duration,
     pub(crate) reachability: Arc<Reachability>,
     pub(crate) links: LinkSurvey,
+    pub(crate) quarantined: Quarantined,
 }
 
 /// With this many voters, a dead one stays until it is replaced. Two voters tolerate no more failures than three with
@@ -139,6 +141,13 @@ impl ApplicationIntegration for Integration {
 
     async fn known_servers(&self) -> Result<Vec<KnownServer>, ApplicationError> {
         let mut known: Vec<KnownServer> = self.members.list().iter().filter_map(known_server).collect();
+        let quarantined = self.quarantined.lock().clone();
+        for server in
+            known.iter_mut().filter(|it| it.node_status == NodeStatus::Alive && quarantined.contains(&it.id))
+        {
+            // Autopilot neither relies on such a server nor removes it.
+            server.node_status = NodeStatus::Unknown;
+        }
         let settled = self.started.elapsed() >= GOSSIP_SETTLES;
         for server in self.raft.configuration().configuration.servers() {
             if known.iter().any(|k| k.id == server.id) {

@@ -95,6 +95,7 @@ impl<S: Send + Sync + 'static> Builder<S> {
         let logger = self.plan.logger.clone();
         let result = setup.map_err(Box::from).and_then(|setup| {
             self.plan.setup = setup;
+            self.plan.repair_at_start.get_or_insert(true);
             self.serve(args)
         });
         let message = match result.as_ref().map_err(|error| with_sources(&**error)) {

@@ -1,15 +1,12 @@
-//! Opens the data directory and starts Raft on it.
+//! Opens the data directory.
 
 use std::sync::Arc;
 
-use autopilot_operator::Metrics;
-use raft::storage::{DataDirectory, LogOptions};
-
+use raft::ServerId;
+use raft::storage::DataDirectory;
 use raft::transport::tls::MutualTls;
-use raft::{Executor, Raft, ServerId, StateMachine, recovery};
 
 use super::error::StartError;
-use super::raft_port::SharedTransport;
 use crate::application::Application;
 use crate::config::{AgentConfig, SecurityConfig};
 use crate::disk::usage;
@@ -56,35 +53,4 @@ pub(super) fn open(
     }
     directory.bind_id(&id).map_err(failed)?;
     Ok((directory, id, Arc::new(Security::new(certificates, of_raft, security.tokens, security.limits))))
-}
-
-/// Starts Raft, after it has applied and removed the `peers.json` that an operator may have left.
-pub(super) async fn start_raft(
-    config: Arc<AgentConfig>,
-    (mut directory, id): (DataDirectory, ServerId),
-    mut machine: Box<dyn StateMachine>,
-    transport: SharedTransport,
-    metrics: Metrics,
-) -> Result<Raft, StartError> {
-    let (retained, own) = (config.raft.snapshots_retained, id.clone());
-    let recover = move || {
-        let recovery =
-            recovery::recover_from_file(&mut directory, &own, LogOptions::default(), retained, &mut machine);
-        (directory, machine, recovery)
-    };
-    let (mut directory, machine, recovery) =
-        tokio::task::spawn_blocking(recover).await.expect("reading the disk does not panic");
-    if let Some(recovery) =
-        recovery.map_err(|cause| StartError::Recovery { path: config.data_dir.clone(), cause })?
-    {
-        tracing::warn!(index = %recovery.snapshot.last.index, "applied and removed {}: {recovery}", recovery::PEERS_FILE);
-    }
-    let failed = |cause| StartError::DataDir { path: config.data_dir.clone(), cause };
-    let builder = Raft::builder(id, machine)
-        .config(config.raft.clone())
-        .log_store(directory.log(LogOptions::default()).map_err(failed)?)
-        .snapshots(directory.snapshots(retained).map_err(failed)?)
-        .transport(transport)
-        .executor(Executor::threads().with_recorder(metrics));
-    Ok(builder.start().await?)
 }

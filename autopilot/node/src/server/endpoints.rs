@@ -44,6 +44,7 @@ impl Server {
             certificates::endpoints(&self.monitor),
             self.disk.endpoints(),
             backups.endpoints(),
+            self.upkeep.endpoints(&self.operator),
         ]
         .concat()
     }

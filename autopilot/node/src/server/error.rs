@@ -4,14 +4,15 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use raft::recovery;
 use raft::storage::StorageError;
 use raft::transport::tls::TlsError;
+use raft::{EntryId, recovery};
 use thiserror::Error;
 
 use crate::address::bind_advice;
 use crate::config::ConfigError;
 use crate::gossip::GossipError;
+use crate::recovery::peers_file::FORCE_FILE;
 use crate::security::certificates::Unfit;
 
 /// Why a server did not start. All resources are released, and no data was changed.
@@ -80,6 +81,34 @@ pub enum StartError {
         path: PathBuf,
         /// The cause, which is part of the message.
         cause: io::Error,
+    },
+    /// The log or a snapshot is damaged, and the [repair](crate::Builder::repair_at_start) was not possible. A retry is
+    /// safe.
+    #[error("data_dir {}: {damage}; the server must not vote with this data, and {obstacle}", .path.display())]
+    Damaged {
+        /// The directory.
+        path: PathBuf,
+        /// What is damaged.
+        damage: String,
+        /// Why it was not repaired.
+        obstacle: String,
+    },
+    /// `peers.json` would drop entries that a running server holds. The file is kept.
+    #[error(
+        "data_dir {}: peers.json would drop entries: this log ends at {own}, and {name} holds entries up to {theirs}; nothing was \
+         changed. Remove the file, start this server and run: autopilot operator raft recover; or to drop them, create the file {}",
+        .path.display(),
+        .path.join(FORCE_FILE).display()
+    )]
+    SurvivorAhead {
+        /// The directory.
+        path: PathBuf,
+        /// This server's last entry.
+        own: EntryId,
+        /// The other server's name.
+        name: String,
+        /// Its last entry.
+        theirs: EntryId,
     },
 }
 

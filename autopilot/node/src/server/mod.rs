@@ -10,6 +10,8 @@ mod routes;
 mod running;
 mod runtime;
 mod start;
+mod start_raft;
+mod upkeep;
 
 pub use error::StartError;
 pub(crate) use running::Server;

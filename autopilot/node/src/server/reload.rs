@@ -7,6 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use raft::{ReloadError, ReloadableConfig};
 
+use crate::backup::schedule::Schedule;
 use crate::config::{AgentConfig, ExtraConfig, Layer, RaftTls, Setup};
 use crate::log::Logger;
 use crate::monitor::SecurityMonitor;
@@ -31,6 +32,7 @@ pub(crate) struct Reloader {
     pub(super) cluster_name: Option<String>,
     pub(crate) shutdown_wait: Mutex<Option<Duration>>,
     pub(super) monitor: Arc<SecurityMonitor>,
+    pub(super) schedule: Arc<Schedule>,
     pub(crate) logger: Option<Arc<dyn Logger>>,
 }
 
@@ -84,12 +86,13 @@ impl Reloader {
             changed.push(format!("the certificate expires on {}", date(loaded.expires)));
             running.replace(loaded);
         }
-        if let Some(ExtraConfig { security, gossip, shutdown_wait, .. }) = extra {
+        if let Some(ExtraConfig { security, gossip, shutdown_wait, backup, .. }) = extra {
             let replaced = [
                 (
                     std::mem::replace(&mut *self.shutdown_wait.lock(), shutdown_wait) != shutdown_wait,
                     "shutdown_wait changed",
                 ),
+                (self.schedule.configure(backup), "backup settings changed"),
                 (monitor.security.renew_tokens(security.tokens), "tokens changed"),
                 (monitor.security.limits.renew(security.limits), "limits changed"),
                 (monitor.members.set_keyring(gossip), "gossip keys changed"),

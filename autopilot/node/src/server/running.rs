@@ -16,6 +16,7 @@ use tokio_util::task::TaskTracker;
 use super::reload::Reloader;
 use super::routes;
 use super::runtime::Runtimes;
+use super::upkeep::Upkeep;
 use crate::config::ConfigError;
 use crate::disk::{self, DiskGuard};
 use crate::http::{self, NodeGateway};
@@ -47,6 +48,7 @@ pub(crate) struct Server {
     pub(crate) metrics: Metrics,
     pub(crate) disk: Arc<DiskGuard>,
     pub(crate) reloader: Arc<Reloader>,
+    pub(super) upkeep: Upkeep,
     pub(super) monitor: Arc<SecurityMonitor>,
     pub(super) started: Instant,
     pub(super) transport: Arc<TcpTransport>,
@@ -67,6 +69,7 @@ impl Server {
             self.stop_at_once().await;
             return Err(error);
         }
+        self.upkeep.conditions.rebuilder.resume().await;
         let Self { membership, monitor, tasks, runtimes, .. } = &**self;
         // The server ends with the application's runtime, as a task of that runtime would.
         let guard = StopOnDrop(Arc::clone(self));
@@ -99,6 +102,7 @@ impl Server {
         self.spawn(disk::guard::run(Arc::clone(&self.disk)));
         self.spawn(certificates::run(Arc::clone(monitor)));
         self.spawn(posture::run(Arc::clone(monitor)));
+        self.upkeep.tasks().into_iter().for_each(|task| self.spawn(task));
         for files in monitor.security.all_certificates() {
             self.spawn(certificates::reload_changed_files(Arc::clone(monitor), Arc::clone(files)));
         }

@@ -20,16 +20,18 @@ use tokio_util::task::TaskTracker;
 
 use super::data_dir;
 use super::error::{StartError, closed};
-use super::raft_port::{SharedTransport, bind_raft};
+use super::raft_port::bind_raft;
 use super::reload::Reloader;
 use super::running::Server;
 use super::runtime::{OwnRuntime, Runtimes};
+use super::start_raft::RaftStart;
+use super::upkeep::{FromStart, Upkeep};
 use crate::address::Addresses;
 use crate::application::Application;
 use crate::config::{AgentConfig, ExtraConfig, Setup};
 use crate::control::{Control, ControlStore};
 use crate::disk::DiskGuard;
-use crate::gossip::{GossipSocket, Members, Past, Profile, labels};
+use crate::gossip::{GossipSocket, Members, Past, Profile, labels, places};
 use crate::log::Logger;
 use crate::machine::progress::Progress;
 use crate::membership::Membership;
@@ -41,11 +43,13 @@ use crate::pilot::host::NodeHost;
 use crate::pilot::integration::Integration;
 use crate::pilot::links::LinkSurvey;
 use crate::pilot::reachability::Reachability;
+use crate::repair::conditions::Quarantined;
+use crate::repair::events::{Events, Repair};
+use crate::repair::identity::IdentityCopy;
 use crate::security::Security;
 
-/// The files in the data directory that hold this server's gossip generation and the addresses of the others.
+/// The file in the data directory that holds this server's gossip generation.
 const GENERATION_FILE: &str = "generation";
-const PLACES_FILE: &str = "known-servers.json";
 
 /// Everything about a server except its state machine.
 pub(crate) struct Plan {
@@ -55,6 +59,8 @@ pub(crate) struct Plan {
     pub(crate) logger: Option<Arc<dyn Logger>>,
     pub(crate) progress: Arc<Progress>,
     pub(crate) partition: Arc<Partition>,
+    /// The program's default for the setting.
+    pub(crate) repair_at_start: Option<bool>,
 }
 
 /// A state machine that holds the control state.
@@ -83,6 +89,8 @@ struct Replica {
     addresses: Addresses,
     members: Members,
     provider: GossipAddresses,
+    peers: PeerClient,
+    from_start: FromStart,
 }
 
 /// Starts everything but the tasks of [`Server::launch`]. `open` runs once the data directory is locked, and may block.
@@ -114,12 +122,23 @@ pub(crate) async fn start<T: Send + 'static>(
 }
 
 fn assemble(plan: Plan, replica: Replica, metrics: Metrics, runtimes: Runtimes) -> Server {
-    let Plan { application, setup, promoter, logger, progress, partition } = plan;
-    let Replica { control, initial_state, security, transport, addresses, members, provider } = replica;
+    let Plan { application, setup, promoter, logger, progress, .. } = plan;
+    let Replica {
+        control,
+        initial_state,
+        security,
+        transport,
+        addresses,
+        members,
+        provider,
+        peers,
+        from_start,
+    } = replica;
     let (layers, config) = (setup.layers(), Arc::new(setup.config));
-    let peers = PeerClient::new(Arc::clone(&security), partition);
+    let quarantined = Quarantined::default();
     let own_promoter = promoter.clone();
-    let (supervisor, reachability) = start_autopilot(&config, &control, &members, &peers, promoter);
+    let (supervisor, reachability) =
+        start_autopilot(&config, &control, &members, &peers, promoter, Arc::clone(&quarantined));
     let membership = Membership::new(application, config, addresses, control, members, supervisor, peers);
     let policy = setup.extra.policy;
     let membership =
@@ -127,7 +146,9 @@ fn assemble(plan: Plan, replica: Replica, metrics: Metrics, runtimes: Runtimes) 
     let Membership { config, raft, leader, .. } = &*membership;
     let disk = Arc::new(DiskGuard::new(Arc::clone(config), raft.clone(), leader.clone()));
     let monitor = Arc::new(monitor(&membership, security));
+    let upkeep = Upkeep::new(&membership, from_start, setup.extra.backup, quarantined);
     let reloader = Arc::new(Reloader {
+        schedule: Arc::clone(&upkeep.conditions.schedule),
         config: Arc::clone(config),
         layers,
         cluster_name: setup.extra.cluster_name,
@@ -142,28 +163,59 @@ fn assemble(plan: Plan, replica: Replica, metrics: Metrics, runtimes: Runtimes) 
         reachability,
         logger,
         own_promoter,
+        conditions: Arc::clone(&upkeep.conditions),
+        verifier: Arc::clone(&upkeep.verifier),
     };
     let operator = Arc::new(Operator::with(Arc::new(host), metrics.clone(), Some(config.data_dir.clone())));
     let (started, tasks) = (Instant::now(), TaskTracker::new());
-    Server { membership, operator, metrics, disk, monitor, reloader, started, transport, tasks, runtimes }
+    Server {
+        membership,
+        operator,
+        metrics,
+        disk,
+        monitor,
+        reloader,
+        upkeep,
+        started,
+        transport,
+        tasks,
+        runtimes,
+    }
 }
 
 async fn start_replica<T>(
-    Plan { application, setup: Setup { config, extra, .. }, partition, .. }: &Plan,
+    Plan { application, setup: Setup { config, extra, .. }, partition, repair_at_start, .. }: &Plan,
     metrics: &Metrics,
     runtime: &OwnRuntime,
     opening: impl Future<Output = io::Result<(Machine, T)>>,
 ) -> Result<(Replica, TcpListener, T), StartError> {
+    let may_repair = extra.repair_at_start.or(*repair_at_start).unwrap_or(false);
+    let (events, queue) = Events::new();
+    if let Some(copy) = IdentityCopy::load(&config.data_dir).filter(|_| may_repair) {
+        // After a failure, opening the directory reports what is wrong with it.
+        let repairs = copy.restore(&config.data_dir, false).unwrap_or_default();
+        repairs.iter().for_each(|text| events.report(Repair::Rewritten, text));
+    }
     let (directory, id, security) = data_dir::open(config, application, extra.security.clone())?;
+    let scrubber = directory.scrubber();
+    let peers = PeerClient::new(Arc::clone(&security), Arc::clone(partition));
     let provider = GossipAddresses::default();
     let Ports { raft: transport, http, gossip, addresses } =
         bind(config, &security, extra, runtime, &provider).await?;
     let (Machine { machine, store, extensions, initial_state }, state) =
         opening.await.map_err(|cause| StartError::State { path: config.data_dir.clone(), cause })?;
-    let shared = SharedTransport::new(Arc::clone(&transport), Arc::clone(partition));
-    let starting =
-        data_dir::start_raft(Arc::new(config.clone()), (directory, id), machine, shared, metrics.clone());
-    let raft = runtime.run(starting).await?;
+    let start = RaftStart {
+        config: config.clone(),
+        id,
+        transport: Arc::clone(&transport),
+        partition: Arc::clone(partition),
+        peers: peers.clone(),
+        metrics: metrics.clone(),
+        events: events.clone(),
+        may_repair,
+    };
+    let raft = runtime.run(start.run(directory, machine)).await?;
+    let from_start = FromStart { scrubber, identity: IdentityCopy::take(&config.data_dir), events, queue };
     if raft.has_state() {
         provider.set_has_state();
     }
@@ -175,7 +227,21 @@ async fn start_replica<T>(
     let members = start_gossip(config, extra, application, &raft, gossip, addresses).await?;
     provider.follow(&members);
     let control = Control { raft, store, extensions, promoter: config.promoter };
-    Ok((Replica { control, initial_state, security, transport, addresses, members, provider }, http, state))
+    Ok((
+        Replica {
+            control,
+            initial_state,
+            security,
+            transport,
+            addresses,
+            members,
+            provider,
+            peers,
+            from_start,
+        },
+        http,
+        state,
+    ))
 }
 
 fn monitor(membership: &Membership, security: Arc<Security>) -> SecurityMonitor {
@@ -243,7 +309,7 @@ async fn start_gossip(
     // The leader of a typed application surveys the formats itself.
     let format = if application.is_typed() { 0 } else { application.format };
     labels::add(&mut profile, extra.cluster_name.as_deref(), format);
-    let [life_file, places_file] = [GENERATION_FILE, PLACES_FILE].map(|name| config.data_dir.join(name));
+    let [life_file, places_file] = [GENERATION_FILE, places::FILE].map(|name| config.data_dir.join(name));
     let past = Past { cluster: cluster_of(raft), life_file: &life_file, places_file: Some(&places_file) };
     let started = Members::start_again(socket, profile, &config.join, past).await;
     if started.is_err() {
@@ -258,6 +324,7 @@ fn start_autopilot(
     members: &Members,
     peers: &PeerClient,
     promoter: Option<Arc<dyn Promoter>>,
+    quarantined: Quarantined,
 ) -> (Supervisor, Arc<Reachability>) {
     let (raft, reachability) = (&control.raft, Arc::default());
     let query = config.update_interval / 2;
@@ -273,6 +340,7 @@ fn start_autopilot(
         witness_within: query * 3 / 4,
         reachability: Arc::clone(&reachability),
         links: LinkSurvey::default(),
+        quarantined,
     };
     let intervals = Intervals {
         update: config.update_interval,

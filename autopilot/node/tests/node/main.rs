@@ -6,6 +6,7 @@ mod cluster;
 mod failures;
 mod jobs;
 mod promoter;
+mod repair;
 mod services;
 mod settings;
 mod upgrades;

@@ -1,0 +1,67 @@
+//! Writes this server's current state to an archive file.
+
+use std::io::{self, Write};
+use std::path::Path;
+
+use autopilot_operator::clock::{date_of_unix_ms, unix_ms};
+use autopilot_operator::http::ApiError;
+use raft::core::SnapshotMeta;
+use raft::transport::SnapshotState;
+use raft::{EntryId, Raft, SnapshotError};
+
+use super::meta::Meta;
+use super::pack::Packer;
+use crate::application::Application;
+use crate::files;
+
+fn failed(error: &dyn std::fmt::Display) -> ApiError {
+    ApiError::Unavailable(format!("cannot take a snapshot: {error}"))
+}
+
+pub(crate) fn newest_snapshot(raft: &Raft) -> EntryId {
+    let metrics = raft.current_metrics();
+    EntryId { term: metrics.snapshot_term, index: metrics.snapshot_index }
+}
+
+/// Returns the last entry of a stored snapshot that includes everything applied so far.
+pub(super) async fn take_snapshot(raft: &Raft) -> Result<EntryId, ApiError> {
+    match raft.snapshot().await {
+        Ok(meta) => Ok(meta.last),
+        Err(SnapshotError::NothingNew) => Ok(newest_snapshot(raft)),
+        Err(error) => Err(failed(&error)),
+    }
+}
+
+pub(crate) async fn open_current(raft: &Raft) -> Result<(SnapshotMeta, SnapshotState), ApiError> {
+    raft.open_snapshot(take_snapshot(raft).await?).await.map_err(|error| failed(&error))
+}
+
+/// Writes and syncs an archive, and returns its size. A failure leaves no file. Blocks.
+pub(crate) fn write(
+    path: &Path,
+    (meta, state): (SnapshotMeta, SnapshotState),
+    application: &Application,
+) -> io::Result<u64> {
+    /// The log's syncs wait for at most this much data.
+    const SYNC_BYTES: usize = 1 << 20;
+    let write = || {
+        let now = unix_ms();
+        let mut packer = Packer::new(&Meta::new(&meta, application, now), state, now / 1000)?;
+        let (mut file, mut buffer, mut more) = (files::create(path)?, Vec::new(), true);
+        while more {
+            more = packer.write(&mut buffer)?;
+            if buffer.len() >= SYNC_BYTES || !more {
+                file.write_all(&buffer)?;
+                file.sync_data()?;
+                buffer.clear();
+            }
+        }
+        Ok(file.metadata()?.len())
+    };
+    write().inspect_err(|_| drop(std::fs::remove_file(path)))
+}
+
+/// Formats a time for a file name, as in `20260131T120000Z`.
+pub(crate) fn timestamp(unix_ms: u64) -> String {
+    date_of_unix_ms(unix_ms).unwrap_or_default().replace(['-', ':'], "")
+}

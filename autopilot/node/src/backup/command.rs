@@ -1,0 +1,58 @@
+//! Runs the command that receives a scheduled backup.
+
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, kill_process_group};
+
+use crate::files;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How much of the end of its standard error is reported.
+const ERROR_BYTES_MAX: u64 = 300;
+
+/// Kills the command and its children when dropped.
+struct Running(Option<Child>);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        if let Some(mut child) = self.0.take() {
+            let _ = kill_process_group(Pid::from_child(&child), Signal::KILL);
+            std::thread::spawn(move || child.wait());
+        }
+    }
+}
+
+/// The path is an argument, so the shell does not interpret it. `scratch` is a directory for the command's output.
+pub(super) async fn run(command: &str, backup: &Path, scratch: &Path, limit: Duration) -> io::Result<()> {
+    let (mut shell, backup, scratch) = (Command::new("/bin/sh"), backup.to_owned(), scratch.to_owned());
+    shell.args(["-c", command, "backup"]).arg(&backup).process_group(0).stdout(Stdio::null());
+    let (mut running, mut errors) = files::unblock(move || {
+        let errors = files::unlinked(&scratch)?;
+        Ok((Running(Some(shell.stdin(File::open(backup)?).stderr(errors.try_clone()?).spawn()?)), errors))
+    })
+    .await?;
+    let began = Instant::now();
+    let status = loop {
+        if let Some(status) = running.0.as_mut().map(Child::try_wait).transpose()?.flatten() {
+            running.0 = None;
+            break status;
+        }
+        if began.elapsed() > limit {
+            return Err(io::Error::other(format!("it did not finish within {} s", limit.as_secs())));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    };
+    if status.success() {
+        return Ok(());
+    }
+    let mut end = Vec::new();
+    errors.seek(SeekFrom::Start(errors.metadata()?.len().saturating_sub(ERROR_BYTES_MAX)))?;
+    errors.take(ERROR_BYTES_MAX).read_to_end(&mut end)?;
+    let text = String::from_utf8_lossy(&end).replace(char::is_control, " ");
+    Err(io::Error::other(format!("{status}: {}", text.trim())))
+}

@@ -1,0 +1,69 @@
+//! Small files in the data directory, and temporary ones. All calls block.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// Creates or truncates a file that only the owner can read.
+pub(crate) fn create(path: &Path) -> io::Result<File> {
+    File::options().read(true).write(true).create(true).truncate(true).mode(0o600).open(path)
+}
+
+/// Creates an unlinked file, which is freed when closed, even after a crash.
+pub(crate) fn unlinked(directory: &Path) -> io::Result<File> {
+    let path = directory.join(format!("{:016x}.tmp", rand::random::<u64>()));
+    let file = create(&path)?;
+    fs::remove_file(path)?;
+    Ok(file)
+}
+
+/// Renames a synced file durably.
+pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    fs::rename(from, to)?;
+    to.parent().map_or(Ok(()), |directory| File::open(directory)?.sync_all())
+}
+
+/// Replaces a file atomically, even across a power failure.
+pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let temporary = path.with_extension("new");
+    let mut file = File::create(&temporary)?;
+    file.write_all(bytes)?;
+    file.sync_all()?;
+    rename(&temporary, path)
+}
+
+/// Encodes a line of JSON, and its CRC-32 on a second line.
+pub(crate) fn encode_record(value: &impl Serialize) -> String {
+    let json = serde_json::to_string(value).expect("serializable as JSON");
+    format!("{json}\n{:08x}\n", crc32fast::hash(json.as_bytes()))
+}
+
+pub(crate) fn write_record(path: &Path, value: &impl Serialize) -> io::Result<()> {
+    replace(path, encode_record(value).as_bytes())
+}
+
+/// Returns `None` if the file is missing or damaged.
+pub(crate) fn read_record<T: DeserializeOwned>(path: &Path) -> Option<T> {
+    let bytes = fs::read(path).ok()?;
+    let intact = || {
+        let (json, checksum) = str::from_utf8(&bytes).ok()?.trim_end().split_once('\n')?;
+        serde_json::from_str(json)
+            .ok()
+            .filter(|_| checksum == format!("{:08x}", crc32fast::hash(json.as_bytes())))
+    };
+    intact().or_else(|| {
+        tracing::warn!(path = %path.display(), "ignoring a damaged file");
+        None
+    })
+}
+
+/// Runs blocking work on another thread.
+pub(crate) async fn unblock<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    tokio::task::spawn_blocking(work).await?
+}

@@ -1,0 +1,31 @@
+//! Finds the other servers before gossip runs.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use super::connector::Peer;
+use crate::config::AgentConfig;
+use crate::gossip::places;
+
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Returns the servers known from the previous run. They may have moved, so it adds the hosts of the join addresses and of
+/// `more`, without ids and at this server's HTTP port.
+pub(crate) async fn peers(config: &AgentConfig, more: &[String]) -> Vec<Peer> {
+    let known = places::load(&config.data_dir.join(places::FILE));
+    let mut peers: Vec<Peer> =
+        known.into_iter().filter_map(|place| Some(Peer { http: place.http?, id: Some(place.id) })).collect();
+    let port = config.http_addr.port();
+    for name in config.join.iter().chain(more).filter(|_| port != 0) {
+        let found = tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(name)).await;
+        for ip in found.into_iter().flatten().flatten().map(|address| address.ip()) {
+            let http = SocketAddr::new(ip, port);
+            if ip != config.advertise.unwrap_or(config.http_addr.ip())
+                && !peers.contains(&Peer { id: None, http })
+            {
+                peers.push(Peer { id: None, http });
+            }
+        }
+    }
+    peers
+}

@@ -1,0 +1,13 @@
+//! Recovery from quorum loss.
+//!
+//! The server that gets the operator's request collects a `report` from each survivor, and `plan` decides from them.
+//! `endpoints` runs the plan: the survivor with the most complete log founds a new cluster, and the others copy its
+//! snapshot. No step stores its progress. A repeated request finds in the reports what remains to be done.
+
+pub(crate) mod endpoints;
+pub(crate) mod peers_file;
+
+mod plan;
+mod report;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,46 @@
+//! Keeps `peers.json` from dropping entries that a running survivor holds.
+
+use std::path::Path;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use raft::{Configuration, EntryId};
+use serde_json::Value;
+
+use crate::config::AgentConfig;
+use crate::peer_client::{PeerClient, former};
+
+/// An empty file beside `peers.json` that skips the check, and is removed with it.
+pub(crate) const FORCE_FILE: &str = "peers.force";
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(crate) fn needs_check(data_dir: &Path) -> bool {
+    data_dir.join(raft::recovery::PEERS_FILE).exists() && !data_dir.join(FORCE_FILE).exists()
+}
+
+/// Returns the name and the last entry of the reachable server of this cluster that is furthest ahead of `last`.
+pub(crate) async fn survivor_ahead(
+    config: &AgentConfig,
+    peers: &PeerClient,
+    last: EntryId,
+    configuration: &Configuration,
+) -> Option<(String, EntryId)> {
+    let addresses: Vec<String> =
+        configuration.all_servers().map(|server| server.address.to_string()).collect();
+    let asked = former::peers(config, &addresses).await.into_iter().map(async |peer| {
+        // Every release serves this, and a server of another cluster refuses it.
+        let body = peers.ask(configuration.cluster(), &peer, "/v1/agent/self", TIMEOUT).await?;
+        let description: Value = serde_json::from_slice(&body).ok()?;
+        let number = |key: &str| description["Stats"]["raft"][key].as_str()?.parse().ok();
+        Some((
+            description["Config"]["NodeName"].as_str()?.to_owned(),
+            EntryId::new(number("last_log_term")?, number("last_log_index")?),
+        ))
+    });
+    join_all(asked)
+        .await
+        .into_iter()
+        .flatten()
+        .filter(|(_, theirs)| *theirs > last)
+        .max_by_key(|(_, theirs)| *theirs)
+}

@@ -1,0 +1,229 @@
+//! Decides from the survivors' reports whether and how to recover. It reads no clock and does no I/O.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use autopilot_operator::api::repair::{LostServer, RecoveryPlan, Survivor};
+use raft::recovery::RECOVERY_TERMS;
+use raft::{Configuration, Server, ServerId, Suffrage};
+
+use super::report::{Report, Response};
+
+#[derive(Debug)]
+pub(super) struct Plan {
+    pub(super) source: Report,
+    /// The configuration to force on the source; `None` if its cluster is recovered and has a leader.
+    pub(super) forced: Option<Configuration>,
+    /// The survivors that copy the source's state.
+    pub(super) joining: Vec<Report>,
+    pub(super) shown: RecoveryPlan,
+}
+
+impl Report {
+    fn has_data(&self) -> bool {
+        !self.configuration.is_empty()
+    }
+
+    fn is_with(&self, other: &Self) -> bool {
+        self.configuration.cluster() == other.configuration.cluster()
+    }
+
+    fn lists(&self, id: &ServerId) -> bool {
+        self.configuration.all_servers().any(|server| server.id == *id)
+    }
+
+    /// Whether this server has been through a recovery that the other has not.
+    fn is_recovered_from(&self, other: &Self) -> bool {
+        let is_later = self.last.term.0 >= other.last.term.0.saturating_add(RECOVERY_TERMS / 2);
+        !self.is_with(other) && is_later && other.lists(&self.id)
+    }
+}
+
+struct Survey<'a> {
+    responses: &'a BTreeMap<ServerId, Response>,
+    /// The reports with data of this cluster, or of one that a recovery connects with it.
+    related: Vec<&'a Report>,
+}
+
+/// `own` is the server that was asked, and `named` are the ids or names that the operator has declared lost.
+///
+/// # Errors
+/// The reason for a refusal.
+pub(super) fn decide(
+    own: &ServerId,
+    responses: &BTreeMap<ServerId, Response>,
+    named: &[&str],
+) -> Result<Plan, String> {
+    let own = responses.get(own).and_then(Response::report).filter(|own| own.has_data());
+    let own = own.ok_or("this server has no data to recover from; ask a survivor that has")?;
+    let is_related = |other: &&Report| {
+        other.has_data()
+            && (other.is_with(own) || other.is_recovered_from(own) || own.is_recovered_from(other))
+    };
+    let survey = Survey {
+        responses,
+        related: responses.values().filter_map(Response::report).filter(is_related).collect(),
+    };
+    let rank = |report: &&Report| {
+        (
+            report.last,
+            !report.is_quarantined,
+            report.configuration.is_voter(&report.id),
+            Reverse(report.id.clone()),
+        )
+    };
+    let source = survey.related.iter().copied().max_by_key(rank).unwrap_or(own);
+    if !source.is_with(own) && !source.lists(&own.id) {
+        let name = survey.name(&source.id);
+        return Err(format!(
+            "the cluster was recovered on {name} without this server; to rejoin, clear this server's data directory"
+        ));
+    }
+    let survivors: Vec<&Report> =
+        survey.related.iter().copied().filter(|it| it.id == source.id || source.lists(&it.id)).collect();
+    let resumes = survey.check_quorum(source, &survivors)?;
+    let lost = survey.lost(source, &survivors, named, resumes)?;
+
+    let member = |report: &&Report| {
+        let votes = (report.id == source.id && !resumes) || source.configuration.is_voter(&report.id);
+        let suffrage = if votes { Suffrage::Voter } else { Suffrage::Nonvoter };
+        Server { suffrage, ..Server::voter(report.id.clone(), report.address.clone()) }
+    };
+    let members = Configuration::new(survivors.iter().map(member).collect());
+    let joining =
+        survivors.iter().filter(|it| if resumes { !it.is_with(source) } else { it.id != source.id });
+    Ok(Plan {
+        source: source.clone(),
+        joining: joining.map(|report| (*report).clone()).collect(),
+        shown: survey.show(source, &survivors, &members, &lost, resumes),
+        forced: (!resumes).then_some(members),
+    })
+}
+
+impl Survey<'_> {
+    fn name(&self, id: &ServerId) -> String {
+        let names = self.responses.values().filter_map(|response| response.report()?.names.get(id));
+        names.into_iter().find(|name| *name != id.as_str()).cloned().unwrap_or_else(|| id.to_string())
+    }
+
+    /// Refuses while the cluster can help itself. Returns whether an earlier recovery only lacks some survivors.
+    fn check_quorum(&self, source: &Report, survivors: &[&Report]) -> Result<bool, String> {
+        let led: Vec<_> =
+            self.related.iter().filter_map(|report| Some((*report, report.leader.as_ref()?))).collect();
+        let is_unfinished = survivors.iter().any(|survivor| !survivor.is_with(source));
+        if let Some((report, leader)) =
+            led.iter().find(|(report, _)| !is_unfinished || !report.is_with(source))
+        {
+            let (name, leader) = (self.name(&report.id), self.name(leader));
+            return Err(format!("the cluster has a quorum: {name} reports {leader} as the leader"));
+        }
+        let counts = |voter: &&Server| {
+            survivors
+                .iter()
+                .any(|it| it.id == voter.id && it.is_with(source) && it.incarnation == voter.incarnation)
+        };
+        let has_quorum = |set: &[Server]| {
+            let voters: Vec<&Server> =
+                set.iter().filter(|server| server.suffrage == Suffrage::Voter).collect();
+            2 * voters.iter().copied().filter(counts).count() > voters.len()
+        };
+        if led.is_empty() && source.configuration.quorum_sets().all(has_quorum) {
+            return Err("a quorum of the voters responds, so they can elect a leader; if they do not, check the network between them".to_owned());
+        }
+        Ok(!led.is_empty())
+    }
+
+    /// Returns the members that are lost, after checking them against the operator's list.
+    fn lost<'a>(
+        &self,
+        source: &'a Report,
+        survivors: &[&Report],
+        named: &[&str],
+        resumes: bool,
+    ) -> Result<Vec<&'a Server>, String> {
+        let is_named = |id: &ServerId, text: &str| id.as_str() == text || self.name(id) == text;
+        let report = |id: &ServerId| self.responses.get(id).and_then(Response::report);
+        // A server of another cluster is not the lost one, whatever its id.
+        let responds = |id: &ServerId| {
+            report(id).is_some_and(|it| !it.has_data()) || self.related.iter().any(|it| it.id == *id)
+        };
+        for text in named {
+            let ids: Vec<_> = self.responses.keys().filter(|id| is_named(id, text)).collect();
+            if ids.is_empty() {
+                return Err(format!("no survivor knows a server {text:?}"));
+            }
+            // A replacement may have the name of a lost server.
+            if ids.iter().all(|id| responds(id)) {
+                return Err(format!("{text} is named as lost, but it responds; stop it, or do not name it"));
+            }
+        }
+        let absent =
+            |server: &&Server| !survivors.iter().any(|it| it.id == server.id) && !responds(&server.id);
+        let lost: Vec<&Server> =
+            source.configuration.all_servers().filter(absent).filter(|_| !resumes).collect();
+        for server in &lost {
+            let name = self.name(&server.id);
+            if let Some(Response::Running(why)) = self.responses.get(&server.id) {
+                return Err(format!("{name} is still running: {why}"));
+            }
+            if !named.is_empty() && !named.iter().any(|text| is_named(&server.id, text)) {
+                return Err(format!(
+                    "{name} does not respond, and is not named as lost; start it, or name it too"
+                ));
+            }
+        }
+        Ok(lost)
+    }
+
+    fn show(
+        &self,
+        source: &Report,
+        survivors: &[&Report],
+        members: &Configuration,
+        lost: &[&Server],
+        resumes: bool,
+    ) -> RecoveryPlan {
+        let mut plan = RecoveryPlan::default();
+        (plan.source, plan.resumes) = (source.id.to_string(), resumes);
+        for report in survivors {
+            let mut shown = Survivor::default();
+            (shown.id, shown.node, shown.address) =
+                (report.id.to_string(), self.name(&report.id), report.address.to_string());
+            shown.voter = members.is_voter(&report.id);
+            // The log of a cluster with a leader grows, which must not change the plan.
+            if !(resumes && report.is_with(source)) {
+                (shown.last_term, shown.last_index) = (report.last.term.0, report.last.index.0);
+            }
+            plan.survivors.push(shown);
+        }
+        for server in lost {
+            let mut shown = LostServer::default();
+            (shown.id, shown.node, shown.address) =
+                (server.id.to_string(), self.name(&server.id), server.address.to_string());
+            shown.voter = source.configuration.is_voter(&server.id);
+            plan.lost.push(shown);
+        }
+        let (name, index) = (self.name(&source.id), source.last.index);
+        if resumes {
+            // Any member of the recovered cluster can be the source, and the one with the longest log changes.
+            plan.source =
+                survivors.iter().find(|it| it.is_with(source)).map_or(&source.id, |it| &it.id).to_string();
+            plan.warnings
+                .push("The survivors that an earlier recovery did not reach discard their logs.".to_owned());
+        } else {
+            plan.warnings.push(format!(
+                "Acknowledged writes after index {index}, which only the lost servers hold, are lost."
+            ));
+            plan.warnings.push(format!("Unacknowledged writes in the log of {name} take effect."));
+            plan.warnings.push("A lost server can rejoin only with an empty data directory.".to_owned());
+            plan.warnings.extend(
+                source
+                    .is_quarantined
+                    .then(|| format!("The state of {name} had diverged, and becomes the cluster's.")),
+            );
+        }
+        let checksum = crc32fast::hash(&serde_json::to_vec(&plan).expect("serializable as JSON"));
+        plan.id = format!("{checksum:08x}");
+        plan
+    }
+}

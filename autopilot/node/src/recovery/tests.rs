@@ -1,0 +1,112 @@
+use std::collections::BTreeMap;
+
+use raft::recovery::RECOVERY_TERMS;
+use raft::{Configuration, EntryId, Incarnation, Server, ServerId};
+
+use super::plan::{Plan, decide};
+use super::report::{Report, Response};
+
+/// Each letter is a member, and an upper-case one votes.
+fn report(id: char, members: &str, cluster: u64, last: (u64, u64)) -> Report {
+    let server = |letter: char| {
+        let id = letter.to_ascii_lowercase().to_string();
+        if letter.is_ascii_uppercase() { Server::voter(&*id, &*id) } else { Server::nonvoter(&*id, &*id) }
+    };
+    Report {
+        id: id.to_string().into(),
+        address: id.to_string().into(),
+        last: EntryId::new(last.0, last.1),
+        configuration: Configuration::new(members.chars().map(server).collect()).with_raw_cluster_id(cluster),
+        incarnation: Incarnation::BOOTSTRAP,
+        leader: None,
+        is_quarantined: false,
+        names: BTreeMap::new(),
+    }
+}
+
+fn responses(reports: &[Report]) -> BTreeMap<ServerId, Response> {
+    let listed = reports.iter().flat_map(|report| report.configuration.all_servers());
+    let silent = listed.map(|server| (server.id.clone(), Response::Silent));
+    silent
+        .chain(reports.iter().map(|report| (report.id.clone(), Response::Report(report.clone().into()))))
+        .collect()
+}
+
+/// The first report is that of the server that is asked.
+fn plan(reports: &[Report], named: &[&str]) -> Result<Plan, String> {
+    decide(&reports[0].id, &responses(reports), named)
+}
+
+fn summary(plan: &Plan) -> String {
+    let letter = |server: &Server| {
+        if plan.forced.iter().any(|it| it.is_voter(&server.id)) {
+            server.id.as_str().to_uppercase()
+        } else {
+            server.id.to_string()
+        }
+    };
+    let members: String = plan.forced.iter().flat_map(Configuration::servers).map(letter).collect();
+    let joining: String = plan.joining.iter().map(|report| report.id.as_str()).collect();
+    format!("source {}, members {members}, joining {joining}", plan.source.id)
+}
+
+fn refusal(reports: &[Report], named: &[&str]) -> String {
+    plan(reports, named).unwrap_err()
+}
+
+#[test]
+fn the_most_complete_log_wins_even_on_a_non_voter() {
+    let reports = [
+        report('a', "ABCde", 1, (2, 90)),
+        report('d', "ABCde", 1, (3, 80)),
+        report('e', "ABCde", 1, (3, 79)),
+    ];
+    let plan = plan(&reports, &[]).unwrap();
+    assert_eq!(summary(&plan), "source d, members ADe, joining ae");
+    assert_eq!(plan.shown.lost.iter().map(|lost| &*lost.id).collect::<Vec<_>>(), ["b", "c"]);
+}
+
+#[test]
+fn a_quorum_refuses_unless_its_disks_were_replaced() {
+    let mut reports = [report('a', "ABC", 1, (2, 9)), report('b', "ABC", 1, (2, 8))];
+    assert!(refusal(&reports, &[]).contains("a quorum of the voters responds"));
+    reports[1].incarnation = Incarnation(7);
+    assert_eq!(summary(&plan(&reports, &[]).unwrap()), "source a, members AB, joining b");
+    reports[1].leader = Some("c".into());
+    assert!(refusal(&reports, &[]).contains("b reports c as the leader"));
+}
+
+#[test]
+fn the_named_servers_must_be_exactly_the_silent_ones() {
+    let reports = [report('a', "ABCDE", 1, (2, 9)), report('b', "ABCDE", 1, (2, 9))];
+    plan(&reports, &["c", "d", "e"]).unwrap();
+    assert!(refusal(&reports, &["b", "c", "d", "e"]).contains("b is named as lost, but it responds"));
+    assert!(refusal(&reports, &["c", "d"]).contains("e does not respond, and is not named"));
+    assert!(refusal(&reports, &["x"]).contains("no survivor knows"));
+    let mut frozen = responses(&reports);
+    frozen.insert("c".into(), Response::Running("frozen"));
+    assert!(decide(&"a".into(), &frozen, &[]).unwrap_err().contains("c is still running"));
+}
+
+#[test]
+fn a_repetition_continues_from_any_survivor() {
+    let (mut recovered, straggler) =
+        (report('a', "AB", 2, (2 + RECOVERY_TERMS, 10)), report('b', "ABCDE", 1, (2, 9)));
+    for reports in [[recovered.clone(), straggler.clone()], [straggler.clone(), recovered.clone()]] {
+        assert_eq!(summary(&plan(&reports, &["c", "d", "e"]).unwrap()), "source a, members AB, joining b");
+    }
+    recovered.leader = Some("a".into());
+    assert_eq!(summary(&plan(&[straggler, recovered], &[]).unwrap()), "source a, members , joining b");
+}
+
+#[test]
+fn a_lost_server_that_returns_cannot_recover_again() {
+    let reports = [report('c', "ABC", 1, (2, 12)), report('a', "A", 2, (2 + RECOVERY_TERMS, 10))];
+    assert!(refusal(&reports, &[]).contains("recovered on a without this server"));
+}
+
+#[test]
+fn another_cluster_with_the_same_ids_is_left_alone() {
+    let reports = [report('a', "ABC", 1, (2, 9)), report('b', "ABC", 5, (9, 900))];
+    assert_eq!(summary(&plan(&reports, &[]).unwrap()), "source a, members A, joining ");
+}

@@ -1,0 +1,117 @@
+//! Reports each repair to the leader, which adds it to the audit log.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use autopilot::overrides::Actor;
+use autopilot_operator::Operator;
+use autopilot_operator::api::Reason;
+use autopilot_operator::http::params::encode;
+use autopilot_operator::http::{ApiError, Call, Endpoint, Permission, Place, Reply, Routes};
+use axum::http::Method;
+use tokio::sync::mpsc;
+
+use crate::membership::Membership;
+
+const PATH: &str = "/v1/agent/repairs";
+/// Further events are only logged while no leader takes them.
+const QUEUED_MAX: usize = 32;
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+const TEXT_CHARS_MAX: usize = 600;
+/// The actor of automatic repairs.
+const ACTOR: &str = "agent";
+
+/// What happened.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Repair {
+    /// The data was damaged at the start, and was replaced with the cluster's.
+    Rejoined,
+    /// A damaged file was written again from what this server holds.
+    Rewritten,
+    Quarantined,
+    Rebuilt,
+    /// A quarantined server agrees with the others again.
+    Released,
+    Recovered,
+}
+
+impl Repair {
+    /// The kind of the event and the code of its reason.
+    const fn codes(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Rejoined => ("rebuilt", "data-damaged"),
+            Self::Rewritten => ("repaired", "data-damaged"),
+            Self::Quarantined => ("quarantined", "state-diverged"),
+            Self::Rebuilt => ("rebuilt", "state-diverged"),
+            Self::Released => ("released", "state-agrees"),
+            Self::Recovered => ("recovered", "quorum-lost"),
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Event {
+    repair: Repair,
+    by: String,
+    text: String,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Events(mpsc::Sender<Event>);
+
+impl Events {
+    pub(crate) fn new() -> (Self, mpsc::Receiver<Event>) {
+        let (sender, receiver) = mpsc::channel(QUEUED_MAX);
+        (Self(sender), receiver)
+    }
+
+    pub(crate) fn report(&self, repair: Repair, text: &str) {
+        self.report_as(repair, ACTOR, text);
+    }
+
+    pub(crate) fn report_as(&self, repair: Repair, by: &str, text: &str) {
+        tracing::warn!("{}: {text}", repair.codes().0);
+        let _ = self.0.try_send(Event {
+            repair,
+            by: by.to_owned(),
+            text: text.chars().take(TEXT_CHARS_MAX).collect(),
+        });
+    }
+}
+
+/// Runs until the server stops.
+pub(crate) async fn deliver(membership: Arc<Membership>, mut events: mpsc::Receiver<Event>) {
+    while let Some(Event { repair, by, text }) = events.recv().await {
+        let (kind, code) = repair.codes();
+        let [id, by, text] = [membership.id.as_str(), &by, &text].map(|value| encode(value, ""));
+        let query = format!("kind={kind}&code={code}&id={id}&by={by}&text={text}");
+        // Other errors come from a leader of an earlier version.
+        while let Err(ApiError::NoLeader | ApiError::Unavailable(_) | ApiError::OutcomeUnknown(_)) =
+            membership.leader.expect(Method::PUT, PATH, &query).await
+        {
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+}
+
+pub(crate) fn endpoints(operator: &Arc<Operator>) -> Vec<Endpoint> {
+    Routes::new(Arc::clone(operator))
+        .route(Method::PUT, PATH, Place::Leader, Permission::Server, record)
+        .finish()
+}
+
+#[allow(clippy::unused_async, reason = "a handler")]
+async fn record(operator: Arc<Operator>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let named = |name: &str| {
+        let value = call.params.get(name).filter(|value| value.chars().count() <= TEXT_CHARS_MAX);
+        value.ok_or_else(|| ApiError::BadRequest(format!("Missing or too long: {name}")))
+    };
+    let reason = Reason::new(named("code")?, &named("text")?);
+    operator.audit_server(
+        named("kind")?,
+        &named("id")?.into(),
+        &Actor::named(named("by")?.to_owned()),
+        reason,
+    )?;
+    Ok(Reply::empty())
+}

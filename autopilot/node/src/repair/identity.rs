@@ -1,0 +1,74 @@
+//! Keeps a copy of the small files that say whose data a directory holds, because they have no checksum. All calls block.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::path::Path;
+
+use raft::ClusterId;
+use serde::{Deserialize, Serialize};
+
+use super::evidence;
+use crate::{application, files};
+
+const FILE: &str = "identity-copy";
+const RAFT_IDENTITY: &str = "identity";
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct IdentityCopy {
+    /// The content of each file, by name.
+    files: BTreeMap<String, String>,
+    /// Keeps a damaged server from rejoining another cluster.
+    pub(crate) cluster: Option<ClusterId>,
+}
+
+impl IdentityCopy {
+    /// Reads the files of a server that has started. They never change afterwards.
+    pub(crate) fn take(data_dir: &Path) -> Self {
+        let read = |name: &str| Some((name.to_owned(), fs::read_to_string(data_dir.join(name)).ok()?));
+        Self {
+            files: [RAFT_IDENTITY, application::FILE].into_iter().filter_map(read).collect(),
+            cluster: None,
+        }
+    }
+
+    pub(crate) fn load(data_dir: &Path) -> Option<Self> {
+        files::read_record(&data_dir.join(FILE))
+    }
+
+    /// Writes the copy, unless it is on disk already.
+    pub(super) fn save(&self, data_dir: &Path) -> io::Result<()> {
+        let (path, text) = (data_dir.join(FILE), files::encode_record(self));
+        if fs::read(&path).is_ok_and(|stored| stored == text.as_bytes()) {
+            Ok(())
+        } else {
+            files::replace(&path, text.as_bytes())
+        }
+    }
+
+    /// Rewrites the files that differ from this copy, and describes each repair. `is_running` says that the files cannot
+    /// come from a later version.
+    pub(crate) fn restore(&self, data_dir: &Path, is_running: bool) -> io::Result<Vec<String>> {
+        let format =
+            |bytes: &[u8]| serde_json::from_slice::<serde_json::Value>(bytes).ok()?["format"].as_u64();
+        let mut repairs = Vec::new();
+        for (name, text) in &self.files {
+            let path = data_dir.join(name);
+            let Some(found) = fs::read(&path).ok().filter(|found| found != text.as_bytes()) else { continue };
+            if !is_running && format(&found) > format(text.as_bytes()) {
+                continue;
+            }
+            let kept = path.with_extension(evidence::damaged_suffix());
+            fs::write(&kept, found)?;
+            files::replace(&path, text.as_bytes())?;
+            evidence::prune(data_dir);
+            repairs.push(format!(
+                "{} was damaged, and is restored from a copy; the old file is {}",
+                path.display(),
+                kept.display()
+            ));
+        }
+        Ok(repairs)
+    }
+}

@@ -1,0 +1,19 @@
+//! How often the periodic checks run. They follow the reconcile interval, within bounds, so they need no settings.
+
+use std::time::Duration;
+
+use crate::config::AgentConfig;
+
+fn unit(config: &AgentConfig) -> Duration {
+    config.reconcile_interval.clamp(Duration::from_millis(500), Duration::from_secs(10))
+}
+
+/// Between two verifications: 5 min by default.
+pub(super) fn long(config: &AgentConfig) -> Duration {
+    unit(config) * 30
+}
+
+/// Between two passes over the files, and from an election or a restart to the next verification: 30 s by default.
+pub(super) fn short(config: &AgentConfig) -> Duration {
+    unit(config) * 3
+}

@@ -1,0 +1,17 @@
+//! Repairs damaged files and diverged state.
+//!
+//! `rejoin` and `identity` act at the start, and `scrub` while the server runs. The leader compares the replicas in
+//! `verify`, and a server that differs runs `rebuild`. `transfer` copies a sound state, `evidence` keeps what it replaces,
+//! and `events` reports each repair. `conditions` collects the members' problems on the leader.
+
+pub(crate) mod conditions;
+pub(crate) mod events;
+pub(crate) mod evidence;
+pub(crate) mod identity;
+pub(crate) mod rebuild;
+pub(crate) mod rejoin;
+pub(crate) mod scrub;
+pub(crate) mod transfer;
+pub(crate) mod verify;
+
+mod interval;

@@ -1,0 +1,234 @@
+//! Quarantines this server when the leader finds that its state has diverged, and replaces that state.
+//!
+//! The server keeps its log and its vote throughout, so the cluster's quorum is unaffected.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use autopilot_operator::clock::unix_ms;
+use autopilot_operator::http::{ApiError, Call, Endpoint, Permission, Place, Reply, Routes};
+use axum::http::Method;
+use parking_lot::Mutex;
+use raft::{LogIndex, Role, ServerId};
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+
+use super::events::{Events, Repair};
+use super::evidence;
+use super::transfer::{self, Wanted};
+use crate::files;
+use crate::membership::Membership;
+use crate::peer_client::cluster_of;
+
+pub(super) const PATH: &str = "/v1/agent/rebuild";
+const BARRIER_PATH: &str = "/v1/agent/barrier";
+/// The file in the data directory that makes a quarantine and the limit survive a restart.
+const FILE: &str = "rebuilds";
+/// One build of the program is rebuilt at most this often in a day.
+const REBUILDS_MAX: usize = 3;
+const DAY_MS: u64 = 24 * 3600 * 1000;
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// How long the local log may take to reach a downloaded snapshot, and the state machine to restore it.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The leader's verdict on this server's digest.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Verdict {
+    pub(super) index: LogIndex,
+    pub(super) digest: u64,
+    /// The majority to copy from; empty if this server belongs to it.
+    pub(super) sources: Vec<ServerId>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct Record {
+    /// Set during a quarantine.
+    diverged: Option<Verdict>,
+    /// The build and the time of each recent rebuild.
+    rebuilds: Vec<(u32, u64)>,
+}
+
+pub(crate) struct Rebuilder {
+    membership: Arc<Membership>,
+    events: Events,
+    record: Mutex<Record>,
+    /// Why the rebuild is not making progress.
+    obstacle: Mutex<Option<String>>,
+    /// Held while the record, its file and Raft's quarantine change together.
+    changing: tokio::sync::Mutex<()>,
+    wake: Notify,
+}
+
+impl Rebuilder {
+    pub(crate) fn new(membership: Arc<Membership>, events: Events) -> Self {
+        let record =
+            Mutex::new(files::read_record(&membership.config.data_dir.join(FILE)).unwrap_or_default());
+        Self {
+            membership,
+            events,
+            record,
+            obstacle: Mutex::default(),
+            changing: tokio::sync::Mutex::default(),
+            wake: Notify::new(),
+        }
+    }
+
+    /// Continues the quarantine of the previous run. Call it before the server serves.
+    pub(crate) async fn resume(&self) {
+        if self.verdict().is_some() {
+            self.membership.raft.set_quarantined(true).await;
+        }
+    }
+
+    fn verdict(&self) -> Option<Verdict> {
+        self.record.lock().diverged.clone()
+    }
+
+    /// Describes the quarantine, if there is one.
+    pub(super) fn quarantine(&self) -> Option<String> {
+        let (index, obstacle) = (self.verdict()?.index, self.obstacle.lock().clone());
+        let next = obstacle.unwrap_or_else(|| "it is being rebuilt".to_owned());
+        Some(format!("differed from the majority at index {index} and serves no requests; {next}"))
+    }
+
+    async fn set(&self, diverged: Option<Verdict>) {
+        let is_diverged = diverged.is_some();
+        self.record.lock().diverged = diverged;
+        self.membership.raft.set_quarantined(is_diverged).await;
+        let (path, record) = (self.membership.config.data_dir.join(FILE), self.record.lock().clone());
+        if let Err(error) = files::unblock(move || files::write_record(&path, &record)).await {
+            tracing::warn!(%error, "cannot record the quarantine; after a restart, the next verification decides");
+        }
+        if !is_diverged {
+            *self.obstacle.lock() = None;
+        }
+        self.wake.notify_one();
+    }
+
+    /// Ends a quarantine, because a recovery has made this server's state the cluster's.
+    pub(crate) async fn forget(&self) {
+        let _changing = self.changing.lock().await;
+        if self.verdict().is_some() {
+            self.set(None).await;
+        }
+    }
+
+    /// Acts on a verdict, unless the state has been replaced since.
+    pub(super) async fn accept(&self, verdict: Verdict) -> Result<(), ApiError> {
+        let _changing = self.changing.lock().await;
+        let (was_diverged, index) = (self.verdict().is_some(), verdict.index);
+        if verdict.sources.is_empty() && !was_diverged {
+            return Ok(());
+        }
+        if tokio::time::timeout(Duration::ZERO, self.membership.raft.digest(index)).await
+            != Ok(Ok(verdict.digest))
+        {
+            return Err(ApiError::Conflict("this verdict is out of date".to_owned()));
+        }
+        if verdict.sources.is_empty() {
+            self.set(None).await;
+            self.events
+                .report(Repair::Released, &format!("its state agrees with the majority at index {index}"));
+            return Ok(());
+        }
+        let names: Vec<String> = verdict.sources.iter().map(|id| self.membership.name(id)).collect();
+        self.set(Some(verdict)).await;
+        if !was_diverged {
+            let text = format!("its state at index {index} differs from that of {}", names.join(", "));
+            self.events.report(Repair::Quarantined, &text);
+        }
+        Ok(())
+    }
+
+    /// Runs until the server stops.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let (mut kept, mut pause) = (None, RETRY_PAUSE);
+        loop {
+            let Some(verdict) = self.verdict() else {
+                (kept, pause) = (None, RETRY_PAUSE);
+                self.wake.notified().await;
+                continue;
+            };
+            // The watchdog transfers leadership.
+            if self.membership.raft.current_metrics().role == Role::Leader {
+                tokio::time::sleep(RETRY_PAUSE).await;
+            } else if let Err(obstacle) = self.attempt(&verdict, &mut kept).await {
+                if self.obstacle.lock().replace(obstacle.clone()).as_ref() != Some(&obstacle) {
+                    tracing::error!("this server is quarantined: {obstacle}");
+                }
+                tokio::time::sleep(pause).await;
+                pause = (pause * 2).min(RETRY_PAUSE_MAX);
+            }
+        }
+    }
+
+    async fn attempt(&self, verdict: &Verdict, kept: &mut Option<String>) -> Result<(), String> {
+        let Membership { raft, application, config, leader, peers, .. } = &*self.membership;
+        let failed = |error: &dyn std::fmt::Display| format!("its rebuild failed, and is retried: {error}");
+        let application = application.clone();
+        let build =
+            files::unblock(move || Ok(application.compute_build())).await.map_err(|error| failed(&error))?;
+        self.check_limit(build)?;
+        if kept.is_none() {
+            *kept = Some(evidence::keep_state(&self.membership).await);
+        }
+        let rebuild = raft.begin_rebuild().await.map_err(|error| failed(&error))?;
+        // The source's snapshot must be newer than this server's own.
+        leader.expect(Method::PUT, BARRIER_PATH, "").await.map_err(|error| failed(&error))?;
+        let mut fetched = Err("no server of the majority is alive".to_owned());
+        for (id, peer) in verdict.sources.iter().filter_map(|id| Some((id, self.membership.live_peer(id)?))) {
+            fetched = transfer::fetch(peers, cluster_of(raft), &peer, Wanted::Current, &config.data_dir)
+                .await
+                .map(|it| (id, it));
+            if fetched.is_ok() {
+                break;
+            }
+        }
+        let (source, (meta, state)) = fetched.map_err(|error| failed(&error))?;
+        let _changing = self.changing.lock().await;
+        let finished = tokio::time::timeout(FINISH_TIMEOUT, rebuild.finish(meta.last, state)).await;
+        finished.map_err(|error| failed(&error))?.map_err(|error| failed(&error))?;
+        self.record.lock().rebuilds.push((build, unix_ms()));
+        self.set(None).await;
+        let (source, kept) = (self.membership.name(source), kept.take().unwrap_or_default());
+        self.events.report(
+            Repair::Rebuilt,
+            &format!("it took the state of {source} at index {}; {kept}", meta.last.index),
+        );
+        Ok(())
+    }
+
+    fn check_limit(&self, build: u32) -> Result<(), String> {
+        let rebuilds = &mut self.record.lock().rebuilds;
+        rebuilds.retain(|(of, time)| *of == build && unix_ms().abs_diff(*time) < DAY_MS);
+        if rebuilds.len() < REBUILDS_MAX {
+            return Ok(());
+        }
+        Err(format!(
+            "it diverged again after {REBUILDS_MAX} rebuilds in a day, so apply is probably not deterministic, or the machine's \
+             memory is faulty: start a fixed version, or replace the server"
+        ))
+    }
+
+    pub(crate) fn endpoints(self: &Arc<Self>) -> Vec<Endpoint> {
+        let accept = async |rebuilder: Arc<Self>, call: Arc<Call>| {
+            let verdict = serde_json::from_slice(&call.body)
+                .map_err(|error| ApiError::BadRequest(format!("Failed to parse the verdict: {error}")))?;
+            // On its own task, so that a leader that disconnects leaves no partial change.
+            let accepted = tokio::spawn(async move { rebuilder.accept(verdict).await }).await;
+            accepted
+                .map_err(|error| ApiError::OutcomeUnknown(error.to_string()))?
+                .map(|()| Reply::json(&call, &true))
+        };
+        let barrier = async |rebuilder: Arc<Self>, _| {
+            Ok(rebuilder.membership.raft.barrier().await.map(|_| Reply::empty())?)
+        };
+        Routes::new(Arc::clone(self))
+            .route(Method::PUT, PATH, Place::Local, Permission::Server, accept)
+            .route(Method::PUT, BARRIER_PATH, Place::Leader, Permission::Server, barrier)
+            .finish()
+    }
+}

@@ -1,0 +1,83 @@
+//! Replaces data that is damaged at the start with a snapshot from the cluster.
+
+use std::time::Duration;
+
+use raft::core::SnapshotMeta;
+use raft::storage::{DataDirectory, StorageError};
+use raft::{ClusterId, ServerId};
+use tokio::time::Instant;
+
+use super::evidence;
+use super::identity::IdentityCopy;
+use super::transfer::{self, Wanted};
+use crate::config::AgentConfig;
+use crate::files;
+use crate::peer_client::{Peer, PeerClient, former};
+
+/// How long the start waits for a leader. A supervisor then starts the server again.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// Returns the repaired directory with the text of the event, or why the data was left as it is.
+pub(crate) async fn run(
+    config: &AgentConfig,
+    peers: &PeerClient,
+    (mut directory, id): (DataDirectory, &ServerId),
+    damage: &StorageError,
+) -> Result<(DataDirectory, String), String> {
+    let cluster = IdentityCopy::load(&config.data_dir).and_then(|copy| copy.cluster);
+    let (deadline, damage) = (Instant::now() + LEADER_TIMEOUT, describe(damage));
+    let (meta, mut state) = 'found: loop {
+        let known = former::peers(config, &[]).await;
+        if known.is_empty() && config.join.is_empty() {
+            return Err("it knows no other server to copy the data from: restore a backup".to_owned());
+        }
+        let mut errors = Vec::new();
+        for peer in &known {
+            match transfer::fetch(peers, cluster, peer, Wanted::Current, &config.data_dir).await {
+                Ok(snapshot) if is_own_cluster(&snapshot.0, cluster, id, &known) => break 'found snapshot,
+                Ok(_) => errors.push(format!("{} belongs to another cluster", peer.http)),
+                Err(error) if !errors.contains(&error) => errors.push(error),
+                Err(_) => {}
+            }
+        }
+        if Instant::now() >= deadline {
+            return Err(format!(
+                "it is repaired at a start at which its cluster has a leader with a quorum ({})",
+                errors.join("; ")
+            ));
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    };
+    let suffix = evidence::damaged_suffix();
+    let text = format!(
+        "{damage}; the server continues from the cluster's snapshot at index {} with a new incarnation; the old files are in {}/*.{suffix}",
+        meta.last.index,
+        config.data_dir.display()
+    );
+    let replace = move || {
+        directory.replace_damaged(&meta, &mut state, &suffix).map_err(std::io::Error::other)?;
+        evidence::prune(directory.path());
+        Ok((directory, text))
+    };
+    files::unblock(replace).await.map_err(|error| format!("the repair failed: {error}"))
+}
+
+/// A directory from an earlier release does not record its cluster id.
+fn is_own_cluster(meta: &SnapshotMeta, cluster: Option<ClusterId>, id: &ServerId, known: &[Peer]) -> bool {
+    let mut ids = known.iter().filter_map(|peer| peer.id.as_deref()).chain([id.as_str()]);
+    match cluster {
+        Some(_) => meta.configuration.cluster() == cluster,
+        None => ids.any(|id| meta.configuration.server(&id.into()).is_some()),
+    }
+}
+
+/// Describes damage without the advice to repair it by hand.
+pub(crate) fn describe(damage: &StorageError) -> String {
+    match damage {
+        StorageError::Corrupt { path, offset, detail } => {
+            format!("{path} is corrupt at byte {offset}: {detail}")
+        }
+        other => other.to_string(),
+    }
+}

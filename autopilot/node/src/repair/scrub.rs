@@ -1,0 +1,158 @@
+//! Slowly rereads this server's files, and writes damaged ones again from memory.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use raft::storage::{Scrubber, StorageError, StoredFile, StoredKind};
+use tokio_util::sync::CancellationToken;
+
+use super::events::{Events, Repair};
+use super::identity::IdentityCopy;
+use super::rejoin::describe;
+use super::{evidence, interval};
+use crate::files;
+use crate::membership::Membership;
+use crate::peer_client::cluster_of;
+
+const BYTES_PER_SECOND: f64 = (4 << 20) as f64;
+/// Runs until the server stops.
+pub(crate) async fn run(
+    membership: Arc<Membership>,
+    scrubber: Scrubber,
+    mut identity: IdentityCopy,
+    events: Events,
+) {
+    let pause = interval::short(&membership.config);
+    let check_identity = async {
+        let mut metrics = membership.raft.metrics();
+        loop {
+            identity.cluster = cluster_of(&membership.raft);
+            let (copy, data_dir) = (identity.clone(), membership.config.data_dir.clone());
+            match files::unblock(move || copy.save(&data_dir).and_then(|()| copy.restore(&data_dir, true)))
+                .await
+            {
+                Ok(repairs) => repairs.iter().for_each(|text| events.report(Repair::Rewritten, text)),
+                Err(error) => tracing::warn!(%error, "cannot check the identity files"),
+            }
+            let changed = async {
+                if metrics
+                    .wait_for(|metrics| metrics.configuration.cluster() != identity.cluster)
+                    .await
+                    .is_err()
+                {
+                    std::future::pending::<()>().await;
+                }
+            };
+            let _ = tokio::time::timeout(pause, changed).await;
+        }
+    };
+    let check_data = async {
+        loop {
+            tokio::time::sleep(pause).await;
+            let (scrubber, stopping) = (scrubber.clone(), membership.stopping.clone());
+            let found =
+                files::unblock(move || Ok(find_damage(&scrubber, &stopping))).await.unwrap_or_default();
+            for (file, damage) in found {
+                let damage = describe(&damage);
+                match repair(&membership, file).await {
+                    Ok(done) => events.report(Repair::Rewritten, &format!("{damage}; {done}")),
+                    Err(error) => {
+                        tracing::error!("{damage}; the repair failed, and will be retried: {error}");
+                    }
+                }
+            }
+        }
+    };
+    tokio::join!(check_identity, check_data);
+}
+
+/// Returns the damaged snapshots and the first damage to the log, for which the file may be missing. Blocks.
+fn find_damage(scrubber: &Scrubber, stopping: &CancellationToken) -> Vec<(Option<StoredFile>, StorageError)> {
+    let pace = |bytes: usize| {
+        std::thread::sleep(Duration::from_secs_f64(
+            f64::from(u32::try_from(bytes).unwrap_or(u32::MAX)) / BYTES_PER_SECOND,
+        ));
+        if stopping.is_cancelled() { Err(io::Error::other("the server is stopping")) } else { Ok(()) }
+    };
+    let (mut found, mut is_log_damaged) = (Vec::new(), false);
+    let files = scrubber.files().unwrap_or_else(|error| {
+        found.push((None, error));
+        Vec::new()
+    });
+    for file in files.into_iter().take_while(|_| !stopping.is_cancelled()) {
+        let is_log = file.kind != StoredKind::Snapshot;
+        if is_log && is_log_damaged {
+            continue;
+        }
+        evict(&file);
+        if let Err(error) = scrubber.check(&file, pace) {
+            is_log_damaged |= is_log && error.is_damage();
+            found.push((Some(file), error));
+        }
+    }
+    found.retain(|(_, error)| error.is_damage());
+    found
+}
+
+/// Drops a file from the page cache, so that the check reads the disk. The active segment stays, because appends would
+/// have to read it first.
+fn evict(file: &StoredFile) {
+    let path = match file.kind {
+        StoredKind::SealedSegment => file.path.clone(),
+        StoredKind::Snapshot => file.path.join("state.bin"),
+        _ => return,
+    };
+    #[cfg(target_os = "linux")]
+    if let Ok(file) = File::open(path) {
+        let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
+    }
+}
+
+/// Returns what was done.
+async fn repair(membership: &Membership, file: Option<StoredFile>) -> io::Result<String> {
+    let (raft, data_dir) = (&membership.raft, membership.config.data_dir.clone());
+    let is_snapshot = file.as_ref().is_some_and(|file| file.kind == StoredKind::Snapshot);
+    let name = if is_snapshot { "snapshot" } else { "segment" };
+    let kept = data_dir.join(format!("{name}.{}", evidence::damaged_suffix()));
+    let link = move || {
+        let linked = file.as_ref().map(|file| link_all(&file.path, &kept).map(|()| kept));
+        evidence::prune(&data_dir);
+        Ok((file, linked.and_then(Result::ok)))
+    };
+    let (file, kept) = files::unblock(link).await?;
+    if let Some(file) = file.filter(|_| is_snapshot) {
+        raft.retake_snapshot().await.map_err(io::Error::other)?;
+        files::unblock(move || remove_snapshot(&file.path)).await?;
+    } else {
+        raft.rewrite_log().await.map_err(io::Error::other)?;
+    }
+    let kept = kept.map_or_else(String::new, |kept| format!("; the old {name} is {}", kept.display()));
+    Ok(format!(
+        "the server wrote its {} again from memory{kept}",
+        if is_snapshot { "snapshot" } else { "log" }
+    ))
+}
+
+/// Hard links keep the evidence without reading it.
+fn link_all(from: &Path, to: &Path) -> io::Result<()> {
+    if from.is_file() {
+        return fs::hard_link(from, to);
+    }
+    fs::create_dir(to)?;
+    fs::read_dir(from)?
+        .flatten()
+        .try_for_each(|entry| fs::hard_link(entry.path(), to.join(entry.file_name())))
+}
+
+/// The store ignores a directory that ends in `.tmp`, and deletes it at the next start.
+fn remove_snapshot(path: &Path) -> io::Result<()> {
+    let doomed = path.with_extension("tmp");
+    match files::rename(path, &doomed) {
+        // Retention has deleted it.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        renamed => renamed.and_then(|()| fs::remove_dir_all(doomed)),
+    }
+}

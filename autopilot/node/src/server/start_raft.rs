@@ -1,0 +1,125 @@
+//! Starts Raft on the data directory, after a recovery from `peers.json` or a repair if one is due.
+
+use std::sync::Arc;
+
+use autopilot_operator::Metrics;
+use raft::recovery::{self, RecoverError};
+use raft::storage::{DataDirectory, LogOptions};
+use raft::transport::TcpTransport;
+use raft::{Executor, Raft, RaftBuilder, ServerId, StartFailure, StateMachine};
+
+use super::error::StartError;
+use super::raft_port::SharedTransport;
+use crate::config::AgentConfig;
+use crate::partition::Partition;
+use crate::peer_client::PeerClient;
+use crate::recovery::peers_file;
+use crate::repair::events::{Events, Repair};
+use crate::repair::rejoin;
+
+pub(super) struct RaftStart {
+    pub(super) config: AgentConfig,
+    pub(super) id: ServerId,
+    pub(super) transport: Arc<TcpTransport>,
+    pub(super) partition: Arc<Partition>,
+    pub(super) peers: PeerClient,
+    pub(super) metrics: Metrics,
+    pub(super) events: Events,
+    pub(super) may_repair: bool,
+}
+
+type Machine = Box<dyn StateMachine>;
+
+impl RaftStart {
+    pub(super) async fn run(self, directory: DataDirectory, machine: Machine) -> Result<Raft, StartError> {
+        let directory = self.check_peers_file(directory).await?;
+        let (mut directory, machine) = self.apply_peers_file(directory, machine).await?;
+        let (damage, machine) = match self.builder(&mut directory, machine)?.try_start().await {
+            Ok(raft) => return Ok(raft),
+            Err(StartFailure {
+                error: raft::StartError::Storage(damage),
+                state_machine: Some(machine),
+                ..
+            }) if self.may_repair && damage.is_damage() => (damage, machine),
+            Err(failure) => return Err(failure.error.into()),
+        };
+        let described = rejoin::describe(&damage);
+        tracing::error!("{described}; asking the cluster for its data");
+        let repaired = rejoin::run(&self.config, &self.peers, (directory, &self.id), &damage).await;
+        let (mut directory, text) = repaired.map_err(|obstacle| StartError::Damaged {
+            path: self.config.data_dir.clone(),
+            damage: described,
+            obstacle,
+        })?;
+        self.events.report(Repair::Rejoined, &text);
+        Ok(self.builder(&mut directory, machine)?.start().await?)
+    }
+
+    fn builder(&self, directory: &mut DataDirectory, machine: Machine) -> Result<RaftBuilder, StartError> {
+        let failed = |cause| StartError::DataDir { path: self.config.data_dir.clone(), cause };
+        Ok(Raft::builder(self.id.clone(), machine)
+            .config(self.config.raft.clone())
+            .log_store(directory.log(LogOptions::default()).map_err(failed)?)
+            .snapshots(directory.snapshots(self.config.raft.snapshots_retained).map_err(failed)?)
+            .transport(SharedTransport::new(Arc::clone(&self.transport), Arc::clone(&self.partition)))
+            .executor(Executor::threads().with_recorder(self.metrics.clone())))
+    }
+
+    fn not_recovered(&self, cause: RecoverError) -> StartError {
+        StartError::Recovery { path: self.config.data_dir.clone(), cause }
+    }
+
+    async fn check_peers_file(&self, mut directory: DataDirectory) -> Result<DataDirectory, StartError> {
+        let (path, retained) = (self.config.data_dir.clone(), self.config.raft.snapshots_retained);
+        if !peers_file::needs_check(&path) {
+            return Ok(directory);
+        }
+        let read = move || {
+            let stored = recovery::last_stored(
+                &mut directory.log(LogOptions::default())?,
+                &directory.snapshots(retained)?,
+            )?;
+            Ok((directory, stored))
+        };
+        let read = tokio::task::spawn_blocking(read).await.expect("reading the disk does not panic");
+        let (directory, (own, configuration)) = read.map_err(|cause| self.not_recovered(cause))?;
+        // Without data there is no cluster id to tell survivors from other servers, and the recovery fails anyway.
+        if !configuration.is_empty()
+            && let Some((name, theirs)) =
+                peers_file::survivor_ahead(&self.config, &self.peers, own, &configuration).await
+        {
+            return Err(StartError::SurvivorAhead { path, own, name, theirs });
+        }
+        Ok(directory)
+    }
+
+    async fn apply_peers_file(
+        &self,
+        mut directory: DataDirectory,
+        mut machine: Machine,
+    ) -> Result<(DataDirectory, Machine), StartError> {
+        let (retained, id) = (self.config.raft.snapshots_retained, self.id.clone());
+        let recover = move || {
+            let recovery = recovery::recover_from_file(
+                &mut directory,
+                &id,
+                LogOptions::default(),
+                retained,
+                &mut machine,
+            )?;
+            // It must not apply to a later recovery.
+            let _ = std::fs::remove_file(directory.path().join(peers_file::FORCE_FILE));
+            Ok((directory, machine, recovery))
+        };
+        let recovered = tokio::task::spawn_blocking(recover).await.expect("reading the disk does not panic");
+        let (directory, machine, recovery) = recovered.map_err(|cause| self.not_recovered(cause))?;
+        if let Some(recovery) = recovery {
+            self.events.report_as(
+                Repair::Recovered,
+                "operator",
+                &format!("applied and removed {}: {recovery}", recovery::PEERS_FILE),
+            );
+        }
+        Ok((directory, machine))
+    }
+}

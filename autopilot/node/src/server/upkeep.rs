@@ -1,0 +1,93 @@
+//! The parts that repair a running server and take its backups.
+
+use std::sync::Arc;
+
+use autopilot_operator::Operator;
+use autopilot_operator::http::Endpoint;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use raft::storage::Scrubber;
+use tokio::sync::mpsc;
+
+use crate::backup::schedule::Schedule;
+use crate::config::BackupConfig;
+use crate::membership::Membership;
+use crate::recovery;
+use crate::repair::conditions::{Conditions, Quarantined};
+use crate::repair::events::{self, Event, Events};
+use crate::repair::identity::IdentityCopy;
+use crate::repair::rebuild::Rebuilder;
+use crate::repair::verify::Verifier;
+use crate::repair::{scrub, transfer};
+
+/// What the start leaves for these parts.
+pub(super) struct FromStart {
+    pub(super) scrubber: Scrubber,
+    pub(super) identity: IdentityCopy,
+    pub(super) events: Events,
+    pub(super) queue: mpsc::Receiver<Event>,
+}
+
+pub(super) struct Upkeep {
+    membership: Arc<Membership>,
+    pub(super) conditions: Arc<Conditions>,
+    pub(super) verifier: Arc<Verifier>,
+    events: Events,
+    /// Taken at the launch.
+    from_start: Mutex<Option<FromStart>>,
+}
+
+impl Upkeep {
+    pub(super) fn new(
+        membership: &Arc<Membership>,
+        from_start: FromStart,
+        backup: Option<BackupConfig>,
+        quarantined: Quarantined,
+    ) -> Self {
+        let (membership, events) = (Arc::clone(membership), from_start.events.clone());
+        let rebuilder = Arc::new(Rebuilder::new(Arc::clone(&membership), events.clone()));
+        let schedule = Arc::new(Schedule::new(Arc::clone(&membership), backup));
+        let conditions = Arc::new(Conditions::new(Arc::clone(&membership), rebuilder, schedule, quarantined));
+        let verifier = Arc::new(Verifier::new(Arc::clone(&membership), Arc::clone(&conditions)));
+        Self { membership, conditions, verifier, events, from_start: Mutex::new(Some(from_start)) }
+    }
+
+    pub(super) fn endpoints(&self, operator: &Arc<Operator>) -> Vec<Endpoint> {
+        let rebuilder = &self.conditions.rebuilder;
+        [
+            transfer::endpoints(&self.membership),
+            events::endpoints(operator),
+            self.conditions.endpoints(),
+            self.verifier.endpoints(),
+            rebuilder.endpoints(),
+            recovery::endpoints::all(
+                Arc::clone(&self.membership),
+                Arc::clone(rebuilder),
+                self.events.clone(),
+            ),
+        ]
+        .concat()
+    }
+
+    /// Returns the tasks to run until the server stops.
+    pub(super) fn tasks(&self) -> Vec<BoxFuture<'static, ()>> {
+        let Some(FromStart { scrubber, identity, events, queue }) = self.from_start.lock().take() else {
+            return Vec::new();
+        };
+        let (membership, conditions) = (&self.membership, Arc::clone(&self.conditions));
+        let mut tasks: Vec<BoxFuture<'static, ()>> = vec![
+            Box::pin(events::deliver(Arc::clone(membership), queue)),
+            Box::pin(scrub::run(Arc::clone(membership), scrubber, identity, events)),
+            Box::pin(Arc::clone(&conditions.rebuilder).run()),
+            Box::pin(Arc::clone(&conditions).run()),
+            Box::pin(
+                Arc::clone(&conditions.schedule).run(move || Arc::clone(&conditions).backups_of_others()),
+            ),
+        ];
+        // In a test cluster, a rebuild would hide the bug that the test looks for.
+        if membership.progress.recording.is_none() {
+            tasks.push(Box::pin(Arc::clone(&self.verifier).run()));
+        }
+        tasks
+    }
+}

@@ -1,0 +1,180 @@
+//! Verification and rebuilds of a typed state, and the library's side of the repair at start.
+
+use std::collections::HashSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use autopilot_node::testing::TestCluster;
+use autopilot_node::{Builder, Node, Replicated, StartError, raft};
+use serde::{Deserialize, Serialize};
+
+use crate::{Command, assert_error, counter, http, placed, until, until_note};
+
+#[derive(Default, Serialize, Deserialize)]
+struct Tags {
+    tags: HashSet<u32>,
+    order: Vec<u32>,
+    /// Makes this replica apply the next command wrongly.
+    #[serde(skip)]
+    is_faulty: AtomicBool,
+}
+
+impl Replicated for Tags {
+    type Command = u32;
+    type Response = ();
+
+    fn apply(&mut self, tag: u32) {
+        let is_faulty = std::mem::take(self.is_faulty.get_mut());
+        self.tags.insert(if is_faulty { rand::random::<u32>() | 1 << 31 } else { tag });
+        self.order.push(tag);
+    }
+}
+
+fn tags() -> Builder<Tags> {
+    Node::builder("tags", Tags::default())
+}
+
+async fn diverge(cluster: &TestCluster<Tags>, nodes: &[usize], tag: u32) {
+    for node in nodes {
+        cluster
+            .node(*node)
+            .read(|state| state.is_faulty.store(true, Ordering::Relaxed))
+            .await
+            .expect("it serves");
+    }
+    cluster.node(cluster.leader().await).propose(&tag).await.expect("a write");
+}
+
+/// Returns the code of the result, and the servers that diverged.
+async fn verify<S>(node: &Node<S>) -> (String, Vec<String>) {
+    let verification = node.verify().await.expect("a leader");
+    let diverged =
+        verification.servers.into_iter().filter(|server| server.diverged).map(|server| server.node);
+    (verification.result.code, diverged.collect())
+}
+
+async fn until_verified<S>(node: &Node<S>, code: &str) {
+    until(code, async || node.verify().await.is_ok_and(|verification| verification.result.code == code))
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_diverged_leader_is_rebuilt_and_keeps_its_vote() {
+    let cluster = TestCluster::start(3, tags).await;
+    for tag in 0..100 {
+        cluster.node(0).propose(&tag).await.expect("a write");
+    }
+    until_verified(cluster.node(0), "agree").await;
+    let leader = cluster.leader().await;
+    let (node, before) = (cluster.node(leader), cluster.node(leader).raft().current_metrics());
+    diverge(&cluster, &[leader], 100).await;
+    assert_eq!(verify(node).await, ("diverged".to_owned(), vec![format!("n{leader}")]));
+
+    assert_eq!(node.read(|state| state.tags.contains(&100)).await, Ok(true), "no read sees the wrong state");
+    let after = node.raft().current_metrics();
+    assert!(after.term > before.term && after.incarnation == before.incarnation);
+    assert_eq!(after.configuration_index, before.configuration_index);
+    cluster.assert_replicas_agree().await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn recurring_divergence_stays_quarantined_until_a_new_version() {
+    let mut cluster = TestCluster::start(3, tags).await;
+    cluster.node(0).propose(&0).await.expect("a write");
+    let faulty = (cluster.leader().await + 1) % 3;
+    let sound = cluster.node((faulty + 1) % 3).clone();
+    for tag in 1..=4 {
+        diverge(&cluster, &[faulty], tag).await;
+        until_verified(&sound, "diverged").await;
+    }
+    for _ in 0..2 {
+        until_note(&sound, "state-diverged", "apply is probably not deterministic").await;
+        let node = cluster.node(faulty);
+        assert_eq!(http(node.addresses().http, "GET /readyz", b"").await.0, 503);
+        assert_eq!(node.raft().linearizable_read().await, Err(raft::ReadError::Quarantined));
+        until("it counts as unhealthy", async || sound.health().await.is_ok_and(|health| !health.healthy))
+            .await;
+        cluster.restart(faulty).await;
+    }
+    cluster.upgrade(faulty, || tags().version("2")).await;
+    assert_eq!(
+        cluster.node(faulty).read(|state| (0..=4).all(|tag| state.tags.contains(&tag))).await,
+        Ok(true)
+    );
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_difference_is_only_reported_in_doubt() {
+    let mut cluster = TestCluster::start(3, tags).await;
+    let leader = cluster.leader().await;
+    let (node, [second, third]) = (cluster.node(leader).clone(), [1, 2].map(|offset| (leader + offset) % 3));
+    node.propose(&0).await.expect("a write");
+    cluster.upgrade(third, || tags().version("2")).await;
+    diverge(&cluster, &[second], 1).await;
+    until_verified(&node, "differ-across-versions").await;
+    cluster.stop(third).await;
+    assert_eq!(verify(&node).await.0, "differ-incomplete");
+    cluster.upgrade(third, tags).await;
+    diverge(&cluster, &[third], 2).await;
+    until_verified(&node, "no-majority").await;
+    until_note(&node, "replicas-differ", "no majority agrees").await;
+    assert!(cluster.running().all(|node| !node.raft().current_metrics().quarantined));
+    cluster.shutdown().await;
+}
+
+/// The same state, with a digest in which the order counts.
+#[derive(Default, Serialize, Deserialize)]
+struct Queue(Tags);
+
+impl Replicated for Queue {
+    type Command = u32;
+    type Response = ();
+
+    fn apply(&mut self, tag: u32) {
+        let position = if std::mem::take(self.0.is_faulty.get_mut()) { 0 } else { self.0.order.len() };
+        self.0.order.insert(position, tag);
+    }
+
+    fn digest(&self) -> Option<u64> {
+        Some(self.0.order.iter().fold(0, |hash, tag| hash * 31 + u64::from(*tag)))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_application_supplies_a_stricter_digest() {
+    let cluster = TestCluster::start(3, || Node::builder("queue", Queue::default())).await;
+    let node = cluster.node(0);
+    node.propose(&1).await.expect("a write");
+    node.read(|queue| queue.0.is_faulty.store(true, Ordering::Relaxed)).await.expect("a read");
+    node.propose(&2).await.expect("a write");
+    until_verified(cluster.node(1), "diverged").await;
+    assert_eq!(node.read(|queue| queue.0.order.clone()).await, Ok(vec![1, 2]));
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damage_fails_the_start_unless_the_caller_asks_for_repair() {
+    let (cluster, folder) = (TestCluster::start(3, counter).await, tempfile::tempdir().expect("a directory"));
+    let builder = || placed(counter(), folder.path()).join([cluster.node(0).addresses().gossip]);
+    let node = builder().start().await.expect("it starts");
+    node.propose(&Command::Add).await.expect("a write");
+    node.ready().await.expect("a member");
+    node.stop().await;
+    let segment = folder.path().join("log/00000000000000000001.log");
+    let mut bytes = std::fs::read(&segment).expect("the log");
+    bytes[20] ^= 1;
+    std::fs::write(&segment, &bytes).expect("written");
+
+    let refused = builder().start().await;
+    assert!(
+        matches!(&refused, Err(StartError::Raft(raft::StartError::Storage(error))) if error.is_damage()),
+        "{refused:?}"
+    );
+    assert_error(refused, "is corrupt at byte");
+    assert_eq!(std::fs::read(&segment).expect("the log"), bytes);
+    let node = builder().repair_at_start(true).start().await.expect("it is repaired");
+    assert_eq!(node.read(|counter| counter.0).await, Ok(1));
+    node.stop().await;
+    cluster.shutdown().await;
+}
