@@ -13,7 +13,7 @@ use autopilot_node::control::{ControlState, ControlStore, StagedBackup, StateErr
 pub use autopilot_operator::settings::Versioned;
 use bytes::Bytes;
 use parking_lot::RwLock;
-use raft::{SnapshotWriter, StateMachine};
+use raft::{Digester, SnapshotWriter, StateMachine};
 use tokio::sync::watch;
 
 use super::command::{AutopilotSettings, Command, DecodeError};
@@ -250,6 +250,10 @@ impl StateMachine for KvMachine {
     fn snapshot(&self) -> SnapshotWriter {
         let state = self.state.clone();
         Box::new(move |out| snapshot::write(&state, out))
+    }
+
+    fn digest(&self) -> Option<Digester> {
+        Some(raft::digest::of_snapshot(self.snapshot()))
     }
 
     fn restore(&mut self, state: &mut dyn Read) -> io::Result<()> {

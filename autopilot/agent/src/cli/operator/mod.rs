@@ -6,8 +6,10 @@ mod events;
 pub(super) mod orders;
 mod plan;
 mod raft;
+mod recover;
 mod replay;
 mod restart;
+mod verify;
 
 use clap::Subcommand;
 

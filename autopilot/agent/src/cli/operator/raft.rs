@@ -7,6 +7,8 @@ use autopilot_operator::api::autopilot::Health;
 use autopilot_operator::api::{Member, RaftConfiguration, RaftServer};
 use clap::{Args, Subcommand};
 
+use super::recover::{self, RecoverArgs};
+use super::verify;
 use crate::cli::args::AskArgs;
 use crate::cli::client::{Client, Method, Request};
 use crate::cli::members::alone;
@@ -39,6 +41,10 @@ pub(crate) enum RaftVerb {
         #[command(flatten)]
         ask: AskArgs,
     },
+    /// Compare the states of all servers now; exit with 2 unless they all agree
+    Verify(AskArgs),
+    /// Recover from a permanent loss of quorum, using the most complete log of the survivors
+    Recover(RecoverArgs),
 }
 
 /// Selects one peer.
@@ -60,6 +66,8 @@ pub(crate) fn run(verb: &RaftVerb, palette: Palette) -> Result<Outcome, VerbErro
         RaftVerb::RemovePeer { peer, force, by, ask } => {
             remove(&ask.client()?, peer, *force, by, ask.format())
         }
+        RaftVerb::Verify(ask) => verify::run(ask, palette),
+        RaftVerb::Recover(args) => recover::run(args, palette),
         RaftVerb::TransferLeader { id, ask } => transfer(&ask.client()?, id.as_deref(), ask.format()),
     }
 }
