@@ -79,6 +79,27 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} cannot take a snapshot, so its log grows until writes stop'
           action: Read the reason in its log, or in the output of autopilot info.
+      - alert: StateDiverged
+        expr: autopilot_quarantined == 1 or autopilot_replicas_differ == 1
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: '{{ $labels.instance }} reports differing states that no rebuild has resolved'
+          action: Run "autopilot operator raft verify", and read the notes of "autopilot operator autopilot health".
+      - alert: BackupOverdue
+        expr: min by (job) (autopilot_backup_overdue) == 1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: No backup of {{ $labels.job }} has succeeded for two intervals
+          action: Read the notes of "autopilot operator autopilot health".
+      - alert: BackupFails
+        expr: autopilot_backup_failing == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The scheduled backups of {{ $labels.instance }} fail
+          action: Check its backup directory and command. Its log has the error.
       # Counted as in LeadersChangeOften: each series first appears with its first event.
       - alert: AutopilotFails
         expr: |

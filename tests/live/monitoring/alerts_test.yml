@@ -274,6 +274,44 @@ tests:
         eval_time: 6m
         exp_samples: [{ labels: '{job="autopilot",severity="critical",instance="n1"}', value: 1 }]
 
+  - name: one quarantine ends and another lasts
+    interval: 1m
+    input_series:
+      - { series: 'autopilot_quarantined{job="autopilot",instance="n1"}', values: 0 1x15 }
+      - { series: 'autopilot_quarantined{job="autopilot",instance="n2"}', values: 0 1 1 0x13 }
+    promql_expr_test:
+      - expr: group without (alertname, alertstate) (ALERTS{alertname="StateDiverged",alertstate="firing"})
+        eval_time: 10m
+        exp_samples: []
+      - expr: group without (alertname, alertstate) (ALERTS{alertname="StateDiverged",alertstate="firing"})
+        eval_time: 11m
+        exp_samples: [{ labels: '{job="autopilot",severity="critical",instance="n1"}', value: 1 }]
+
+  - name: the last server that knew a recent backup is overdue too
+    interval: 1m
+    input_series:
+      - { series: 'autopilot_backup_overdue{job="autopilot",instance="n1"}', values: 1x15 }
+      - { series: 'autopilot_backup_overdue{job="autopilot",instance="n2"}', values: 0x4 1x10 }
+    promql_expr_test:
+      - expr: group without (alertname, alertstate) (ALERTS{alertname="BackupOverdue",alertstate="firing"})
+        eval_time: 9m
+        exp_samples: []
+      - expr: group without (alertname, alertstate) (ALERTS{alertname="BackupOverdue",alertstate="firing"})
+        eval_time: 10m
+        exp_samples: [{ labels: '{job="autopilot",severity="critical"}', value: 1 }]
+
+  - name: the backups of one server keep failing
+    interval: 1m
+    input_series:
+      - { series: 'autopilot_backup_failing{job="autopilot",instance="n1"}', values: 0 1x9 }
+    promql_expr_test:
+      - expr: group without (alertname, alertstate) (ALERTS{alertname="BackupFails",alertstate="firing"})
+        eval_time: 5m
+        exp_samples: []
+      - expr: group without (alertname, alertstate) (ALERTS{alertname="BackupFails",alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{ labels: '{job="autopilot",severity="warning",instance="n1"}', value: 1 }]
+
   - name: gossip with a wrong key keeps arriving
     interval: 1m
     input_series:

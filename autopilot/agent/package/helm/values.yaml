@@ -55,6 +55,15 @@ storage:
   # Defaults to the cluster's default storage class.
   className: ""
 
+# Scheduled backups, such as "1h". An empty interval disables them.
+backup:
+  interval: ""
+  retain: 30
+  # A shell command that receives each file as $1. Its programs must be in the image.
+  command: ""
+  # An existing PersistentVolumeClaim that all pods can mount. By default each pod uses its own data volume.
+  claimName: ""
+
 service:
   # Any type but ClusterIP requires tokens.
   type: ClusterIP

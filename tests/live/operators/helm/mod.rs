@@ -30,6 +30,7 @@ fn all_options(folder: &Path) -> &'static str {
         "log": {"level": "debug", "json": false},
         "bind": "::",
         "extraArgs": ["--datacenter=eu", "--meta", "rack=a"],
+        "backup": {"interval": "1h30m", "retain": 5, "command": "cp \"$1\" /mnt", "claimName": "backups"},
         "storage": {"size": "1Gi", "className": "fast"},
         "service": {"type": "LoadBalancer", "annotations": {"team": "storage"}},
         "spread": {"zones": "DoNotSchedule", "hosts": "ScheduleAnyway"},
@@ -68,6 +69,8 @@ fn the_chart_passes_lint_and_refuses_unsafe_values() {
         ("replicas=2", "replicas"),
         ("podLabels.app\\.kubernetes\\.io/name=a", "selects its pods"),
         ("user=0", "user"),
+        ("backup.claimName=backups", "require backup.interval"),
+        ("backup.interval=daily", "interval"),
         ("shutdownWaitSeconds=0", "shutdownWaitSeconds"),
         ("minQuorum=5", "must not exceed replicas"),
         ("replicas=4,maxUnavailable=2", "less than half"),
@@ -81,9 +84,15 @@ fn the_chart_passes_lint_and_refuses_unsafe_values() {
         assert!(error.contains(reason), "{value}: {error}");
     }
     let rendered = done(&helm(&["template", "test", CHART, all_options(folder.path())]));
-    for line in
-        ["name: test-kv\n", "fsGroup: 2000", "partition: 2", "topologyKey: rack", "        team: storage"]
-    {
+    for line in [
+        "name: test-kv\n",
+        "claimName: \"backups\"",
+        "--backup-interval=1h30m",
+        "fsGroup: 2000",
+        "partition: 2",
+        "topologyKey: rack",
+        "        team: storage",
+    ] {
         assert!(rendered.contains(line), "{line}: {rendered}");
     }
     let rendered = done(&helm(&["template", NAME, CHART, IMAGE, "--set=user=null"]));

@@ -42,6 +42,11 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- if and (ne .Values.service.type "ClusterIP") (not .Values.tokens.secretName) }}
   {{- fail (printf "service.type %s requires tokens.secretName, or every client has full access" .Values.service.type) }}
 {{- end }}
+{{- with .Values.backup }}
+  {{- if and (or .command .claimName) (not .interval) }}
+    {{- fail "backup.command and backup.claimName require backup.interval, or no backup is taken" }}
+  {{- end }}
+{{- end }}
 {{- range $key, $_ := .Values.podLabels }}
   {{- if has $key (list "app.kubernetes.io/name" "app.kubernetes.io/instance") }}
     {{- fail (printf "podLabels must not contain %s: the chart selects its pods by it" $key) }}
@@ -54,7 +59,7 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end }}
 {{- $managed := list "config" "node-name" "node-id" "data-dir" "bind" "advertise" "raft-addr" "http-addr" "gossip-addr"
   "bootstrap-expect" "join" "shutdown-wait" "autopilot-min-quorum" "log-level" "log-json" "tls-cert" "tls-key" "tls-ca"
-  "gossip-keys-file" }}
+  "gossip-keys-file" "backup-interval" "backup-dir" "backup-retain" "backup-command" }}
 {{- $unsupported := dict
   "tls-verify-clients" "the kubelet's probes have no client certificate"
   "read-replica" "a cluster of read replicas has no voters"

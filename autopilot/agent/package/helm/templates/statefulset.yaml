@@ -4,6 +4,7 @@
 {{- $strategy := include "autopilot.strategy" . }}
 {{- $repository := required "image.repository is required: build the package's Dockerfile and push the image" .Values.image.repository }}
 {{- $scheme := empty .Values.tls.secretName | ternary "HTTP" "HTTPS" }}
+{{- $backup := .Values.backup | default dict }}
 {{- $secrets := dict }}
 {{- range $feature := list "tls" "gossip" "tokens" }}
   {{- with (get $.Values $feature).secretName }}{{ $_ := set $secrets $feature . }}{{ end }}
@@ -129,6 +130,15 @@ spec:
             {{- if $secrets.tokens }}
             - --config=/etc/autopilot/tokens/tokens.toml
             {{- end }}
+            {{- with $backup.interval }}
+            - --backup-interval={{ . }}
+            - --backup-dir={{ empty $backup.claimName | ternary "/var/lib/autopilot/backups" "/var/backups/autopilot" }}
+            - --backup-retain={{ $backup.retain | default 30 | int }}
+            {{- with $backup.command }}
+            # Kubernetes turns each $$ into $, and would otherwise expand $(NAME).
+            - {{ printf "--backup-command=%s" (replace "$" "$$" .) | quote }}
+            {{- end }}
+            {{- end }}
             {{- range .Values.extraArgs }}
             - {{ quote . }}
             {{- end }}
@@ -187,12 +197,20 @@ spec:
             {{- range $feature, $_ := $secrets }}
             - {name: {{ $feature }}, mountPath: /etc/autopilot/{{ $feature }}, readOnly: true}
             {{- end }}
-      {{- with $secrets }}
+            {{- if $backup.claimName }}
+            - {name: backups, mountPath: /var/backups/autopilot}
+            {{- end }}
+      {{- if or $secrets $backup.claimName }}
       volumes:
-        {{- range $feature, $secret := . }}
+        {{- range $feature, $secret := $secrets }}
         - name: {{ $feature }}
           secret:
             secretName: {{ quote $secret }}
+        {{- end }}
+        {{- with $backup.claimName }}
+        - name: backups
+          persistentVolumeClaim:
+            claimName: {{ quote . }}
         {{- end }}
       {{- end }}
   volumeClaimTemplates:
