@@ -17,4 +17,5 @@ mod monitoring;
 mod operators;
 mod page;
 mod released;
+mod repair;
 mod sessions;

@@ -1,0 +1,104 @@
+//! Scheduled backups.
+
+use std::path::{Path, PathBuf};
+
+use live_tests::{Agent, Cluster, wait};
+
+use super::{App, cli, entries};
+
+fn start(app: App, directory: &Path, more: &[&str]) -> Cluster {
+    Cluster::start_placed(3, |_, agent| {
+        app.place(agent);
+        agent.flags.push(format!("--backup-dir={}", directory.display()));
+        agent.flags.extend(more.iter().map(|flag| (*flag).to_owned()));
+    })
+}
+
+/// Waits for a backup that is not among `before`.
+fn next_backup(directory: &Path, before: &[PathBuf]) -> PathBuf {
+    wait("a new backup", || {
+        entries(directory, ".snap").into_iter().rfind(|path| !before.contains(path)).ok_or(String::new())
+    })
+}
+
+fn backups_survive_failovers(app: App) {
+    let folder = tempfile::tempdir().expect("a directory");
+    let (directory, flags) = (folder.path(), ["--backup-interval=1s", "--backup-retain=2"]);
+    let mut cluster = start(app, directory, &flags);
+    let mut writes = 0;
+    for _ in 0..3 {
+        let leader = cluster.leader();
+        writes = app.write_up_to(&cluster.agents[leader], writes + 5);
+        cluster.agents[leader].kill();
+        next_backup(directory, &entries(directory, ".snap"));
+        cluster.restart(leader);
+    }
+    next_backup(directory, &entries(directory, ".snap"));
+    drop(cluster);
+    let old = entries(directory, ".snap");
+    assert!((2..=4).contains(&old.len()), "retention applies, except to what a kill interrupted: {old:?}");
+
+    // A new, empty cluster deletes none of them.
+    let cluster = start(app, directory, &flags);
+    (0..3).for_each(|_| drop(next_backup(directory, &entries(directory, ".snap"))));
+    assert!(old.iter().all(|path| path.exists()));
+    let newest = old.last().and_then(|path| path.to_str()).expect("a backup");
+    wait("the restore", || cli(&cluster.agents[0], &["snapshot", "restore", newest]));
+    app.assert_count(&cluster, writes);
+}
+
+#[test]
+#[ignore = "slow"]
+fn backups_of_the_agent_survive_failovers() {
+    backups_survive_failovers(App::Agent);
+}
+
+#[test]
+#[ignore = "slow"]
+fn backups_of_a_typed_application_survive_failovers() {
+    backups_survive_failovers(App::Counter);
+}
+
+fn wait_for_text(agent: &Agent, path: &str, text: &str, is_present: bool) {
+    wait(text, || {
+        let body = agent.ask("GET", path, b"")?.ok()?;
+        if body.contains(text) == is_present { Ok(()) } else { Err(body) }
+    });
+}
+
+#[test]
+fn a_failing_command_is_reported_until_it_succeeds() {
+    let folder = tempfile::tempdir().expect("a directory");
+    let (directory, remote) = (folder.path().join("it's $local"), folder.path().join("remote"));
+    let command = format!("--backup-command=cmp - \"$1\" && cp \"$1\" {}/", remote.display());
+    let cluster = start(App::Agent, &directory, &["--backup-interval=1s", &command]);
+    let (agent, state, metrics) =
+        (&cluster.agents[0], "/v1/operator/autopilot/state", "/v1/agent/metrics?format=prometheus");
+    for text in ["backup-failing", "cp: ", "backup-overdue"] {
+        wait_for_text(agent, state, text, true);
+    }
+    wait_for_text(agent, metrics, "autopilot_backup_overdue 1", true);
+    wait_for_text(agent, state, "LastBackup", false);
+
+    std::fs::create_dir(&remote).expect("a directory");
+    next_backup(&remote, &[]);
+    wait_for_text(agent, state, "LastBackup", true);
+    wait_for_text(agent, state, "backup-", false);
+    wait_for_text(agent, metrics, "autopilot_backup_overdue 0", true);
+}
+
+#[test]
+#[ignore = "slow"]
+fn neither_failovers_nor_restarts_reset_the_schedule() {
+    let folder = tempfile::tempdir().expect("a directory");
+    let mut cluster = start(App::Agent, folder.path(), &["--backup-interval=1h"]);
+    let first = next_backup(folder.path(), &[]);
+    for _ in 0..3 {
+        let leader = cluster.leader();
+        wait_for_text(&cluster.agents[leader], "/v1/operator/autopilot/state", "LastBackup", true);
+        cluster.agents[leader].kill();
+        cluster.restart(leader);
+        cluster.settle();
+    }
+    assert_eq!(entries(folder.path(), ".snap"), [first]);
+}

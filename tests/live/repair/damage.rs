@@ -1,0 +1,140 @@
+//! A flipped bit in each file, on a stopped and on a running server.
+
+use std::path::PathBuf;
+
+use live_tests::agent::run;
+use live_tests::{Agent, Cluster, wait};
+use raft::storage::DataDirectory;
+
+use super::{App, damage_log, entries, flip, wait_for_event};
+
+fn take_snapshot(agent: &Agent) -> PathBuf {
+    wait("a snapshot", || agent.ask("GET", "/v1/snapshot?stale", b"")?.ok());
+    let index = |path: &PathBuf| path.file_name()?.to_str()?.split('-').nth(1)?.parse::<u64>().ok();
+    entries(&agent.data.join("snapshots"), "-").into_iter().max_by_key(index).expect("a snapshot")
+}
+
+fn flip_middle(path: &std::path::Path) {
+    flip(path, std::fs::metadata(path).expect("the file").len() / 2);
+}
+
+fn a_stopped_server_is_repaired(app: App) {
+    let mut cluster = app.start(3);
+    let (damaged, mut writes) = (cluster.leader(), 0);
+    for file in ["log", "state.bin", "small files"] {
+        writes = app.write_up_to(&cluster.agents[damaged], writes + 20);
+        let snapshot = take_snapshot(&cluster.agents[damaged]);
+        cluster.agents[damaged].kill();
+        let data = cluster.agents[damaged].data.clone();
+        match file {
+            "log" => damage_log(&cluster.agents[damaged]),
+            "small files" => entries(&data, "")
+                .iter()
+                .filter(|path| path.is_file() && !path.ends_with("identity-copy"))
+                .filter(|path| path.metadata().is_ok_and(|it| it.len() > 0))
+                .for_each(|path| flip_middle(path)),
+            name => flip_middle(&snapshot.join(name)),
+        }
+        cluster.restart(damaged);
+        cluster.settle();
+        app.assert_count(&cluster, writes);
+    }
+    wait_for_event(&cluster, damaged, "rebuilt", "data-damaged");
+    wait_for_event(&cluster, damaged, "repaired", "data-damaged");
+    assert!(!entries(&cluster.agents[damaged].data, "log.damaged-").is_empty(), "the evidence is kept");
+
+    // The repaired server counts towards the quorum.
+    cluster.agents[(damaged + 1) % 3].kill();
+    let writes = app.write_up_to(&cluster.agents[damaged], writes + 1);
+    app.assert_count(&cluster, writes);
+}
+
+#[test]
+fn a_stopped_agent_is_repaired() {
+    a_stopped_server_is_repaired(App::Agent);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_stopped_typed_application_is_repaired() {
+    a_stopped_server_is_repaired(App::Counter);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_stopped_durable_application_is_repaired() {
+    a_stopped_server_is_repaired(App::Notes);
+}
+
+/// With one of three servers down, the cluster stops if the damaged one gives up its vote.
+fn a_running_server_repairs_itself(app: App) {
+    let mut cluster = app.start(3);
+    let damaged = cluster.leader();
+    cluster.agents[(damaged + 1) % 3].kill();
+    let (agent, mut writes) = (&cluster.agents[damaged], 0);
+    for (repairs, file) in ["log", "state.bin", "meta.json", "identity"].into_iter().enumerate() {
+        writes = app.write_up_to(agent, writes + 20);
+        match file {
+            "log" => damage_log(agent),
+            "identity" => flip_middle(&agent.data.join(file)),
+            name => flip_middle(&take_snapshot(agent).join(name)),
+        }
+        wait(&format!("the repair of {file}"), || {
+            writes = app.write_up_to(agent, writes + 1);
+            (agent.log().matches(" repaired: ").count() > repairs).then_some(()).ok_or(agent.log_tail())
+        });
+    }
+    wait_for_event(&cluster, damaged, "repaired", "data-damaged");
+    cluster.agents[damaged].kill();
+    let scrubber = DataDirectory::open(&cluster.agents[damaged].data).expect("a sound identity").scrubber();
+    for file in scrubber.files().expect("a log") {
+        scrubber.check(&file, |_| Ok(())).expect("no damage is left");
+    }
+    cluster.restart(damaged);
+    app.assert_count(&cluster, writes);
+}
+
+#[test]
+fn a_running_agent_repairs_itself() {
+    a_running_server_repairs_itself(App::Agent);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_running_typed_application_repairs_itself() {
+    a_running_server_repairs_itself(App::Counter);
+}
+
+/// Returns the errors of starts that run at the same time.
+fn failed_starts(cluster: &Cluster) -> Vec<String> {
+    let join: Vec<&str> = cluster.agents.iter().map(|agent| agent.gossip.as_str()).collect();
+    let start = |agent: &Agent| {
+        let mut command = agent.command();
+        command.arg(format!("--bootstrap-expect={}", join.len()));
+        let output = run(command.args((join.len() > 1).then(|| format!("--join={}", join.join(",")))));
+        assert!(!output.status.success() && entries(&agent.data, "damaged").is_empty());
+        String::from_utf8_lossy(&output.stderr).into_owned()
+    };
+    std::thread::scope(|scope| {
+        let starts: Vec<_> = cluster.agents.iter().map(|agent| scope.spawn(|| start(agent))).collect();
+        starts.into_iter().map(|start| start.join().expect("it fails cleanly")).collect()
+    })
+}
+
+#[test]
+#[ignore = "slow"]
+fn damaged_servers_never_bootstrap() {
+    for (servers, reason) in [(1, "restore a backup"), (3, "a leader with a quorum")] {
+        let mut cluster = App::Agent.start(servers);
+        let writes = App::Agent.write_up_to(&cluster.agents[0], 5);
+        cluster.agents.iter_mut().for_each(Agent::kill);
+        cluster.agents.iter().for_each(damage_log);
+        for error in failed_starts(&cluster) {
+            assert!(error.contains("is corrupt at byte") && error.contains(reason), "{error}");
+        }
+        // Nothing was changed, so undoing the damage brings everything back.
+        cluster.agents.iter().for_each(damage_log);
+        (0..servers).for_each(|server| cluster.restart(server));
+        App::Agent.assert_count(&cluster, writes);
+    }
+}

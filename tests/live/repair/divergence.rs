@@ -1,0 +1,69 @@
+//! A server whose log has a wrong command with a valid checksum, as after a fault in its memory.
+
+use std::process::Command;
+
+use live_tests::agent::{binary, run};
+use live_tests::{Agent, wait};
+use raft::storage::{DataDirectory, LogOptions, LogStore};
+
+use super::{App, cli, entries, wait_for_event};
+
+/// Changes the last write in the log of a stopped server.
+fn alter_last_write(app: App, agent: &Agent) {
+    let mut log =
+        DataDirectory::open(&agent.data).and_then(|mut it| it.log(LogOptions::default())).expect("the log");
+    let mut state = log.recover().expect("a sound log");
+    let position = |entry: &raft::core::Entry| match app {
+        App::Agent => entry.data.windows(5).position(|bytes| bytes == b"value"),
+        // The amount is the last byte of a packed entry.
+        _ => (entry.extensions == "APb1").then(|| entry.data.len() - 1),
+    };
+    let (at, entry) =
+        state.entries.iter_mut().rev().find_map(|entry| Some((position(entry)?, entry))).expect("a write");
+    let mut data = entry.data.to_vec();
+    data[at] ^= 2;
+    entry.data = data.into();
+    log.rewrite(&state).expect("written");
+}
+
+fn a_diverged_server_is_rebuilt(app: App) {
+    let mut cluster = app.start(3);
+    let diverged = cluster.leader();
+    let writes = app.write_up_to(&cluster.agents[diverged], 10);
+    let verify = |agent: &Agent| wait("agreement", || cli(agent, &["operator", "raft", "verify"]));
+    assert!(verify(&cluster.agents[diverged]).contains("[agree]"));
+    cluster.agents[diverged].kill();
+    alter_last_write(app, &cluster.agents[diverged]);
+    cluster.restart(diverged);
+
+    // The restart leads to a verification without a request.
+    wait_for_event(&cluster, diverged, "quarantined", "state-diverged");
+    wait_for_event(&cluster, diverged, "rebuilt", "state-diverged");
+    cluster.settle();
+    let [evidence] = &entries(&cluster.agents[diverged].data, "state.replaced-")[..] else {
+        panic!("one rebuild")
+    };
+    assert!(run(Command::new(binary()).args(["snapshot", "inspect"]).arg(evidence)).status.success());
+    for _ in 0..2 {
+        app.assert_count(&cluster, writes);
+        if app == App::Agent {
+            assert_eq!(cluster.read_local(diverged, "w/9").as_deref(), Ok("value"));
+        }
+        verify(&cluster.agents[diverged]);
+        cluster.agents[diverged].kill();
+        cluster.restart(diverged);
+    }
+    let sound = cluster.agents.iter().filter(|agent| entries(&agent.data, "state.replaced-").is_empty());
+    assert_eq!(sound.count(), 2, "no sound server was rebuilt");
+}
+
+#[test]
+fn a_diverged_agent_is_rebuilt() {
+    a_diverged_server_is_rebuilt(App::Agent);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_diverged_typed_application_is_rebuilt() {
+    a_diverged_server_is_rebuilt(App::Counter);
+}

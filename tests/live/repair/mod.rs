@@ -1,0 +1,122 @@
+//! Damaged files, diverged state, scheduled backups and recovery from quorum loss, on real processes.
+
+mod backups;
+mod damage;
+mod divergence;
+mod recovery;
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use live_tests::agent::{binary, run};
+use live_tests::{Agent, Cluster, wait};
+
+/// A program whose writes can be counted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum App {
+    Agent,
+    /// A typed state in memory.
+    Counter,
+    /// A durable state machine.
+    Notes,
+}
+
+impl App {
+    fn place(self, agent: &mut Agent) {
+        agent.example = match self {
+            Self::Agent => None,
+            Self::Counter => Some("counter"),
+            Self::Notes => Some("notes"),
+        };
+        agent.flags.push(format!("--meta=rack={}", agent.name));
+    }
+
+    fn start(self, servers: usize) -> Cluster {
+        Cluster::start_placed(servers, |_, agent| self.place(agent))
+    }
+
+    fn try_count(self, agent: &Agent) -> Result<usize, String> {
+        let path = match self {
+            Self::Agent => "/v1/kv/w/?keys&consistent",
+            Self::Counter => "/counter",
+            Self::Notes => "/notes/w",
+        };
+        let response = agent.ask("GET", path, b"")?;
+        if response.status == 404 {
+            return Ok(0);
+        }
+        let body = response.ok()?;
+        Ok(if self == Self::Counter { body.parse().expect("a number") } else { body.matches('w').count() })
+    }
+
+    /// Writes until there have been this many writes. A write with an unknown outcome may overshoot that.
+    fn write_up_to(self, agent: &Agent, writes: usize) -> usize {
+        wait("the writes", || {
+            for number in self.try_count(agent)?..writes {
+                match self {
+                    Self::Agent => agent.ask("PUT", &format!("/v1/kv/w/{number}"), b"value"),
+                    Self::Counter => agent.ask("POST", "/counter", b""),
+                    Self::Notes => agent.ask("POST", "/notes/w", b"w"),
+                }?
+                .ok()?;
+            }
+            self.try_count(agent)
+        })
+    }
+
+    /// Waits until a linearizable read on each running server finds exactly this many writes.
+    fn assert_count(self, cluster: &Cluster, writes: usize) {
+        for server in cluster.running() {
+            let count = wait("a read", || self.try_count(&cluster.agents[server]));
+            assert_eq!(count, writes, "{self:?} on {}", cluster.agents[server].name);
+        }
+    }
+}
+
+/// Runs the command line against a server, and returns its output, as an error unless it exits with 0.
+fn cli(agent: &Agent, arguments: &[&str]) -> Result<String, String> {
+    let output = run(Command::new(binary()).args(arguments).args(["--http-addr", &agent.http]));
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    if output.status.success() { Ok(text) } else { Err(text) }
+}
+
+fn wait_for_event(cluster: &Cluster, server: usize, kind: &str, reason: &str) {
+    let agent = &cluster.agents[server];
+    wait(&format!("the event {kind} [{reason}]"), || {
+        let events = agent.ask("GET", "/v1/agent/autopilot/events?audit", b"")?.json();
+        let matches = |event: &serde_json::Value| {
+            event["Kind"] == kind && event["Reason"] == reason && event["Server"] == *agent.name
+        };
+        events
+            .as_array()
+            .is_some_and(|events| events.iter().any(matches))
+            .then_some(())
+            .ok_or(events.to_string())
+    });
+}
+
+/// The entries of a directory whose names contain `part`, sorted.
+fn entries(directory: &Path, part: &str) -> Vec<PathBuf> {
+    let found = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    let mut paths: Vec<_> = found
+        .filter(|entry| entry.file_name().to_string_lossy().contains(part))
+        .map(|entry| entry.path())
+        .collect();
+    paths.sort();
+    paths
+}
+
+/// Flips one bit in place.
+pub(crate) fn flip(path: &Path, offset: u64) {
+    use std::os::unix::fs::FileExt;
+    let (file, mut byte) =
+        (std::fs::File::options().read(true).write(true).open(path).expect("the file"), [0]);
+    file.read_exact_at(&mut byte, offset)
+        .and_then(|()| file.write_all_at(&[byte[0] ^ 1], offset))
+        .expect("the byte");
+}
+
+/// Damages the first frame of the newest log segment, which is always durable.
+pub(crate) fn damage_log(agent: &Agent) {
+    flip(&entries(&agent.data.join("log"), ".log").pop().expect("a segment"), 60);
+}
