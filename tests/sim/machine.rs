@@ -25,6 +25,8 @@ pub struct Machine {
     pub configuration: (LogIndex, Configuration),
     /// The newest snapshot from outside in its past: with it the history began anew. Zero if there was none.
     pub restored: EntryId,
+    /// An injected divergence, or zero. Snapshots carry it, and only the digest shows it.
+    pub flaw: u64,
 }
 
 /// A stored snapshot.
@@ -61,7 +63,10 @@ impl Machine {
         let head = [last.term.0, last.index.0, restored.term.0, restored.index.0, self.hash];
         let head = head.into_iter().chain([self.values.len() as u64]);
         let registers = self.registers.iter().flat_map(|(key, value)| [u64::from(key), value]);
-        let numbers = head.chain(self.values.iter().copied()).chain(registers);
+        let numbers = head
+            .chain(self.values.iter().copied())
+            .chain(registers)
+            .chain((self.flaw != 0).then_some(self.flaw));
         numbers.flat_map(u64::to_le_bytes).collect()
     }
 
@@ -75,14 +80,17 @@ impl Machine {
         let hash = numbers.next()?;
         let count = usize::try_from(numbers.next()?).ok()?;
         let values: Vec<u64> = numbers.by_ref().take(count).collect();
-        let mut registers = Vec::new();
-        while let Some(key) = numbers.next() {
-            registers.push((key.try_into().ok()?, numbers.next()?));
-        }
+        let numbers: Vec<u64> = numbers.collect();
+        let (pairs, flaw) = numbers.as_chunks::<2>();
+        let registers = pairs
+            .iter()
+            .map(|[key, value]| Some(((*key).try_into().ok()?, *value)))
+            .collect::<Option<_>>()?;
+        let flaw = flaw.first().copied().unwrap_or(0);
         let whole = rest.is_empty() && values.len() == count;
-        let registers = registers.into_iter().collect();
+
         let configuration = (meta.configuration_index, meta.configuration.clone());
-        whole.then_some(Self { last, hash, values, registers, configuration, restored })
+        whole.then_some(Self { last, hash, values, registers, configuration, restored, flaw })
     }
 
     /// This state as a snapshot from outside that stands for `meta`.
@@ -101,7 +109,9 @@ impl Machine {
             last: self.last,
             configuration: self.configuration.1.clone(),
             configuration_index: self.configuration.0,
-            size: 8 * (6 + self.values.len() + 2 * self.registers.iter().count()) as u64,
+            size: 8
+                * (6 + self.values.len() + 2 * self.registers.iter().count() + usize::from(self.flaw != 0))
+                    as u64,
         };
         Snapshot { meta, state: Arc::new(self.clone()) }
     }

@@ -65,6 +65,8 @@ pub enum Mutant {
     DeafForever,
     /// A server's timers stop after a restart (V1).
     TimersStop,
+    /// A server that differs from the leader is rebuilt, even if the majority agrees with it.
+    TrustsLeader,
     /// The core itself breaks a rule: the defect of this name.
     Core(&'static str),
     /// Autopilot breaks a rule.
@@ -75,7 +77,7 @@ pub enum Mutant {
 
 impl Mutant {
     /// Those around the core.
-    pub const AROUND: [Self; 26] = [
+    pub const AROUND: [Self; 27] = [
         Self::DiskLies,
         Self::VoteForgotten,
         Self::TermForgotten,
@@ -102,6 +104,7 @@ impl Mutant {
         Self::EarlyReads,
         Self::DeafForever,
         Self::TimersStop,
+        Self::TrustsLeader,
     ];
 
     /// All of them.
@@ -212,6 +215,7 @@ impl Mutant {
             Self::EarlyReads => "early-reads",
             Self::DeafForever => "deaf-forever",
             Self::TimersStop => "timers-stop",
+            Self::TrustsLeader => "trusts-leader",
         }
     }
 

@@ -259,7 +259,7 @@ impl World {
     }
 
     /// Damages what lies on a disk, where the others can do without that server for good.
-    fn rot(&mut self, node: usize, lasts: Duration) {
+    pub(crate) fn rot(&mut self, node: usize, lasts: Duration) {
         if self.servers[node].lost
             || self.servers[node].disk.files.is_none()
             || !self.can_lose(&BTreeSet::from([node]))

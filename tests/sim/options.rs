@@ -63,6 +63,8 @@ pub struct Options {
     pub aftermath: bool,
     /// Whether the real stores run on a simulated file system, or a model stands for them.
     pub files: bool,
+    /// Whether servers repair damage and divergence themselves. Otherwise the operator replaces a damaged server.
+    pub repairs: bool,
     /// The size of the log's segments.
     pub segment_bytes: u64,
     /// Another cluster on the same network, whose servers are taken for this one's.
@@ -96,6 +98,7 @@ impl Options {
         match r.random_range(0..100) {
             0..=11 => Self { neighbour: Some(Box::new(Self::beside(seed, events, chance(r, 400)))), ..alone },
             12..=21 => Self { older: true, ..alone },
+            22..=41 => Self { repairs: true, ..alone },
             _ => alone,
         }
     }
@@ -155,6 +158,7 @@ impl Options {
             drift: [0, 0, 2_000, 20_000][r.random_range(0..4)],
             aftermath: chance(&mut stream(seed, "aftermath"), 200),
             files: true,
+            repairs: false,
             segment_bytes: [200, 2_000, 20_000, 1 << 20][r.random_range(0..4)],
             neighbour: None,
             cluster: 0,
@@ -206,6 +210,7 @@ impl Options {
             autopilot: Some(Flight::from_seed(seed, base.config.heartbeat_interval, base.delay.1)),
             neighbour: None,
             older: false,
+            repairs: false,
             ..base
         }
         .with_standbys()
@@ -261,7 +266,7 @@ impl Options {
         match mutant {
             Mutant::Autopilot(_) => Self::flown(seed, events),
             Mutant::Policy(_) => Self::governed(seed, events),
-            Mutant::Core(_) => Self { files: false, ..Self::from_seed(seed, events) },
+            Mutant::Core(_) => Self { files: false, repairs: false, ..Self::from_seed(seed, events) },
             _ => Self::from_seed(seed, events),
         }
     }
@@ -300,6 +305,7 @@ impl Options {
             drift: 0,
             aftermath: false,
             files: !mutant.is_some_and(Mutant::spoils_disk),
+            repairs: false,
             segment_bytes: 4096,
             neighbour: None,
             cluster: 0,

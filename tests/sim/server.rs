@@ -143,6 +143,8 @@ pub struct SimServer {
     pub unfinished: VecDeque<(WriteId, Time)>,
     /// The state machine.
     pub machine: Machine,
+    /// The hash and the flaw of the state after each recently applied entry.
+    pub states: BTreeMap<EntryId, (u64, u64)>,
     /// Committed entries that are not applied yet.
     pub to_apply: VecDeque<Entry>,
     /// Whether a batch is being applied.
@@ -202,6 +204,7 @@ impl SimServer {
             log: LogImage::default(),
             unfinished: VecDeque::new(),
             machine: Machine::default(),
+            states: BTreeMap::new(),
             to_apply: VecDeque::new(),
             applying: false,
             idle_until: Time::ZERO,
@@ -250,6 +253,7 @@ impl SimServer {
         self.core = None;
         self.epoch += 1;
         self.machine = Machine::default();
+        self.states.clear();
         self.log = LogImage::default();
         self.unfinished.clear();
         self.to_apply.clear();

@@ -17,6 +17,7 @@ mod orders;
 mod perform;
 mod probing;
 mod refusals;
+mod repairs;
 mod report;
 mod restores;
 mod upgrades;
@@ -49,6 +50,7 @@ use crate::workload::Workload;
 pub use event::Event;
 use event::{Scheduled, node_of};
 pub use neighbour::Letter;
+pub use repairs::Repair;
 pub use report::{Failure, Report};
 
 /// A message filter of a directed scenario: true lets the request pass.
@@ -100,6 +102,7 @@ pub struct World {
     /// In which order cores hear of finished writes.
     reports_random: Random,
     operator: Random,
+    repairs_random: Random,
     /// States that the operator has kept. The first is that of a new cluster.
     backups: Vec<Arc<Machine>>,
     pause_random: Random,
@@ -157,6 +160,7 @@ impl World {
             disk_random: stream(options.seed, "disk"),
             reports_random: stream(options.seed, "reports"),
             operator: stream(options.seed, "operator"),
+            repairs_random: stream(options.seed, "repairs"),
             backups: vec![Arc::default()],
             pause_random: stream(options.seed, "pauses"),
             queue: BinaryHeap::new(),
@@ -188,6 +192,7 @@ impl World {
             world.schedule(world.options.fault_every, Event::Fault);
         }
         world.start_operator();
+        world.start_repairs();
         world.start_fleet();
         world.found_neighbour();
         world
@@ -380,6 +385,7 @@ impl World {
                 }
             }
             Event::Operate { lost, fresh } => self.operate(lost, fresh),
+            Event::Repair(step) => self.repair(step),
             Event::Moved { node } => self.tell_address(node),
             event @ (Event::Letter(_) | Event::Mistake | Event::PartWays) => self.meets(event),
             event @ (Event::Backup

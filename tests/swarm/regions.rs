@@ -33,6 +33,10 @@ fn the_fixed_seeds_reach_the_rare_events_of_raft() {
         "reads confirmed for followers",
         "refused: leadership lost",
         "commands with unknown fate",
+        "damaged servers rejoined",
+        "logs rewritten",
+        "diverged states rebuilt",
+        "differences only reported",
     ] {
         assert!(totals.coverage.get(rare).is_some_and(|count| *count > 0), "the seeds never reach: {rare}");
     }

@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use raft::core::{SnapshotMeta, Write};
 use raft::storage::{
-    DataDirectory, FileLog, FileSnapshots, FileSystem, LogOptions, LogStore, Recovered, SnapshotStore,
-    StorageError,
+    DataDirectory, FileLog, FileSnapshots, FileSystem, LogOptions, LogStore, Recovered, Scrubber,
+    SnapshotStore, StorageError,
 };
 use raft::testing::{Always, CrashChoice, Kept, LostPages, MemoryFileSystem, Torn};
 use raft::{EntryId, ServerId};
@@ -46,6 +46,7 @@ pub struct Files {
 struct Open {
     log: FileLog,
     snapshots: FileSnapshots,
+    scrubber: Scrubber,
 }
 
 /// What a start found.
@@ -259,7 +260,7 @@ impl Files {
         let recovered = log.recover()?;
         let newest = recovered.newest_snapshot(&snapshots)?;
         let snapshot = newest.map(|meta| read_snapshot(&snapshots, meta.last)).transpose()?;
-        self.open = Some(Open { log, snapshots });
+        self.open = Some(Open { log, snapshots, scrubber: directory.scrubber() });
         Ok(Found { recovered, snapshot })
     }
 
@@ -288,6 +289,34 @@ impl Files {
             }
         }
         Some(self.damaged(&path, offset, false))
+    }
+
+    /// Flips a bit in the log of a running server, and repairs it from `state`.
+    ///
+    /// # Errors
+    /// Scrubbing reports sound files or misses the damage, or the repair fails.
+    pub fn damage_and_rewrite(&mut self, random: &mut Random, state: &Recovered) -> Result<(), String> {
+        let Some((path, range)) = self.sealed_bytes(random) else { return Ok(()) };
+        let Some(Open { log, scrubber, .. }) = &mut self.open else { return Ok(()) };
+        let scrub = || scrubber.files()?.iter().try_for_each(|file| scrubber.check(file, |_| Ok(())));
+        scrub().map_err(|error| format!("scrubbing reports sound files: {error}"))?;
+        self.fs.flip(&path, random.random_range(0..range), 1 << random.random_range(0..8));
+        if scrub().is_ok() {
+            return Err(format!("scrubbing misses the damage in {}", path.display()));
+        }
+        log.rewrite(state)
+            .and_then(|()| scrub())
+            .map_err(|error| format!("the repair of the log fails: {error}"))
+    }
+
+    /// Replaces damaged data with another server's snapshot.
+    ///
+    /// # Errors
+    /// The replacement fails.
+    pub fn replace_damaged(&mut self, snapshot: &Snapshot, suffix: &str) -> Result<(), StorageError> {
+        let mut directory = DataDirectory::open_on(Arc::new(self.fs.clone()), DATA)?;
+        self.rotten = false;
+        directory.replace_damaged(&snapshot.meta, &mut snapshot.state.encode().as_slice(), suffix)
     }
 
     fn damaged(&mut self, path: &Path, offset: u64, length: bool) -> Damage {

@@ -7,7 +7,7 @@ use crate::machine::Snapshot;
 use crate::nemesis::Strike;
 use crate::pilot::Flying;
 use crate::server::{Reading, Received};
-use crate::world::Letter;
+use crate::world::{Letter, Repair};
 
 /// Something that will happen.
 #[derive(Clone, Debug)]
@@ -215,6 +215,8 @@ pub enum Event {
     Mistake,
     /// The operator looks for members that are none of its servers.
     PartWays,
+    /// A step of the servers' self-repair.
+    Repair(Repair),
     /// A client does something.
     Client,
     /// A fault begins.
@@ -279,6 +281,7 @@ pub(super) fn node_of(event: &Event) -> Option<usize> {
         | Event::Replace { .. }
         | Event::Operate { .. }
         | Event::Moved { .. }
+        | Event::Repair(_)
         | Event::Backup
         | Event::Letter(_)
         | Event::Mistake

@@ -30,6 +30,7 @@ impl World {
         let id = self.servers[node].peer.id.clone();
         match self.servers[node].disk.start(&mut self.disk_random, &id) {
             Ok(Start::Sound) => {}
+            Ok(Start::Refused(_)) if self.options.repairs => return self.await_rejoin(node),
             Ok(Start::Refused(error)) => return self.lose(node, &error),
             Err(sentence) => return self.judge("disk", Err(sentence)),
         }

@@ -330,6 +330,7 @@ impl World {
             let verdict = self.checks.clients.applies(value(entry), place);
             self.judge("clients", verdict);
         }
+        self.record_state(node);
         self.answer_proposal(node, entry, answer);
     }
 
@@ -394,7 +395,7 @@ impl World {
         }
     }
 
-    fn restore(&mut self, node: usize, meta: &SnapshotMeta) {
+    pub(super) fn restore(&mut self, node: usize, meta: &SnapshotMeta) {
         self.cover("snapshots installed");
         let server = &mut self.servers[node];
         let Ok(Some(snapshot)) = server.disk.read_snapshot(meta.last) else {
@@ -406,6 +407,7 @@ impl World {
         let before = std::mem::replace(&mut server.machine, (*snapshot.state).clone());
         let (before, applied) = (before.restored, before.last.index);
         server.to_apply.retain(|entry| entry.id.index > index);
+        server.states.clear();
         let epoch = server.epoch;
         self.note_rescue(before, &snapshot.state);
         self.judge_going_back(node, (before, applied), index);

@@ -1,0 +1,233 @@
+//! Self-repair: damaged files and diverged states, and what a node does about them.
+//!
+//! The other invariants keep holding meanwhile, so no acknowledged write is lost. This adds one: no sound server is
+//! rebuilt while the sound ones are a majority.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use raft::ServerId;
+use raft::core::Input;
+use raft::digest::{self, Digest, Verdict};
+use raft::storage::Recovered;
+use rand::RngExt;
+
+use super::{Event, World};
+use crate::check::liveness;
+use crate::disk::files::Files;
+use crate::mutant::Mutant;
+use crate::random::{chance, fold_number};
+
+const INTERVAL: Duration = Duration::from_millis(150);
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+const REBUILD_ATTEMPTS: u32 = 50;
+/// How many recent states of a server can be compared.
+const STATES_KEPT: usize = 64;
+
+/// A step of self-repair.
+#[derive(Clone, Copy, Debug)]
+pub enum Repair {
+    /// The leader compares the states, and a fault may follow.
+    Verify,
+    /// A server with damaged data looks for a leader to copy from.
+    Rejoin {
+        /// The damaged server.
+        node: usize,
+    },
+    /// A diverged server tries to replace its state.
+    Rebuild {
+        /// The diverged server.
+        node: usize,
+        /// A server of the majority.
+        source: usize,
+        /// The attempts that remain.
+        attempts: u32,
+    },
+}
+
+impl World {
+    pub(super) fn start_repairs(&mut self) {
+        if self.options.repairs {
+            self.schedule(INTERVAL, Event::Repair(Repair::Verify));
+        }
+    }
+
+    pub(super) fn await_rejoin(&mut self, node: usize) {
+        self.schedule(RETRY_PAUSE, Event::Repair(Repair::Rejoin { node }));
+    }
+
+    pub(super) fn record_state(&mut self, node: usize) {
+        let server = &mut self.servers[node];
+        if self.options.repairs {
+            server.states.insert(server.machine.last, (server.machine.hash, server.machine.flaw));
+            if server.states.len() > STATES_KEPT {
+                server.states.pop_first();
+            }
+        }
+    }
+
+    pub(super) fn repair(&mut self, step: Repair) {
+        match step {
+            Repair::Verify => {
+                self.verify();
+                if self.has_faults() {
+                    self.inject_damage();
+                }
+                self.start_repairs();
+            }
+            Repair::Rejoin { node } => self.rejoin(node),
+            Repair::Rebuild { node, source, attempts } => {
+                if !self.rebuild(node, source) && attempts > 0 {
+                    self.schedule(
+                        RETRY_PAUSE,
+                        Event::Repair(Repair::Rebuild { node, source, attempts: attempts - 1 }),
+                    );
+                }
+            }
+        }
+    }
+
+    fn inject_damage(&mut self) {
+        let node = self.repairs_random.random_range(0..self.servers.len());
+        let dice = self.repairs_random.random_range(0..10);
+        if !self.servers[node].is_up() || self.servers[node].disk.is_doomed() {
+            return;
+        }
+        let flawed = self.servers.iter().filter(|server| server.machine.flaw != 0).count();
+        match dice {
+            0 => self.rot(node, INTERVAL),
+            1 | 2 => self.damage_running_log(node),
+            // Equal flaws can form a majority.
+            3..=6 if flawed == 0 || dice == 3 => {
+                self.servers[node].machine.flaw = self.repairs_random.random_range(1..3);
+                self.cover("states diverged");
+            }
+            _ => {}
+        }
+    }
+
+    fn damage_running_log(&mut self, node: usize) {
+        let disk = &mut self.servers[node].disk;
+        let (base, entries, commit) =
+            (disk.log.base, disk.log.entries.iter().cloned().collect(), disk.log.commit);
+        let state = Recovered { hard_state: disk.hard_state.clone(), base, entries, commit };
+        if let Some(files) = &mut disk.files {
+            let verdict = files.damage_and_rewrite(&mut self.repairs_random, &state);
+            self.judge("repair", verdict);
+            self.cover("logs rewritten");
+        }
+    }
+
+    fn rejoin(&mut self, node: usize) {
+        if self.servers[node].is_up() || !self.servers[node].disk.files.as_ref().is_some_and(Files::is_rotten)
+        {
+            return;
+        }
+        // This stands for the linearizable read before the snapshot.
+        let is_current = |leader: &usize| {
+            let server = &self.servers[*leader];
+            server.core.as_ref().is_some_and(|core| core.commit_index() == server.machine.last.index)
+                && self
+                    .servers
+                    .iter()
+                    .filter_map(|other| other.core.as_ref())
+                    .all(|core| core.commit_index() <= server.machine.last.index)
+        };
+        let Some(leader) = liveness::ready_leader(&self.servers).filter(is_current) else {
+            return self.await_rejoin(node);
+        };
+        let (snapshot, suffix) =
+            (self.servers[leader].machine.snapshot(), format!("damaged-{}", self.servers[node].past.len()));
+        let Some(mut files) = self.servers[node].disk.files.take() else { return };
+        let replaced = files.replace_damaged(&snapshot, &suffix);
+        self.judge("repair", replaced.map_err(|error| error.to_string()));
+        self.wipe(node);
+        (self.servers[node].disk.files, self.servers[node].disk.snapshots) = (Some(files), vec![snapshot]);
+        self.cover("damaged servers rejoined");
+        self.start(node);
+    }
+
+    /// Compares the states at the latest entry that the most members have applied. Some responses are lost.
+    fn verify(&mut self) {
+        let Some(leader) = liveness::ready_leader(&self.servers) else { return };
+        let Some(members) = self.servers[leader].core.as_ref().map(|core| core.configuration().clone())
+        else {
+            return;
+        };
+        let holders = |id| self.servers.iter().filter(|server| server.states.contains_key(id)).count();
+        let Some(at) = self.servers[leader].states.keys().max_by_key(|id| holders(id)).copied() else {
+            return;
+        };
+        let states: BTreeMap<ServerId, (u64, u64)> = self
+            .servers
+            .iter()
+            .filter_map(|server| Some((server.id().clone(), *server.states.get(&at)?)))
+            .collect();
+        let mut digests: BTreeMap<_, _> = states
+            .iter()
+            .map(|(id, (hash, flaw))| (id.clone(), Digest::new(0, fold_number(*hash, *flaw))))
+            .collect();
+        digests.retain(|_, _| !chance(&mut self.repairs_random, 30));
+        let diverged = match digest::compare(&members, &digests) {
+            Verdict::Agree | Verdict::Incomplete => return,
+            Verdict::Diverged(diverged) => diverged,
+            _ if self.options.mutant == Some(Mutant::TrustsLeader) => {
+                let own = digests.get(self.servers[leader].id());
+                digests.iter().filter(|(_, digest)| Some(*digest) != own).map(|(id, _)| id.clone()).collect()
+            }
+            _ => return self.cover("differences only reported"),
+        };
+        let is_sound = |id: &ServerId| states.get(id).is_some_and(|(_, flaw)| *flaw == 0);
+        let is_flawed = |id: &ServerId| states.get(id).is_some_and(|(_, flaw)| *flaw != 0);
+        let are_flaws_a_minority = 2 * members.all_servers().filter(|server| is_flawed(&server.id)).count()
+            <= members.all_servers().count();
+        let position = |id: &ServerId| self.servers.iter().position(|server| server.id() == id);
+        let source = members
+            .all_servers()
+            .find(|server| !diverged.contains(&server.id))
+            .and_then(|server| position(&server.id));
+        let nodes: Vec<usize> = diverged.iter().filter_map(position).collect();
+        if let Some(sound) = diverged.iter().find(|id| is_sound(id)).filter(|_| are_flaws_a_minority) {
+            return self
+                .judge("repair", Err(format!("{sound} is rebuilt although its state at {at} is sound")));
+        }
+        for (node, source) in nodes.into_iter().filter_map(|node| Some((node, source?))) {
+            self.repair(Repair::Rebuild { node, source, attempts: REBUILD_ATTEMPTS });
+        }
+    }
+
+    /// Does what the driver does with a replacement, and returns whether the snapshot met its conditions.
+    fn rebuild(&mut self, node: usize, source: usize) -> bool {
+        let (server, snapshot) = (&self.servers[node], self.servers[source].machine.snapshot());
+        let (Some(core), last) = (&server.core, snapshot.meta.last) else { return false };
+        let is_busy = server.snapshotting
+            || server.restoring > 0
+            || server.storing.is_some()
+            || core.is_abandoning_restore();
+        let is_newer = last.index >= server.machine.last.index
+            && core.snapshot().is_none_or(|own| own.last.index < last.index);
+        let is_committed = last.index <= core.commit_index() && core.term_at(last.index) == Some(last.term);
+        if is_busy
+            || server.disk.is_doomed()
+            || server.paused_until > self.now
+            || !is_newer
+            || !is_committed
+            || last.index.0 == 0
+        {
+            return false;
+        }
+        match self.servers[node].disk.store(snapshot) {
+            Ok(Some(meta)) => {
+                let verdict = self.specification.stored(node, &meta);
+                self.judge("specification", verdict);
+                self.restore(node, &meta);
+                self.step(node, Input::SnapshotTaken { meta });
+                self.servers[node].core.iter_mut().for_each(raft::core::RaftCore::compact_to_snapshot);
+                self.step(node, Input::Tick);
+                self.cover("diverged states rebuilt");
+            }
+            stored => self.judge("repair", stored.map(drop)),
+        }
+        true
+    }
+}
