@@ -201,8 +201,10 @@ fn every_endpoint_is_documented_with_an_example() {
         .iter()
         .filter(|path| {
             let fixed = path.split('{').next().expect("a path begins somewhere").trim_end_matches('/');
-            // The first stops the server, and the agent does not serve the others. Other tests call them.
-            let shown = ["/v1/agent/leave", "/v1/agent/propose", "/v1/agent/check"].contains(path)
+            // `leave` stops the server, and only servers call the internal endpoints. Other tests call them.
+            let is_internal = |line: &str| line.contains(fixed) && line.contains("internal");
+            let shown = **path == "/v1/agent/leave"
+                || document.lines().any(is_internal)
                 || examples.iter().any(|example| example.contains(fixed));
             !(shown && document.contains(fixed))
         })

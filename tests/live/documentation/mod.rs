@@ -113,6 +113,7 @@ fn the_examples_of_the_readme_do_what_it_shows() {
 #[ignore = "slow"]
 fn the_runbooks_do_what_they_show() {
     assert!(check("docs/operations.md") >= 5);
+    assert!(check("docs/backups.md") >= 2);
 }
 
 #[test]
