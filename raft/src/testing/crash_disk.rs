@@ -135,6 +135,16 @@ impl NameChange {
     fn is_void_after(&self, removal: &Self) -> bool {
         removal.node.is_none() && self.order < removal.order && self.path.starts_with(&removal.path)
     }
+
+    /// Follows a later rename of the directory that this change is inside.
+    fn move_with(&mut self, rename: &Self) {
+        let Some(old) = rename.gone.as_ref().filter(|_| self.order < rename.order) else { return };
+        for path in std::iter::once(&mut self.path).chain(&mut self.gone) {
+            if let Ok(rest) = path.strip_prefix(old) {
+                *path = rename.path.join(rest);
+            }
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -428,6 +438,7 @@ impl Disk {
         for change in &done {
             apply_name(&mut self.durable_names, change);
             self.pending_names.retain(|other| !other.is_void_after(change));
+            self.pending_names.iter_mut().for_each(|other| other.move_with(change));
         }
         self.free_unnamed();
         Ok(())
