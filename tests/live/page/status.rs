@@ -91,6 +91,16 @@ fn the_healthy_banner_needs_a_current_healthy_state_without_notes() {
         intercept(&mut browser, "autopilot/state", &response);
         wait_for_headline(&mut browser, headline);
     }
+    let backup = "LastBackup: {TimeUnixMs: 1, Node: '<b>n7'}";
+    intercept(
+        &mut browser,
+        "autopilot/state",
+        &format!("Response.json({{...await (await real()).json(), {backup}}})"),
+    );
+    wait("the last backup", || {
+        let shown = browser.run("document.body.innerText").to_string();
+        (shown.contains("last backup") && shown.contains("on <b>n7")).then_some(()).ok_or(shown)
+    });
 
     // One request hangs, and none fails.
     intercept(
