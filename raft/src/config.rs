@@ -13,6 +13,8 @@ const DURATION_LIMIT: Duration = Duration::from_secs(365 * 24 * 3600);
 const PROPOSAL_QUEUE_LIMIT: usize = 1 << 20;
 /// The default of [`Config::snapshot_threshold`]. This exact value also selects adaptive scheduling.
 pub(crate) const SNAPSHOT_THRESHOLD: u64 = 16_384;
+/// The default of [`Config::snapshot_threshold_bytes`]. This exact value also lets the log grow with the state.
+pub(crate) const SNAPSHOT_THRESHOLD_BYTES: usize = 64 << 20;
 
 /// The settings of one server. They should be the same on every member. No duration may exceed 365 days.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,15 +64,19 @@ pub struct Config {
     /// Take a snapshot once this many entries were applied since the last. At least 1.
     ///
     /// The default, 16,384, is adaptive: a large state is not written again until the new entries are as
-    /// large as the last snapshot or reach `snapshot_threshold_bytes`. Servers also stagger their snapshots,
-    /// so each may take one somewhat earlier. Any other value is used exactly.
+    /// large as the last snapshot. Servers also stagger their snapshots, so each may take one somewhat earlier or
+    /// later. Any other value is used exactly.
     pub snapshot_threshold: u64,
     /// How long after a snapshot `snapshot_threshold` is checked again, times a random factor of 1 to 2, so
     /// that servers do not take snapshots at the same time. Default 500 ms; zero checks continuously.
     pub snapshot_interval: Duration,
     /// Take a snapshot immediately when the entries applied since the last one reach this many bytes. At most
     /// half as many bytes of trailing log are kept, or up to half of `log_bytes_max` for followers that still
-    /// need them. Default 64 MiB.
+    /// need them.
+    ///
+    /// The default, 64 MiB, bounds only the log in memory: a [`FileLog`](crate::storage::FileLog) grows on disk to
+    /// the size of a larger state. With both default thresholds, a [durable state machine](crate::StateMachine) takes
+    /// snapshots only on demand. Any other value is used exactly.
     pub snapshot_threshold_bytes: usize,
     /// Entries kept after compaction for followers that lag slightly. Default 10,240.
     pub trailing_logs: u64,
@@ -123,7 +129,7 @@ impl Default for Config {
             command_bytes_max: 8 << 20,
             snapshot_threshold: SNAPSHOT_THRESHOLD,
             snapshot_interval: Duration::from_millis(500),
-            snapshot_threshold_bytes: 64 << 20,
+            snapshot_threshold_bytes: SNAPSHOT_THRESHOLD_BYTES,
             trailing_logs: 10_240,
             snapshots_retained: 2,
             proposal_queue: 8_192,

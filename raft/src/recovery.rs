@@ -28,15 +28,16 @@ use std::path::{Path, PathBuf};
 
 use raft_types::{
     ClusterId, Configuration, ConfigurationError, EntryId, Incarnation, LogIndex, Server, ServerAddress,
-    ServerId, Suffrage, Term,
+    ServerId, Suffrage,
 };
 use serde::Deserialize;
 
-use crate::core::{Entry, EntryKind, HardState, SnapshotMeta, Write, WriteId};
+use crate::core::{Entry, EntryKind, HardState, RestoreError, SnapshotMeta, Write, WriteId};
 use crate::state_machine::StateMachine;
 use crate::state_machine::persistence::{self, Persistence, RestoreFailure};
 use crate::storage::{
-    DataDirectory, FileSystem, LogOptions, LogStore, Recovered, SnapshotStore, StdFileSystem, StorageError,
+    DataDirectory, FileSystem, LazyLog, LogOptions, LogStore, Origin, Recovered, SnapshotStore,
+    StdFileSystem, StorageError,
 };
 
 /// The name of the recovery file in the data directory.
@@ -235,17 +236,17 @@ pub fn recover_cluster(
     configuration.validate()?;
     // An earlier configuration names incarnations of the old cluster, with which no server could vote.
     let configuration = &configuration.for_bootstrap();
-    let Stored { hard_state, snapshot, tail, last, continues } = read(log, snapshots)?;
+    let Stored { hard_state, origin, tail, last, continues } = read(log, snapshots)?;
     if last.index == LogIndex::ZERO {
         return Err(RecoverError::Empty);
     }
-    let (meta, repeated) = match snapshot {
-        Some(meta) if tail.is_empty() && is_recovery_to(&meta, configuration) => (meta, true),
-        found => {
+    let (meta, repeated) = match &origin.snapshot {
+        Some(meta) if meta.last == last && is_recovery_to(meta, configuration) => (meta.clone(), true),
+        _ => {
             let id = recovered_entry(last)?;
-            let before = found.as_ref().map_or(0, |meta| meta.configuration.raw_cluster_id());
+            let before = origin.meta().map_or(0, |meta| meta.configuration.raw_cluster_id());
             let forced = forced(before, last, configuration);
-            replay(snapshots, machine, found.as_ref(), &tail, id)?;
+            replay(snapshots, machine, &origin, &tail, id)?;
             (store_snapshot(snapshots, machine, id, &forced)?, false)
         }
     };
@@ -266,8 +267,8 @@ pub fn recover_cluster(
 /// The contents of a stopped server's stores.
 struct Stored {
     hard_state: HardState,
-    snapshot: Option<SnapshotMeta>,
-    /// The entries after the snapshot.
+    origin: Origin,
+    /// The entries after the origin.
     tail: Vec<Entry>,
     last: EntryId,
     /// Whether the log holds the snapshot's last entry. Otherwise the snapshot was about to replace it.
@@ -275,19 +276,16 @@ struct Stored {
 }
 
 fn read(log: &mut dyn LogStore, snapshots: &dyn SnapshotStore) -> Result<Stored, RecoverError> {
-    let recovered = log.recover()?;
-    let snapshot = recovered.newest_snapshot(snapshots)?;
-    let Recovered { hard_state, base, entries, .. } = recovered;
-    let from = snapshot.as_ref().map_or_else(EntryId::default, |meta| meta.last);
-    // As in `RaftCore::restore`: if the snapshot has a newer term, the log belongs to an abandoned history.
-    if base.index > from.index && base.term >= from.term {
-        return Err(RecoverError::Gap { base, snapshot: from });
-    }
-    let continues = term_at(base, &entries, from.index) == Some(from.term);
+    let log = LazyLog::from(log.recover()?);
+    let origin = log
+        .origin(snapshots)?
+        .map_err(|RestoreError { base, snapshot }| RecoverError::Gap { base, snapshot })?;
+    let (from, continues) = (origin.last(), log.holds(origin.last()));
+    let Recovered { hard_state, entries, .. } = log.recent;
     let tail: Vec<Entry> =
         entries.into_iter().filter(|entry| continues && entry.id.index > from.index).collect();
     let last = tail.last().map_or(from, |entry| entry.id);
-    Ok(Stored { hard_state, snapshot, tail, last, continues })
+    Ok(Stored { hard_state, origin, tail, last, continues })
 }
 
 /// Returns the last entry and the latest configuration of a stopped server, to compare it with other survivors. `log`
@@ -299,12 +297,12 @@ pub fn last_stored(
     log: &mut dyn LogStore,
     snapshots: &dyn SnapshotStore,
 ) -> Result<(EntryId, Configuration), RecoverError> {
-    let Stored { snapshot, tail, last, .. } = read(log, snapshots)?;
+    let Stored { origin, tail, last, .. } = read(log, snapshots)?;
     let logged = tail.into_iter().rev().find_map(|entry| match entry.kind {
         EntryKind::Configuration(configuration) => Some(configuration),
         _ => None,
     });
-    Ok((last, logged.or_else(|| snapshot.map(|meta| meta.configuration)).unwrap_or_default()))
+    Ok((last, logged.or_else(|| origin.meta().map(|meta| meta.configuration.clone())).unwrap_or_default()))
 }
 
 /// Returns the configuration with the id of the recovered cluster.
@@ -342,14 +340,6 @@ fn epoch(before: u64, last: EntryId, configuration: &Configuration) -> u64 {
     ClusterId::recovered(hash).0
 }
 
-fn term_at(base: EntryId, entries: &[Entry], index: LogIndex) -> Option<Term> {
-    if index == base.index {
-        return Some(base.term);
-    }
-    let offset = index.0.checked_sub(base.index.0 + 1)?;
-    entries.get(usize::try_from(offset).ok()?).map(|entry| entry.id.term)
-}
-
 pub(crate) fn recovered_entry(last: EntryId) -> Result<EntryId, RecoverError> {
     let term = last.term.0.checked_add(RECOVERY_TERMS);
     let index = last.index.0.checked_add(1);
@@ -362,7 +352,7 @@ pub(crate) fn recovered_entry(last: EntryId) -> Result<EntryId, RecoverError> {
 fn replay(
     snapshots: &dyn SnapshotStore,
     machine: &mut dyn StateMachine,
-    snapshot: Option<&SnapshotMeta>,
+    origin: &Origin,
     tail: &[Entry],
     recovered: EntryId,
 ) -> Result<(), RecoverError> {
@@ -372,8 +362,8 @@ fn replay(
         return Ok(());
     }
     let persistence = if applied.is_some() { Persistence::Checkpointed } else { Persistence::Memory };
-    let from = snapshot.map_or_else(EntryId::default, |meta| meta.last);
-    let held = applied.and_then(|applied| persistence::included(applied, from, tail));
+    let held = applied.and_then(|applied| included(applied, origin.last(), tail));
+    let snapshot = if held.is_none() { origin.to_restore(applied.unwrap_or_default())? } else { None };
     match (snapshot, held, applied) {
         (Some(meta), None, _) => {
             persistence.restore(machine, snapshots, meta).map_err(|failure| match failure {
@@ -388,6 +378,12 @@ fn replay(
         _ => {}
     }
     apply_tail(machine, persistence, &tail[held.unwrap_or(0)..], recovered).map_err(RecoverError::Apply)
+}
+
+/// Returns how many of the entries after the origin a state at `applied` includes. `None` if that state is behind the
+/// origin or does not belong to this log.
+fn included(applied: EntryId, origin: EntryId, tail: &[Entry]) -> Option<usize> {
+    std::iter::once(origin).chain(tail.iter().map(|entry| entry.id)).position(|id| id == applied)
 }
 
 /// Applies entries, and commits once, at `recovered`.

@@ -12,6 +12,7 @@ mod application;
 mod batches;
 mod clock;
 mod cluster;
+mod compaction;
 mod driver_simulation;
 mod durable;
 mod election;

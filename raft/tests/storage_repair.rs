@@ -36,10 +36,11 @@ fn start(fs: &MemoryFileSystem) -> Result<(FileLog, Recovered, Option<EntryId>),
     let recovered = log.recover()?;
     let snapshot = recovered.newest_snapshot(&snapshots)?.map(|meta| meta.last);
     snapshot.map(|last| snapshots.open(last)).transpose()?;
+    snapshots.load_checkpoint()?;
     Ok((log, recovered, snapshot))
 }
 
-/// A log of three segments and a snapshot, all durable.
+/// A log of three segments, a snapshot and a checkpoint, all durable.
 fn stored() -> MemoryFileSystem {
     let fs = MemoryFileSystem::new();
     let mut log = start(&fs).unwrap().0;
@@ -51,6 +52,7 @@ fn stored() -> MemoryFileSystem {
     let mut sink = directory(&fs).unwrap().snapshots(2).unwrap().create(&meta(4)).unwrap();
     sink.write_all(b"state").unwrap();
     sink.finish().unwrap();
+    directory(&fs).unwrap().snapshots(2).unwrap().store_checkpoint(&meta(6)).unwrap();
     fs.crash(&mut Always { kept: Kept::ALL, names: true });
     fs
 }
@@ -132,7 +134,10 @@ fn replacing_damaged_data_never_leaves_an_empty_directory() {
         |fs: &MemoryFileSystem, suffix| directory(fs)?.replace_damaged(&meta(20), &mut &b"newer"[..], suffix);
     let sound = stored();
     let (_, old, _) = start(&sound.image()).unwrap();
-    let state = files(&sound, "data/snapshots".as_ref()).pop().unwrap();
+    let state = files(&sound, "data/snapshots".as_ref())
+        .into_iter()
+        .find(|path| path.ends_with("state.bin"))
+        .unwrap();
     for damaged in [files(&sound, "data/log".as_ref()).remove(0), state] {
         for mut crash in CRASHES {
             for operations in 0.. {

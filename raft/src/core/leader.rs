@@ -137,7 +137,7 @@ impl RaftCore {
         }
     }
 
-    fn progress(&self, id: &ServerId) -> Option<&super::progress::Progress> {
+    pub(super) fn progress(&self, id: &ServerId) -> Option<&super::progress::Progress> {
         match &self.role {
             RoleState::Leader(leader) => leader.followers.get(id),
             RoleState::Follower | RoleState::Candidate(_) => None,

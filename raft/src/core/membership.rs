@@ -16,12 +16,20 @@ use super::role::RoleState;
 pub(super) struct Configurations(Vec<(LogIndex, Configuration)>);
 
 impl Configurations {
-    pub(super) fn recompute(snapshot: Option<&SnapshotMeta>, log: &Log) -> Self {
+    /// `evicted` are those between the snapshot and the log in memory.
+    pub(super) fn recompute(
+        snapshot: Option<&SnapshotMeta>,
+        evicted: &[(LogIndex, Configuration)],
+        log: &Log,
+    ) -> Self {
         let first = snapshot.map_or_else(
             || (LogIndex::ZERO, Configuration::default()),
             |meta| (meta.configuration_index, meta.configuration.clone()),
         );
         let mut all = Self(vec![first]);
+        for (index, configuration) in evicted {
+            all.push(*index, configuration.clone());
+        }
         for entry in log.iter_from(log.base().index.next()) {
             if let EntryKind::Configuration(configuration) = entry.kind() {
                 all.push(entry.id.index, configuration.clone());

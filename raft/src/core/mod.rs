@@ -4,7 +4,7 @@
 //! no clock, does no I/O, and draws randomness only from the seed given at construction, so that a simulator
 //! can run it.
 //!
-//! **Invariants**, asserted after every step: compacted ≤ snapshot ≤ commit ≤ last; the active configuration
+//! **Invariants**, asserted after every step: compacted ≤ commit ≤ last, and snapshot ≤ commit; the active configuration
 //! is the latest one in the snapshot and log; a follower's match index never exceeds the leader's last index.
 //! No effect is emitted before the writes it depends on are reported durable.
 //!
@@ -12,11 +12,12 @@
 //!
 //! Reading order: [`Input`] and [`Effect`], [`Request`] and [`Response`], this file, `election`, `follower`,
 //! `leader`, `membership`, `cluster`, `incarnation`, `catch_up`, `transfer`, `applied`, `read`,
-//! `follower_read`, `lease`, `snapshot`, `restore`.
+//! `follower_read`, `lease`, `snapshot`, `compaction`, `restore`.
 
 mod applied;
 mod catch_up;
 mod cluster;
+mod compaction;
 mod election;
 pub(crate) mod entries;
 mod follower;
@@ -46,6 +47,7 @@ use rand::rngs::Xoshiro256PlusPlus;
 use crate::config::Config;
 
 pub use crate::deprecated::core::*;
+pub use compaction::Prefix;
 pub use io::{
     Effect, Event, HardState, Input, Outcome, Peer, Refusal, ReplyToken, RequestId, Role, Sequence, Write,
     WriteId,
@@ -54,6 +56,7 @@ pub use message::{Entry, EntryKind, ExpectedPeer, Features, Request, Response, S
 pub use status::{FollowerView, Status};
 
 use applied::{ApplyMark, Freshness};
+use compaction::Compaction;
 use follower::Claim;
 use follower_read::FollowerReads;
 use incarnation::KnownHeld;
@@ -94,6 +97,20 @@ pub struct RestoreError {
     pub snapshot: EntryId,
 }
 
+impl RestoreError {
+    /// Fails if a log that starts after `base` does not continue the snapshot.
+    ///
+    /// A gap is allowed if the snapshot has a higher term than the base: the cluster continued without a restore that
+    /// only this server applied, so the log is obsolete.
+    pub(crate) fn check(base: EntryId, snapshot: EntryId) -> Result<(), Self> {
+        if base.index > snapshot.index && base.term >= snapshot.term {
+            Err(Self { base, snapshot })
+        } else {
+            Ok(())
+        }
+    }
+}
+
 /// One server's consensus state.
 #[derive(Debug)]
 pub struct RaftCore {
@@ -121,12 +138,7 @@ pub struct RaftCore {
     applied: LogIndex,
     apply_mark: ApplyMark,
     snapshot: Option<SnapshotMeta>,
-    /// Bytes of the applied entries that are in no snapshot yet.
-    bytes_since_snapshot: usize,
-    /// The target index of incremental log compaction.
-    compact_to: LogIndex,
-    /// When the next compaction step is due.
-    compact_due: Time,
+    compaction: Compaction,
     restore: Restore,
     configurations: Configurations,
     writes: Writes,
@@ -159,12 +171,28 @@ impl RaftCore {
         persisted: Persisted,
         effects: &mut Vec<Effect>,
     ) -> Result<Self, RestoreError> {
+        Self::restore_with(me, config, seed, now, (Prefix::default(), persisted), effects)
+    }
+
+    /// Like [`RaftCore::restore`], for entries that do not follow the snapshot directly. The state machine must hold the
+    /// checkpoint, if there is one.
+    ///
+    /// # Errors
+    /// Entries are missing before the log, and the prefix does not account for them.
+    pub fn restore_with(
+        me: Peer,
+        config: &Config,
+        seed: u64,
+        now: Time,
+        (prefix, persisted): (Prefix, Persisted),
+        effects: &mut Vec<Effect>,
+    ) -> Result<Self, RestoreError> {
         let Persisted { mut hard_state, snapshot, base, entries, commit } = persisted;
-        let snapshot_last = snapshot.as_ref().map_or_else(EntryId::default, |meta| meta.last);
-        // A gap is allowed if the snapshot has a higher term than the log's base: the cluster continued
-        // without a restore that only this server applied, so the log is obsolete.
-        if base.index > snapshot_last.index && base.term >= snapshot_last.term {
-            return Err(RestoreError { base, snapshot: snapshot_last });
+        let origin = prefix.checkpoint.as_ref().or(snapshot.as_ref());
+        let snapshot_last = origin.map_or_else(EntryId::default, |meta| meta.last);
+        let gap = RestoreError::check(base, snapshot_last);
+        if prefix.evicted_bytes == 0 {
+            gap?;
         }
         let log = Log::new(base, entries);
         // The server crashed after storing a leader's snapshot but before persisting its incarnation.
@@ -177,7 +205,7 @@ impl RaftCore {
         }
         let durable = log.last().index;
         let mut core = Self {
-            configurations: Configurations::recompute(snapshot.as_ref(), &log),
+            configurations: Configurations::recompute(origin, &prefix.configurations, &log),
             me,
             config: config.clone(),
             rng: Xoshiro256PlusPlus::seed_from_u64(seed),
@@ -197,9 +225,7 @@ impl RaftCore {
             applied: snapshot_last.index,
             apply_mark: ApplyMark::new(snapshot_last.index, now),
             snapshot,
-            bytes_since_snapshot: 0,
-            compact_to: LogIndex::ZERO,
-            compact_due: now,
+            compaction: Compaction::new(prefix, base.index, now),
             restore: Restore::new(snapshot_last.index),
             writes: Writes::new(durable),
             known_held: KnownHeld::new(),
@@ -211,16 +237,16 @@ impl RaftCore {
             step_down_reason: None,
             out: Vec::new(),
         };
-        if core.contradicts(snapshot_last) {
+        if gap.is_ok() && core.contradicts(snapshot_last) {
             core.reset_log(snapshot_last);
             // A configuration in the log that the snapshot replaced was never committed.
-            core.configurations = Configurations::recompute(core.snapshot.as_ref(), &core.log);
+            core.configurations = Configurations::recompute(core.snapshot.as_ref(), &[], &core.log);
         } else {
             // The server may have crashed between snapshot and compaction. A full log would accept no
             // entries.
             core.compact();
         }
-        core.restore_commit_index(commit);
+        core.restore_commit_index(commit.max(core.log.base().index));
         if incarnation_missing {
             core.start_new_incarnation();
         }
@@ -445,9 +471,9 @@ impl RaftCore {
 
     fn check_invariants(&self) {
         let last = self.log.last().index;
-        let snapshot = self.snapshot_last().index;
-        assert!(self.log.base().index <= snapshot, "compacted <= snapshot");
-        assert!(snapshot <= self.commit && self.commit <= last, "snapshot <= commit <= last");
+        let droppable = self.droppable();
+        assert!(self.log.base().index <= droppable, "compacted <= snapshot, checkpoint or evicted");
+        assert!(droppable <= self.commit && self.commit <= last, "snapshot <= commit <= last");
         assert!(self.writes.durable() <= last, "durable <= last");
         if let RoleState::Leader(leader) = &self.role {
             for progress in leader.followers.values() {
@@ -463,7 +489,6 @@ impl RaftCore {
         if self.storage_failed {
             return Time::NEVER;
         }
-        let compact = if self.is_compacting() { self.compact_due } else { Time::NEVER };
         let by_role = match &self.role {
             RoleState::Leader(leader) => {
                 let transfer = leader.transfer.as_ref().map_or(Time::NEVER, |t| t.deadline);
@@ -475,7 +500,7 @@ impl RaftCore {
             }
             RoleState::Follower | RoleState::Candidate(_) => self.election_deadline,
         };
-        by_role.min(self.follower_reads.deadline()).min(compact)
+        by_role.min(self.follower_reads.deadline()).min(self.compaction_due())
     }
 
     // Log mutation.

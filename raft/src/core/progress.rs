@@ -67,6 +67,8 @@ pub(super) struct Progress {
     pub(super) paused: bool,
     /// The earliest time to retry after a failed snapshot.
     pub(super) snapshot_after: Time,
+    /// The last index of the snapshot that it has begun to receive, kept after an interruption.
+    pub(super) transfer: Option<LogIndex>,
     /// The features that the follower has advertised.
     pub(super) features: Features,
     /// When the latest answered request was **sent**; the response may have been delayed.
@@ -94,6 +96,7 @@ impl Progress {
             divergence: Divergence::No,
             paused: false,
             snapshot_after: Time::ZERO,
+            transfer: None,
             features: Features(0),
             contact: now,
             acknowledged: Sequence(0),

@@ -46,7 +46,7 @@ use super::RaftCore;
 use super::io::{Effect, Outcome, Refusal, ReplyToken, RequestId, Sequence};
 use super::membership::Configurations;
 use super::message::{EntryKind, Features, Response, SnapshotMeta};
-use super::progress::{Divergence, Progress};
+use super::progress::Divergence;
 use super::role::RoleState;
 
 /// The highest index that a restore may use, which leaves the log enough index space to grow.
@@ -187,7 +187,7 @@ impl RaftCore {
         self.reset_log(last);
         self.commit = last.index;
         self.configurations.replace(&meta);
-        self.snapshot = Some(meta.clone());
+        self.start_from(&meta);
         self.restore.installed = last.index;
         self.notify_configuration();
         self.out.push(Effect::Restore { meta });
@@ -301,8 +301,8 @@ impl RaftCore {
         self.commit = to.index;
         // Nothing counts as applied until the driver reports it.
         self.applied = LogIndex::ZERO;
-        self.snapshot = Some(meta.clone());
-        self.configurations = Configurations::recompute(self.snapshot.as_ref(), &self.log);
+        self.start_from(&meta);
+        self.configurations = Configurations::recompute(Some(&meta), &[], &self.log);
         self.restore_state_machine(meta);
         self.acknowledge_snapshot(reply);
     }
@@ -336,14 +336,5 @@ impl RaftCore {
             progress.divergence = Divergence::WantsSnapshot;
             progress.matched = LogIndex::ZERO;
         }
-    }
-
-    /// Whether a diverged follower needs a snapshot and none exists yet. The driver should then take one,
-    /// however few entries it covers.
-    #[must_use]
-    pub fn wants_snapshot(&self) -> bool {
-        let RoleState::Leader(leader) = &self.role else { return false };
-        let wants = |progress: &Progress| progress.divergence == Divergence::WantsSnapshot;
-        self.snapshot.is_none() && leader.followers.values().any(wants)
     }
 }

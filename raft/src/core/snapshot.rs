@@ -1,25 +1,41 @@
-//! Sending and installing snapshots, and log compaction.
+//! Sending and installing snapshots.
 
-use std::time::Duration;
-
-use raft_types::{EntryId, LogIndex, ServerId};
+use raft_types::{EntryId, ServerId};
 
 use super::RaftCore;
 use super::follower::Claim;
 use super::io::{Effect, ReplyToken, Sequence};
 use super::message::{Features, Request, Response, SnapshotMeta};
-use super::progress::{Mode, Sent};
+use super::progress::{Divergence, Mode, Progress, Sent};
 use super::role::RoleState;
 
-/// The number of entries compacted per step.
-const COMPACT_AT_ONCE: u64 = 4096;
-/// The pause between compaction steps. A busy server runs many core steps per client batch.
-const COMPACT_PAUSE: Duration = Duration::from_millis(1);
-
 impl RaftCore {
+    /// The newest snapshot, if the log in memory continues it.
+    fn sendable_snapshot(&self) -> Option<&SnapshotMeta> {
+        self.snapshot.as_ref().filter(|meta| meta.last.index >= self.log.base().index)
+    }
+
+    /// Whether a follower responds, and only a snapshot can bring it up to date.
+    pub(super) fn needs_snapshot(&self, progress: &Progress) -> bool {
+        let is_behind =
+            progress.next <= self.log.base().index || progress.divergence == Divergence::WantsSnapshot;
+        is_behind && progress.acknowledged > Sequence(0) && self.is_responsive(progress)
+    }
+
+    /// Whether a follower needs a snapshot, and there is none that the log in memory continues. The driver should then
+    /// take one, however few entries it covers.
+    #[must_use]
+    pub fn wants_snapshot(&self) -> bool {
+        let RoleState::Leader(leader) = &self.role else { return false };
+        let is_waiting =
+            |progress: &Progress| progress.mode != Mode::Snapshot && self.needs_snapshot(progress);
+        self.sendable_snapshot().is_none() && leader.followers.values().any(is_waiting)
+    }
+
     /// Sends the newest snapshot. The driver attaches the data.
     pub(super) fn send_snapshot(&mut self, id: &ServerId) {
-        let Some(meta) = self.snapshot.clone() else { return };
+        let Some(meta) = self.sendable_snapshot().cloned() else { return };
+        let is_needed = self.progress(id).is_some_and(|progress| self.needs_snapshot(progress));
         let sequence = self.take_sequence();
         let (now, term) = (self.now, self.hard_state.term);
         let Some(progress) = self.leader_mut().and_then(|leader| leader.followers.get_mut(id)) else {
@@ -29,6 +45,9 @@ impl RaftCore {
             return;
         }
         progress.mode = Mode::Snapshot;
+        if is_needed {
+            progress.transfer = Some(meta.last.index);
+        }
         progress.sent(sequence, now, Sent::Snapshot { last: meta.last });
         let to = progress.peer.clone();
         let (request, regard) = (Request::InstallSnapshot { term, meta }, self.regard(id));
@@ -50,6 +69,7 @@ impl RaftCore {
         if success {
             progress.divergence.snapshot_installed();
             progress.matched_through(last.index);
+            progress.transfer = None;
         }
         let next = progress.matched.next();
         progress.probe_from(next);
@@ -105,7 +125,7 @@ impl RaftCore {
             }
             self.commit = meta.last.index;
             self.configurations.replace(&meta);
-            self.snapshot = Some(meta.clone());
+            self.start_from(&meta);
             self.compact();
             self.restore_state_machine(meta);
         }
@@ -127,103 +147,9 @@ impl RaftCore {
 
     pub(super) fn reset_log(&mut self, base: EntryId) {
         self.log.reset(base);
-        self.compact_to = LogIndex::ZERO;
-        self.bytes_since_snapshot = 0;
+        self.compaction.reset(base.index);
         self.configurations.truncate_after_reset(base.index);
         self.writes.mark_reset(base.index);
         self.writes.pending().reset_to = Some(base);
-    }
-
-    pub(super) fn on_snapshot_taken(&mut self, meta: SnapshotMeta) {
-        if meta.last.index <= self.snapshot_last().index || meta.last.index > self.commit {
-            return;
-        }
-        self.snapshot = Some(meta);
-        self.bytes_since_snapshot = self.applied_bytes_after(self.snapshot_last().index);
-        self.compact_to = self.compaction_limit();
-    }
-
-    pub(super) fn on_applied(&mut self, index: LogIndex) {
-        let before = self.applied.max(self.snapshot_last().index);
-        self.applied = self.applied.max(index);
-        self.bytes_since_snapshot += self.applied_bytes_after(before);
-    }
-
-    fn applied_bytes_after(&self, index: LogIndex) -> usize {
-        self.log.bytes_between(index, self.applied)
-    }
-
-    /// The index after which responsive followers still need entries, including those that are receiving a
-    /// snapshot. Compacting these would force another snapshot, and under load the follower would never catch
-    /// up.
-    fn needed_by_followers(&self) -> LogIndex {
-        let RoleState::Leader(leader) = &self.role else { return LogIndex(u64::MAX) };
-        let base = self.log.base().index;
-        let read = leader.followers.values().filter_map(|progress| match progress.mode {
-            Mode::Snapshot => progress.snapshot_in_flight(),
-            // Without a known match index, keeping entries may not help.
-            Mode::Probe | Mode::Replicate => (progress.matched > LogIndex::ZERO
-                && self.is_responsive(progress))
-            .then_some(progress.matched),
-        });
-        // A follower that needs compacted entries gets a snapshot anyway.
-        read.filter(|index| *index >= base).min().unwrap_or(LogIndex(u64::MAX))
-    }
-
-    /// The last index that may be compacted. Trailing entries are kept for slightly lagging followers, within
-    /// limits on count and bytes.
-    fn compaction_limit(&self) -> LogIndex {
-        let snapshot = self.snapshot_last().index;
-        let base = self.log.base().index;
-        let trailing = LogIndex(snapshot.0.saturating_sub(self.config.trailing_logs));
-        let oldest_kept = trailing.min(self.needed_by_followers()).max(base);
-        let mut through = oldest_kept;
-        let limit = if oldest_kept < trailing {
-            self.config.log_bytes_max
-        } else {
-            self.config.snapshot_threshold_bytes
-        };
-        while self.log.bytes_between(through, snapshot) > limit / 2 {
-            through = through.next();
-        }
-        through
-    }
-
-    /// Compacts the log in one step.
-    pub(super) fn compact(&mut self) {
-        self.bytes_since_snapshot = self.applied_bytes_after(self.snapshot_last().index);
-        self.compact_through(self.compaction_limit());
-    }
-
-    /// Schedules the removal of all entries that the newest snapshot covers, including the trailing ones. The next steps
-    /// remove them.
-    pub fn compact_to_snapshot(&mut self) {
-        self.compact_to = self.snapshot_last().index;
-    }
-
-    /// Whether incremental compaction is in progress.
-    pub(super) const fn is_compacting(&self) -> bool {
-        self.compact_to.0 > self.log.base().index.0
-    }
-
-    /// Runs one step of incremental compaction, so that other work is not blocked for long. Skips the pause
-    /// between steps if the log is filling up.
-    pub(super) fn compact_some(&mut self) {
-        if self.now < self.compact_due && self.log.bytes() < self.config.log_bytes_max / 2 {
-            return;
-        }
-        let through = self.log.base().index.0.saturating_add(COMPACT_AT_ONCE);
-        self.compact_through(self.compact_to.min(LogIndex(through)));
-        if self.is_compacting() {
-            self.compact_due = self.now + COMPACT_PAUSE;
-        }
-    }
-
-    fn compact_through(&mut self, through: LogIndex) {
-        if through > self.log.base().index {
-            self.log.compact_through(through);
-            self.configurations.compact_through(through);
-            self.writes.pending().compact_through = Some(self.log.base());
-        }
     }
 }

@@ -200,12 +200,6 @@ impl RaftCore {
         self.log.bytes()
     }
 
-    /// Bytes of the applied entries that are in no snapshot yet: what a snapshot taken now would free.
-    #[must_use]
-    pub const fn bytes_since_snapshot(&self) -> usize {
-        self.bytes_since_snapshot
-    }
-
     /// Whether [`Input::StorageFailed`](super::Input::StorageFailed) was seen.
     #[must_use]
     pub const fn storage_failed(&self) -> bool {

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info, warn};
 
-use super::apply::{Apply, ReentryGuard, is_from_state_machine};
+use super::apply::{Apply, ReentryGuard, Replay, is_from_state_machine};
 use super::batches::Backlog;
 use super::disk::Disk;
 use super::executor::Jobs;
@@ -33,7 +33,9 @@ use super::repair::Repair;
 use super::requests::pending::Pending;
 use super::requests::waiters::{Client, Waiter};
 use super::restores::Storing;
+use super::resume::Storage;
 use super::shared_lease::LeaseSource;
+use super::snapshot_schedule::Schedule;
 use super::snapshots::{Arriving, SnapshotDuty};
 use super::{Lease, LeaseRead};
 use crate::config::{Config, ReloadableConfig};
@@ -81,6 +83,9 @@ pub(super) struct Actor {
     /// The last entry handed to the state machine, or the end of the snapshot it was told to restore.
     pub(super) handed: LogIndex,
     pub(super) restore: Option<SnapshotMeta>,
+    /// The entries up to `handed` that are still to be applied from the disk.
+    pub(super) replay: Option<Replay>,
+    pub(super) schedule: Schedule,
     pub(super) duty: SnapshotDuty,
     pub(super) log_age: LogAge,
     /// Whether this server is or was a member, and when it was removed.
@@ -111,7 +116,7 @@ pub(super) struct Actor {
 pub(super) struct Parts {
     pub(super) log_store: Box<dyn LogStore>,
     pub(super) state_machine: Box<dyn StateMachine>,
-    pub(super) persistence: Persistence,
+    pub(super) storage: Storage,
     pub(super) snapshots: Arc<dyn SnapshotStore>,
     pub(super) transport: Arc<dyn Transport>,
     pub(super) jobs: Jobs,
@@ -125,7 +130,8 @@ impl Actor {
         parts: Parts,
     ) -> Result<(Self, Views), StorageError> {
         let within = ReentryGuard::new();
-        let Parts { log_store, state_machine, persistence, snapshots, transport, jobs } = parts;
+        let Parts { log_store, state_machine, storage, snapshots, transport, jobs } = parts;
+        let Storage { persistence, replay, is_log_lazy } = storage;
         let (report_sender, reports) = mpsc::channel(REPORTS);
         let now = jobs.clock().now();
         let (observers, observations) = Observers::new(core.configuration());
@@ -133,6 +139,8 @@ impl Actor {
         let watchers = metrics.watchers();
         let (leadership, leadership_receiver) = LeadershipSource::new();
         let (reloadable, reloadable_receiver) = watch::channel(ReloadableConfig::from(&config));
+        let (store, sender) = (Arc::clone(&snapshots), report_sender.clone());
+        let apply = Apply::start(state_machine, persistence, store, sender, &jobs, within)?;
         let actor = Self {
             now,
             effects: Vec::new(),
@@ -141,20 +149,15 @@ impl Actor {
             disk_busy: false,
             writes: Vec::new(),
             repair: Repair::default(),
-            apply: Apply::start(
-                state_machine,
-                persistence,
-                Arc::clone(&snapshots),
-                report_sender.clone(),
-                &jobs,
-                within,
-            )?,
+            apply,
             persistence,
             apply_busy: false,
             applying_since: None,
             apply_due: Time::NEVER,
-            handed: core.applied_index(),
+            handed: replay.as_ref().map_or(core.applied_index(), |evicted| evicted.last.index),
             restore: None,
+            replay: replay.map(|evicted| Arc::new(evicted.into())),
+            schedule: Schedule::new(is_log_lazy, persistence),
             duty: SnapshotDuty::new(now, config.snapshot_interval, seed),
             log_age: LogAge::default(),
             membership: Membership::Unknown,
@@ -330,6 +333,10 @@ impl Actor {
                 }
             }
             Report::SnapshotTaken { result } => self.on_snapshot_taken(result),
+            Report::CheckpointStored { meta, removed_before, stored } => {
+                self.on_checkpoint_stored(meta, removed_before, stored);
+            }
+            Report::ReplayFailed { error } => self.on_replay_failed(&error),
             Report::ReplacementStored { result, reply } => self.on_replacement_stored(result, reply),
             Report::LogRewritten { result, reply } => self.repair.log_rewritten(result, reply),
             Report::SnapshotReceived(received) => self.on_snapshot_received(*received),
@@ -357,6 +364,7 @@ impl Actor {
             // still complete the entries that it has.
             self.reads.abandon();
             self.duty.give_up();
+            drop(self.repair.cancel_rewrite());
             self.settle();
             self.pending.abandon_from(LogIndex::ZERO);
         }

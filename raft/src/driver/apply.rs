@@ -19,7 +19,7 @@ use super::requests::replies::ApplyReply;
 use crate::core::{Entry, EntryKind, SnapshotMeta};
 use crate::state_machine::persistence::{self, Persistence, RestoreFailure};
 use crate::state_machine::{SnapshotWriter, StateMachine};
-use crate::storage::{SnapshotStore, StorageError};
+use crate::storage::{Evicted, SnapshotStore, StorageError, remove_newest_while};
 use crate::telemetry::{self, Saturation};
 
 /// After this many single entries, each within [`STAY_AWAKE`] of the previous one, the thread spins instead
@@ -45,7 +45,14 @@ pub(super) enum Work {
     Restore(SnapshotMeta),
     /// Store the current state as this snapshot.
     Snapshot(SnapshotMeta),
+    /// Store this checkpoint, then remove the snapshots that end before this index.
+    Checkpoint(SnapshotMeta, LogIndex),
+    /// Apply the next batch from the disk.
+    Replay(Replay),
 }
+
+/// The lock is uncontended, because one work item runs at a time.
+pub(super) type Replay = Arc<Mutex<Evicted>>;
 
 thread_local! {
     /// The server whose state machine runs on this thread now; zero for none.
@@ -139,6 +146,8 @@ impl Drop for Release {
 struct Reached {
     index: AtomicU64,
     wanted: AtomicBool,
+    /// The nanoseconds spent on commands since the last snapshot or restore.
+    busy_nanos: AtomicU64,
 }
 
 impl Reached {
@@ -171,6 +180,7 @@ struct ApplyWorker {
     jobs: Jobs,
     within: ReentryGuard,
     digests: Digests,
+    reached: Arc<Reached>,
 }
 
 impl Apply {
@@ -191,6 +201,7 @@ impl Apply {
         let digests = Digests::new();
         let worker = ApplyWorker {
             digests: digests.clone(),
+            reached: Arc::clone(&reached),
             state_machine,
             persistence,
             snapshots,
@@ -229,6 +240,11 @@ impl Apply {
     pub(super) fn take_reached(&self) -> Option<LogIndex> {
         let index = self.reached.index.swap(0, Ordering::SeqCst);
         (index > 0).then_some(LogIndex(index))
+    }
+
+    /// Estimates how long a restart would take to apply the log, by how long that took before.
+    pub(super) fn replay_time(&self) -> Duration {
+        Duration::from_nanos(self.reached.busy_nanos.load(Ordering::Relaxed))
     }
 
     /// Asks the thread to report when it is done. Returns false if it already is.
@@ -318,18 +334,23 @@ fn run(worker: &Mutex<ApplyWorker>, work: Work) -> Result<Done, StorageError> {
 
 impl ApplyWorker {
     fn perform(&mut self, work: Work) -> Result<Done, StorageError> {
+        if matches!(work, Work::Restore(_) | Work::Snapshot(_)) {
+            self.reached.busy_nanos.store(0, Ordering::Relaxed);
+        }
         Ok(match work {
-            Work::Entries(entries) => {
-                self.apply(&entries)?;
-                Done::Entries(entries.last().map_or(LogIndex::ZERO, |entry| entry.id.index))
+            Work::Entries(entries) => self.apply(&entries, true)?,
+            Work::Replay(evicted) => match evicted.lock().unwrap_or_else(PoisonError::into_inner).read() {
+                Ok(entries) => self.apply(&entries, false)?,
+                Err(error) => Done::Other(Report::ReplayFailed { error }),
+            },
+            Work::Checkpoint(meta, removed_before) => {
+                self.commit(&meta)?;
+                Done::Other(Report::SnapshotStarted { started: self.write_checkpoint(meta, removed_before) })
             }
             Work::Restore(meta) => Done::Other(self.restore(&meta)?),
             Work::Snapshot(meta) => {
                 let began = Instant::now();
-                // The snapshot may end in entries that are not commands. Without this checkpoint the state
-                // machine would seem to be behind it.
-                let committed = self.persistence.commit(&mut *self.state_machine, meta.last);
-                committed.map_err(|error| StorageError::io("commit the checkpoint at", meta.last, error))?;
+                self.commit(&meta)?;
                 let writer = self.state_machine.snapshot();
                 telemetry::took(telemetry::FSM_SNAPSHOT, began);
                 Done::Other(Report::SnapshotStarted { started: self.write_snapshot(writer, began, meta) })
@@ -337,7 +358,15 @@ impl ApplyWorker {
         })
     }
 
-    fn apply(&mut self, entries: &[Entry]) -> Result<(), StorageError> {
+    /// The state may end in entries that are not commands. Without this checkpoint, the state machine would seem to be
+    /// behind `meta`.
+    fn commit(&mut self, meta: &SnapshotMeta) -> Result<(), StorageError> {
+        let committed = self.persistence.commit(&mut *self.state_machine, meta.last);
+        committed.map_err(|error| StorageError::io("commit the checkpoint at", meta.last, error))
+    }
+
+    /// Only recent entries can hold a digest request that a leader still waits for.
+    fn apply(&mut self, entries: &[Entry], are_recent: bool) -> Result<Done, StorageError> {
         let is_command = |entry: &Entry| matches!(entry.kind, EntryKind::Command);
         let mut position = 0;
         for run in entries.chunk_by(|one, next| is_command(one) && is_command(next)) {
@@ -353,7 +382,8 @@ impl ApplyWorker {
                 EntryKind::Noop => {}
                 EntryKind::Barrier => {
                     // A replay passes many old requests.
-                    if digests::is_request(&run[0])
+                    if are_recent
+                        && digests::is_request(&run[0])
                         && !entries[position + 1..].iter().any(digests::is_request)
                     {
                         self.digests.begin(id.index, &*self.state_machine, &self.jobs);
@@ -363,7 +393,7 @@ impl ApplyWorker {
             }
             position += run.len();
         }
-        Ok(())
+        Ok(Done::Entries(entries.last().map_or(LogIndex::ZERO, |entry| entry.id.index)))
     }
 
     fn apply_commands(&mut self, commands: &[Entry]) -> Result<Vec<Bytes>, StorageError> {
@@ -372,7 +402,11 @@ impl ApplyWorker {
         let failed = |error| StorageError::io(APPLY, last, error);
         let responses = persistence::apply(machine, commands).map_err(failed)?;
         self.persistence.commit(machine, last).map_err(failed)?;
-        telemetry::took(telemetry::FSM_APPLY, since);
+        let took = since.elapsed();
+        metrics::histogram!(telemetry::FSM_APPLY).record(telemetry::millis(took));
+        if self.persistence != Persistence::Checkpointed {
+            self.reached.busy_nanos.fetch_add(u64::try_from(took.as_nanos()).unwrap_or(0), Ordering::Relaxed);
+        }
         metrics::histogram!(telemetry::FSM_APPLY_NUM).record(telemetry::count(commands.len()));
         Ok(responses)
     }
@@ -388,6 +422,25 @@ impl ApplyWorker {
         self.digests.replaced(meta.last.index);
         telemetry::restored(since);
         Ok(Report::Restored { last: meta.last })
+    }
+
+    fn write_checkpoint(&self, meta: SnapshotMeta, removed_before: LogIndex) -> Result<(), StorageError> {
+        let (snapshots, reports, pace) =
+            (Arc::clone(&self.snapshots), self.reports.clone(), self.jobs.clone());
+        self.jobs.start("raft-snapshot", async move {
+            pace.pause(Operation::Store).await;
+            let store = || {
+                let stored = snapshots.store_checkpoint(&meta)?;
+                if stored
+                    && let Err(error) = remove_newest_while(&*snapshots, |last| last.index < removed_before)
+                {
+                    tracing::warn!(%error, "could not remove an old snapshot");
+                }
+                Ok(stored)
+            };
+            let stored = catch_panic("write", "the checkpoint", store).flatten();
+            let _ = reports.send(Report::CheckpointStored { meta, removed_before, stored }).await;
+        })
     }
 
     /// Writes the snapshot on its own thread, while later entries are applied.

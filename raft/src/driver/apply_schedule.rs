@@ -1,4 +1,5 @@
-//! Decides what the state machine gets next: a restore, a snapshot request or committed entries.
+//! Decides what the state machine gets next: a restore, entries from the disk, a snapshot request or committed
+//! entries.
 
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use super::actor::Actor;
 use super::apply::Work;
 use crate::core::{Input, Role};
 use crate::state_machine::persistence::Persistence;
+use crate::storage::StorageError;
 use crate::telemetry;
 
 /// Bytes of entries handed to the state machine at a time, beyond the first.
@@ -31,7 +33,7 @@ impl Actor {
     /// Whether work is waiting for the state machine to finish its entries. Otherwise its progress can be
     /// checked at the next wake-up.
     pub(super) fn waits_for_state_machine(&self) -> bool {
-        let more = self.applicable() > self.handed || self.restore.is_some();
+        let more = self.applicable() > self.handed || self.restore.is_some() || self.replay.is_some();
         let asked = !self.reads.is_empty() || self.duty.is_asked_for();
         self.apply_busy && (more || asked || self.jobs.are_tasks())
     }
@@ -40,6 +42,7 @@ impl Actor {
         if let Some(index) = self.apply.take_reached() {
             self.apply_busy = false;
             self.step(Input::Applied { index });
+            self.replay.take_if(|_| index >= self.handed);
             self.serve_reads();
         }
     }
@@ -49,11 +52,11 @@ impl Actor {
             return;
         }
         if let Some(meta) = self.restore.take() {
-            self.handed = meta.last.index;
+            (self.handed, self.replay) = (meta.last.index, None);
             self.give(Work::Restore(meta));
-        } else if self.snapshot_due() {
-            self.begin_snapshot();
-        } else if self.applicable() > self.handed && !self.may_apply_later() {
+        } else if let Some(replay) = self.replay.clone() {
+            self.give(Work::Replay(replay));
+        } else if !self.begin_compaction() && self.applicable() > self.handed && !self.may_apply_later() {
             let entries = self.core.entries(self.handed.next(), self.applicable(), APPLY_BYTES);
             self.handed = entries.last().map_or(self.handed, |entry| entry.id.index);
             if let Some(since) = self.pending.oldest(self.handed) {
@@ -66,6 +69,14 @@ impl Actor {
             if let Err(error) = self.apply.submit_entries(entries, replies, self.applicable() > self.handed) {
                 self.on_storage_failed(&error);
             }
+        }
+    }
+
+    pub(super) fn on_replay_failed(&mut self, error: &StorageError) {
+        self.apply_busy = false;
+        // A leader's snapshot deletes the log that it replaces.
+        if self.restore.is_none() {
+            self.on_storage_failed(error);
         }
     }
 
@@ -94,7 +105,7 @@ impl Actor {
     pub(super) fn give(&mut self, work: Work) {
         self.apply_busy = true;
         // Restores are exempt from the stall limit, because the state may be large.
-        self.applying_since = matches!(work, Work::Snapshot(_)).then(|| self.now());
+        self.applying_since = (!matches!(work, Work::Restore(_))).then(|| self.now());
         self.apply.submit(work);
     }
 }

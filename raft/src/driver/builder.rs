@@ -127,9 +127,9 @@ impl RaftBuilder {
         let mut state_machine = self.state_machine;
 
         let store = Arc::clone(&snapshots);
-        let restore_on_start = self.config.restore_on_start;
+        let config = self.config.clone();
         let read = move || {
-            let resumed = resume(&mut *log_store, &*store, &mut *state_machine, restore_on_start);
+            let resumed = resume(&mut *log_store, &*store, &mut *state_machine, &config);
             (log_store, state_machine, resumed)
         };
         self.executor.recorded(async { telemetry::register() }).await;
@@ -139,16 +139,16 @@ impl RaftBuilder {
         let me = Peer { id: self.id, address: transport.local_address() };
         let seed = self.seed.unwrap_or_else(|| rand::rng().random());
         let (clock, mut effects) = (self.executor.clock().clone(), Vec::new());
-        let loaded = resumed.and_then(|Resumed { persisted, persistence, applied }| {
+        let loaded = resumed.and_then(|Resumed { persisted, applied, storage }| {
             let mut core =
-                RaftCore::restore(me.clone(), &self.config, seed, clock.now(), persisted, &mut effects)
+                RaftCore::restore_with(me.clone(), &self.config, seed, clock.now(), persisted, &mut effects)
                     .map_err(gap)?;
             if applied > core.applied_index() {
                 core.step(clock.now(), Input::Applied { index: applied }, &mut effects);
             }
-            Ok((core, persistence))
+            Ok((core, storage))
         });
-        let (core, persistence) = match loaded {
+        let (core, storage) = match loaded {
             Ok(loaded) => loaded,
             Err(error) => return Err(StartFailure { error, state_machine: Some(state_machine) }),
         };
@@ -159,14 +159,8 @@ impl RaftBuilder {
         let (stopped_sender, stopped) = watch::channel(false);
         let stored = Arc::downgrade(&snapshots);
         let jobs = Jobs::new(self.executor.clone());
-        let parts = Parts {
-            log_store,
-            state_machine,
-            persistence,
-            snapshots,
-            transport: Arc::clone(&transport),
-            jobs,
-        };
+        let parts =
+            Parts { log_store, state_machine, storage, snapshots, transport: Arc::clone(&transport), jobs };
         let (actor, views) = Actor::new(core, self.config.clone(), seed, parts).map_err(StartFailure::of)?;
         transport.start(me.clone(), inbox);
         drop(transport);

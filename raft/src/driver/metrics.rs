@@ -28,9 +28,9 @@ pub struct Metrics {
     pub durable_index: LogIndex,
     /// The shortest recent time for a write to become durable; `None` before the first.
     pub sync_time: Option<Duration>,
-    /// Bytes of the entries that it keeps in memory, which is the log since the last compaction.
+    /// Bytes of the entries that it keeps in memory. The log on disk may be longer.
     pub log_bytes: usize,
-    /// Bytes of the applied entries that are in no snapshot yet.
+    /// Bytes of the applied entries that are in no snapshot or checkpoint yet.
     pub bytes_since_snapshot: usize,
     /// The last entry known to be committed.
     pub commit_index: LogIndex,
@@ -40,6 +40,8 @@ pub struct Metrics {
     pub snapshot_index: LogIndex,
     /// The term of that entry.
     pub snapshot_term: Term,
+    /// The last entry of its checkpoint, if a durable state machine has let it compact beyond its snapshot; otherwise zero.
+    pub checkpoint_index: LogIndex,
     /// The current configuration.
     pub configuration: Configuration,
     /// The log index of that configuration.
@@ -207,6 +209,7 @@ pub(super) fn metrics_of(core: &RaftCore, observers: &Observers, snapshot_failur
         applied_index: core.applied_index(),
         snapshot_index: core.snapshot().map_or(LogIndex::ZERO, |meta| meta.last.index),
         snapshot_term: core.snapshot().map_or(Term::default(), |meta| meta.last.term),
+        checkpoint_index: core.checkpoint().map_or(LogIndex::ZERO, |meta| meta.last.index),
         configuration: core.configuration().clone(),
         configuration_index: core.configuration_index(),
         configuration_committed: core.configuration_index() <= core.commit_index(),

@@ -161,6 +161,16 @@ pub(super) enum Report {
     SnapshotTaken {
         result: Result<SnapshotMeta, StorageError>,
     },
+    CheckpointStored {
+        meta: SnapshotMeta,
+        removed_before: LogIndex,
+        /// False if the store keeps no checkpoints.
+        stored: Result<bool, StorageError>,
+    },
+    /// The log on disk could not be read. The state machine is unchanged.
+    ReplayFailed {
+        error: StorageError,
+    },
     SnapshotReceived(Box<Received>),
     /// Another server's snapshot was stored to replace the state.
     ReplacementStored {

@@ -17,7 +17,7 @@ use super::disk::{self, SharedLog};
 use super::observe::views::Membership;
 use super::repair::{self, Action, RepairReply};
 use crate::core::{HardState, Persisted, Refusal, SnapshotMeta, Write};
-use crate::error::RepairError;
+use crate::error::{RepairError, SnapshotError};
 use crate::recovery;
 use crate::state_machine::StateMachine;
 use crate::state_machine::persistence::RestoreFailure;
@@ -47,6 +47,12 @@ impl Raft {
     /// # Errors
     /// See [`RepairError`]. Dropping the future does not undo the call.
     pub async fn recover(&self, expected: EntryId, configuration: Configuration) -> Result<(), RepairError> {
+        // The recovery changes the database before it is durable itself, so a crash needs another copy.
+        if self.current_metrics().checkpoint_index > LogIndex::ZERO
+            && let Err(SnapshotError::Storage(error)) = self.snapshot().await
+        {
+            return Err(error.into());
+        }
         self.repair(Action::Recover(Recovery {
             expected,
             source: Source::OwnLog(configuration.for_bootstrap()),
@@ -110,7 +116,9 @@ impl Actor {
         }
         let is_writing = self.disk_busy || !self.writes.is_empty() || self.repair.is_rewriting;
         let is_storing = self.duty.is_storing() || self.storing.is_some();
-        if is_writing || is_storing || self.apply_busy || self.restore.is_some() || core.storage_failed() {
+        let is_applying = self.apply_busy || self.restore.is_some() || self.replay.is_some();
+        let lacks_copy = matches!(source, Source::OwnLog(_)) && core.checkpoint().is_some();
+        if is_writing || is_storing || is_applying || lacks_copy || core.storage_failed() {
             return Err(RepairError::Busy);
         }
         Ok(())

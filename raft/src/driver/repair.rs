@@ -33,6 +33,7 @@ pub(super) enum Action {
         state: Box<dyn Read + Send>,
     },
     DistrustSnapshot,
+    Checkpoint,
     RewriteLog,
     Recover(Recovery),
 }
@@ -44,7 +45,7 @@ pub(super) struct Repair {
     pub(super) pause: Option<oneshot::Sender<()>>,
     /// The replacement that the state machine is restoring.
     restoring: Option<(EntryId, RepairReply)>,
-    /// A rewrite that waits until all writes are submitted.
+    /// A rewrite that waits until all writes are submitted, and a snapshot covers the evicted entries.
     rewrite: Option<RepairReply>,
     pub(super) is_rewriting: bool,
     /// Runs at the end of this iteration.
@@ -64,12 +65,22 @@ impl Repair {
         }
     }
 
+    pub(super) const fn is_rewrite_waiting(&self) -> bool {
+        self.rewrite.is_some()
+    }
+
+    pub(super) fn cancel_rewrite(&mut self) -> Option<RepairReply> {
+        self.rewrite.take().inspect(|_| self.is_rewriting = false)
+    }
+
     pub(super) fn log_rewritten(&mut self, result: Result<(), StorageError>, reply: RepairReply) {
         self.is_rewriting = false;
         let _ = reply.send(result.map_err(RepairError::from));
     }
 }
 
+pub(super) const NO_CHECKPOINTS: RepairError =
+    RepairError::Refused("this server compacts its log with snapshots");
 const OVERTAKEN: RepairError = RepairError::Refused("the snapshot is not newer than this server's state");
 
 /// A server that applies no entries and takes no snapshots while it waits for a sound state. Dropping this resumes both.
@@ -119,12 +130,22 @@ impl Raft {
         self.repair(Action::Pause(pause)).await.map(|()| Rebuild { raft: self.clone(), _pause: receiver })
     }
 
-    /// Writes term, vote and log to new files from memory, which repairs damage to the old ones. Other writes wait.
+    /// Writes term, vote and log to new files from memory, which repairs damage to the old ones. Other writes wait. If
+    /// part of the log is only on disk, a snapshot replaces it first.
     ///
     /// # Errors
     /// See [`RepairError`] and [`LogStore::rewrite`](crate::storage::LogStore::rewrite).
     pub async fn rewrite_log(&self) -> Result<(), RepairError> {
         self.repair(Action::RewriteLog).await
+    }
+
+    /// Stores a new checkpoint of a [durable state machine](crate::StateMachine), and deletes the log and the snapshots
+    /// before it. This frees disk space, and repairs a damaged checkpoint.
+    ///
+    /// # Errors
+    /// See [`RepairError`]. It is refused if this server needs snapshots; call [`Raft::snapshot`] then.
+    pub async fn compact_to_checkpoint(&self) -> Result<(), RepairError> {
+        self.repair(Action::Checkpoint).await
     }
 
     /// Like [`Raft::snapshot`], even if nothing was applied since the newest snapshot. Use it if that one is damaged.
@@ -166,6 +187,14 @@ impl Actor {
                 self.duty.lost = self.core.snapshot().is_some();
                 Ok(())
             }
+            Action::Checkpoint if !self.uses_checkpoints() || self.handed == LogIndex::ZERO => {
+                Err(NO_CHECKPOINTS)
+            }
+            Action::Checkpoint if self.duty.checkpoint.is_some() => Err(RepairError::Busy),
+            Action::Checkpoint => {
+                self.duty.checkpoint = Some(reply);
+                return;
+            }
             Action::RewriteLog if self.repair.is_rewriting => Err(RepairError::Busy),
             Action::RewriteLog => {
                 (self.repair.rewrite, self.repair.is_rewriting) = (Some(reply), true);
@@ -192,7 +221,7 @@ impl Actor {
 
     /// Submits a requested rewrite once the submitted writes add up to the core's state.
     pub(super) fn begin_rewrite(&mut self) {
-        let is_submitted = self.writes.is_empty() && self.effects.is_empty();
+        let is_submitted = self.writes.is_empty() && self.effects.is_empty() && !self.core.has_evicted();
         let Some(reply) = self.repair.rewrite.take_if(|_| is_submitted) else { return };
         let (core, first) = (&self.core, self.core.first_index());
         let state = Recovered {

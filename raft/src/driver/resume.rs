@@ -4,19 +4,29 @@ use std::time::Instant;
 
 use raft_types::{EntryId, LogIndex};
 
-use crate::core::{EntryKind, Persisted, RestoreError};
+use crate::config::Config;
+use crate::core::{EntryKind, Persisted, Prefix, RestoreError};
 use crate::error::StartError;
 use crate::state_machine::StateMachine;
-use crate::state_machine::persistence::{Persistence, RestoreFailure, entries_after, included};
-use crate::storage::{LogStore, Recovered, SnapshotStore, StorageError};
+use crate::state_machine::persistence::{Persistence, RestoreFailure};
+use crate::storage::{Evicted, LazyLog, LogStore, Origin, Recovered, SnapshotStore, StorageError};
 use crate::telemetry;
 
 /// The state from which a server continues.
 pub(super) struct Resumed {
-    pub(super) persisted: Persisted,
-    pub(super) persistence: Persistence,
+    pub(super) persisted: (Prefix, Persisted),
     /// The last entry that the state machine includes.
     pub(super) applied: LogIndex,
+    pub(super) storage: Storage,
+}
+
+/// What the start has found out about the state machine and the log.
+pub(super) struct Storage {
+    pub(super) persistence: Persistence,
+    /// The entries to apply from the disk before those in memory.
+    pub(super) replay: Option<Evicted>,
+    /// Whether a long log needs no memory at a restart.
+    pub(super) is_log_lazy: bool,
 }
 
 /// Brings the state machine to the newest snapshot, unless there is evidence that it holds it.
@@ -24,55 +34,79 @@ pub(super) fn resume(
     log_store: &mut dyn LogStore,
     snapshots: &dyn SnapshotStore,
     machine: &mut dyn StateMachine,
-    restore_on_start: bool,
+    config: &Config,
 ) -> Result<Resumed, StartError> {
-    let recovered = log_store.recover()?;
-    let snapshot = recovered.newest_snapshot(snapshots)?;
-    let Recovered { hard_state, base, entries, commit } = recovered;
-    let from = snapshot.as_ref().map_or_else(EntryId::default, |meta| meta.last);
+    // As much as a running server holds, trailing entries included.
+    let log = log_store.recover_lazily(config.snapshot_threshold_bytes / 2 * 3)?;
     // As in `RaftCore::restore`, but before the state machine is changed or blamed.
-    if base.index > from.index && base.term >= from.term {
-        return Err(gap(RestoreError { base, snapshot: from }));
+    let origin = log.origin(snapshots)?.map_err(gap)?;
+    let (last, from, term) = (log.recent.last(), origin.last(), log.recent.hard_state.term);
+    tracing::info!(%last, snapshot = %from, %term, "loaded the Raft state from disk");
+    let (persistence, applied) = prepare(&log, &origin, snapshots, machine, config.restore_on_start)?;
+
+    let LazyLog { recent: Recovered { hard_state, base, entries, commit }, evicted, is_lazy } = log;
+    let mut prefix = Prefix { checkpoint: origin.checkpoint, ..Prefix::default() };
+    if let Some(evicted) = &evicted {
+        (prefix.evicted_bytes, prefix.configurations) =
+            (evicted.bytes_after(from.index), evicted.configurations().to_vec());
     }
-    let after = entries_after(from, base, &entries);
+    let loaded = entries.iter().filter_map(|entry| match &entry.kind {
+        EntryKind::Configuration(configuration) => Some((entry.id.index, configuration)),
+        _ => None,
+    });
+    let configurations =
+        prefix.configurations.iter().map(|(index, configuration)| (*index, configuration)).chain(loaded);
+    for (index, configuration) in
+        configurations.filter(|(index, _)| (from.index.next()..=applied).contains(index))
+    {
+        machine.configuration_committed(index, configuration);
+    }
+    let mut replay = evicted.filter(|_| RestoreError::check(base, from).is_err());
+    replay.iter_mut().for_each(|evicted| evicted.skip_through(applied));
+    // Only committed entries are ever applied.
+    let persisted =
+        Persisted { hard_state, snapshot: origin.snapshot, base, entries, commit: commit.max(applied) };
+    let replay = replay.filter(|evicted| !evicted.is_read());
+    let storage = Storage { persistence, replay, is_log_lazy: is_lazy };
+    Ok(Resumed { persisted: (prefix, persisted), applied, storage })
+}
 
-    let last = entries.last().map_or(base, |entry| entry.id);
-    tracing::info!(%last, snapshot = %from, term = %hard_state.term, "loaded the Raft state from disk");
-
-    let checkpoint = machine.load_checkpoint().map_err(StartError::Checkpoint)?;
-    let (persistence, held) = match checkpoint.map(|checkpoint| checkpoint.applied) {
-        Some(applied) => match included(applied, from, after) {
-            None if snapshot.is_none() => return Err(StartError::ForeignState { applied }),
-            held => (Persistence::Checkpointed, held),
-        },
-        None if restore_on_start || machine.needs_restore() => (Persistence::Memory, None),
-        None => (Persistence::Unreported, snapshots.is_applied(from).then_some(0)),
-    };
-    match (&snapshot, held) {
-        (Some(meta), None) => {
-            let since = Instant::now();
-            persistence.restore(machine, snapshots, meta).map_err(|failure| match failure {
-                RestoreFailure::Store(error) => StartError::Storage(error),
-                RestoreFailure::Machine(error) => StartError::Restore(error),
-            })?;
-            persistence.mark_applied(snapshots, meta.last);
-            telemetry::restored(since);
+/// Brings the state machine to the origin or beyond, and returns its position.
+fn prepare(
+    log: &LazyLog,
+    origin: &Origin,
+    snapshots: &dyn SnapshotStore,
+    machine: &mut dyn StateMachine,
+    restore_on_start: bool,
+) -> Result<(Persistence, LogIndex), StartError> {
+    let from = origin.last();
+    let checkpoint =
+        machine.load_checkpoint().map_err(StartError::Checkpoint)?.map(|checkpoint| checkpoint.applied);
+    let includes_origin =
+        |applied: EntryId| applied.index > from.index && log.holds(from) && log.holds(applied);
+    let (persistence, held) = match checkpoint {
+        Some(applied) if applied == from || includes_origin(applied) => {
+            (Persistence::Checkpointed, Some(applied))
         }
-        (Some(meta), Some(_)) => {
+        Some(applied) if from == EntryId::default() => return Err(StartError::ForeignState { applied }),
+        Some(_) => (Persistence::Checkpointed, None),
+        None if restore_on_start || machine.needs_restore() => (Persistence::Memory, None),
+        None => (Persistence::Unreported, snapshots.is_applied(from).then_some(from)),
+    };
+    if held.is_some() {
+        if let Some(meta) = origin.meta() {
             machine.configuration_committed(meta.configuration_index, &meta.configuration);
         }
-        (None, _) => {}
+    } else if let Some(meta) = origin.to_restore(checkpoint.unwrap_or_default())? {
+        let since = Instant::now();
+        persistence.restore(machine, snapshots, meta).map_err(|failure| match failure {
+            RestoreFailure::Store(error) => StartError::Storage(error),
+            RestoreFailure::Machine(error) => StartError::Restore(error),
+        })?;
+        persistence.mark_applied(snapshots, meta.last);
+        telemetry::restored(since);
     }
-    let skipped = &after[..held.unwrap_or(0)];
-    for entry in skipped {
-        if let EntryKind::Configuration(configuration) = &entry.kind {
-            machine.configuration_committed(entry.id.index, configuration);
-        }
-    }
-    let applied = skipped.last().map_or(LogIndex::ZERO, |entry| entry.id.index);
-    // Only committed entries are ever applied.
-    let persisted = Persisted { hard_state, snapshot, base, entries, commit: commit.max(applied) };
-    Ok(Resumed { persisted, persistence, applied })
+    Ok((persistence, held.unwrap_or(from).index))
 }
 
 pub(super) fn gap(error: RestoreError) -> StartError {

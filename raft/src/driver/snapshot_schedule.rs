@@ -1,12 +1,40 @@
-//! Decides when the next automatic snapshot is due.
+//! Decides when and how the log is compacted.
 //!
-//! A custom `snapshot_threshold` is used exactly. With the default, a large state is written again only once
-//! the log has grown by as much, and servers take turns, because writing a snapshot slows a server down.
+//! A custom threshold is used exactly. With the defaults, a large state is written again only once the log has grown by
+//! as much, and servers take turns, because writing a snapshot slows a server down. A state on disk is written only on
+//! demand, as long as another voter has a copy.
 
 use raft_types::LogIndex;
 
 use super::actor::Actor;
-use crate::config::SNAPSHOT_THRESHOLD;
+use crate::config::{SNAPSHOT_THRESHOLD, SNAPSHOT_THRESHOLD_BYTES};
+use crate::state_machine::persistence::Persistence;
+
+/// How long a restart may apply the log, per byte of state: about as long as a restore takes. Small commands reach this
+/// before the log is as large as the state.
+const REPLAY_NANOS_PER_BYTE: u128 = 2;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Due {
+    Snapshot,
+    /// Compact up to the position of a state machine on disk.
+    Checkpoint,
+    /// Free the memory of the applied entries.
+    Eviction,
+}
+
+/// What the stores and the state machine support.
+pub(super) struct Schedule {
+    is_log_lazy: bool,
+    /// Cleared once the snapshot store turns out to keep none.
+    pub(super) has_checkpoints: bool,
+}
+
+impl Schedule {
+    pub(super) fn new(is_log_lazy: bool, persistence: Persistence) -> Self {
+        Self { is_log_lazy, has_checkpoints: persistence == Persistence::Checkpointed }
+    }
+}
 
 /// The entries applied since the last snapshot.
 #[derive(Clone, Copy, Debug)]
@@ -46,78 +74,73 @@ impl LogGrowth {
         let passed = |index: LogIndex| (index.0 + offset) / interval;
         self.entries() >= enough || passed(self.to) > passed(self.from)
     }
+
+    /// Whether the log is as large as the state. Each server adds another share of up to a quarter, so that they drift
+    /// apart.
+    fn outweighs(self, state: u64, turn: impl FnOnce() -> (u64, u64)) -> bool {
+        self.bytes >= state && {
+            let (place, servers) = turn();
+            self.bytes - state >= state / 4 * place / servers
+        }
+    }
 }
 
 impl Actor {
-    /// Whether enough entries were applied for the next snapshot.
-    pub(super) fn snapshot_threshold_reached(&self) -> bool {
+    /// Whether checkpoints take the place of automatic snapshots.
+    pub(super) fn uses_checkpoints(&self) -> bool {
+        let thresholds = (self.config.snapshot_threshold, self.config.snapshot_threshold_bytes);
+        self.schedule.has_checkpoints
+            && thresholds == (SNAPSHOT_THRESHOLD, SNAPSHOT_THRESHOLD_BYTES)
+            && self.core.configuration().voters().any(|voter| voter.id != self.core.me().id)
+    }
+
+    pub(super) fn compaction_due(&self) -> Option<Due> {
+        let (core, duty, uses_checkpoints) = (&self.core, &self.duty, self.uses_checkpoints());
+        let (applied, snapshot) = (core.applied_index(), self.snapshot_index());
+        // A leader's snapshot may be about to replace the one that would be rewritten.
+        let is_new = applied > snapshot || (duty.lost && applied == snapshot && !duty.is_receiving());
+        let is_rewrite_waiting = self.repair.is_rewrite_waiting() && core.has_evicted();
+        if is_new && (duty.is_snapshot_requested() || is_rewrite_waiting) {
+            return Some(Due::Snapshot);
+        }
+        if duty.checkpoint.is_some() {
+            return Some(Due::Checkpoint);
+        }
+        let lacks_copy = core.checkpoint().is_some() && !uses_checkpoints;
+        let is_needed = is_new && (duty.lost || lacks_copy || core.wants_snapshot());
+        let is_long = applied > core.origin().index && self.is_log_long(uses_checkpoints);
+        if self.now() >= duty.retry && (is_needed || is_long) {
+            return Some(if is_needed || !uses_checkpoints { Due::Snapshot } else { Due::Checkpoint });
+        }
+        // While snapshots fail, the log fills the memory and then stops writes, which bounds it on disk too.
+        let is_evictable = !is_long && core.evictable_bytes() >= self.config.snapshot_threshold_bytes;
+        is_evictable.then_some(Due::Eviction)
+    }
+
+    /// Whether a threshold is reached.
+    fn is_log_long(&self, uses_checkpoints: bool) -> bool {
+        let (core, bytes_max) = (&self.core, self.config.snapshot_threshold_bytes as u64);
         let growth = LogGrowth {
-            from: self.snapshot_index(),
-            to: self.core.applied_index(),
-            bytes: self.core.bytes_since_snapshot() as u64,
+            from: core.origin().index,
+            to: core.applied_index(),
+            bytes: core.bytes_since_snapshot() as u64,
         };
-        if self.config.snapshot_threshold != SNAPSHOT_THRESHOLD {
-            return growth.entries() >= self.config.snapshot_threshold;
-        }
-        let state = self.core.snapshot().map_or(0, |meta| meta.size);
-        let enough = growth.enough(state, self.config.snapshot_threshold_bytes as u64);
-        growth.are_due(enough, || {
-            let servers = self.core.configuration().servers();
-            let place = servers.iter().filter(|server| server.id < self.core.me().id).count();
+        let state = core.snapshot().filter(|_| !uses_checkpoints).map_or(0, |meta| meta.size);
+        let turn = || {
+            let servers = core.configuration().servers();
+            let place = servers.iter().filter(|server| server.id < core.me().id).count();
             (place as u64, servers.len().max(1) as u64)
-        })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const MIB: u64 = 1 << 20;
-
-    fn growth(from: u64, to: u64, each: u64) -> LogGrowth {
-        LogGrowth { from: LogIndex(from), to: LogIndex(to), bytes: (to - from) * each }
-    }
-
-    #[test]
-    fn a_large_state_waits_for_as_many_bytes_up_to_the_limit() {
-        for (each, state, enough) in [
-            (300, 0, SNAPSHOT_THRESHOLD),
-            (300, 3 * MIB, SNAPSHOT_THRESHOLD),
-            (300, 30 * MIB, 30 * MIB / 300),
-            (300, 3000 * MIB, 64 * MIB / 300),
-            // The limit comes first.
-            (100_000, 30 * MIB, 64 * MIB / 100_000),
-            (100 * MIB, 0, 1),
-        ] {
-            assert_eq!(growth(7, 1007, each).enough(state, 64 * MIB), enough, "{each}, {state}");
-        }
-    }
-
-    /// Three servers that begin at the same entry, as after a start.
-    #[test]
-    fn servers_take_turns() {
-        const BATCH: u64 = 100;
-        for state in [MIB, 20 * MIB, 500 * MIB] {
-            let mut last = [0; 3];
-            let mut taken = Vec::new();
-            for index in (1..40_000).map(|batch| batch * BATCH) {
-                for (place, last) in last.iter_mut().enumerate() {
-                    // The servers see slightly different entry sizes.
-                    let growth = growth(*last, index, 300 + place as u64);
-                    let enough = growth.enough(state, 64 * MIB);
-                    if growth.are_due(enough, || (place as u64, 3)) {
-                        taken.push((index, place, index - *last, enough));
-                        *last = index;
-                    }
-                }
-            }
-            assert!(taken.len() > 20, "{taken:?}");
-            for pair in taken[3..].windows(2) {
-                let [(before, one, ..), (index, other, entries, enough)] = pair else { continue };
-                assert!(one != other && index - before >= enough / 8, "{pair:?}");
-                assert!(*entries > enough / 3 && *entries <= enough + BATCH, "{pair:?}");
-            }
-        }
+        };
+        let grows =
+            self.schedule.is_log_lazy && bytes_max == SNAPSHOT_THRESHOLD_BYTES as u64 && state > bytes_max;
+        let has_entries = match self.config.snapshot_threshold {
+            SNAPSHOT_THRESHOLD => !grows && growth.are_due(growth.enough(state, bytes_max), turn),
+            threshold => growth.entries() >= threshold,
+        };
+        let is_slow_to_replay =
+            || self.apply.replay_time().as_nanos() >= u128::from(state) * REPLAY_NANOS_PER_BYTE;
+        let has_bytes =
+            growth.bytes >= bytes_max && (!grows || growth.outweighs(state, turn) || is_slow_to_replay());
+        has_bytes || (has_entries && self.now() >= self.duty.after)
     }
 }

@@ -17,6 +17,8 @@ use super::apply::Work;
 use super::executor::{Operation, catch_panic_async};
 use super::observe::observers::Observation;
 use super::queues::{Discarded, Report};
+use super::repair::{NO_CHECKPOINTS, RepairReply};
+use super::snapshot_schedule::Due;
 use crate::core::{ExpectedPeer, Input, Peer, Request, Sequence, SnapshotMeta};
 use crate::error::SnapshotError;
 use crate::storage::{SnapshotStore, StorageError};
@@ -32,9 +34,9 @@ pub(super) struct SnapshotDuty {
     /// Whether a snapshot is being written.
     pub(super) taking: bool,
     /// The entry threshold triggers no snapshot before this time.
-    after: Time,
+    pub(super) after: Time,
     /// After a failure, no automatic snapshot starts before this time.
-    retry: Time,
+    pub(super) retry: Time,
     /// Why the last snapshot failed.
     pub(super) failure: Option<String>,
     /// Staggers the snapshots of a cluster's servers.
@@ -42,6 +44,8 @@ pub(super) struct SnapshotDuty {
     /// The newest snapshot is corrupt or missing, so another is taken even without new entries.
     pub(super) lost: bool,
     waiters: Vec<SnapshotWaiter>,
+    /// A request for a checkpoint that replaces all snapshots.
+    pub(super) checkpoint: Option<RepairReply>,
     receiving: Option<Receiving>,
     /// A snapshot from a newer leader, waiting for the current transfer to end.
     next: Option<Arriving>,
@@ -106,6 +110,7 @@ impl SnapshotDuty {
             jitter: Xoshiro256PlusPlus::seed_from_u64(seed),
             lost: false,
             waiters: Vec::new(),
+            checkpoint: None,
             receiving: None,
             next: None,
             sending: CancellationToken::new(),
@@ -122,13 +127,22 @@ impl SnapshotDuty {
         self.taking || self.receiving.is_some()
     }
 
-    pub(super) fn is_asked_for(&self) -> bool {
+    pub(super) const fn is_receiving(&self) -> bool {
+        self.receiving.is_some()
+    }
+
+    pub(super) fn is_snapshot_requested(&self) -> bool {
         !self.waiters.is_empty()
+    }
+
+    pub(super) fn is_asked_for(&self) -> bool {
+        self.is_snapshot_requested() || self.checkpoint.is_some()
     }
 
     /// Drops all requests and cancels all transfers.
     pub(super) fn give_up(&mut self) {
         self.waiters.clear();
+        self.checkpoint = None;
         self.next = None;
         if let Some(receiving) = &self.receiving {
             receiving.given_up.cancel();
@@ -315,32 +329,15 @@ impl Actor {
         }
     }
 
-    pub(super) fn snapshot_due(&self) -> bool {
-        let duty = &self.duty;
-        let applied = self.core.applied_index();
-        let new_entries = applied.ahead_of(self.snapshot_index());
-        // A leader's snapshot may be about to replace the one that would be rewritten.
-        let again = duty.lost && applied == self.snapshot_index() && duty.receiving.is_none();
-        let wanted = self.core.wants_snapshot();
-        let asked = duty.is_asked_for();
-        let full = self.snapshot_threshold_reached() && self.now() >= duty.after;
-        // The state machine must be idle at exactly the applied index.
-        !duty.taking
-            && !self.repair.is_paused()
-            && !self.core.is_abandoning_restore()
-            && applied == self.handed
-            && (new_entries > 0 || again)
-            && (asked || self.now() >= duty.retry)
-            && (asked
-                || wanted
-                || duty.lost
-                || full
-                || self.core.bytes_since_snapshot() >= self.config.snapshot_threshold_bytes)
-    }
-
-    pub(super) fn begin_snapshot(&mut self) {
+    /// Starts a snapshot or a checkpoint, or evicts entries, if that is due. Returns whether the state machine got work.
+    pub(super) fn begin_compaction(&mut self) -> bool {
         let index = self.core.applied_index();
-        let Some(term) = self.core.term_at(index) else { return };
+        let is_blocked = self.duty.taking || self.repair.is_paused() || self.core.is_abandoning_restore();
+        // The state machine must be idle at exactly the applied index.
+        let due = if is_blocked || index != self.handed { None } else { self.compaction_due() };
+        let Some((due, term)) = due.and_then(|due| Some((due, self.core.term_at(index)?))) else {
+            return false;
+        };
         let (configuration_index, configuration) = self.core.configuration_at(index);
         let meta = SnapshotMeta {
             last: EntryId { term, index },
@@ -348,9 +345,45 @@ impl Actor {
             configuration_index,
             size: 0,
         };
+        let work = match due {
+            Due::Snapshot => Work::Snapshot(meta),
+            Due::Checkpoint if self.duty.checkpoint.is_some() => Work::Checkpoint(meta, index),
+            Due::Checkpoint => Work::Checkpoint(meta, self.core.first_index().previous()),
+            Due::Eviction => {
+                self.core.evict_applied();
+                return false;
+            }
+        };
         self.duty.taking = true;
         self.duty.pause(self.now(), self.config.snapshot_interval);
-        self.give(Work::Snapshot(meta));
+        self.give(work);
+        true
+    }
+
+    pub(super) fn on_checkpoint_stored(
+        &mut self,
+        meta: SnapshotMeta,
+        removed_before: LogIndex,
+        stored: Result<bool, StorageError>,
+    ) {
+        let result = match stored {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(NO_CHECKPOINTS),
+            Err(error) => return self.on_snapshot_taken(Err(error)),
+        };
+        (self.duty.taking, self.duty.failure, self.schedule.has_checkpoints) = (false, None, result.is_ok());
+        let reply = self.duty.checkpoint.take_if(|_| removed_before == meta.last.index || result.is_err());
+        if result.is_ok() {
+            self.core.compact_to_checkpoint(meta, removed_before);
+            if reply.is_some() {
+                self.core.compact_to_snapshot();
+            }
+            self.step(Input::Tick);
+            self.publish_now();
+        }
+        if let Some(reply) = reply {
+            let _ = reply.send(result);
+        }
     }
 
     pub(super) fn on_snapshot_taken(&mut self, result: Result<SnapshotMeta, StorageError>) {
@@ -373,10 +406,14 @@ impl Actor {
                 warn!(%error, "failed to take a snapshot");
                 self.duty.retry = self.now() + RETRY;
                 self.publish_now();
-                let text = error.to_string();
+                let failed =
+                    || StorageError::io("store", "the snapshot", io::Error::other(error.to_string()));
                 for waiter in self.duty.waiters.drain(..) {
-                    let source = io::Error::other(text.clone());
-                    let _ = waiter.reply.send(Err(StorageError::io("store", "the snapshot", source).into()));
+                    let _ = waiter.reply.send(Err(failed().into()));
+                }
+                let rewrite = self.core.has_evicted().then(|| self.repair.cancel_rewrite()).flatten();
+                for reply in self.duty.checkpoint.take().into_iter().chain(rewrite) {
+                    let _ = reply.send(Err(failed().into()));
                 }
             }
         }

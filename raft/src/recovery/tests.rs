@@ -2,7 +2,7 @@ use std::io::{Read, Write as IoWrite};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raft_types::Time;
+use raft_types::{Term, Time};
 
 use super::*;
 use crate::SnapshotWriter;

@@ -67,20 +67,3 @@ pub(crate) fn apply(machine: &mut dyn StateMachine, commands: &[Entry]) -> io::R
     assert_eq!(responses.len(), commands.len(), "the state machine must return one response per command");
     Ok(responses)
 }
-
-/// Returns how many of the entries after the snapshot a state at `applied` includes. `None` if that state is
-/// behind the snapshot or does not belong to this log.
-pub(crate) fn included(applied: EntryId, snapshot: EntryId, after: &[Entry]) -> Option<usize> {
-    let count = usize::try_from(applied.index.0.checked_sub(snapshot.index.0)?).ok()?;
-    let found = match count.checked_sub(1) {
-        None => snapshot,
-        Some(position) => after.get(position)?.id,
-    };
-    (found == applied).then_some(count)
-}
-
-/// Returns the entries that follow the snapshot; none if the snapshot replaces this log.
-#[cfg(feature = "tokio")]
-pub(crate) fn entries_after(snapshot: EntryId, base: EntryId, entries: &[Entry]) -> &[Entry] {
-    included(snapshot, base, entries).map_or(&[], |count| &entries[count..])
-}

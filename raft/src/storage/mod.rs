@@ -7,6 +7,7 @@
 
 mod directory;
 mod fs;
+mod lazy;
 mod memory;
 mod scrub;
 mod shape;
@@ -16,16 +17,20 @@ mod wal;
 use std::fmt;
 use std::io;
 
-use raft_types::{EntryId, LogIndex};
+use raft_types::{EntryId, LogIndex, Term};
 
 use crate::core::{Entry, HardState, SnapshotMeta, Write};
 
 pub use crate::deprecated::storage::*;
 pub use directory::DataDirectory;
 pub use fs::{File, FileSystem, LockGuard, StdFileSystem};
+pub use lazy::LazyLog;
+pub(crate) use lazy::Origin;
 pub use memory::{MemoryLog, MemorySnapshots};
 pub use scrub::{Scrubber, StoredFile, StoredKind};
 pub use snapshot_file::FileSnapshots;
+#[cfg(feature = "tokio")]
+pub(crate) use wal::Evicted;
 pub use wal::{FileLog, LogOptions};
 
 /// Stores the Raft log, the current term and the vote.
@@ -38,6 +43,16 @@ pub trait LogStore: Send + 'static {
     /// # Errors
     /// The store cannot be read, or its content cannot be trusted.
     fn recover(&mut self) -> Result<Recovered, StorageError>;
+
+    /// Like [`LogStore::recover`], but it may leave committed entries on disk, beyond the latest `bytes`. The server calls
+    /// this method. By default it loads all entries, and the server then keeps the log short.
+    ///
+    /// # Errors
+    /// As [`LogStore::recover`].
+    fn recover_lazily(&mut self, bytes: usize) -> Result<LazyLog, StorageError> {
+        let _ = bytes;
+        self.recover().map(LazyLog::from)
+    }
 
     /// Applies the writes in order and makes them all durable before returning, with as few syncs as
     /// possible. The fields of each write apply in the order in which [`Write`] declares them.
@@ -106,34 +121,54 @@ impl Recovered {
         &self,
         snapshots: &dyn SnapshotStore,
     ) -> Result<Option<SnapshotMeta>, StorageError> {
-        let mut refused = None;
-        loop {
-            let Some(meta) = snapshots.latest()? else { return Ok(None) };
-            if !self.refutes(meta.last) {
-                return Ok(Some(meta));
-            }
-            tracing::warn!(last = %meta.last, "removing a stale snapshot that conflicts with the log");
-            if refused.replace(meta.last) == Some(meta.last) {
-                let text = io::Error::other("it still exists after removal");
-                return Err(StorageError::io("remove", format_args!("the snapshot at {}", meta.last), text));
-            }
-            snapshots.remove(meta.last)?;
-        }
+        newest_snapshot(snapshots, self.last().index, |index| self.term_at(index))
     }
 
-    /// Whether an entry at or before the snapshot's last index has a later term than the snapshot. Terms
-    /// never decrease along a log, and installing the snapshot would have dropped that entry.
-    fn refutes(&self, snapshot: EntryId) -> bool {
-        let at = snapshot.index.min(self.entries.last().map_or(self.base.index, |entry| entry.id.index));
-        let term = match at.0.checked_sub(self.base.index.0) {
-            None => return false,
-            Some(0) => self.base.term,
-            Some(offset) => {
-                let entry = usize::try_from(offset - 1).ok().and_then(|position| self.entries.get(position));
-                entry.map_or(self.base.term, |entry| entry.id.term)
-            }
+    pub(crate) fn last(&self) -> EntryId {
+        self.entries.last().map_or(self.base, |entry| entry.id)
+    }
+
+    fn term_at(&self, index: LogIndex) -> Option<Term> {
+        let Some(position) = index.0.checked_sub(self.base.index.0)?.checked_sub(1) else {
+            return Some(self.base.term);
         };
-        term > snapshot.term
+        self.entries.get(usize::try_from(position).ok()?).map(|entry| entry.id.term)
+    }
+}
+
+fn newest_snapshot(
+    snapshots: &dyn SnapshotStore,
+    last: LogIndex,
+    term_at: impl Fn(LogIndex) -> Option<Term>,
+) -> Result<Option<SnapshotMeta>, StorageError> {
+    // Terms never decrease along a log, and installing the snapshot would have dropped such an entry.
+    let refutes =
+        |snapshot: EntryId| term_at(snapshot.index.min(last)).is_some_and(|term| term > snapshot.term);
+    remove_newest_while(snapshots, |snapshot| {
+        let is_stale = refutes(snapshot);
+        if is_stale {
+            tracing::warn!(last = %snapshot, "removing a stale snapshot that conflicts with the log");
+        }
+        is_stale
+    })
+}
+
+/// Removes snapshots, newest first, and returns the first that is not `doomed`.
+pub(crate) fn remove_newest_while(
+    snapshots: &dyn SnapshotStore,
+    doomed: impl Fn(EntryId) -> bool,
+) -> Result<Option<SnapshotMeta>, StorageError> {
+    let mut removed = None;
+    loop {
+        let last = match snapshots.latest()? {
+            Some(meta) if doomed(meta.last) => meta.last,
+            kept => return Ok(kept),
+        };
+        if removed.replace(last) == Some(last) {
+            let text = io::Error::other("it still exists after removal");
+            return Err(StorageError::io("remove", format_args!("the snapshot at {last}"), text));
+        }
+        snapshots.remove(last)?;
     }
 }
 
@@ -219,6 +254,25 @@ pub trait SnapshotStore: Send + Sync + 'static {
     fn is_applied(&self, last: EntryId) -> bool {
         let _ = last;
         false
+    }
+
+    /// Atomically and durably replaces the checkpoint: the metadata of a state that only a
+    /// [durable state machine](crate::StateMachine) holds. Returns false, the default, if the store keeps none; the server
+    /// then takes snapshots instead.
+    ///
+    /// # Errors
+    /// The store holds the old checkpoint or the new one.
+    fn store_checkpoint(&self, meta: &SnapshotMeta) -> Result<bool, StorageError> {
+        let _ = meta;
+        Ok(false)
+    }
+
+    /// Returns the stored checkpoint, if any.
+    ///
+    /// # Errors
+    /// It cannot be read, or is corrupt.
+    fn load_checkpoint(&self) -> Result<Option<SnapshotMeta>, StorageError> {
+        Ok(None)
     }
 }
 

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::fs::FileSystem;
+use super::snapshot_file::checkpoint;
 use super::{StorageError, snapshot_file, wal};
 
 /// Checks the files of a [`DataDirectory`](super::DataDirectory) while its stores are in use. It changes and locks
@@ -15,7 +16,7 @@ pub struct Scrubber {
     pub(super) path: PathBuf,
 }
 
-/// A log segment, or the directory of a snapshot.
+/// A log segment, the checkpoint, or the directory of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StoredFile {
@@ -35,10 +36,12 @@ pub enum StoredKind {
     SealedSegment,
     /// A snapshot.
     Snapshot,
+    /// The [checkpoint](super::SnapshotStore::store_checkpoint).
+    Checkpoint,
 }
 
 impl Scrubber {
-    /// Lists the log segments and the finished snapshots.
+    /// Lists the log segments, the checkpoint and the finished snapshots.
     ///
     /// # Errors
     /// [`StorageError::Corrupt`] if the log is missing, or any I/O error.
@@ -52,11 +55,11 @@ impl Scrubber {
         });
         let names =
             self.fs.list(&snapshots).map_err(|error| StorageError::io("list", snapshots.display(), error))?;
-        let is_snapshot = |name: &String| name.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
-        let snapshots = names
-            .into_iter()
-            .filter(is_snapshot)
-            .map(|name| StoredFile { path: snapshots.join(name), kind: StoredKind::Snapshot });
+        let snapshots = names.into_iter().filter_map(|name| {
+            let is_snapshot = name.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
+            let kind = if is_snapshot { StoredKind::Snapshot } else { StoredKind::Checkpoint };
+            (is_snapshot || name == checkpoint::NAME).then(|| StoredFile { path: snapshots.join(name), kind })
+        });
         Ok(segments.chain(snapshots).collect())
     }
 
@@ -73,6 +76,7 @@ impl Scrubber {
     ) -> Result<(), StorageError> {
         let checked = match file.kind {
             StoredKind::Snapshot => snapshot_file::check_folder(&*self.fs, &file.path, &mut pace),
+            StoredKind::Checkpoint => checkpoint::load(&*self.fs, &file.path).map(drop),
             kind => wal::check_segment(&*self.fs, &file.path, kind == StoredKind::ActiveSegment, &mut pace),
         };
         match checked {

@@ -9,6 +9,7 @@
 //!     applied                  empty; present if a state machine on disk holds this snapshot
 //!   8-50-1795176690000.tmp/    being written, or left behind by a crash and removed at the next start
 //!   8-50-....part.tmp/         a partly received snapshot, see `incoming`
+//!   checkpoint                 the metadata of a later state that only a state machine on disk holds
 //! ```
 //!
 //! The write order ensures that a crash leaves a complete snapshot or none: write meta.json without the
@@ -16,6 +17,7 @@
 //! it, sync `snapshots`, and only then remove old snapshots.
 
 mod check;
+pub(super) mod checkpoint;
 mod incoming;
 mod meta;
 
@@ -117,10 +119,9 @@ impl FileSnapshots {
         }
         for name in names.iter().filter(|name| name.ends_with(".tmp") && !incoming::is_part(name)) {
             let path = store.directory.join(name);
-            store
-                .fs
-                .remove_dir_all(&path)
-                .map_err(|error| StorageError::io("remove", path.display(), error))?;
+            let is_file = name.starts_with(checkpoint::NAME);
+            let removed = if is_file { store.fs.remove_file(&path) } else { store.fs.remove_dir_all(&path) };
+            removed.map_err(|error| StorageError::io("remove", path.display(), error))?;
         }
         store.sift_parts(&names)?;
         // Detect an unwritable directory now, not when the log needs compacting. A full disk is tolerated
@@ -170,7 +171,7 @@ impl FileSnapshots {
     fn stored(&self) -> Result<Vec<Stored>, StorageError> {
         let mut stored = Vec::new();
         for name in self.names()? {
-            if name.ends_with(".tmp") || self.is_damaged(&name) {
+            if name.ends_with(".tmp") || name == checkpoint::NAME || self.is_damaged(&name) {
                 continue;
             }
             match check::read_meta(&*self.fs, &self.directory.join(&name)) {
@@ -348,6 +349,15 @@ impl SnapshotStore for FileSnapshots {
 
     fn is_applied(&self, last: EntryId) -> bool {
         self.folder_of(last).is_ok_and(|folder| self.fs.file_len(&folder.join(APPLIED)).is_ok())
+    }
+
+    fn store_checkpoint(&self, meta: &SnapshotMeta) -> Result<bool, StorageError> {
+        checkpoint::store(&*self.fs, &self.directory.join(checkpoint::NAME), meta)?;
+        self.drop_older_part(meta.last).map(|()| true)
+    }
+
+    fn load_checkpoint(&self) -> Result<Option<SnapshotMeta>, StorageError> {
+        checkpoint::load(&*self.fs, &self.directory.join(checkpoint::NAME))
     }
 
     fn remove(&self, last: EntryId) -> Result<(), StorageError> {

@@ -20,6 +20,7 @@
 //! Byte layouts: frames in `wal/frame.rs`, records in `wal/record.rs`.
 
 mod check;
+mod evicted;
 mod frame;
 mod record;
 mod recovery;
@@ -39,9 +40,10 @@ use raft_types::{EntryId, LogIndex};
 use super::fs::{File, FileSystem, LockGuard};
 use super::memory::misfit;
 use super::shape::Shape;
-use super::{LogStore, Recovered, StorageError, is_full};
+use super::{LazyLog, LogStore, Recovered, StorageError, is_full};
 use crate::core::Write;
 pub(super) use check::{check_segment, existing_segments};
+pub(crate) use evicted::Evicted;
 use spare::{Progress, Spare};
 
 /// Options for a [`FileLog`].
@@ -472,8 +474,12 @@ fn remove_segment(fs: &dyn FileSystem, path: &Path) {
 
 impl LogStore for FileLog {
     fn recover(&mut self) -> Result<Recovered, StorageError> {
+        self.recover_lazily(usize::MAX)?.load()
+    }
+
+    fn recover_lazily(&mut self, bytes: usize) -> Result<LazyLog, StorageError> {
         self.spare = None;
-        let recovery::Found { recovered, active, unmarked } = recovery::run(self)?;
+        let recovery::Found { recovered, active, unmarked } = recovery::run(self, bytes)?;
         (self.poisoned, self.unsealed) = (false, false);
         // Recovery has succeeded even if sealing fails.
         if unmarked {

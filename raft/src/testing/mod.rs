@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use raft_types::EntryId;
 
 use crate::core::{SnapshotMeta, Write};
-use crate::storage::{LogStore, Recovered, SnapshotSink, SnapshotStore, StorageError};
+use crate::storage::{LazyLog, LogStore, Recovered, SnapshotSink, SnapshotStore, StorageError};
 
 pub use crash_disk::{Always, CrashChoice, Kept, LostPages, MemoryFileSystem, Torn};
 
@@ -100,6 +100,11 @@ impl<S: LogStore> LogStore for Faulty<S> {
         self.store.recover()
     }
 
+    fn recover_lazily(&mut self, bytes: usize) -> Result<LazyLog, StorageError> {
+        self.faults.check_stored(Operation::Recover)?;
+        self.store.recover_lazily(bytes)
+    }
+
     fn write(&mut self, writes: &[Write]) -> Result<(), StorageError> {
         self.faults.check_stored(Operation::Write)?;
         self.store.write(writes)
@@ -125,6 +130,16 @@ impl<S: SnapshotStore> SnapshotStore for Faulty<S> {
         self.faults.check_stored(Operation::CreateSnapshot)?;
         let (sink, held) = self.store.resume(meta, checksum)?;
         Ok((Box::new(FaultySink { sink, faults: self.faults.clone() }), held))
+    }
+
+    fn store_checkpoint(&self, meta: &SnapshotMeta) -> Result<bool, StorageError> {
+        self.faults.check_stored(Operation::CreateSnapshot)?;
+        self.store.store_checkpoint(meta)
+    }
+
+    fn load_checkpoint(&self) -> Result<Option<SnapshotMeta>, StorageError> {
+        self.faults.check_stored(Operation::ReadSnapshot)?;
+        self.store.load_checkpoint()
     }
 
     fn checksum(&self, last: EntryId) -> Result<Option<u64>, StorageError> {

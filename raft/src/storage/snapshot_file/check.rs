@@ -13,7 +13,7 @@ use super::meta::StoredMeta;
 const META_BYTES_MAX: u64 = 16 << 20;
 const META_CHECKSUM: &str = "meta.crc";
 
-fn checksum_line(meta: &[u8]) -> String {
+pub(super) fn checksum_line(meta: &[u8]) -> String {
     format!("{:08x}\n", crc32fast::hash(meta))
 }
 

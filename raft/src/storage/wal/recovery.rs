@@ -1,5 +1,6 @@
 //! Log recovery: verifies every frame, truncates a torn write at the end, and reports corruption.
 
+use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -9,7 +10,8 @@ use raft_types::{EntryId, LogIndex};
 
 use super::super::fs::FileSystem;
 use super::super::shape::{NUMBER_LIMIT, Shape};
-use super::super::{Recovered, StorageError};
+use super::super::{LazyLog, Recovered, StorageError};
+use super::evicted::{Evicted, Outline, Position};
 use super::record::Record;
 use super::segment::{Records, Segment};
 use super::{Active, FileLog, Segments, frame, remove_segment, sealed, segment_path};
@@ -51,14 +53,15 @@ pub(super) fn existing_sequences(fs: &dyn FileSystem, directory: &Path) -> Resul
 
 /// The result of recovery.
 pub(super) struct Found {
-    pub(super) recovered: Recovered,
+    pub(super) recovered: LazyLog,
     pub(super) active: Active,
     /// The last frame is durable but has no sync marker yet.
     pub(super) unmarked: bool,
 }
 
-/// Reads and validates the whole log before changing anything on disk.
-pub(super) fn run(log: &FileLog) -> Result<Found, StorageError> {
+/// Reads and validates the whole log before changing anything on disk. Beyond the latest `bytes_max`, committed
+/// entries stay on disk.
+pub(super) fn run(log: &FileLog, bytes_max: usize) -> Result<Found, StorageError> {
     let fs = log.fs.as_ref();
     let mut found =
         if log.must_exist { existing_sequences(fs, &log.directory)? } else { sequences(fs, &log.directory)? };
@@ -71,7 +74,7 @@ pub(super) fn run(log: &FileLog) -> Result<Found, StorageError> {
     let run_start = (1..found.len()).rev().find(|at| found[at - 1] + 1 != found[*at]).unwrap_or(0);
     let (leftovers, needed) = found.split_at(run_start);
 
-    let mut replay = Replay::default();
+    let mut replay = Replay { bytes_max, ..Replay::default() };
     let with_path = |sequence: &u64| (*sequence, segment_path(&log.directory, *sequence));
     let needed: Vec<_> = needed.iter().map(with_path).collect();
     let (Some((last, before)), Some((first, _))) = (needed.split_last(), needed.first()) else {
@@ -85,7 +88,8 @@ pub(super) fn run(log: &FileLog) -> Result<Found, StorageError> {
     })?;
     let tail = replay.last_segment(fs, last)?;
     let first_needed = replay.first_segment;
-    let recovered = replay.check(&log.directory, *first)?;
+    replay.check(&log.directory, *first)?;
+    let (shape, recovered) = replay.finish(log);
 
     let (file, filled) = secure_tail(log, &tail)?;
     for sequence in leftovers {
@@ -97,7 +101,6 @@ pub(super) fn run(log: &FileLog) -> Result<Found, StorageError> {
     }
     remove_unfinished(fs, &log.directory)?;
 
-    let last = recovered.entries.last().map_or(recovered.base.index, |entry| entry.id.index);
     let active = Active {
         file,
         path: tail.path,
@@ -106,12 +109,7 @@ pub(super) fn run(log: &FileLog) -> Result<Found, StorageError> {
         filled,
         writes: 0,
         closed: false,
-        shape: Shape {
-            hard_state: recovered.hard_state.clone(),
-            base: recovered.base,
-            last,
-            commit: recovered.commit,
-        },
+        shape,
         segments,
     };
     let unmarked = tail.proven < tail.data_end;
@@ -181,10 +179,14 @@ impl Tail {
 struct Replay {
     hard_state: HardState,
     base: EntryId,
-    /// The index before the first of `entries`. Above `base` while entries of deleted segments were not yet
+    /// The index before the first entry that was read. Above `base` while entries of deleted segments were not yet
     /// compacted.
     start: LogIndex,
-    entries: Vec<Entry>,
+    entries: VecDeque<Entry>,
+    /// The size of `entries`, and the size beyond which committed ones move to `outline`.
+    bytes: usize,
+    bytes_max: usize,
+    outline: Outline,
     first_segment: u64,
     segments: Segments,
     commit: LogIndex,
@@ -198,7 +200,43 @@ impl Replay {
     }
 
     fn last(&self) -> LogIndex {
-        LogIndex(self.start.0 + self.entries.len() as u64)
+        self.entries
+            .back()
+            .map(|entry| entry.id)
+            .or(self.outline.last())
+            .map_or(self.start, |last| last.index)
+    }
+
+    fn restart_after(&mut self, start: LogIndex, at: Position) {
+        (self.start, self.bytes) = (start, 0);
+        self.entries.clear();
+        self.outline.reset(at);
+    }
+
+    fn truncate(&mut self, from: LogIndex, at: Position) -> Result<(), String> {
+        if from <= self.base.index {
+            return Err(format!("entries from {from} on removed, but compacted through {}", self.base));
+        }
+        if let Some(last) = self.outline.last().filter(|last| from <= last.index) {
+            return Err(format!("entries from {from} on removed, but committed through {last}"));
+        }
+        let kept = self.entries.partition_point(|entry| entry.id.index < from);
+        self.bytes -= self.entries.drain(kept..).map(|entry| entry.size()).sum::<usize>();
+        self.start = self.start.min(from.previous());
+        self.outline.truncate(from, at);
+        self.segments.truncated(from);
+        Ok(())
+    }
+
+    /// Call it only after a commit record: until then, the entries up to the commit index may not be the committed ones.
+    fn evict(&mut self, commit: LogIndex) {
+        while self.bytes > self.bytes_max
+            && self.entries.front().is_some_and(|entry| entry.id.index <= commit)
+            && let Some(entry) = self.entries.pop_front()
+        {
+            self.bytes -= entry.size();
+            self.outline.push(entry);
+        }
     }
 
     /// Reads the last segment, which may end in an interrupted write.
@@ -254,7 +292,7 @@ impl Replay {
             self.start(&mut records)?;
         }
         for (at, record) in records {
-            self.apply(record, sequence).map_err(|detail| self.corrupt(at, detail))?;
+            self.apply(record, (sequence, at)).map_err(|detail| self.corrupt(at, detail))?;
         }
         Ok(())
     }
@@ -296,7 +334,7 @@ impl Replay {
         Ok(())
     }
 
-    fn apply(&mut self, record: Record, sequence: u64) -> Result<(), String> {
+    fn apply(&mut self, record: Record, at: Position) -> Result<(), String> {
         match record {
             Record::HardState(hard_state) => {
                 check_numbers(&[hard_state.term.0])?;
@@ -304,34 +342,21 @@ impl Replay {
             }
             Record::Reset(base) => {
                 check_numbers(&[base.term.0, base.index.0])?;
-                self.entries.clear();
-                (self.base, self.start) = (base, base.index);
+                self.restart_after(base.index, at);
+                self.base = base;
                 self.commit = LogIndex::ZERO;
                 self.segments.reset();
-                self.first_segment = sequence;
+                self.first_segment = at.0;
             }
-            Record::Truncate(from) => {
-                if from <= self.base.index {
-                    return Err(format!(
-                        "entries from {from} on removed, but compacted through {}",
-                        self.base
-                    ));
-                }
-                if from <= self.start {
-                    self.start = from.previous();
-                    self.entries.clear();
-                } else {
-                    self.entries.truncate(count(from.previous().ahead_of(self.start)));
-                }
-                self.segments.truncated(from);
-            }
+            Record::Truncate(from) => self.truncate(from, at)?,
             Record::Entry(entry) => {
                 check_numbers(&[entry.id.term.0])?;
                 if entry.id.index != self.last().next() {
                     return Err(format!("entry {} does not follow index {}", entry.id, self.last()));
                 }
                 self.segments.appended(entry.id.index);
-                self.entries.push(entry);
+                self.bytes += entry.size();
+                self.entries.push_back(entry);
             }
             Record::Compact { through, first_segment } => {
                 check_numbers(&[through.term.0, through.index.0])?;
@@ -339,22 +364,22 @@ impl Replay {
                     self.base = through;
                 }
                 if through.index >= self.last() {
-                    self.entries.clear();
-                    self.start = self.base.index;
+                    self.restart_after(self.base.index, at);
                 }
                 self.need_from(first_segment)?;
             }
             Record::Commit(index) => {
                 check_numbers(&[index.0])?;
                 self.commit = self.commit.max(index);
+                self.evict(index);
             }
             Record::Start(_) => return Err("start record in the middle of a segment".to_owned()),
         }
         Ok(())
     }
 
-    /// Checks that no needed segment or entry is missing, and returns the recovered log.
-    fn check(&mut self, directory: &Path, first_read: u64) -> Result<Recovered, StorageError> {
+    /// Checks that no needed segment or entry is missing.
+    fn check(&mut self, directory: &Path, first_read: u64) -> Result<(), StorageError> {
         self.path = directory.display().to_string();
         if self.first_segment < first_read {
             return Err(self.corrupt(0, format!("log segment {} is missing", first_read - 1)));
@@ -363,14 +388,17 @@ impl Replay {
             let detail = format!("the entries from {} to {} are missing", self.base.index.next(), self.start);
             return Err(self.corrupt(0, detail));
         }
-        let compacted = count(self.base.index.ahead_of(self.start)).min(self.entries.len());
-        self.entries.drain(..compacted);
-        Ok(Recovered {
-            hard_state: std::mem::take(&mut self.hard_state),
-            base: self.base,
-            entries: std::mem::take(&mut self.entries),
-            commit: self.commit,
-        })
+        Ok(())
+    }
+
+    fn finish(&mut self, log: &FileLog) -> (Shape, LazyLog) {
+        let (hard_state, base, commit) = (self.hard_state.clone(), self.base, self.commit);
+        let shape = Shape { hard_state: hard_state.clone(), base, last: self.last().max(base.index), commit };
+        self.entries.drain(..self.entries.partition_point(|entry| entry.id.index <= base.index));
+        let evicted = Evicted::new(log, &self.segments, base, std::mem::take(&mut self.outline));
+        let (base, entries) =
+            (evicted.as_ref().map_or(base, |evicted| evicted.last), std::mem::take(&mut self.entries).into());
+        (shape, LazyLog { recent: Recovered { hard_state, base, entries, commit }, evicted, is_lazy: true })
     }
 }
 
@@ -380,8 +408,4 @@ fn check_numbers(numbers: &[u64]) -> Result<(), String> {
         Some(number) => Err(format!("term or index {number} is out of range")),
         None => Ok(()),
     }
-}
-
-fn count(entries: u64) -> usize {
-    usize::try_from(entries).unwrap_or(usize::MAX)
 }

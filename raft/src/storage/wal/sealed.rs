@@ -64,8 +64,7 @@ fn read_one(
     let mut segment = Segment::open(fs, path, *sequence)?;
     let mut records = Vec::new();
     while !segment.is_over() {
-        let frame = segment.frame()?.map_err(|detail| segment.corrupt(segment.place(), detail))?;
-        segment.take(frame, &mut records)?;
+        segment.take_sealed(&mut records)?;
         if records.len() >= PART {
             take(std::mem::take(&mut records))?;
         }

@@ -2,7 +2,7 @@
 //! once.
 
 use std::io::{self, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::super::StorageError;
 use super::super::fs::FileSystem;
@@ -16,8 +16,8 @@ const PIECE: usize = 256 << 10;
 pub(super) type Records = Vec<(u64, Record)>;
 
 /// A cursor over the frames of a segment.
-pub(super) struct Segment<'a> {
-    path: &'a Path,
+pub(super) struct Segment {
+    path: PathBuf,
     sequence: u64,
     reader: Box<dyn Read + Send>,
     /// The length of the file.
@@ -29,12 +29,13 @@ pub(super) struct Segment<'a> {
     passed: usize,
 }
 
-impl<'a> Segment<'a> {
+impl Segment {
     /// Opens a segment and positions the cursor at its first frame, which must exist.
-    pub(super) fn open(fs: &dyn FileSystem, path: &'a Path, sequence: u64) -> Result<Self, StorageError> {
+    pub(super) fn open(fs: &dyn FileSystem, path: &Path, sequence: u64) -> Result<Self, StorageError> {
         let open = || -> io::Result<_> { Ok((fs.file_len(path)?, fs.reader(path)?)) };
         let (length, reader) = open().map_err(|error| StorageError::io("read", path.display(), error))?;
-        let mut segment = Self { path, sequence, reader, length, bytes: Vec::new(), start: 0, passed: 0 };
+        let mut segment =
+            Self { path: path.to_owned(), sequence, reader, length, bytes: Vec::new(), start: 0, passed: 0 };
         segment.hold(frame::PREAMBLE_LEN)?;
         frame::check_preamble(&path.display().to_string(), segment.rest())?;
         segment.pass(frame::PREAMBLE_LEN);
@@ -115,6 +116,12 @@ impl<'a> Segment<'a> {
         }
         self.pass(frame.length);
         Ok(())
+    }
+
+    /// Like [`Segment::take`], for a frame that is known to be durable.
+    pub(super) fn take_sealed(&mut self, records: &mut Records) -> Result<(), StorageError> {
+        let frame = self.frame()?.map_err(|detail| self.corrupt(self.place(), detail))?;
+        self.take(frame, records)
     }
 
     pub(super) fn corrupt(&self, offset: u64, detail: &str) -> StorageError {

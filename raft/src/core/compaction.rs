@@ -1,0 +1,236 @@
+//! Drops old entries from memory and from the disk.
+//!
+//! ```text
+//! on disk     |--- trailing ---|---------------------------------------------|
+//!                            origin
+//! in memory                                 |--- trailing ---|---------------|
+//!                                                         evicted          last
+//! ```
+//!
+//! The *origin* is the state from which a restart continues: the newest snapshot, or a later checkpoint of a state
+//! machine on disk. The disk keeps every entry after it. Memory may *evict* applied entries beyond it, so that a large
+//! state is written rarely. A follower that needs an evicted entry gets a new snapshot.
+
+use std::time::Duration;
+
+use raft_types::{Configuration, EntryId, LogIndex, Time};
+
+use super::RaftCore;
+use super::message::SnapshotMeta;
+use super::progress::Mode;
+use super::role::RoleState;
+
+/// The number of entries compacted per step.
+const COMPACT_AT_ONCE: u64 = 4096;
+/// The pause between compaction steps. A busy server runs many core steps per client batch.
+const COMPACT_PAUSE: Duration = Duration::from_millis(1);
+
+/// What lies between the snapshot and the entries of a [`Persisted`](super::Persisted).
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Prefix {
+    /// A position in the log, after the snapshot, that a state machine on disk has reached.
+    pub checkpoint: Option<SnapshotMeta>,
+    /// The size of the committed entries that are on disk but were not loaded. The driver applies them from there.
+    pub evicted_bytes: usize,
+    /// The configurations among those entries.
+    pub configurations: Vec<(LogIndex, Configuration)>,
+}
+
+#[derive(Debug)]
+pub(super) struct Compaction {
+    /// The origin, if it is not the snapshot.
+    checkpoint: Option<SnapshotMeta>,
+    /// Memory needs no entry up to this one.
+    evicted: LogIndex,
+    /// The disk was told to drop the entries up to this one.
+    disk_base: LogIndex,
+    /// Bytes of the applied entries after the origin.
+    bytes: usize,
+    /// The target of incremental compaction, and when its next step is due.
+    target: LogIndex,
+    due: Time,
+}
+
+impl Compaction {
+    pub(super) fn new(prefix: Prefix, base: LogIndex, now: Time) -> Self {
+        let (evicted, disk_base) =
+            if prefix.evicted_bytes > 0 { (base, LogIndex::ZERO) } else { (LogIndex::ZERO, base) };
+        let (checkpoint, bytes) = (prefix.checkpoint, prefix.evicted_bytes);
+        Self { checkpoint, evicted, disk_base, bytes, target: LogIndex::ZERO, due: now }
+    }
+
+    /// The log is empty and starts after `base`.
+    pub(super) fn reset(&mut self, base: LogIndex) {
+        *self = Self::new(Prefix::default(), base, self.due);
+    }
+}
+
+impl RaftCore {
+    /// The checkpoint from which a restart continues, if it is later than the snapshot.
+    #[must_use]
+    pub const fn checkpoint(&self) -> Option<&SnapshotMeta> {
+        self.compaction.checkpoint.as_ref()
+    }
+
+    /// The last entry of the checkpoint, or else of the snapshot. The disk holds all later entries.
+    #[must_use]
+    pub fn origin(&self) -> EntryId {
+        self.checkpoint().or(self.snapshot.as_ref()).map_or_else(EntryId::default, |meta| meta.last)
+    }
+
+    /// Bytes of the applied entries after the [origin](Self::origin): what a snapshot taken now would free on disk.
+    #[must_use]
+    pub const fn bytes_since_snapshot(&self) -> usize {
+        self.compaction.bytes
+    }
+
+    /// Bytes of the applied entries that [`RaftCore::evict_applied`] would free, if no follower needed them.
+    #[must_use]
+    pub fn evictable_bytes(&self) -> usize {
+        self.log.bytes_between(self.droppable(), self.applied)
+    }
+
+    /// Whether a restart needs entries that are only on disk.
+    #[must_use]
+    pub fn has_evicted(&self) -> bool {
+        self.log.base().index > self.origin().index
+    }
+
+    /// Schedules the removal of the applied entries from memory, except for the trailing ones. They stay on disk. Do not
+    /// call it while a snapshot is written, or the log may not continue that snapshot.
+    pub fn evict_applied(&mut self) {
+        self.compaction.evicted =
+            self.compaction.evicted.max(self.applied.min(self.commit).min(self.writes.durable()));
+        self.compaction.target = self.compaction_limit();
+    }
+
+    /// Schedules compaction as after a snapshot, because the state machine has made `meta.last` durable and a restart
+    /// will find `meta`. Its size is ignored. The snapshots that end before `removed_before` are gone.
+    pub fn compact_to_checkpoint(&mut self, meta: SnapshotMeta, removed_before: LogIndex) {
+        if meta.last.index > self.origin().index && meta.last.index <= self.commit {
+            self.compaction.checkpoint = Some(meta);
+            self.move_origin();
+        }
+        if self.compaction.checkpoint.is_some() {
+            self.snapshot.take_if(|snapshot| snapshot.last.index < removed_before);
+        }
+    }
+
+    /// Schedules the removal of all entries that the newest snapshot or checkpoint covers, including the trailing ones.
+    /// The next steps remove them.
+    pub fn compact_to_snapshot(&mut self) {
+        self.compaction.target = self.compaction.target.max(self.origin().index);
+    }
+
+    pub(super) fn on_snapshot_taken(&mut self, meta: SnapshotMeta) {
+        if meta.last.index <= self.snapshot_last().index || meta.last.index > self.commit {
+            return;
+        }
+        self.compaction.checkpoint.take_if(|checkpoint| checkpoint.last.index <= meta.last.index);
+        self.snapshot = Some(meta);
+        self.move_origin();
+    }
+
+    fn move_origin(&mut self) {
+        self.compaction.bytes = self.log.bytes_between(self.origin().index, self.applied);
+        self.compaction.target = self.compaction_limit();
+        self.compact_disk();
+    }
+
+    /// Makes a snapshot that replaces the state the origin.
+    pub(super) fn start_from(&mut self, meta: &SnapshotMeta) {
+        self.snapshot = Some(meta.clone());
+        (self.compaction.checkpoint, self.compaction.bytes) = (None, 0);
+    }
+
+    pub(super) fn on_applied(&mut self, index: LogIndex) {
+        let before = self.applied.max(self.origin().index);
+        self.applied = self.applied.max(index);
+        self.compaction.bytes += self.log.bytes_between(before, self.applied);
+    }
+
+    /// The last index that this server does not need in memory.
+    pub(super) fn droppable(&self) -> LogIndex {
+        self.origin().index.max(self.compaction.evicted)
+    }
+
+    /// The index after which followers still need entries: responsive ones, and those that are receiving a snapshot, are
+    /// about to or may resume. Compacting these would force another snapshot, and under load the follower would never
+    /// catch up.
+    fn needed_by_followers(&self) -> LogIndex {
+        let RoleState::Leader(leader) = &self.role else { return LogIndex(u64::MAX) };
+        let (base, snapshot) = (self.log.base().index, self.snapshot_last().index);
+        let read = leader.followers.values().filter_map(|progress| match progress.mode {
+            Mode::Snapshot => progress.snapshot_in_flight(),
+            _ if self.needs_snapshot(progress) || progress.transfer == Some(snapshot) => Some(snapshot),
+            // Without a known match index, keeping entries may not help.
+            Mode::Probe | Mode::Replicate => (progress.matched > LogIndex::ZERO
+                && self.is_responsive(progress))
+            .then_some(progress.matched),
+        });
+        // A follower that needs compacted entries gets a new snapshot anyway.
+        read.filter(|index| *index >= base).min().unwrap_or(LogIndex(u64::MAX))
+    }
+
+    /// The last index that may be compacted. Trailing entries are kept for slightly lagging followers, within
+    /// limits on count and bytes.
+    fn compaction_limit(&self) -> LogIndex {
+        let droppable = self.droppable();
+        let base = self.log.base().index;
+        let trailing = LogIndex(droppable.0.saturating_sub(self.config.trailing_logs));
+        let first_within = |mut through: LogIndex, limit: usize| {
+            while self.log.bytes_between(through, droppable) > limit / 2 {
+                through = through.next();
+            }
+            through
+        };
+        let through = first_within(trailing.max(base), self.config.snapshot_threshold_bytes);
+        match self.needed_by_followers() {
+            needed if needed < through => first_within(needed, self.config.log_bytes_max),
+            _ => through,
+        }
+    }
+
+    /// Compacts the log in one step.
+    pub(super) fn compact(&mut self) {
+        self.compact_through(self.compaction_limit());
+        self.compact_disk();
+    }
+
+    /// When the next step of incremental compaction is due.
+    pub(super) fn compaction_due(&self) -> Time {
+        if self.compaction.target > self.log.base().index { self.compaction.due } else { Time::NEVER }
+    }
+
+    /// Runs one step of incremental compaction, so that other work is not blocked for long. Skips the pause
+    /// between steps if the log is filling up.
+    pub(super) fn compact_some(&mut self) {
+        let due = self.compaction_due();
+        if due == Time::NEVER || (self.now < due && self.log.bytes() < self.config.log_bytes_max / 2) {
+            return;
+        }
+        let through = self.log.base().index.0.saturating_add(COMPACT_AT_ONCE);
+        self.compact_through(self.compaction.target.min(LogIndex(through)));
+        self.compact_disk();
+        if self.compaction_due() != Time::NEVER {
+            self.compaction.due = self.now + COMPACT_PAUSE;
+        }
+    }
+
+    fn compact_through(&mut self, through: LogIndex) {
+        if through > self.log.base().index {
+            self.log.compact_through(through);
+            self.configurations.compact_through(through);
+        }
+    }
+
+    /// Drops from the disk what is neither in memory nor needed for a restart.
+    fn compact_disk(&mut self) {
+        let through = if self.has_evicted() { self.origin() } else { self.log.base() };
+        if through.index > self.compaction.disk_base {
+            self.compaction.disk_base = through.index;
+            self.writes.pending().compact_through = Some(through);
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! A recovered log whose older entries may still be on disk, and the state that it continues.
+
+use raft_types::{EntryId, LogIndex, Term};
+
+use super::wal::Evicted;
+use super::{Recovered, SnapshotStore, StorageError, newest_snapshot};
+use crate::core::{RestoreError, SnapshotMeta};
+
+/// The state loaded by [`LogStore::recover_lazily`](super::LogStore::recover_lazily).
+#[derive(Debug)]
+pub struct LazyLog {
+    /// Its base is the last evicted entry, if there is one.
+    pub(crate) recent: Recovered,
+    pub(crate) evicted: Option<Evicted>,
+    /// Whether the store could leave entries on disk, so that a long log needs no memory at a restart.
+    #[cfg_attr(not(feature = "tokio"), allow(dead_code, reason = "the driver reads it"))]
+    pub(crate) is_lazy: bool,
+}
+
+/// What a server has stored of its state before the log.
+#[derive(Debug)]
+pub(crate) struct Origin {
+    pub(crate) snapshot: Option<SnapshotMeta>,
+    /// Set only if the log does not continue the snapshot.
+    pub(crate) checkpoint: Option<SnapshotMeta>,
+}
+
+impl Origin {
+    pub(crate) fn meta(&self) -> Option<&SnapshotMeta> {
+        self.checkpoint.as_ref().or(self.snapshot.as_ref())
+    }
+
+    pub(crate) fn last(&self) -> EntryId {
+        self.meta().map_or_else(EntryId::default, |meta| meta.last)
+    }
+
+    /// Returns the snapshot to restore into a state machine that is at `applied` and does not include the origin.
+    ///
+    /// # Errors
+    /// The state machine was the only copy.
+    pub(crate) fn to_restore(&self, applied: EntryId) -> Result<Option<&SnapshotMeta>, StorageError> {
+        let Some(checkpoint) = &self.checkpoint else { return Ok(self.snapshot.as_ref()) };
+        let detail = format!("it is at entry {applied}, but the log needs the state at {}", checkpoint.last);
+        Err(StorageError::Corrupt { path: "the state machine's database".to_owned(), offset: 0, detail })
+    }
+}
+
+impl From<Recovered> for LazyLog {
+    fn from(recent: Recovered) -> Self {
+        Self { recent, evicted: None, is_lazy: false }
+    }
+}
+
+impl LazyLog {
+    /// Reads the remaining entries, and returns what [`LogStore::recover`](super::LogStore::recover) would have.
+    ///
+    /// # Errors
+    /// The store cannot be read.
+    pub fn load(self) -> Result<Recovered, StorageError> {
+        let Self { mut recent, evicted: Some(mut evicted), .. } = self else { return Ok(self.recent) };
+        let mut entries = Vec::new();
+        while !evicted.is_read() {
+            entries.append(&mut evicted.read()?);
+        }
+        entries.append(&mut recent.entries);
+        Ok(Recovered { base: evicted.base, entries, ..recent })
+    }
+
+    fn term_at(&self, index: LogIndex) -> Option<Term> {
+        self.recent.term_at(index).or_else(|| self.evicted.as_ref()?.term_at(index))
+    }
+
+    /// Whether this is an entry of the log, or its base.
+    pub(crate) fn holds(&self, id: EntryId) -> bool {
+        self.term_at(id.index) == Some(id.term)
+    }
+
+    /// Finds the origin, and removes snapshots as [`Recovered::newest_snapshot`] does. The inner error says that entries
+    /// are missing.
+    pub(crate) fn origin(
+        &self,
+        snapshots: &dyn SnapshotStore,
+    ) -> Result<Result<Origin, RestoreError>, StorageError> {
+        let snapshot = newest_snapshot(snapshots, self.recent.last().index, |index| self.term_at(index))?;
+        let origin = Origin { snapshot, checkpoint: None };
+        let Some(gap) =
+            RestoreError::check(self.recent.base, origin.last()).err().filter(|_| !self.holds(origin.last()))
+        else {
+            return Ok(Ok(origin));
+        };
+        let checkpoint = snapshots.load_checkpoint()?.filter(|meta| self.holds(meta.last));
+        let base = self.evicted.as_ref().map_or(gap.base, |evicted| evicted.base);
+        Ok(if checkpoint.is_some() {
+            Ok(Origin { checkpoint, ..origin })
+        } else {
+            Err(RestoreError { base, ..gap })
+        })
+    }
+}
