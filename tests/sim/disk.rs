@@ -123,6 +123,8 @@ pub struct Disk {
     pub log: LogImage,
     /// Durable snapshots, oldest first.
     pub snapshots: Vec<Snapshot>,
+    /// The one among them that stands for a checkpoint.
+    pub checkpoint: Option<EntryId>,
     /// Writes that a crash loses.
     pub queue: VecDeque<Write>,
     /// When the newest write is done.
@@ -162,6 +164,7 @@ impl Disk {
             hard_state: self.hard_state.clone(),
             log: self.log.clone(),
             snapshots: self.snapshots.clone(),
+            checkpoint: self.checkpoint,
             files: self.files.as_ref().map(Files::image),
             doubtful: self.doubtful.clone(),
             doubtful_snapshots: self.doubtful_snapshots.clone(),

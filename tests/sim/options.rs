@@ -65,6 +65,8 @@ pub struct Options {
     pub files: bool,
     /// Whether servers repair damage and divergence themselves. Otherwise the operator replaces a damaged server.
     pub repairs: bool,
+    /// How servers compact their logs.
+    pub compaction: Compaction,
     /// The size of the log's segments.
     pub segment_bytes: u64,
     /// Another cluster on the same network, whose servers are taken for this one's.
@@ -89,6 +91,17 @@ pub struct Options {
     pub exact: bool,
 }
 
+/// How servers compact their logs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Compaction {
+    /// Only behind a snapshot.
+    Snapshots,
+    /// They also evict applied entries from memory, and a restart leaves some entries on disk.
+    Eviction,
+    /// As `Eviction`, and a checkpoint replaces each snapshot that no follower needs.
+    Checkpoints,
+}
+
 impl Options {
     /// What the swarm runs under this seed.
     #[must_use]
@@ -99,6 +112,8 @@ impl Options {
             0..=11 => Self { neighbour: Some(Box::new(Self::beside(seed, events, chance(r, 400)))), ..alone },
             12..=21 => Self { older: true, ..alone },
             22..=41 => Self { repairs: true, ..alone },
+            42..=56 => Self { compaction: Compaction::Eviction, ..alone },
+            57..=71 => Self { compaction: Compaction::Checkpoints, ..alone },
             _ => alone,
         }
     }
@@ -159,6 +174,7 @@ impl Options {
             aftermath: chance(&mut stream(seed, "aftermath"), 200),
             files: true,
             repairs: false,
+            compaction: Compaction::Snapshots,
             segment_bytes: [200, 2_000, 20_000, 1 << 20][r.random_range(0..4)],
             neighbour: None,
             cluster: 0,
@@ -211,6 +227,7 @@ impl Options {
             neighbour: None,
             older: false,
             repairs: false,
+            compaction: Compaction::Snapshots,
             ..base
         }
         .with_standbys()
@@ -306,6 +323,7 @@ impl Options {
             aftermath: false,
             files: !mutant.is_some_and(Mutant::spoils_disk),
             repairs: false,
+            compaction: Compaction::Snapshots,
             segment_bytes: 4096,
             neighbour: None,
             cluster: 0,

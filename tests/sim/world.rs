@@ -2,6 +2,7 @@
 //! is put back into the queue.
 
 mod aftermath;
+mod compaction;
 mod departures;
 mod directed;
 mod ending;
@@ -103,6 +104,7 @@ pub struct World {
     reports_random: Random,
     operator: Random,
     repairs_random: Random,
+    compaction_random: Random,
     /// States that the operator has kept. The first is that of a new cluster.
     backups: Vec<Arc<Machine>>,
     pause_random: Random,
@@ -161,6 +163,7 @@ impl World {
             reports_random: stream(options.seed, "reports"),
             operator: stream(options.seed, "operator"),
             repairs_random: stream(options.seed, "repairs"),
+            compaction_random: stream(options.seed, "compaction"),
             backups: vec![Arc::default()],
             pause_random: stream(options.seed, "pauses"),
             queue: BinaryHeap::new(),

@@ -37,6 +37,11 @@ fn the_fixed_seeds_reach_the_rare_events_of_raft() {
         "logs rewritten",
         "diverged states rebuilt",
         "differences only reported",
+        "entries evicted",
+        "checkpoints stored",
+        "snapshots taken on demand",
+        "restarts that replay from the disk",
+        "restarts from a checkpoint",
     ] {
         assert!(totals.coverage.get(rare).is_some_and(|count| *count > 0), "the seeds never reach: {rare}");
     }

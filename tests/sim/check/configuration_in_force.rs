@@ -14,7 +14,7 @@ pub fn stepped(step: &Step<'_>) -> Verdict {
         return Ok(());
     }
     // The core's own snapshot: a newer one may be stored that it has not accepted yet.
-    let (index, configuration) = server.log.configuration(core.snapshot());
+    let (index, configuration) = server.log.configuration(core.checkpoint().or(core.snapshot()));
     if (index, &configuration) != (core.configuration_index(), core.configuration()) {
         return Err(format!(
             "{} acts on the configuration at {}, its log has {configuration:?} at {index}",
@@ -45,7 +45,7 @@ pub fn durable(server: &SimServer) -> Verdict {
             disk.log.last()
         ));
     }
-    let (index, configuration) = disk.log.configuration(core.snapshot());
+    let (index, configuration) = disk.log.configuration(core.checkpoint().or(core.snapshot()));
     if (index, &configuration) != (core.configuration_index(), core.configuration()) {
         return Err(format!(
             "{id} acts on the configuration at {}, its disk has {configuration:?} at {index}",

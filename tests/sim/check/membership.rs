@@ -36,7 +36,7 @@ pub fn stepped(step: &Step<'_>, commit: &Commit) -> Verdict {
 
 /// How often the members change above an index: one that only gives the cluster an id has the members of the one before.
 fn changes_above(step: &Step<'_>, index: LogIndex) -> usize {
-    let mut known = step.core().snapshot().map(|meta| &meta.configuration);
+    let mut known = step.core().checkpoint().or(step.core().snapshot()).map(|meta| &meta.configuration);
     let mut changes = 0;
     for entry in &step.server().log.entries {
         if let EntryKind::Configuration(next) = &entry.kind {
@@ -57,7 +57,7 @@ pub fn writes(step: &Step<'_>, write: &Write) -> Verdict {
     }
     let (core, server) = (step.core(), step.server());
     // The core's own snapshot: a newer one may be stored that it has not accepted yet.
-    let snapshot = core.snapshot();
+    let snapshot = core.checkpoint().or(core.snapshot());
     let mut log = server.log.clone_without_entries_of(write);
     for entry in &write.entries {
         if let EntryKind::Configuration(next) = &entry.kind {

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use raft::core::{SnapshotMeta, Write};
 use raft::storage::{
     DataDirectory, FileLog, FileSnapshots, FileSystem, LogOptions, LogStore, Recovered, Scrubber,
-    SnapshotStore, StorageError,
+    SnapshotStore, StorageError, StoredFile, StoredKind,
 };
 use raft::testing::{Always, CrashChoice, Kept, LostPages, MemoryFileSystem, Torn};
 use raft::{EntryId, ServerId};
@@ -257,7 +257,8 @@ impl Files {
         options.spare_after_writes = u32::try_from(self.segment_bytes / 10_000).unwrap_or(u32::MAX);
         let mut log = directory.log(options)?;
         let snapshots = directory.snapshots(RETAIN)?.with_clock(|| 1000);
-        let recovered = log.recover()?;
+        // Most entries are then read a second time, as for a replay.
+        let recovered = log.recover_lazily(500)?.load()?;
         let newest = recovered.newest_snapshot(&snapshots)?;
         let snapshot = newest.map(|meta| read_snapshot(&snapshots, meta.last)).transpose()?;
         self.open = Some(Open { log, snapshots, scrubber: directory.scrubber() });
@@ -298,7 +299,10 @@ impl Files {
     pub fn damage_and_rewrite(&mut self, random: &mut Random, state: &Recovered) -> Result<(), String> {
         let Some((path, range)) = self.sealed_bytes(random) else { return Ok(()) };
         let Some(Open { log, scrubber, .. }) = &mut self.open else { return Ok(()) };
-        let scrub = || scrubber.files()?.iter().try_for_each(|file| scrubber.check(file, |_| Ok(())));
+        // An old snapshot may keep earlier damage.
+        let is_log = |file: &&StoredFile| file.kind != StoredKind::Snapshot;
+        let scrub =
+            || scrubber.files()?.iter().filter(is_log).try_for_each(|file| scrubber.check(file, |_| Ok(())));
         scrub().map_err(|error| format!("scrubbing reports sound files: {error}"))?;
         self.fs.flip(&path, random.random_range(0..range), 1 << random.random_range(0..8));
         if scrub().is_ok() {

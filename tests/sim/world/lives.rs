@@ -54,7 +54,10 @@ impl World {
         let specified = self.specification.restarts(node, &persisted);
         let mut effects = Vec::new();
         Mutant::plant(self.options.mutant);
-        let restored = RaftCore::restore(server.peer.clone(), &config, seed, local, persisted, &mut effects);
+        let persisted = self.load_partly(node, persisted);
+        let server = &mut self.servers[node];
+        let restored =
+            RaftCore::restore_with(server.peer.clone(), &config, seed, local, persisted, &mut effects);
         match restored {
             Ok(core) => {
                 let before = Seen { commit: LogIndex::ZERO, last: EntryId::default(), ..Seen::of(&core) };

@@ -194,6 +194,12 @@ impl World {
     pub(super) fn snapshot_for(&mut self, node: usize, request: &Request) -> Option<Snapshot> {
         let Request::InstallSnapshot { meta, .. } = request else { return None };
         self.cover("snapshots sent");
+        if self.servers[node].disk.checkpoint == Some(meta.last) {
+            self.judge(
+                "snapshots",
+                Err(format!("{} sends the checkpoint at {}", self.servers[node].peer.id, meta.last)),
+            );
+        }
         let read = self.servers[node].disk.read_snapshot(meta.last);
         read.unwrap_or_else(|sentence| {
             self.judge("snapshots", Err(sentence));
@@ -308,6 +314,7 @@ impl World {
             self.step(node, Input::Applied { index: last.id.index });
         }
         self.maybe_snapshot(node);
+        self.maybe_evict(node);
         self.plan_apply(node);
     }
 
@@ -356,7 +363,8 @@ impl World {
         let server = &mut self.servers[node];
         let stored = server.disk.newest().map_or(LogIndex::ZERO, |snapshot| snapshot.meta.last.index);
         let wanted = server.core.as_ref().is_some_and(raft::core::RaftCore::wants_snapshot);
-        let enough = if wanted { 1 } else { self.options.snapshot_every };
+        let is_checkpoint = server.disk.checkpoint == Some(server.machine.last);
+        let enough = if wanted { u64::from(!is_checkpoint) } else { self.options.snapshot_every };
         let due = server.machine.last.index.ahead_of(stored) >= enough;
         let leaving = server.core.as_ref().is_some_and(raft::core::RaftCore::is_abandoning_restore);
         if !due || leaving || server.snapshotting || server.disk.failed {
@@ -388,7 +396,7 @@ impl World {
             Ok(Some(meta)) => {
                 let verdict = self.specification.stored(node, &meta);
                 self.judge("specification", verdict);
-                self.step(node, Input::SnapshotTaken { meta });
+                self.report_stored(node, meta);
             }
             Ok(None) => self.cover("snapshots that could not be stored"),
             Err(sentence) => self.judge("disk", Err(sentence)),

@@ -1,0 +1,78 @@
+//! Compaction without a snapshot: entries that are only on disk, and checkpoints of a durable state machine.
+//!
+//! The disk stores a checkpoint like a snapshot, which stands for the database. The server can restart from it, but cannot
+//! send it.
+
+use raft::core::{EntryKind, Input, Persisted, Prefix, SnapshotMeta};
+use rand::RngExt;
+
+use super::World;
+use crate::options::Compaction;
+use crate::random::chance;
+
+impl World {
+    pub(super) fn maybe_evict(&mut self, node: usize) {
+        let server = &mut self.servers[node];
+        let is_idle = !server.snapshotting && server.restoring == 0;
+        let Some(core) = server.core.as_mut().filter(|core| is_idle && !core.is_abandoning_restore()) else {
+            return;
+        };
+        if self.options.compaction != Compaction::Snapshots && chance(&mut self.compaction_random, 200) {
+            core.evict_applied();
+            self.step(node, Input::Tick);
+            if self.servers[node].core.as_ref().is_some_and(raft::core::RaftCore::has_evicted) {
+                self.cover("entries evicted");
+            }
+        }
+    }
+
+    /// Reports a stored state to the core, as a checkpoint if the driver would have made one.
+    pub(super) fn report_stored(&mut self, node: usize, meta: SnapshotMeta) {
+        let server = &mut self.servers[node];
+        let Some(core) = &mut server.core else { return };
+        let is_durable = meta.last.index > core.origin().index && meta.last.index <= core.durable_index();
+        if self.options.compaction != Compaction::Checkpoints || core.wants_snapshot() || !is_durable {
+            server.disk.checkpoint.take_if(|checkpoint| *checkpoint == meta.last);
+            let is_wanted = core.wants_snapshot() && core.first_index().0 > 1;
+            self.step(node, Input::SnapshotTaken { meta });
+            if is_wanted {
+                self.cover("snapshots taken on demand");
+            }
+            return;
+        }
+        // The disk keeps only the latest states.
+        let oldest =
+            server.disk.snapshots.first().map_or(meta.last.index, |snapshot| snapshot.meta.last.index);
+        server.disk.checkpoint = Some(meta.last);
+        core.compact_to_checkpoint(meta, core.first_index().previous().max(oldest));
+        self.step(node, Input::Tick);
+        self.cover("checkpoints stored");
+    }
+
+    /// Turns the snapshot back into a checkpoint, and leaves some committed entries to be applied from the disk.
+    pub(super) fn load_partly(&mut self, node: usize, mut persisted: Persisted) -> (Prefix, Persisted) {
+        let (server, mut prefix) = (&mut self.servers[node], Prefix::default());
+        let origin = server.machine.last;
+        if self.options.compaction == Compaction::Snapshots
+            || server.log.term_at(origin.index) != Some(origin.term)
+        {
+            return (prefix, persisted);
+        }
+        prefix.checkpoint = persisted.snapshot.take_if(|meta| server.disk.checkpoint == Some(meta.last));
+        let committed = persisted.entries.partition_point(|entry| entry.id.index <= persisted.commit);
+        for entry in persisted.entries.drain(..self.compaction_random.random_range(0..=committed)) {
+            (persisted.base, prefix.evicted_bytes) = (entry.id, prefix.evicted_bytes + entry.size());
+            if let EntryKind::Configuration(configuration) = &entry.kind {
+                prefix.configurations.push((entry.id.index, configuration.clone()));
+            }
+            server.to_apply.extend(Some(entry).filter(|entry| entry.id.index > origin.index));
+        }
+        if persisted.base.index > origin.index {
+            self.cover("restarts that replay from the disk");
+        }
+        if prefix.checkpoint.is_some() {
+            self.cover("restarts from a checkpoint");
+        }
+        (prefix, persisted)
+    }
+}
