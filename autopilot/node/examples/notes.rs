@@ -52,7 +52,7 @@ async fn read(State(node): State<Notes>, Path(key): Path<String>) -> Result<Vec<
 
 fn main() -> ExitCode {
     let open = |data_dir: &std::path::Path| {
-        let store = store::Store::open(&data_dir.join("notes.redb")).map_err(io::Error::other)?;
+        let store = store::Store::open_or_replace(&data_dir.join("notes.redb")).map_err(io::Error::other)?;
         let reader = store.reader();
         Ok((store, reader))
     };

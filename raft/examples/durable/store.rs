@@ -7,7 +7,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raft::core::Entry;
 use raft::{Checkpoint, EntryId, SnapshotWriter, StateMachine};
-use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
+use redb::{
+    Database, DatabaseError, ReadableDatabase, ReadableTable, StorageError, TableDefinition, WriteTransaction,
+};
 
 const DATA: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("data");
 const RECORDS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("raft-records");
@@ -33,6 +35,21 @@ impl Store {
         transaction.open_table(APPLIED)?;
         transaction.commit()?;
         Ok(store)
+    }
+
+    /// Sets a damaged database aside. The server then fills the new one from its snapshot, or from its peers.
+    #[allow(dead_code, reason = "only some of the programs that include this file call it")]
+    pub(crate) fn open_or_replace(path: &Path) -> Result<Self> {
+        let is_damaged = match Database::create(path) {
+            Err(DatabaseError::Storage(StorageError::Io(error))) => {
+                error.kind() == io::ErrorKind::InvalidData
+            }
+            opened => matches!(opened, Err(DatabaseError::Storage(StorageError::Corrupted(_)))),
+        };
+        if is_damaged {
+            std::fs::rename(path, path.with_extension("damaged"))?;
+        }
+        Self::open(path)
     }
 
     /// Returns a function that reads the committed value of a key.

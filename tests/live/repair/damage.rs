@@ -138,3 +138,32 @@ fn damaged_servers_never_bootstrap() {
         App::Agent.assert_count(&cluster, writes);
     }
 }
+
+/// Writes until every server has compacted its log without a snapshot.
+fn write_until_checkpoints(cluster: &Cluster) {
+    let has_checkpoint = |agent: &Agent| agent.data.join("snapshots/checkpoint").exists();
+    for number in (0..).take_while(|_| !cluster.agents.iter().all(has_checkpoint)) {
+        assert!(number < 300, "no checkpoint after 150 MB");
+        let (leader, path) = (&cluster.agents[cluster.leader()], format!("/notes/large{number}"));
+        wait("a write", || leader.ask("POST", &path, &vec![b'x'; 500_000])?.ok());
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_lost_database_is_repaired_from_the_peers() {
+    let mut cluster = App::Notes.start(3);
+    let (damaged, writes) = (cluster.follower(), App::Notes.write_up_to(&cluster.agents[0], 20));
+    write_until_checkpoints(&cluster);
+    let data = cluster.agents[damaged].data.clone();
+    assert_eq!(entries(&data.join("snapshots"), "-"), [] as [PathBuf; 0]);
+    flip_middle(&data.join("snapshots/checkpoint"));
+    wait_for_event(&cluster, damaged, "repaired", "data-damaged");
+    let writes = App::Notes.write_up_to(&cluster.agents[damaged], writes + 1);
+    cluster.agents[damaged].kill();
+    flip(&data.join("notes.redb"), 0);
+    cluster.restart(damaged);
+    wait_for_event(&cluster, damaged, "rebuilt", "data-damaged");
+    cluster.settle();
+    App::Notes.assert_count(&cluster, writes);
+}

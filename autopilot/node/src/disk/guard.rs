@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use autopilot_operator::http::params::encode;
 use axum::http::Method;
-use raft::ServerId;
 use raft::core::Role;
+use raft::{RepairError, ServerId};
+use tokio::sync::Notify;
 
 use super::DiskGuard;
 use super::usage::look;
@@ -19,10 +20,27 @@ const TIDY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs until the server stops.
 pub(crate) async fn run(guard: Arc<DiskGuard>) {
-    tokio::join!(watch(&guard), tell(&guard), tidy(&guard));
+    let early = Notify::new();
+    tokio::join!(watch(&guard, &early), tell(&guard), tidy(&guard), compact_early(&guard, &early));
 }
 
-async fn watch(guard: &DiskGuard) {
+async fn compact_early(guard: &DiskGuard, early: &Notify) {
+    loop {
+        early.notified().await;
+        compact(guard).await;
+        tokio::time::sleep(LOOK_INTERVAL).await;
+    }
+}
+
+async fn compact(guard: &DiskGuard) {
+    if matches!(guard.raft.compact_to_checkpoint().await, Err(RepairError::Refused(_)))
+        && let Err(error) = guard.raft.snapshot().await
+    {
+        tracing::debug!(%error, "cannot take a snapshot to compact the log");
+    }
+}
+
+async fn watch(guard: &DiskGuard, early: &Notify) {
     let mut unkept = false;
     loop {
         let (data_dir, was) = (guard.config.data_dir.clone(), guard.own().is_some());
@@ -41,6 +59,9 @@ async fn watch(guard: &DiskGuard) {
                 });
                 if short != was {
                     tell_of(guard, short);
+                }
+                if !short && look.is_log_too_long(guard.config.raft.snapshot_threshold_bytes as u64) {
+                    early.notify_waiters();
                 }
             }
             Err(error) => tracing::debug!(%error, "cannot determine the free disk space"),
@@ -91,10 +112,8 @@ async fn tidy(guard: &DiskGuard) {
                 hand_over(guard, &short).await;
             }
         }
-        if short.contains_key(guard.raft.id())
-            && let Err(error) = guard.raft.snapshot().await
-        {
-            tracing::debug!(%error, "cannot take a snapshot to compact the log");
+        if short.contains_key(guard.raft.id()) {
+            compact(guard).await;
         }
     }
 }

@@ -19,8 +19,10 @@ pub(super) struct Look {
     pub(super) free: u64,
     /// The size of the reserve file.
     pub(super) kept: u64,
-    /// The estimated size of the next snapshot: the largest one plus the log since.
+    /// The space that the next snapshot may still need: the largest one plus the log since, less what is written of it.
     snapshot: u64,
+    /// The size of the log since the last snapshot.
+    logged: u64,
 }
 
 /// The action to take on the reserve file.
@@ -35,14 +37,24 @@ impl Look {
     fn at(data_dir: &Path, logged: u64) -> io::Result<Self> {
         let disk = statvfs(data_dir)?;
         let kept = fs::metadata(data_dir.join(RESERVE)).map_or(0, |file| file.len());
-        let mut snapshot = 0;
+        let (mut largest, mut written) = (0, 0);
         // There may be no snapshots yet, or one may be deleted concurrently.
         for entry in fs::read_dir(data_dir.join("snapshots")).into_iter().flatten().flatten() {
-            let state = fs::metadata(entry.path().join("state.bin"));
-            snapshot = snapshot.max(state.map_or(0, |state| state.len()));
+            let size = fs::metadata(entry.path().join("state.bin")).map_or(0, |state| state.len());
+            let name = entry.file_name().to_string_lossy().into_owned();
+            largest = largest.max(size);
+            if name.ends_with(".tmp") && !name.ends_with(".part.tmp") {
+                written = size;
+            }
         }
-        snapshot += logged;
-        Ok(Self { size: disk.f_blocks * disk.f_frsize, free: disk.f_bavail * disk.f_frsize, kept, snapshot })
+        let (size, free) = (disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize);
+        Ok(Self { size, free, kept, snapshot: largest + logged - written, logged })
+    }
+
+    /// Returns whether to take a snapshot early, because the log of a large state would otherwise cause a shortage. Each
+    /// logged byte counts twice: it takes space, and may add to the next snapshot.
+    pub(super) fn is_log_too_long(&self, threshold: u64) -> bool {
+        self.logged >= threshold && self.free + self.kept < self.snapshot + 2 * (self.reserve() + self.logged)
     }
 
     fn reserve(&self) -> u64 {
@@ -113,7 +125,7 @@ mod tests {
     const KEPT: u64 = 10 * MIB;
 
     fn look(free: u64, kept: u64, snapshot: u64) -> Look {
-        Look { size: 320 * MIB, free, kept, snapshot }
+        Look { size: 320 * MIB, free, kept, snapshot, logged: 0 }
     }
 
     #[test]
@@ -134,6 +146,28 @@ mod tests {
         assert!(
             look(49 * MIB, KEPT, 40 * MIB).is_short(true) && !look(50 * MIB, KEPT, 40 * MIB).is_short(true)
         );
+    }
+
+    #[test]
+    fn a_long_log_is_compacted_before_space_is_low() {
+        let after = |logged: u64| Look {
+            logged: logged * MIB,
+            ..look((1500 - logged) * MIB, KEPT, (1000 + logged) * MIB)
+        };
+        assert!(!after(100).is_log_too_long(64 * MIB));
+        assert!(after(130).is_log_too_long(64 * MIB) && !after(240).is_short(false));
+    }
+
+    #[test]
+    fn a_snapshot_in_progress_is_not_counted_twice() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        for (name, size) in [("1-5-0", 100), ("1-9-0.tmp", 30), ("1-7-50-0.part.tmp", 20)] {
+            let folder = dir.path().join("snapshots").join(name);
+            fs::create_dir_all(&folder)
+                .and_then(|()| fs::write(folder.join("state.bin"), vec![0; size]))
+                .expect("a file");
+        }
+        assert_eq!(Look::at(dir.path(), 5).expect("it is there").snapshot, 75);
     }
 
     #[test]

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raft::RepairError;
 use raft::storage::{Scrubber, StorageError, StoredFile, StoredKind};
 use tokio_util::sync::CancellationToken;
 
@@ -83,7 +84,7 @@ fn find_damage(scrubber: &Scrubber, stopping: &CancellationToken) -> Vec<(Option
         Vec::new()
     });
     for file in files.into_iter().take_while(|_| !stopping.is_cancelled()) {
-        let is_log = file.kind != StoredKind::Snapshot;
+        let is_log = matches!(file.kind, StoredKind::ActiveSegment | StoredKind::SealedSegment);
         if is_log && is_log_damaged {
             continue;
         }
@@ -114,8 +115,11 @@ fn evict(file: &StoredFile) {
 /// Returns what was done.
 async fn repair(membership: &Membership, file: Option<StoredFile>) -> io::Result<String> {
     let (raft, data_dir) = (&membership.raft, membership.config.data_dir.clone());
-    let is_snapshot = file.as_ref().is_some_and(|file| file.kind == StoredKind::Snapshot);
-    let name = if is_snapshot { "snapshot" } else { "segment" };
+    let (name, what) = match file.as_ref().map(|file| file.kind) {
+        Some(StoredKind::Snapshot) => ("snapshot", "snapshot"),
+        Some(StoredKind::Checkpoint) => ("checkpoint", "checkpoint"),
+        _ => ("segment", "log"),
+    };
     let kept = data_dir.join(format!("{name}.{}", evidence::damaged_suffix()));
     let link = move || {
         let linked = file.as_ref().map(|file| link_all(&file.path, &kept).map(|()| kept));
@@ -123,17 +127,23 @@ async fn repair(membership: &Membership, file: Option<StoredFile>) -> io::Result
         Ok((file, linked.and_then(Result::ok)))
     };
     let (file, kept) = files::unblock(link).await?;
-    if let Some(file) = file.filter(|_| is_snapshot) {
-        raft.retake_snapshot().await.map_err(io::Error::other)?;
-        files::unblock(move || remove_snapshot(&file.path)).await?;
-    } else {
-        raft.rewrite_log().await.map_err(io::Error::other)?;
+    match file.map(|file| (file.kind, file.path)) {
+        Some((StoredKind::Snapshot, path)) => {
+            raft.retake_snapshot().await.map_err(io::Error::other)?;
+            files::unblock(move || remove_snapshot(&path)).await?;
+        }
+        Some((StoredKind::Checkpoint, path)) => match raft.compact_to_checkpoint().await {
+            // A snapshot supersedes it.
+            Err(RepairError::Refused(_)) => {
+                raft.retake_snapshot().await.map_err(io::Error::other)?;
+                files::unblock(move || fs::remove_file(path)).await?;
+            }
+            stored => stored.map_err(io::Error::other)?,
+        },
+        _ => raft.rewrite_log().await.map_err(io::Error::other)?,
     }
     let kept = kept.map_or_else(String::new, |kept| format!("; the old {name} is {}", kept.display()));
-    Ok(format!(
-        "the server wrote its {} again from memory{kept}",
-        if is_snapshot { "snapshot" } else { "log" }
-    ))
+    Ok(format!("the server wrote its {what} again from its state{kept}"))
 }
 
 /// Hard links keep the evidence without reading it.

@@ -113,6 +113,7 @@ fn stats(server: &Server) -> BTreeMap<&'static str, BTreeMap<&'static str, Strin
         ("commit_index", metrics.commit_index.to_string()),
         ("applied_index", metrics.applied_index.to_string()),
         ("last_snapshot_index", metrics.snapshot_index.to_string()),
+        ("last_checkpoint_index", metrics.checkpoint_index.to_string()),
         ("latest_configuration_index", metrics.configuration_index.to_string()),
         ("num_peers", metrics.configuration.voters_count().saturating_sub(1).to_string()),
         ("last_contact", contact),
