@@ -37,6 +37,8 @@ impl Entry {
 const DELTA: usize = 3;
 /// See [`DELTA`].
 const ROTATE_ONCE: usize = 2;
+/// [`Entries::consume`] reads a subtree of this size in place.
+const RELEASED_AT_ONCE: usize = 32;
 
 /// All keys. Cloning is O(1).
 #[derive(Clone, Default)]
@@ -148,6 +150,20 @@ impl Entries {
 
     pub(super) fn iter(&self) -> Iter<'_> {
         self.after(|_| false)
+    }
+
+    /// Visits all keys in order, and releases those that it has passed. A value that a clone has overwritten is then freed
+    /// early.
+    pub(super) fn consume<E>(self, visit: &mut impl FnMut(&str, &Entry) -> Result<(), E>) -> Result<(), E> {
+        if self.len() <= RELEASED_AT_ONCE {
+            return self.iter().try_for_each(|(key, entry)| visit(key, entry));
+        }
+        let Some(Node { key, entry, left, right, .. }) = self.root.map(Arc::unwrap_or_clone) else {
+            return Ok(());
+        };
+        Self { root: left }.consume(visit)?;
+        visit(&key, &entry)?;
+        Self { root: right }.consume(visit)
     }
 
     /// The keys with a prefix.
@@ -385,6 +401,19 @@ mod tests {
 
     pub(super) fn entry(index: u64) -> Entry {
         Entry { value: Bytes::new(), flags: 0, create_index: index, modify_index: index }
+    }
+
+    #[test]
+    fn consuming_frees_the_values_that_it_has_passed() {
+        let (first, mut tree, mut seen) = (Bytes::from(vec![1]), Entries::default(), Vec::new());
+        (0..1000).for_each(|index| tree.insert(&format!("{index:03}"), entry(index)));
+        tree.insert("000", Entry { value: first.clone(), ..entry(0) });
+        let mut visit = |_: &str, entry: &Entry| {
+            seen.push(entry.create_index);
+            if entry.create_index < 100 || first.is_unique() { Ok(()) } else { Err(entry.create_index) }
+        };
+        assert_eq!(tree.consume(&mut visit), Ok(()));
+        assert_eq!(seen, Vec::from_iter(0..1000));
     }
 
     /// Checks the balance and summary of every node, and returns the height.

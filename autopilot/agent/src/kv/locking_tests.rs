@@ -137,7 +137,7 @@ fn snapshots_and_backups_keep_sessions_locks_and_delays() {
     );
     log.destroy("a");
     let (mut written, mut staged) = (Vec::new(), Vec::new());
-    snapshot::write(&log.state, &mut written).expect("written");
+    snapshot::write(log.state.clone(), &mut written).expect("written");
     let backup = archived::stage(&mut written.as_slice(), &mut staged).expect("accepted");
     staged.extend(backup.frame(&log.state.control).expect("framed").1);
     for bytes in [written, staged] {

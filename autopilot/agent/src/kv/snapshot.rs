@@ -98,17 +98,16 @@ impl<W: Write> Records<W> {
     }
 }
 
-pub(super) fn write(state: &State, out: &mut dyn Write) -> io::Result<()> {
+pub(super) fn write(state: State, out: &mut dyn Write) -> io::Result<()> {
     let mut records = Records::begin(out)?;
-    for (key, entry) in state.entries.iter() {
-        records.entry(RECORD_ENTRY, key, entry)?;
-    }
+    let keys = state.entries.len() as u64;
+    state.entries.consume(&mut |key, entry| records.entry(RECORD_ENTRY, key, entry))?;
     if state.has_long_keys {
         records.copy(&[RECORD_LONG_KEYS])?;
     }
     state.sessions.records(|tag, key, entry| records.entry(tag, key, entry))?;
     records.control(&state.control)?;
-    records.end(state.entries.len() as u64, state.kv_index).map(drop)
+    records.end(keys, state.kv_index).map(drop)
 }
 
 pub(super) fn read(input: &mut dyn Read) -> io::Result<State> {
@@ -342,7 +341,7 @@ mod tests {
             mend_checksum(&mut bytes);
             if let Ok(state) = read(&mut bytes.as_slice()) {
                 let mut again = Vec::new();
-                write(&state, &mut again).expect("memory does not fail");
+                write(state.clone(), &mut again).expect("memory does not fail");
                 assert_eq!(read(&mut again.as_slice()).expect("valid"), state);
             }
         });

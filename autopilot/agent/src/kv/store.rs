@@ -249,7 +249,7 @@ impl StateMachine for KvMachine {
 
     fn snapshot(&self) -> SnapshotWriter {
         let state = self.state.clone();
-        Box::new(move |out| snapshot::write(&state, out))
+        Box::new(move |out| snapshot::write(state, out))
     }
 
     fn digest(&self) -> Option<Digester> {
