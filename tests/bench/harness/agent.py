@@ -11,7 +11,7 @@ from .rounds import alternate, errors
 
 PROGRAMS = ["autopilot", "etcd", "kvload"]
 DEFAULT_SECONDS = 1.0
-OPERATIONS = {"put": "PUT", "get": "GET", "stale": "stale GET"}
+OPERATIONS = {"put": "PUT", "get": "GET", "consistent": "consistent GET", "stale": "stale GET"}
 CLIENTS = [1, 64, 256]
 
 
@@ -34,7 +34,7 @@ def run(programs: Programs, rounds: int, seconds: float | None) -> str:
     caption = (
         f"Three agents over HTTP/1.1 against three members of etcd {version} over gRPC: "
         f"{method(rounds, seconds)}. GET uses each system's default: a leader lease in the agent, a quorum check in "
-        "etcd. Stale reads go to a follower. Errors are ours / etcd's."
+        "etcd. A consistent GET checks a quorum in both. Stale reads go to a follower. Errors are ours / etcd's."
     )
     header = ["request", "clients", "requests/s", "etcd", "ratio", "p99", "etcd p99", "errors"]
     return section("The agent against etcd", caption, header, rows)

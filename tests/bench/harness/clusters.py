@@ -23,7 +23,7 @@ def request(address: str, method: str, path: str, body: str | None = None, timeo
 
 
 class Agents:
-    """Servers 0 to 2 bootstrap the cluster. Later servers join it."""
+    """The first three servers bootstrap the cluster. Later servers join it."""
 
     kind = "agent"
 
@@ -34,7 +34,8 @@ class Agents:
         self.gossip = [free_address() for _ in range(size)]
 
     def start(self, server: int, *options: str) -> None:
-        seeds = [self.gossip[other] for other in range(3) if other != server]
+        founders = self.gossip[:3]
+        seeds = [address for address in founders if address != self.gossip[server]]
         command = [
             self.program,
             "agent",
@@ -44,9 +45,9 @@ class Agents:
             f"--http-addr={self.addresses[server]}",
             f"--raft-addr={self.raft[server]}",
             f"--gossip-addr={self.gossip[server]}",
-            f"--join={','.join(seeds)}",
+            *(f"--join={seed}" for seed in seeds),
             "--exit-on-stdin-close",
-            *(["--bootstrap-expect=3"] if server < 3 else []),
+            *([f"--bootstrap-expect={len(founders)}"] if server < len(founders) else []),
         ]
         self.servers.start(server, [*command, *options])
 

@@ -19,5 +19,9 @@ def seed(kvload: Path, cluster: Agents | Etcd, clients: int) -> None:
     output(command(kvload, cluster, "seed", clients), 60)
 
 
+def fill(kvload: Path, cluster: Agents | Etcd, megabytes: int) -> None:
+    output([*command(kvload, cluster, "fill", 16), "--megabytes", megabytes], 600)
+
+
 def measure(kvload: Path, cluster: Agents | Etcd, operation: str, clients: int, seconds: float) -> Result:
     return Result.parse(output([*command(kvload, cluster, operation, clients), "--seconds", seconds], seconds + 60))

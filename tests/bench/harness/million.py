@@ -5,13 +5,12 @@ import json
 import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from pathlib import Path
 
 from . import kvload
 from .build import Programs
 from .clusters import Agents, bootstrap, request
 from .markdown import method, section
-from .process import Servers
+from .process import Servers, process_number
 from .rounds import alternate
 
 PROGRAMS = ["autopilot", "kvload"]
@@ -47,11 +46,6 @@ def fill(cluster: Agents, keys: int) -> int:
     return len(failures)
 
 
-def resident_mb(pid: int) -> float:
-    fields = Path(f"/proc/{pid}/status").read_text().split()
-    return int(fields[fields.index("VmRSS:") + 1]) * 1024 / 1e6
-
-
 def restart_follower(cluster: Agents, keys: int) -> float:
     """Kills a follower and returns the seconds from its restart until it serves the last key."""
     follower = (cluster.leader() + 1) % 3
@@ -71,7 +65,7 @@ def row(programs: Programs, rounds: int, seconds: float, keys: int) -> list[str]
         measure = partial(kvload.measure, programs["kvload"], cluster, "put", 64, seconds)
         writes = alternate(rounds, {"agent": measure})["agent"]
         cluster.wait_until_healthy()
-        memory = [resident_mb(process.pid) for process in servers.running.values()]
+        memory = [process_number(process.pid, "status", "VmRSS") * 1024 / 1e6 for process in servers.running.values()]
         restart = restart_follower(cluster, keys)
     resources = [f"{min(memory):.0f} to {max(memory):.0f} MB", f"{restart:.2f} s"]
     errors = f"{fill_errors} / {writes.errors()}"

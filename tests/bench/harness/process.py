@@ -44,6 +44,12 @@ def output(command: Command, timeout: float) -> str:
     return done.stdout
 
 
+def process_number(pid: int, file: str, key: str) -> int:
+    """Reads a number from a file of the process, such as `VmRSS` in `status`."""
+    fields = Path(f"/proc/{pid}/{file}").read_text().split()
+    return int(fields[fields.index(f"{key}:") + 1])
+
+
 class Servers:
     """Numbered server processes and a temporary directory. As a context manager, it cleans up both."""
 

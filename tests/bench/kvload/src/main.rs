@@ -1,25 +1,27 @@
 //! Sends key-value requests to one server, with one connection per client, and prints the result.
 //!
 //! ```text
-//! kvload --store agent|etcd --address IP:PORT --clients N --operation put|get|stale --seconds S
+//! kvload --store agent|etcd --address IP:PORT --clients N --operation put|get|consistent|stale --seconds S
 //! kvload --store agent|etcd --address IP:PORT --clients N --operation seed
+//! kvload --store agent|etcd --address IP:PORT --clients N --operation fill --megabytes M
 //! ```
 //!
-//! `seed` writes the keys that `get` and `stale` read.
+//! `seed` writes the keys that the reads ask for. `fill` writes other keys, with 16 KiB values.
 
 mod http;
 mod store;
 
 use load::{Error, Options, PAYLOAD};
-use store::Store;
+use store::{Read, Store};
 use tokio::task::JoinSet;
 
 const KEYS_PER_CLIENT: usize = 10;
+const FILL_VALUE: [u8; 16 << 10] = [b'x'; 16 << 10];
 
 #[derive(Clone, Copy)]
 enum Operation {
     Put,
-    Get { stale: bool },
+    Get(Read),
 }
 
 struct Client {
@@ -35,7 +37,7 @@ impl load::Client for Client {
         self.requests += 1;
         match self.operation {
             Operation::Put => self.store.put(&key, &PAYLOAD).await,
-            Operation::Get { stale } => self.store.get(&key, stale).await,
+            Operation::Get(read) => self.store.get(&key, read).await,
         }
     }
 }
@@ -47,15 +49,23 @@ async fn seed(mut client: impl load::Client) -> Result<(), Error> {
     Ok(())
 }
 
+async fn fill(mut client: Client, bytes: usize) -> Result<(), Error> {
+    for number in 0..bytes / FILL_VALUE.len() {
+        client.store.put(&format!("fill/{:03}/{number:08}", client.id), &FILL_VALUE).await?;
+    }
+    Ok(())
+}
+
 #[tokio::main]
 async fn main() -> Result<(), Error> {
     let options = Options::from_args();
     let (kind, address): (String, String) = (options.require("store"), options.require("address"));
     let name: String = options.require("operation");
     let operation = match name.as_str() {
-        "put" | "seed" => Operation::Put,
-        "get" => Operation::Get { stale: false },
-        "stale" => Operation::Get { stale: true },
+        "put" | "seed" | "fill" => Operation::Put,
+        "get" => Operation::Get(Read::Default),
+        "consistent" => Operation::Get(Read::Consistent),
+        "stale" => Operation::Get(Read::Stale),
         _ => return Err(format!("unknown operation {name}").into()),
     };
     let mut clients = Vec::new();
@@ -64,6 +74,11 @@ async fn main() -> Result<(), Error> {
     }
     if name == "seed" {
         let tasks: JoinSet<_> = clients.into_iter().map(seed).collect();
+        return tasks.join_all().await.into_iter().collect();
+    }
+    if name == "fill" {
+        let bytes = options.require::<usize>("megabytes") * 1_000_000 / clients.len();
+        let tasks: JoinSet<_> = clients.into_iter().map(|client| fill(client, bytes)).collect();
         return tasks.join_all().await.into_iter().collect();
     }
     load::measure(clients, options.require("seconds")).await;

@@ -5,6 +5,14 @@ use load::Error;
 
 use crate::http::Connection;
 
+/// etcd's default read checks a quorum, so it also serves as its consistent one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Read {
+    Default,
+    Consistent,
+    Stale,
+}
+
 pub enum Store {
     Agent(Connection),
     Etcd(Box<etcd_client::KvClient>),
@@ -33,14 +41,20 @@ impl Store {
     }
 
     /// Reads a key. A missing key is an error.
-    pub async fn get(&mut self, key: &str, stale: bool) -> Result<(), Error> {
+    pub async fn get(&mut self, key: &str, read: Read) -> Result<(), Error> {
         match self {
             Self::Agent(connection) => {
-                let query = if stale { "?stale" } else { "" };
+                let query = match read {
+                    Read::Default => "",
+                    Read::Consistent => "?consistent",
+                    Read::Stale => "?stale",
+                };
                 connection.send("GET", &format!("/v1/kv/{key}{query}"), b"").await.map(drop)
             }
             Self::Etcd(client) => {
-                let response = client.get(key, stale.then(|| GetOptions::new().with_serializable())).await?;
+                let response = client
+                    .get(key, (read == Read::Stale).then(|| GetOptions::new().with_serializable()))
+                    .await?;
                 if response.kvs().is_empty() { Err("key not found".into()) } else { Ok(()) }
             }
         }

@@ -1,0 +1,36 @@
+"""Writes with 1 GB of state: our agent against etcd."""
+
+from functools import partial
+
+from . import kvload
+from .build import Programs
+from .clusters import Agents, Etcd, bootstrap
+from .markdown import method, section
+from .process import Servers
+from .rounds import alternate, errors
+
+PROGRAMS = ["autopilot", "etcd", "kvload"]
+# Three rounds write enough log for a snapshot of this state.
+DEFAULT_SECONDS = 40.0
+MEGABYTES = 1000
+CLIENTS = 64
+
+
+def run(programs: Programs, rounds: int, seconds: float | None) -> str:
+    seconds = seconds or DEFAULT_SECONDS
+    with Servers() as agents, Servers() as members:
+        clusters: list[Agents | Etcd] = [Agents(agents, programs["autopilot"]), Etcd(members, programs["etcd"])]
+        for cluster in clusters:
+            bootstrap(cluster)
+            kvload.fill(programs["kvload"], cluster, MEGABYTES)
+        measure = partial(kvload.measure, programs["kvload"])
+        systems = {each.kind: partial(measure, each, "put", CLIENTS, seconds) for each in clusters}
+        ours, peer = alternate(rounds, systems).values()
+    caption = (
+        f"Three servers hold {MEGABYTES:,} MB in values of 16 KiB, and {CLIENTS} clients write other keys: "
+        f"{method(rounds, seconds)}. Errors are ours / etcd's."
+    )
+    header = ["PUT/s", "etcd", "ratio", "p99", "etcd p99", "max latency", "etcd max latency", "errors"]
+    latencies = [ours.p99(), peer.p99(), ours.max_latency(), peer.max_latency()]
+    row = [ours.rate(), peer.rate(), ours.ratio(peer), *latencies, errors(ours, peer)]
+    return section("Writes with 1 GB of state", caption, header, [row])
