@@ -8,11 +8,14 @@
 //! A crash keeps all durable data, plus the unsynced changes that the caller selects. Nothing is random: all
 //! choices are arguments.
 
+mod names;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use self::names::{NameChange, Node, apply_name};
 use crate::storage::{File, FileSystem, LockGuard};
 
 const SECTOR: u64 = 512;
@@ -92,12 +95,6 @@ pub struct MemoryFileSystem {
     disk: Arc<Mutex<Disk>>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Node {
-    Directory,
-    File(u64),
-}
-
 #[derive(Clone, Debug, Default)]
 struct Inode {
     content: Vec<u8>,
@@ -116,33 +113,6 @@ impl Change {
         match self {
             Self::Write { bytes, .. } => bytes.len() as u64,
             Self::SetLen(_) => 1,
-        }
-    }
-}
-
-/// A directory entry change: `path` becomes `node`, and `gone` is removed.
-#[derive(Clone, Debug)]
-struct NameChange {
-    path: PathBuf,
-    node: Option<Node>,
-    gone: Option<PathBuf>,
-    /// The sequence number of the change.
-    order: u64,
-}
-
-impl NameChange {
-    /// Whether this change is inside a directory that `removal` later deleted, and so has no effect.
-    fn is_void_after(&self, removal: &Self) -> bool {
-        removal.node.is_none() && self.order < removal.order && self.path.starts_with(&removal.path)
-    }
-
-    /// Follows a later rename of the directory that this change is inside.
-    fn move_with(&mut self, rename: &Self) {
-        let Some(old) = rename.gone.as_ref().filter(|_| self.order < rename.order) else { return };
-        for path in std::iter::once(&mut self.path).chain(&mut self.gone) {
-            if let Ok(rest) = path.strip_prefix(old) {
-                *path = rename.path.join(rest);
-            }
         }
     }
 }
@@ -500,28 +470,6 @@ impl Disk {
 /// `/` or the current directory, which always exist.
 fn is_root(path: &Path) -> bool {
     path.parent().is_none()
-}
-
-fn apply_name(names: &mut BTreeMap<PathBuf, Node>, change: &NameChange) {
-    if let Some(gone) = &change.gone {
-        // A directory's contents move with it.
-        let inside: Vec<PathBuf> =
-            names.keys().filter(|path| path.starts_with(gone) && *path != gone).cloned().collect();
-        for path in inside {
-            if let (Some(node), Ok(rest)) = (names.remove(&path), path.strip_prefix(gone)) {
-                names.insert(change.path.join(rest), node);
-            }
-        }
-        names.remove(gone);
-    }
-    match change.node {
-        Some(node) => {
-            names.insert(change.path.clone(), node);
-        }
-        None => {
-            names.remove(&change.path);
-        }
-    }
 }
 
 impl FileSystem for MemoryFileSystem {
