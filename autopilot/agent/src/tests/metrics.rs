@@ -21,14 +21,18 @@ async fn every_figure_of_the_alerts_and_the_dashboard_is_in_a_real_answer() {
     healthy(&agents[0], 3).await;
     // Autopilot has something to decide.
     let _joined = start(dir.path(), "joined", 0, &[&agents[0]]).await;
-    let keys = serde_json::json!({ "gossip": { "keys": ["BwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwc="] } });
+    let backup = serde_json::json!({ "interval": "1h", "dir": dir.path().join("backups") });
+    let keys = serde_json::json!({ "gossip": { "keys": ["BwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwc="] }, "backup": backup });
     let mut locked = Setup::from_settings(&keys).expect("valid");
     locked.config = config(dir.path(), "locked", 0, &[&agents[0]]);
-    let _locked = Agent::start_with(locked).await.expect("start");
+    let locked = Agent::start_with(locked).await.expect("start");
 
     let mut named: BTreeSet<&str> = PAGES.into_iter().flat_map(named).collect();
     // Only a server with a certificate has it: see `embedded`.
     assert!(named.remove("consul_agent_tls_cert_expiry"));
+    // Only a server with a backup schedule has these.
+    let scheduled = get(&locked, "/v1/agent/metrics?format=prometheus").await;
+    named.retain(|name| !(name.starts_with("autopilot_backup_") && scheduled.text().contains(name)));
     assert!(named.len() > 10, "{named:?}");
     let answer = until(&agents[0], "/v1/agent/metrics?format=prometheus", |answer| {
         let told: BTreeSet<&str> =
