@@ -505,6 +505,9 @@ async fn follows(agents: &[Agent]) {
     let wanted: BTreeMap<String, String> =
         agents.iter().map(|a| (a.id().to_string(), a.addresses().raft.to_string())).collect();
     until(&agents[0], "/v1/operator/raft/configuration", |answer| {
+        if answer.status != StatusCode::OK {
+            return false;
+        }
         let servers = answer.json()["Servers"].as_array().cloned().unwrap_or_default();
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         servers.iter().map(|s| (text(&s["ID"]), text(&s["Address"]))).collect::<BTreeMap<_, _>>() == wanted
@@ -878,7 +881,7 @@ async fn without_a_quorum_a_request_says_so_and_stale_reads_go_on() {
     // Each request looks for a leader for seconds, and the reason is that both are silent.
     until(&a, "/v1/agent/members", |answer| answer.text().matches(r#""Status":4"#).count() == 2).await;
     let refused = until(&a, "/v1/kv/k", |answer| answer.text().contains("No cluster leader: ")).await;
-    assert!(refused.text().contains("Recover from quorum loss"), "{}", refused.text());
+    assert!(refused.text().contains("autopilot operator raft recover"), "{}", refused.text());
     let old = until(&a, "/v1/kv/k?raw&stale", |answer| contact(answer) >= 1000).await;
     assert_eq!(old.text(), "v");
     assert_eq!(get(&a, "/v1/kv/k?raw&stale&max_stale=1h").await.text(), "v");
