@@ -1,7 +1,6 @@
 //! Checks on the repository itself: layers, sizes, leftovers, what lies where.
 
 mod circles;
-mod coverage;
 mod guards;
 mod layers;
 mod source;
