@@ -1,4 +1,4 @@
-//! One server and what it makes of what it is told. Whole elections are in `tests/election`.
+//! One server and what it makes of what it is told. Whole elections are in `tests/simulation/tests/election`.
 
 use std::time::Duration;
 

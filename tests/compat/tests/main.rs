@@ -1,0 +1,9 @@
+//! What a release left behind goes on working: the data that it wrote, and the programs that were written for it.
+
+#![allow(deprecated, reason = "these programs use the names of their release")]
+
+mod agent;
+mod calls;
+mod data;
+mod ports;
+mod shapes;

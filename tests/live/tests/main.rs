@@ -1,0 +1,20 @@
+//! Tests of real processes, in one program: most of them wait, and do so beside each other. `soak` judges how a cluster bears load,
+//! so it runs alone.
+
+#![allow(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "these tests wait for real processes on a real clock"
+)]
+
+mod documentation;
+mod etcd;
+mod faults;
+mod linearizable;
+mod mixed;
+mod monitoring;
+mod operators;
+mod repair;
+mod security;
+mod sessions;
+mod web_ui;

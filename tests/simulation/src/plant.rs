@@ -1,0 +1,122 @@
+//! Runs cargo on a copy of the repository whose cores have the planted defects ([`crate::defects`]).
+//!
+//! The copy lies in `target/planted` and is built once for all defects. Files that did not change are left alone there, so
+//! that the next build is short.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use crate::defects;
+
+/// What is added to the end of a file: the switch lies where both cores see it, and the policies see it through autopilot.
+const ADDED: [(&str, &str); 4] = [
+    (
+        "raft/types/src/lib.rs",
+        "
+/// The defect that the cores on this thread have: at first the one whose number is in the environment.
+pub mod planted {
+    use std::cell::Cell;
+
+    thread_local! {
+        static DEFECT: Cell<usize> =
+            Cell::new(std::env::var(\"DEFECT\").map_or(0, |number| number.parse().expect(\"a number\")));
+    }
+
+    #[inline]
+    pub fn is(defect: usize) -> bool {
+        DEFECT.get() == defect
+    }
+
+    pub fn switch(to: usize) -> usize {
+        DEFECT.replace(to)
+    }
+}
+",
+    ),
+    ("raft/src/lib.rs", "pub use raft_types::planted;\n"),
+    ("autopilot/src/lib.rs", "pub use raft_types::planted;\n"),
+    ("promoter-plugins/src/lib.rs", "extern crate autopilot as raft_types;\n"),
+];
+/// What takes the place of a whole file.
+const REPLACED: (&str, &str) =
+    ("tests/simulation/src/switch.rs", "pub const PLANTED: bool = true;\npub use raft::planted::switch;\n");
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the repository").to_path_buf()
+}
+
+/// Makes the copy, or brings it up to date, and runs cargo there. Tells whether that succeeded.
+///
+/// # Errors
+/// A defect whose text is not found, or a file that cannot be read or written.
+pub fn cargo(arguments: &[String]) -> Result<bool, String> {
+    let (root, copy) = (root(), root().join("target/planted/tree"));
+    for (name, defect) in defects::all() {
+        if let Some(file) = defect.files().find(|file| !root.join(file).is_file()) {
+            return Err(format!("{name}: there is no file {file}"));
+        }
+    }
+    for entry in entries(&root)? {
+        let name = entry.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        if name != "target" && name != ".git" {
+            renew(&entry, &copy.join(&name), &name)?;
+        }
+    }
+    let flags = std::env::var("RUSTFLAGS").unwrap_or_default() + " -Awarnings";
+    let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
+    let status = Command::new(cargo)
+        .args(arguments)
+        .current_dir(&copy)
+        .env("CARGO_TARGET_DIR", root.join("target/planted/target"))
+        .env("RUSTFLAGS", flags)
+        .status();
+    status.map(|status| status.success()).map_err(|error| format!("cargo does not run: {error}"))
+}
+
+fn entries(folder: &Path) -> Result<Vec<PathBuf>, String> {
+    let said = |error| format!("{}: {error}", folder.display());
+    let all = fs::read_dir(folder).map_err(said)?.map(|entry| entry.map(|entry| entry.path()));
+    all.collect::<Result<_, _>>().map_err(said)
+}
+
+/// Copies a file or a folder that the repository calls `name`, with the defects that belong there, and removes what is gone.
+fn renew(from: &Path, to: &Path, name: &str) -> Result<(), String> {
+    let said = |error| format!("{}: {error}", from.display());
+    if !from.is_dir() {
+        let content = fs::read(from).map_err(said)?;
+        let planted = std::str::from_utf8(&content).ok().map(|text| with_defects(name, text)).transpose()?;
+        return write(to, planted.map_or(content, String::into_bytes).as_slice());
+    }
+    let wanted = entries(from)?;
+    for old in if to.is_dir() { entries(to)? } else { Vec::new() } {
+        if !wanted.iter().any(|entry| entry.file_name() == old.file_name()) {
+            let removed = if old.is_dir() { fs::remove_dir_all(&old) } else { fs::remove_file(&old) };
+            removed.map_err(said)?;
+        }
+    }
+    wanted.iter().try_for_each(|entry| {
+        let part = entry.file_name().unwrap_or_default();
+        renew(entry, &to.join(part), &format!("{name}/{}", part.to_string_lossy()))
+    })
+}
+
+fn with_defects(name: &str, text: &str) -> Result<String, String> {
+    if name == REPLACED.0 {
+        return Ok(REPLACED.1.to_owned());
+    }
+    let mut planted = defects::plant(name, text)?;
+    planted.extend(ADDED.iter().filter(|(file, _)| *file == name).map(|(_, line)| *line));
+    Ok(planted)
+}
+
+/// Writes a file whose content is another one, and no other: cargo goes by the time of the last change.
+fn write(path: &Path, content: &[u8]) -> Result<(), String> {
+    if fs::read(path).is_ok_and(|present| present == content) {
+        return Ok(());
+    }
+    let folder = path.parent().unwrap_or(path);
+    fs::create_dir_all(folder)
+        .and_then(|()| fs::write(path, content))
+        .map_err(|error| format!("{}: {error}", path.display()))
+}

@@ -1,0 +1,48 @@
+//! A test that cannot run is marked as ignored, with a reason. It must not return early and count as passed.
+
+use crate::product;
+
+/// What a condition mentions if it depends on the environment, the build or an installed tool.
+const ENVIRONMENT: [&str; 6] = ["env::var", "is_thorough()", "full()", "PLANTED", "cfg!(", "Command::new"];
+
+/// The numbers of the lines that leave a test because of its environment, or announce a skip.
+fn guards(text: &str) -> Vec<usize> {
+    let lines: Vec<&str> = text.lines().map(str::trim).collect();
+    let before = |at: usize, distance: usize| at.checked_sub(distance).map_or("", |at| lines[at]);
+    let is_guard = |at: &usize| {
+        let (line, condition) = (lines[*at], before(*at, 1));
+        let exits = ["return;", "return Ok(());", "continue;"].contains(&line);
+        let conditional = condition.starts_with("if ") || condition.ends_with("else {");
+        let environmental = |line: &str| ENVIRONMENT.iter().any(|mark| line.contains(mark));
+        let opens_a_test = before(*at, 2).contains("fn ")
+            && [3, 4].iter().any(|distance| {
+                before(*at, *distance).contains("::test") || before(*at, *distance) == "#[test]"
+            });
+        let announces = line.contains("println!(") && line.to_lowercase().contains("(\"skip");
+        announces
+            || (exits && conditional && (environmental(condition) || opens_a_test))
+            || (line.ends_with("else { return };") && environmental(line))
+    };
+    (0..lines.len()).filter(is_guard).map(|at| at + 1).collect()
+}
+
+#[test]
+fn no_test_skips_itself() {
+    let mut found = Vec::new();
+    for source in product().iter().filter(|source| source.path != "tests/tidy/src/guards.rs") {
+        let unit_tests = source.text.find("#[cfg(test)]").unwrap_or(source.text.len());
+        let start = if source.is_test() { 0 } else { source.text[..unit_tests].lines().count() };
+        let lines = guards(&source.text).into_iter().filter(|line| *line > start);
+        found.extend(lines.map(|line| format!("{}:{line}", source.path)));
+    }
+    assert!(found.is_empty(), "use #[ignore = \"reason\"] instead of skipping:\n{}", found.join("\n"));
+}
+
+#[test]
+fn a_guard_is_noticed() {
+    assert_eq!(guards("if std::env::var_os(\"SLOW\").is_none() {\nreturn;\n}"), [2]);
+    assert_eq!(guards("#[test]\nfn a() {\nif !has_tool() {\nreturn;\n}\n}"), [4]);
+    assert_eq!(guards("let Ok(go) = Command::new(\"go\").output() else { return };"), [1]);
+    assert_eq!(guards("return eprintln!(\"SKIPPED: no browser\");"), [1]);
+    assert!(guards("loop {\nif finished {\nreturn;\n}\n}").is_empty());
+}

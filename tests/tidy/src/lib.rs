@@ -1,0 +1,263 @@
+//! Checks on the repository itself: layers, sizes, leftovers, what lies where.
+
+#![cfg(test)]
+
+mod circles;
+mod guards;
+mod layers;
+mod source;
+mod tables;
+
+use source::{Source, block_end, files, repository, words};
+
+/// The most lines of code in a function and of anything in a file, unit tests aside.
+const FUNCTION_LINES: usize = 70;
+const FILE_LINES: usize = 700;
+
+/// Functions that are longer because they match one enum, which would only be harder to read in parts. An entry that is not needed
+/// fails.
+const LONGER: &[&str] =
+    &["tests/simulation/src/spec/action.rs fn apply", "tests/simulation/src/spec/action.rs fn enabled"];
+
+const TOP_LEVEL: &[&str] = &[
+    "Cargo.toml",
+    "Cargo.lock",
+    "README.md",
+    "raft",
+    "autopilot",
+    "promoter-plugins",
+    "tests",
+    "docs",
+    "target",
+];
+
+fn product() -> Vec<Source> {
+    ["raft", "autopilot", "promoter-plugins", "tests"]
+        .iter()
+        .flat_map(|folder| files(folder, ".rs"))
+        .collect()
+}
+
+fn long_functions(source: &Source) -> Vec<String> {
+    let code = source.code();
+    let mut long = Vec::new();
+    for at in words(&code, "fn") {
+        let Some(open) = code[at..].find(['{', ';']).map(|p| at + p) else { continue };
+        if code[open..].starts_with(';') {
+            continue;
+        }
+        let lines =
+            code[open..block_end(&code, open)].lines().skip(1).filter(|l| !l.trim().is_empty()).count();
+        if lines > FUNCTION_LINES {
+            let name: String =
+                code[at + 3..].chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
+            long.push(format!("{} fn {name}: {lines} lines", source.path));
+        }
+    }
+    long
+}
+
+fn long_file(source: &Source) -> Option<String> {
+    // What the unit tests take is blank in the code but not in the text.
+    let code = source.code();
+    let tests_from = source.text.find("\n#[cfg(test)]\nmod ").map_or(source.text.len(), |p| p + 1);
+    let lines = source.text[..tests_from].lines().count().min(code.lines().count());
+    (lines > FILE_LINES).then(|| format!("{}: {lines} lines", source.path))
+}
+
+#[test]
+fn files_and_functions_stay_short() {
+    let mut long = Vec::new();
+    for source in product().iter().filter(|source| !source.is_test()) {
+        long.extend(long_functions(source));
+        long.extend(long_file(source));
+    }
+    let allowed = |entry: &str| LONGER.iter().any(|known| entry.starts_with(known));
+    let over: Vec<&String> = long.iter().filter(|entry| !allowed(entry)).collect();
+    assert!(over.is_empty(), "too long:\n{over:#?}");
+    let idle: Vec<&&str> =
+        LONGER.iter().filter(|known| !long.iter().any(|entry| entry.starts_with(**known))).collect();
+    assert!(idle.is_empty(), "no longer needed in LONGER: {idle:?}");
+}
+
+#[test]
+fn a_long_function_is_noticed() {
+    let body = "    let x = 1;\n".repeat(FUNCTION_LINES + 1);
+    let text = format!("fn short() {{}}\nfn long() {{\n{body}}}\n");
+    let source = Source { path: "x.rs".into(), text };
+    assert_eq!(long_functions(&source).len(), 1);
+    let file = Source { path: "x.rs".into(), text: "//\n".repeat(FILE_LINES + 1) };
+    assert!(long_file(&file).is_some());
+}
+
+#[test]
+fn nothing_is_left_over_in_the_source() {
+    // Put together here so that this file does not find itself.
+    let marks =
+        [["TO", "DO"], ["FIX", "ME"], ["XX", "X"], ["dbg", "!("], ["todo", "!("], ["unimplemented", "!("]];
+    // An ignored test needs a reason.
+    let attributes = [["#[ig", "nore]"]];
+    let mut found = Vec::new();
+    for source in product() {
+        for [a, b] in marks.iter().chain(&attributes) {
+            let mark = format!("{a}{b}");
+            for (number, line) in source.text.lines().enumerate().filter(|(_, line)| line.contains(&mark)) {
+                found.push(format!("{}:{}: {}", source.path, number + 1, line.trim()));
+            }
+        }
+    }
+    assert!(found.is_empty(), "{}", found.join("\n"));
+}
+
+#[test]
+fn no_path_of_one_machine_is_named() {
+    let places = [["/wo", "rk/"], ["/ho", "me/"], ["/ro", "ot/"], ["/Use", "rs/"], [".int", "ernal/"]];
+    let mut sources = product();
+    for ending in [".md", ".toml", ".yml", ".txt", ".html", ".js", ".css", ".json", "/run"] {
+        sources.extend(files("", ending));
+    }
+    let mut found = Vec::new();
+    for source in sources {
+        for [a, b] in places {
+            let place = format!("{a}{b}");
+            for (number, line) in source.text.lines().enumerate().filter(|(_, line)| line.contains(&place)) {
+                found.push(format!("{}:{}: {}", source.path, number + 1, line.trim()));
+            }
+        }
+    }
+    assert!(found.is_empty(), "{}", found.join("\n"));
+}
+
+#[test]
+fn the_top_level_holds_only_what_belongs_there() {
+    let mut strange = Vec::new();
+    for entry in std::fs::read_dir(repository()).expect("the repository") {
+        let name = entry.expect("readable").file_name().to_string_lossy().into_owned();
+        let known =
+            TOP_LEVEL.contains(&name.as_str()) || name.starts_with('.') || name.starts_with("LICENSE");
+        if !known {
+            strange.push(name);
+        }
+    }
+    assert!(strange.is_empty(), "{strange:?}");
+}
+
+/// The anchors of a page, made of its headings as GitHub and mdBook make them.
+fn anchors(page: &str) -> Vec<String> {
+    let headings = page.lines().filter(|line| line.starts_with('#'));
+    let kept = |c: char| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_');
+    headings
+        .map(|line| line.trim_start_matches('#').trim().to_lowercase())
+        .map(|text| text.replace(|c| !kept(c), "").replace(' ', "-"))
+        .collect()
+}
+
+#[test]
+fn links_between_documents_lead_somewhere() {
+    let mut broken = Vec::new();
+    for source in files("", ".md") {
+        let folder = repository().join(&source.path).parent().expect("a file has a folder").to_owned();
+        for part in source.text.split("](").skip(1) {
+            let Some(target) = part.split(')').next() else { continue };
+            if target.contains("://") || target.contains(' ') || target.starts_with("mailto:") {
+                continue;
+            }
+            let (file, anchor) = target.split_once('#').unwrap_or((target, ""));
+            let page = if file.is_empty() { repository().join(&source.path) } else { folder.join(file) };
+            let leads = page.exists()
+                && (anchor.is_empty()
+                    || std::fs::read_to_string(&page)
+                        .is_ok_and(|text| anchors(&text).iter().any(|a| a == anchor)));
+            if !leads {
+                broken.push(format!("{}: {target}", source.path));
+            }
+        }
+    }
+    assert!(broken.is_empty(), "{}", broken.join("\n"));
+}
+
+#[test]
+fn every_invariant_checker_is_documented() {
+    let page = std::fs::read_to_string(repository().join("tests/README.md")).expect("tests/README.md");
+    let checks = files("tests/simulation/src/check", ".rs");
+    assert!(checks.len() > 5, "the checkers have moved");
+    let names = checks.iter().map(|s| s.path.rsplit('/').next().expect("a name").trim_end_matches(".rs"));
+    let missing: Vec<&str> =
+        names.filter(|name| *name != "mod" && !page.contains(&format!("`{name}`"))).collect();
+    assert!(missing.is_empty(), "not in tests/README.md: {missing:?}");
+}
+
+#[test]
+fn every_endpoint_is_documented_with_an_example() {
+    let document = std::fs::read_to_string(repository().join("docs/http-api.md")).expect("docs/http-api.md");
+    let sources = ["agent/src/http", "node/src", "operator/src"]
+        .map(|folder| files(&format!("autopilot/{folder}"), ".rs"));
+    let code = sources.iter().flatten().filter_map(|source| source.text.split("#[cfg(test)]").next());
+    let tables = code.filter(|code| code.contains("Routes::new("));
+    let paths: Vec<&str> =
+        tables.flat_map(|code| code.split('"')).filter(|part| part.starts_with("/v1/")).collect();
+    assert!(paths.len() >= 40, "the router has moved: {paths:?}");
+    let examples: Vec<&str> =
+        document.split("```sh example").skip(1).filter_map(|part| part.split("```").next()).collect();
+    let missing: Vec<&&str> = paths
+        .iter()
+        .filter(|path| {
+            let fixed = path.split('{').next().expect("a path begins somewhere").trim_end_matches('/');
+            // `leave` stops the server, and only servers call the internal endpoints. Other tests call them.
+            let is_internal = |line: &str| line.contains(fixed) && line.contains("internal");
+            let shown = **path == "/v1/agent/leave"
+                || document.lines().any(is_internal)
+                || examples.iter().any(|example| example.contains(fixed));
+            !(shown && document.contains(fixed))
+        })
+        .collect();
+    assert!(missing.is_empty(), "no example in docs/http-api.md for {missing:?}");
+}
+
+/// On crates.io `raft` and `autopilot` belong to others. `cargo package` leaves paths out and would ask for theirs, but it makes no
+/// package where a path stands without a version.
+#[test]
+fn no_package_takes_a_strangers_crate_for_ours() {
+    let mut wrong = Vec::new();
+    for manifest in files("", "Cargo.toml") {
+        let text = &manifest.text;
+        if text.contains("[package]")
+            && !["publish = false", "publish.workspace = true"].iter().any(|no| text.contains(no))
+        {
+            wrong.push(format!("{} may be published", manifest.path));
+        }
+        let versions = text.lines().filter(|line| line.contains("path = ") && line.contains("version"));
+        wrong.extend(versions.map(|line| format!("{}: {line}", manifest.path)));
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn every_page_is_in_the_table_of_contents() {
+    let pages = files("docs", ".md");
+    let contents = pages.iter().find(|page| page.path == "docs/SUMMARY.md").expect("the table of contents");
+    let names = pages.iter().map(|page| page.path.strip_prefix("docs/").expect("a page of docs"));
+    let missing: Vec<&str> =
+        names.filter(|name| *name != "SUMMARY.md" && !contents.text.contains(&format!("({name})"))).collect();
+    assert!(missing.is_empty(), "not in docs/SUMMARY.md: {missing:?}");
+}
+
+#[test]
+fn every_configuration_key_is_in_the_reference() {
+    let page = std::fs::read_to_string(repository().join("docs/configuration.md")).expect("the reference");
+    let mut keys = Vec::new();
+    for source in files("autopilot/node/src/config", ".rs") {
+        // The structs that the file is parsed into.
+        for item in source.text.split("Deserialize)]").skip(1) {
+            let Some((_, fields)) = item.split("\n}").next().and_then(|it| it.split_once("struct ")) else {
+                continue;
+            };
+            let lines = fields.lines().skip(1).filter(|line| !line.trim_start().starts_with(['/', '#']));
+            let names = lines.filter_map(|line| line.split_once(": ")?.0.split_whitespace().last());
+            keys.extend(names.filter(|name| !name.contains('"')).map(str::to_owned));
+        }
+    }
+    assert!(keys.len() >= 50, "the structs have moved: {keys:?}");
+    keys.retain(|key| ![format!("`{key}`"), format!("{key}]")].iter().any(|shown| page.contains(shown)));
+    assert!(keys.is_empty(), "not in docs/configuration.md: {keys:?}");
+}
