@@ -14,7 +14,7 @@
 //! * [`Cluster`] connects the consensus engine, and [`ApplicationIntegration`] connects the application.
 //! * `Autopilot` (feature `tokio`) runs the rounds. `supervise` runs it while this server is the leader.
 //!
-//! `docs/library.md` in the repository is the guide. Read the source in this order: model, promoter, core, ports, driver.
+//! `docs/guides/library.md` in the repository is the guide. Read the source in this order: model, promoter, core, ports, driver.
 //!
 //! # Start when this server leads
 //!

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use autopilot::{Config, Reason};
 
-const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/autopilot.md");
+const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/design/autopilot.md");
 
 fn reasons() -> String {
     let rows = Reason::MEANINGS.iter().map(|(code, meaning)| format!("| `{code}` | {meaning} |\n"));

@@ -337,7 +337,7 @@ fn a_swap_waits_for_a_fit_newcomer_and_for_a_certain_death() {
     assert_eq!(refused.inputs.view.configuration.voters_count(), 5);
 }
 
-/// What `docs/autopilot.md` says about the two orders in which an engine that changes one member at a time can replace
+/// What `docs/design/autopilot.md` says about the two orders in which an engine that changes one member at a time can replace
 /// a dead voter.
 #[test]
 fn either_order_of_a_replacement_survives_as_many_failures_in_between() {

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const POLICIES: &str = include_str!("../../docs/promoters.md");
-const GUIDE: &str = include_str!("../../docs/library.md");
+const POLICIES: &str = include_str!("../../docs/guides/promoters.md");
+const GUIDE: &str = include_str!("../../docs/guides/library.md");
 
 fn manifest(repository: &Path) -> String {
     let path = |folder: &str| repository.join(folder).display().to_string();

@@ -20,7 +20,7 @@ use crate::core::Entry;
 /// A *durable* state machine keeps its state in a database. It implements [`StateMachine::try_apply`],
 /// [`StateMachine::load_checkpoint`] and [`StateMachine::commit_checkpoint`]. At start it is restored only if
 /// it is behind the newest snapshot, and it receives only the entries after its checkpoint.
-/// `docs/durable-state.md` is the guide.
+/// `docs/guides/durable-state.md` is the guide.
 ///
 /// # Memory
 /// [`Entry::data`] is a separate allocation, shared only with the log, so a state machine may keep all or

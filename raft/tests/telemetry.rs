@@ -136,7 +136,7 @@ async fn every_documented_figure_is_reported_and_no_other() {
 
 #[test]
 fn every_figure_is_in_the_documentation() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/raft.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/design/raft.md");
     let text = std::fs::read_to_string(path).expect("the documentation");
     let kind = |kind| match kind {
         Kind::Counter => "counter",

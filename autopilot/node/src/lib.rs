@@ -36,7 +36,7 @@
 //! ```
 //!
 //! [`Node::raw_builder`] takes a byte-level [`StateMachine`](raft::StateMachine), which may be durable.
-//! `docs/node.md` is the guide.
+//! `docs/guides/node.md` is the guide.
 //!
 //! # Features
 //! * `cli`: the flags of `autopilot agent`, signal handling and logging, in the module `process`.

@@ -3,7 +3,7 @@
 //! [`ElectionCore`] is the state machine and `Election` (feature `tokio`) drives it. It uses the messages of
 //! the `election` package of [mailgun/holster](https://github.com/mailgun/holster); that compatibility is
 //! tested only against a model of holster. During a network partition there may be two leaders, by default
-//! for up to six seconds. `docs/election.md` explains the assumptions behind that bound, and when you need
+//! for up to six seconds. `docs/guides/election.md` explains the assumptions behind that bound, and when you need
 //! [`Raft`](crate) instead.
 //!
 //! Reading order: [`Request`] and [`Response`], [`ElectionConfig`], [`ElectionCore`], `Election`.

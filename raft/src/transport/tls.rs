@@ -60,7 +60,10 @@ pub use tokio_rustls::rustls;
 /// Returns the crypto provider that this crate uses: the one the program has
 /// [installed](CryptoProvider::install_default), or else ring.
 #[must_use]
-#[allow(deprecated, reason = "ring has no post-quantum key exchange; docs/decisions.md says why it stays")]
+#[allow(
+    deprecated,
+    reason = "ring has no post-quantum key exchange; docs/design/decisions.md says why it stays"
+)]
 pub fn crypto_provider() -> Arc<CryptoProvider> {
     let installed = CryptoProvider::get_default().cloned();
     installed.unwrap_or_else(|| Arc::new(rustls::crypto::ring::default_provider()))

@@ -14,34 +14,34 @@
 #[doc = include_str!("../../../README.md")]
 struct Readme;
 
-/// The policy in docs/promoters.md compiles and does what is said there.
+/// The policy in docs/guides/promoters.md compiles and does what is said there.
 #[cfg(doctest)]
-#[doc = include_str!("../../../docs/promoters.md")]
+#[doc = include_str!("../../../docs/guides/promoters.md")]
 struct Promoters;
 
-/// The programs in docs/library.md run.
+/// The programs in docs/guides/library.md run.
 #[cfg(doctest)]
-#[doc = include_str!("../../../docs/library.md")]
+#[doc = include_str!("../../../docs/guides/library.md")]
 struct Library;
 
-/// The program in docs/raft.md runs.
+/// The program in docs/design/raft.md runs.
 #[cfg(doctest)]
-#[doc = include_str!("../../../docs/raft.md")]
+#[doc = include_str!("../../../docs/design/raft.md")]
 struct Embedding;
 
-/// The program in docs/election.md compiles.
+/// The program in docs/guides/election.md compiles.
 #[cfg(doctest)]
-#[doc = include_str!("../../../docs/election.md")]
+#[doc = include_str!("../../../docs/guides/election.md")]
 struct Election;
 
-/// The program for etcd in docs/engines.md compiles.
+/// The program for etcd in docs/guides/engines.md compiles.
 #[cfg(doctest)]
-#[doc = include_str!("../../../docs/engines.md")]
+#[doc = include_str!("../../../docs/guides/engines.md")]
 struct Engines;
 
-/// The programs in docs/node.md compile.
+/// The programs in docs/guides/node.md compile.
 #[cfg(doctest)]
-#[doc = include_str!("../../../docs/node.md")]
+#[doc = include_str!("../../../docs/guides/node.md")]
 struct Nodes;
 
 pub mod agent;

@@ -189,7 +189,8 @@ fn every_invariant_checker_is_documented() {
 
 #[test]
 fn every_endpoint_is_documented_with_an_example() {
-    let document = std::fs::read_to_string(repository().join("docs/http-api.md")).expect("docs/http-api.md");
+    let document = std::fs::read_to_string(repository().join("docs/reference/http-api.md"))
+        .expect("docs/reference/http-api.md");
     let sources = ["agent/src/http", "node/src", "operator/src"]
         .map(|folder| files(&format!("autopilot/{folder}"), ".rs"));
     let code = sources.iter().flatten().filter_map(|source| source.text.split("#[cfg(test)]").next());
@@ -211,7 +212,7 @@ fn every_endpoint_is_documented_with_an_example() {
             !(shown && document.contains(fixed))
         })
         .collect();
-    assert!(missing.is_empty(), "no example in docs/http-api.md for {missing:?}");
+    assert!(missing.is_empty(), "no example in docs/reference/http-api.md for {missing:?}");
 }
 
 /// On crates.io `raft` and `autopilot` belong to others. `cargo package` leaves paths out and would ask for theirs, but it makes no
@@ -244,7 +245,8 @@ fn every_page_is_in_the_table_of_contents() {
 
 #[test]
 fn every_configuration_key_is_in_the_reference() {
-    let page = std::fs::read_to_string(repository().join("docs/configuration.md")).expect("the reference");
+    let page =
+        std::fs::read_to_string(repository().join("docs/reference/configuration.md")).expect("the reference");
     let mut keys = Vec::new();
     for source in files("autopilot/node/src/config", ".rs") {
         // The structs that the file is parsed into.
@@ -259,5 +261,5 @@ fn every_configuration_key_is_in_the_reference() {
     }
     assert!(keys.len() >= 50, "the structs have moved: {keys:?}");
     keys.retain(|key| ![format!("`{key}`"), format!("{key}]")].iter().any(|shown| page.contains(shown)));
-    assert!(keys.is_empty(), "not in docs/configuration.md: {keys:?}");
+    assert!(keys.is_empty(), "not in docs/reference/configuration.md: {keys:?}");
 }

@@ -2,7 +2,7 @@
 //!
 //! [`EtcdCluster`] is the engine adapter for your own [`Autopilot`](autopilot::Autopilot). [`Watcher`]
 //! implements `autopilot watch etcd`, apart from its output: it follows etcd's leader, and uses a lock so that
-//! only one watcher acts. See `docs/engines.md` for the rules and an example.
+//! only one watcher acts. See `docs/guides/engines.md` for the rules and an example.
 
 #![allow(clippy::disallowed_methods, reason = "an adapter reads the clock")]
 

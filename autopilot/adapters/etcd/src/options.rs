@@ -122,7 +122,10 @@ impl Options {
 }
 
 /// The same choice as `raft::transport::tls::crypto_provider`; this crate does not depend on `raft`.
-#[allow(deprecated, reason = "ring has no post-quantum key exchange; docs/decisions.md says why it stays")]
+#[allow(
+    deprecated,
+    reason = "ring has no post-quantum key exchange; docs/design/decisions.md says why it stays"
+)]
 fn crypto_provider() -> Arc<CryptoProvider> {
     CryptoProvider::get_default().cloned().unwrap_or_else(|| Arc::new(ring::default_provider()))
 }

@@ -2,7 +2,7 @@
 //! either, this crate is empty.
 //!
 //! Pass `OpenRaftCluster::new(raft)` to `Autopilot::builder`, and its `leadership()` to `supervise`. The `heal`
-//! example is a complete program, and `docs/engines.md` lists what each version supports.
+//! example is a complete program, and `docs/guides/engines.md` lists what each version supports.
 
 #![cfg(any(feature = "v0-9", feature = "v0-10"))]
 #![allow(clippy::disallowed_methods, reason = "an adapter reads the clock and starts tasks")]

@@ -232,7 +232,7 @@ mod tests {
         }
     }
 
-    /// docs/operations.md says so.
+    /// docs/operations/operations.md says so.
     #[test]
     fn servers_one_step_apart_hear_each_other_while_keys_come_and_change() {
         let taking_on = [ring(&[], Plain::Refuse), ring(&[1], Plain::Send), ring(&[1], Plain::Accept)];

@@ -14,7 +14,7 @@ use super::packed::COMMANDS_MAX;
 ///
 /// Commands, responses and snapshots are `MessagePack` with field names. A value that would not decode to itself is
 /// refused. A new field needs `#[serde(default)]`, and a changed rule needs a new [format](crate::Builder::format);
-/// `docs/node.md` explains upgrades.
+/// `docs/guides/node.md` explains upgrades.
 ///
 /// # Cost
 /// A snapshot serializes the whole state into memory while no command is applied, so writes pause for that long. For a

@@ -71,7 +71,7 @@ impl<S: Replicated> Typed<S> {
     fn decode_state(&self, bytes: &[u8]) -> io::Result<S> {
         codec::decode_lossless(bytes).map_err(|error| {
             self.progress.fail(format!(
-                "this version cannot decode the stored state ({error}); the data is intact: start the version that wrote it, or see \"Change a field\" in docs/node.md"
+                "this version cannot decode the stored state ({error}); the data is intact: start the version that wrote it, or see \"Change a field\" in docs/guides/node.md"
             ))
         })
     }

@@ -2,7 +2,7 @@
 //! Consul's schema; other keys are extensions.
 //!
 //! Every field has a default, so a response from another version that omits one can still be shown.
-#![allow(missing_docs, reason = "the fields are the JSON keys that docs/http-api.md describes")]
+#![allow(missing_docs, reason = "the fields are the JSON keys that docs/reference/http-api.md describes")]
 
 pub mod autopilot;
 pub mod configuration;

@@ -95,13 +95,13 @@ fn check(path: &str) -> usize {
 #[test]
 #[ignore = "slow"]
 fn the_command_line_does_what_its_document_shows() {
-    assert!(check("docs/cli.md") >= 35);
+    assert!(check("docs/reference/cli.md") >= 35);
 }
 
 #[test]
 #[ignore = "slow"]
 fn the_http_api_does_what_its_document_shows_at_every_server() {
-    assert!(check("docs/http-api.md") >= 15);
+    assert!(check("docs/reference/http-api.md") >= 15);
 }
 
 #[test]
@@ -112,13 +112,13 @@ fn the_examples_of_the_readme_do_what_it_shows() {
 #[test]
 #[ignore = "slow"]
 fn the_runbooks_do_what_they_show() {
-    assert!(check("docs/operations.md") >= 5);
-    assert!(check("docs/backups.md") >= 2);
+    assert!(check("docs/operations/operations.md") >= 5);
+    assert!(check("docs/operations/backups.md") >= 2);
 }
 
 #[test]
 fn the_references_show_real_output_that_matches_their_patterns() {
-    for path in ["docs/cli.md", "docs/http-api.md"] {
+    for path in ["docs/reference/cli.md", "docs/reference/http-api.md"] {
         for Example { line, result, sample, .. } in examples(&document(path)) {
             let expected = result.unwrap_or_default();
             let shown = sample.as_ref().unwrap_or(&expected);

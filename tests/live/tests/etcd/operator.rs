@@ -126,7 +126,7 @@ fn members_are_restarted_and_defragmented_one_at_a_time() {
     etcd.join();
     expect(&address, "explain n3", 0, "[healthy]");
     let documented =
-        include_str!("../../../../docs/engines.md").lines().find(|line| line.ends_with(" defrag'"));
+        include_str!("../../../../docs/guides/engines.md").lines().find(|line| line.ends_with(" defrag'"));
     let defrag = documented.and_then(|line| line.split('\'').nth(1)).expect("a command");
     let output = RollingRestart::start(&address, defrag, &["--no-restart"]).exits(0);
     expect(&address, "resume", 0, "Resumed");

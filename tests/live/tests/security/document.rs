@@ -1,4 +1,4 @@
-//! Runs "Secure a three-server cluster" from docs/operations.md, with a directory and a loopback address per machine.
+//! Runs "Secure a three-server cluster" from docs/operations/operations.md, with a directory and a loopback address per machine.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -31,7 +31,7 @@ fn shell(folder: &Path, line: &str) -> Command {
 
 #[test]
 fn a_cluster_is_locked_in_ten_lines() {
-    let text = document("docs/operations.md");
+    let text = document("docs/operations/operations.md");
     let block = text.split("```sh locked\n").nth(1).and_then(|rest| rest.split("```").next());
     // Addresses of this machine that nothing else uses.
     let number = std::process::id();

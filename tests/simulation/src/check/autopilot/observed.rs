@@ -186,7 +186,7 @@ fn note(inputs: &Inputs, before: Option<&Member>, now: bool) -> ([bool; 2], Time
     }
 }
 
-/// Whether a measurement breaks a rule of health, as `docs/autopilot.md` has them.
+/// Whether a measurement breaks a rule of health, as `docs/design/autopilot.md` has them.
 fn breaks(inputs: &Inputs, id: &ServerId, sample: Option<(ServerStats, Time)>) -> bool {
     let (contact_limit, trailing_limit) = limits_of(inputs, id);
     let Some((stats, _)) = sample else { return true };
