@@ -38,7 +38,7 @@ pub(super) struct Freshness {
 }
 
 impl Freshness {
-    fn note(&mut self, at: Time, commit: LogIndex, applied: LogIndex) {
+    fn record(&mut self, at: Time, commit: LogIndex, applied: LogIndex) {
         if self.next.is_none_or(|(_, index)| index <= applied) {
             self.reached = self.as_of(applied);
             self.next = Some((at, commit));
@@ -67,9 +67,9 @@ impl RaftCore {
 
     /// How long the state machine has been behind the mark, if that exceeds the limit.
     fn apply_stalled(&self) -> Option<Duration> {
-        let waits = self.now.since(self.apply_mark.since);
+        let elapsed = self.now.since(self.apply_mark.since);
         let limit = self.config.apply_stall_limit?.max(self.config.election_timeout);
-        (self.applied < self.apply_mark.through && waits > limit).then_some(waits)
+        (self.applied < self.apply_mark.through && elapsed > limit).then_some(elapsed)
     }
 
     /// Transfers leadership, at most once per term, if the state machine is stalled and another voter's is
@@ -102,8 +102,8 @@ impl RaftCore {
     }
 
     /// Records that a leader, possibly this server, had commit index `commit` at time `at`.
-    pub(super) fn note_committed(&mut self, at: Time, commit: LogIndex) {
-        self.freshness.note(at, commit, self.applied);
+    pub(super) fn record_committed(&mut self, at: Time, commit: LogIndex) {
+        self.freshness.record(at, commit, self.applied);
     }
 
     /// The latest time for which the state machine has applied everything that the leader had committed by
@@ -119,15 +119,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_state_is_as_old_as_the_last_commit_index_that_it_has_reached() {
+    fn freshness_follows_applied_commit_index() {
         let time = |millis| Time::ZERO + Duration::from_millis(millis);
         let mut freshness = Freshness::default();
         assert_eq!(freshness.as_of(LogIndex(0)), None);
-        freshness.note(time(10), LogIndex(5), LogIndex(3));
-        freshness.note(time(20), LogIndex(6), LogIndex(4));
-        assert_eq!(freshness.as_of(LogIndex(4)), None, "it still catches up");
+        freshness.record(time(10), LogIndex(5), LogIndex(3));
+        freshness.record(time(20), LogIndex(6), LogIndex(4));
+        assert_eq!(freshness.as_of(LogIndex(4)), None, "index 5 is not applied yet");
         assert_eq!(freshness.as_of(LogIndex(5)), Some(time(10)));
-        freshness.note(time(30), LogIndex(9), LogIndex(5));
+        freshness.record(time(30), LogIndex(9), LogIndex(5));
         assert_eq!(freshness.as_of(LogIndex(8)), Some(time(10)));
         assert_eq!(freshness.as_of(LogIndex(9)), Some(time(30)));
     }

@@ -33,14 +33,14 @@ pub(super) struct CatchUp {
     checked: bool,
     rounds: u32,
     round_end: LogIndex,
-    round_began: Time,
+    round_start: Time,
     /// The last round was short enough; only another pending change can delay the promotion.
     done: bool,
     matched: LogIndex,
-    moved: Time,
+    last_progress: Time,
     /// The number of snapshots sent to the server, and whether one is in flight.
     snapshots: u32,
-    receives: bool,
+    receiving_snapshot: bool,
 }
 
 impl RaftCore {
@@ -68,22 +68,22 @@ impl RaftCore {
         checked: bool,
     ) {
         let server = id.clone();
-        let change = ConfigurationChange::AddVoter { id: id.clone(), address: address.clone() };
-        let plain = ConfigurationChange::AddNonvoter { id, address };
-        let member = self.check_change(expected).and_then(|now| {
-            now.apply(&change).map_err(Refusal::Invalid)?;
-            now.apply(&plain).map_err(Refusal::Invalid)
+        let add_voter = ConfigurationChange::AddVoter { id: id.clone(), address: address.clone() };
+        let add_nonvoter = ConfigurationChange::AddNonvoter { id, address };
+        let with_nonvoter = self.check_change(expected).and_then(|current| {
+            current.apply(&add_voter).map_err(Refusal::Invalid)?;
+            current.apply(&add_nonvoter).map_err(Refusal::Invalid)
         });
-        let member = match member {
-            Ok(member) => member,
+        let with_nonvoter = match with_nonvoter {
+            Ok(with_nonvoter) => with_nonvoter,
             Err(refusal) => return self.refuse(request, refusal),
         };
         let index = self.configuration_index();
         if matches!(&self.role, RoleState::Leader(leader) if leader.catch_up.is_some()) {
             return self.refuse(request, Refusal::ChangeInProgress { index });
         }
-        if member != *self.configuration() {
-            self.start_change(member);
+        if with_nonvoter != *self.configuration() {
+            self.start_change(with_nonvoter);
         }
         let (expected, now) = (expected.map(|_| self.configuration_index()), self.now);
         let round_end = self.log.last().index;
@@ -95,12 +95,12 @@ impl RaftCore {
             checked,
             rounds: 1,
             round_end,
-            round_began: now,
+            round_start: now,
             done: false,
             matched: LogIndex::ZERO,
-            moved: now,
+            last_progress: now,
             snapshots: 0,
-            receives: false,
+            receiving_snapshot: false,
         });
         self.continue_catch_up();
     }
@@ -117,36 +117,38 @@ impl RaftCore {
             leader.catch_up = None;
             return self.refuse(request, Refusal::ConfigurationMoved { index: configuration_index });
         };
-        let receives = progress.mode == Mode::Snapshot;
-        catch_up.snapshots += u32::from(receives && !catch_up.receives);
-        catch_up.receives = receives;
+        let receiving_snapshot = progress.mode == Mode::Snapshot;
+        catch_up.snapshots += u32::from(receiving_snapshot && !catch_up.receiving_snapshot);
+        catch_up.receiving_snapshot = receiving_snapshot;
         // An interrupted snapshot resumes, so it counts as progress, up to a limit.
-        let comes = receives && catch_up.snapshots <= ROUNDS_MAX;
-        if progress.matched > catch_up.matched || comes {
-            (catch_up.matched, catch_up.moved) = (progress.matched, now);
+        let snapshot_progressing = receiving_snapshot && catch_up.snapshots <= ROUNDS_MAX;
+        if progress.matched > catch_up.matched || snapshot_progressing {
+            (catch_up.matched, catch_up.last_progress) = (progress.matched, now);
         }
-        let answers = progress.incarnation.is_some() && now.since(progress.heard_at(timeout)) <= timeout;
-        catch_up.done |= answers && !catch_up.checked;
-        while !catch_up.done && heard(progress) && progress.matched >= catch_up.round_end {
-            catch_up.done = now.since(catch_up.round_began) <= timeout + progress.replication_time();
+        let is_responsive =
+            progress.incarnation.is_some() && now.since(progress.adjusted_contact(timeout)) <= timeout;
+        catch_up.done |= is_responsive && !catch_up.checked;
+        while !catch_up.done && has_responded(progress) && progress.matched >= catch_up.round_end {
+            catch_up.done = now.since(catch_up.round_start) <= timeout + progress.replication_time();
             if !catch_up.done && catch_up.rounds >= ROUNDS_MAX {
-                return self.give_up_catching_up();
+                return self.abort_catch_up();
             }
             catch_up.rounds += 1;
-            (catch_up.round_end, catch_up.round_began) = (last, now);
+            (catch_up.round_end, catch_up.round_start) = (last, now);
         }
         // A snapshot may take its time as long as its receiver answers heartbeats.
-        let silent = now.since(progress.contact.max(catch_up.round_began)) > timeout * STALL_TIMEOUTS_MAX;
-        let stuck = now.since(catch_up.moved) > timeout * STALL_TIMEOUTS_MAX;
-        if silent || (stuck && !receives && !catch_up.done) {
-            return self.give_up_catching_up();
+        let unresponsive =
+            now.since(progress.contact.max(catch_up.round_start)) > timeout * STALL_TIMEOUTS_MAX;
+        let stalled = now.since(catch_up.last_progress) > timeout * STALL_TIMEOUTS_MAX;
+        if unresponsive || (stalled && !receiving_snapshot && !catch_up.done) {
+            return self.abort_catch_up();
         }
         if catch_up.done {
             self.promote();
         }
     }
 
-    fn give_up_catching_up(&mut self) {
+    fn abort_catch_up(&mut self) {
         let last = self.log.last().index;
         let Some(leader) = self.leader_mut() else { return };
         let Some(catch_up) = leader.catch_up.take() else { return };
@@ -162,13 +164,13 @@ impl RaftCore {
             Err(_) => return,
         }
         let Some(catch_up) = self.leader_mut().and_then(|leader| leader.catch_up.take()) else { return };
-        let next = self.check_change(catch_up.expected).and_then(|now| {
+        let next = self.check_change(catch_up.expected).and_then(|current| {
             // Use the current address, which may have changed. Promoting it at an unreachable address could
             // need its own vote to undo.
-            let member = now.server(&catch_up.server).map(|server| server.address.clone());
-            let address = member.ok_or(Refusal::ConfigurationMoved { index: self.configuration_index() })?;
+            let address = current.server(&catch_up.server).map(|server| server.address.clone());
+            let address = address.ok_or(Refusal::ConfigurationMoved { index: self.configuration_index() })?;
             let change = ConfigurationChange::AddVoter { id: catch_up.server, address };
-            now.apply(&change).map_err(Refusal::Invalid)
+            current.apply(&change).map_err(Refusal::Invalid)
         });
         self.begin_or_refuse(catch_up.request, next);
     }
@@ -183,10 +185,10 @@ impl RaftCore {
         let next = self.configuration().apply_all(changes).ok()?;
         let last = self.log.last().index;
         let lag = |id: &ServerId| {
-            let Some(progress) = leader.followers.get(id).filter(|p| heard(p)) else { return last.0 };
+            let Some(progress) = leader.followers.get(id).filter(|p| has_responded(p)) else { return last.0 };
             last.ahead_of(progress.matched)
         };
-        let most = u64::try_from(self.config.append_entries_max).unwrap_or(u64::MAX);
+        let max_lag = u64::try_from(self.config.append_entries_max).unwrap_or(u64::MAX);
         let voters: Vec<&ServerId> = next
             .servers()
             .iter()
@@ -197,16 +199,16 @@ impl RaftCore {
             .iter()
             .filter(|id| **id != &self.me.id)
             .map(|id| (*id, lag(id)))
-            .filter(|(_, behind)| *behind > most)
+            .filter(|(_, behind)| *behind > max_lag)
             .collect();
         let quorum = voters.len() / 2 + 1;
-        let too_few = voters.len() - lagging.len() < quorum;
-        let found = lagging.iter().find(|(id, _)| too_few || !self.configuration().is_voter(id));
+        let lacks_quorum = voters.len() - lagging.len() < quorum;
+        let found = lagging.iter().find(|(id, _)| lacks_quorum || !self.configuration().is_voter(id));
         found.map(|(id, behind)| ((*id).clone(), *behind))
     }
 }
 
 /// Whether the follower has responded in this term.
-fn heard(progress: &Progress) -> bool {
+fn has_responded(progress: &Progress) -> bool {
     progress.acknowledged > Sequence(0)
 }

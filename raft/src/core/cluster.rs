@@ -21,7 +21,7 @@ use raft_types::{ClusterId, Configuration, LogIndex, ServerId};
 use rand::RngExt;
 
 use super::RaftCore;
-use super::entries::Kept;
+use super::entries::StoredEntry;
 use super::incarnation::BOOTSTRAP_ENTRY;
 use super::io::Peer;
 use super::message::{EntryKind, ExpectedPeer, Features};
@@ -37,32 +37,34 @@ impl RaftCore {
     /// Whether requests from a non-member are accepted: the sender has this server's cluster id, or this
     /// server has not joined a cluster yet.
     #[must_use]
-    pub fn accepts_cluster(&self, regard: Option<ExpectedPeer>) -> bool {
-        let Some(regard) = regard else { return true };
+    pub fn accepts_cluster(&self, expected_peer: Option<ExpectedPeer>) -> bool {
+        let Some(expected) = expected_peer else { return true };
         self.configuration().is_empty()
-            || self.configurations.since(self.commit).any(|known| number(known) == regard.epoch)
+            || self.configurations.since(self.commit).any(|known| wire_cluster_id(known) == expected.epoch)
     }
 
     /// Whether requests from `from` are accepted: [`RaftCore::accepts_cluster`] accepts them, or the sender is a
     /// member with a legitimate reason to have a different cluster id.
     #[must_use]
-    pub fn accepts_sender(&self, from: &ServerId, regard: Option<ExpectedPeer>) -> bool {
-        let Some(ExpectedPeer { epoch, .. }) = regard.filter(|_| !self.accepts_cluster(regard)) else {
+    pub fn accepts_sender(&self, from: &ServerId, expected_peer: Option<ExpectedPeer>) -> bool {
+        let Some(ExpectedPeer { epoch: sender_id, .. }) =
+            expected_peer.filter(|_| !self.accepts_cluster(expected_peer))
+        else {
             return true;
         };
-        let (own, theirs) = (self.configuration(), ClusterId(epoch));
-        let member = own.server(from).is_some();
+        let (own, theirs) = (self.configuration(), ClusterId(sender_id));
+        let is_member = own.server(from).is_some();
         // A server in contact with its leader may have acknowledged entries that are committed by now.
-        let founding =
+        let bootstrapping =
             self.commit == LogIndex::ZERO && theirs.is_bootstrapped() && !self.bound_to_another_leader(from);
-        let unlearned = own.raw_cluster_id() == ClusterId::UNKNOWN.0;
+        let id_unknown = own.raw_cluster_id() == ClusterId::UNKNOWN.0;
         // A joining server replays old configurations that may not contain its leader.
-        let joins = self.configurations.never_had(&self.me.id);
-        let unnamed = own.raw_cluster_id() == 0 && theirs.is_assigned();
+        let joining = self.configurations.never_contained(&self.me.id);
+        let id_newly_assigned = own.raw_cluster_id() == 0 && theirs.is_assigned();
         let reported = self.reported_cluster == Some(theirs);
-        (member && (founding || unlearned))
-            || (unnamed && (member || joins || reported))
-            || (founding && reported && self.log.last() == BOOTSTRAP_ENTRY)
+        (is_member && (bootstrapping || id_unknown))
+            || (id_newly_assigned && (is_member || joining || reported))
+            || (bootstrapping && reported && self.log.last() == BOOTSTRAP_ENTRY)
     }
 
     /// Like [`RaftCore::accepts_sender`], but also checks the sender's address where its id is not enough.
@@ -71,23 +73,23 @@ impl RaftCore {
     /// after a restart. Another cluster may use the same server ids, so it accepts a different cluster id
     /// only from a member at its configured address.
     #[must_use]
-    pub fn accepts_peer(&self, from: &Peer, regard: Option<ExpectedPeer>) -> bool {
+    pub fn accepts_peer(&self, from: &Peer, expected_peer: Option<ExpectedPeer>) -> bool {
         let at_risk = self.commit == LogIndex::ZERO
             && self.log.last() > BOOTSTRAP_ENTRY
             && self.cluster().is_some_and(ClusterId::is_bootstrapped);
         if at_risk && self.configuration().server(&from.id).is_some_and(|known| known.address != from.address)
         {
-            return self.accepts_cluster(regard);
+            return self.accepts_cluster(expected_peer);
         }
-        self.accepts_sender(&from.id, regard)
+        self.accepts_sender(&from.id, expected_peer)
     }
 
     /// Adopts the leader's cluster id, but only if this server got its state from an implementation that
     /// stores none. In other cases the leader's id may be a newly assigned one that never commits.
-    pub(super) fn learn_cluster(&mut self, regard: Option<ExpectedPeer>) {
-        let theirs = regard.map_or(0, |regard| regard.epoch);
+    pub(super) fn learn_cluster(&mut self, expected_peer: Option<ExpectedPeer>) {
+        let theirs = expected_peer.map_or(0, |expected| expected.epoch);
         if self.configuration().raw_cluster_id() == ClusterId::UNKNOWN.0 && theirs != 0 {
-            self.configurations.learn(theirs);
+            self.configurations.learn_cluster_id(theirs);
         }
     }
 
@@ -102,7 +104,7 @@ impl RaftCore {
     /// rejection came from another cluster at a wrong address, using its id would merge the two clusters.
     pub fn learn_from_refusal(&mut self, member: &ServerId, theirs: Option<ClusterId>) -> bool {
         let own = self.configuration();
-        let missed_it = theirs.is_some_and(|theirs| match own.raw_cluster_id() {
+        let missed_id = theirs.is_some_and(|theirs| match own.raw_cluster_id() {
             0 => theirs.is_assigned(),
             _ => {
                 theirs.is_bootstrapped()
@@ -110,13 +112,13 @@ impl RaftCore {
                     && self.log.last() == BOOTSTRAP_ENTRY
             }
         });
-        if missed_it && own.server(member).is_some() && matches!(self.role, RoleState::Candidate(_)) {
+        if missed_id && own.server(member).is_some() && matches!(self.role, RoleState::Candidate(_)) {
             self.reported_cluster = theirs;
             return true;
         }
-        let lacks_it = own.raw_cluster_id() == ClusterId::UNKNOWN.0 && own.server(member).is_some();
-        let Some(theirs) = theirs.filter(|_| lacks_it) else { return false };
-        self.configurations.learn(theirs.0);
+        let lacks_id = own.raw_cluster_id() == ClusterId::UNKNOWN.0 && own.server(member).is_some();
+        let Some(theirs) = theirs.filter(|_| lacks_id) else { return false };
+        self.configurations.learn_cluster_id(theirs.0);
         true
     }
 
@@ -132,21 +134,22 @@ impl RaftCore {
 
     /// Whether this server and the leader were bootstrapped separately and nothing is committed here, so that
     /// the leader's log replaces this one.
-    pub(super) fn was_bootstrapped_separately(&self, regard: Option<ExpectedPeer>) -> bool {
-        let theirs = regard.map(|regard| ClusterId(regard.epoch)).filter(|id| id.is_bootstrapped());
+    pub(super) fn was_bootstrapped_separately(&self, expected_peer: Option<ExpectedPeer>) -> bool {
+        let theirs =
+            expected_peer.map(|expected| ClusterId(expected.epoch)).filter(|id| id.is_bootstrapped());
         let first = self.log.get(LogIndex(1)).filter(|_| self.commit == LogIndex::ZERO);
-        let Some(EntryKind::Configuration(configuration)) = first.map(Kept::kind) else {
+        let Some(EntryKind::Configuration(configuration)) = first.map(StoredEntry::kind) else {
             return false;
         };
         let own = configuration.cluster().filter(|id| id.is_bootstrapped());
         // Other implementations send no cluster id. Assume a separate bootstrap if this log has no entries
         // from a leader.
-        let theirs_is_another = if regard.is_some() {
+        let ids_differ = if expected_peer.is_some() {
             theirs.is_some() && own != theirs
         } else {
             self.log.last() == BOOTSTRAP_ENTRY
         };
-        own.is_some() && theirs_is_another
+        own.is_some() && ids_differ
     }
 
     /// Assigns an id to a cluster that has none, once all members support ids and have this leader's first
@@ -156,14 +159,15 @@ impl RaftCore {
         if self.cluster().is_some() || self.check_change(None).is_err() {
             return;
         }
-        let knows = |id: &ServerId| {
+        let is_prepared = |id: &ServerId| {
             leader.followers.get(id).is_some_and(|progress| {
                 progress.features.contains(Features::CLUSTER)
                     && progress.matched >= leader.first
                     && self.is_responsive(progress)
             })
         };
-        if self.configuration().all_servers().all(|server| server.id == self.me.id || knows(&server.id)) {
+        if self.configuration().all_servers().all(|server| server.id == self.me.id || is_prepared(&server.id))
+        {
             let id = ClusterId::assigned(self.rng.clone().random());
             self.start_change(self.configuration().clone().with_raw_cluster_id(id.0));
         }
@@ -171,6 +175,6 @@ impl RaftCore {
 }
 
 /// The cluster id as sent in requests; zero if there is none or it is unknown.
-pub(super) fn number(configuration: &Configuration) -> u64 {
+pub(super) fn wire_cluster_id(configuration: &Configuration) -> u64 {
     configuration.cluster().map_or(0, |id| id.0)
 }

@@ -21,7 +21,7 @@ use super::progress::Mode;
 use super::role::RoleState;
 
 /// The number of entries compacted per step.
-const COMPACT_AT_ONCE: u64 = 4096;
+const COMPACT_STEP_ENTRIES: u64 = 4096;
 /// The pause between compaction steps. A busy server runs many core steps per client batch.
 const COMPACT_PAUSE: Duration = Duration::from_millis(1);
 
@@ -139,7 +139,7 @@ impl RaftCore {
     }
 
     /// Makes a snapshot that replaces the state the origin.
-    pub(super) fn start_from(&mut self, meta: &SnapshotMeta) {
+    pub(super) fn set_origin_snapshot(&mut self, meta: &SnapshotMeta) {
         self.snapshot = Some(meta.clone());
         (self.compaction.checkpoint, self.compaction.bytes) = (None, 0);
     }
@@ -161,7 +161,7 @@ impl RaftCore {
     fn needed_by_followers(&self) -> LogIndex {
         let RoleState::Leader(leader) = &self.role else { return LogIndex(u64::MAX) };
         let (base, snapshot) = (self.log.base().index, self.snapshot_last().index);
-        let read = leader.followers.values().filter_map(|progress| match progress.mode {
+        let needed = leader.followers.values().filter_map(|progress| match progress.mode {
             Mode::Snapshot => progress.snapshot_in_flight(),
             _ if self.needs_snapshot(progress) || progress.transfer == Some(snapshot) => Some(snapshot),
             // Without a known match index, keeping entries may not help.
@@ -170,7 +170,7 @@ impl RaftCore {
             .then_some(progress.matched),
         });
         // A follower that needs compacted entries gets a new snapshot anyway.
-        read.filter(|index| *index >= base).min().unwrap_or(LogIndex(u64::MAX))
+        needed.filter(|index| *index >= base).min().unwrap_or(LogIndex(u64::MAX))
     }
 
     /// The last index that may be compacted. Trailing entries are kept for slightly lagging followers, within
@@ -205,12 +205,12 @@ impl RaftCore {
 
     /// Runs one step of incremental compaction, so that other work is not blocked for long. Skips the pause
     /// between steps if the log is filling up.
-    pub(super) fn compact_some(&mut self) {
+    pub(super) fn compact_step(&mut self) {
         let due = self.compaction_due();
         if due == Time::NEVER || (self.now < due && self.log.bytes() < self.config.log_bytes_max / 2) {
             return;
         }
-        let through = self.log.base().index.0.saturating_add(COMPACT_AT_ONCE);
+        let through = self.log.base().index.0.saturating_add(COMPACT_STEP_ENTRIES);
         self.compact_through(self.compaction.target.min(LogIndex(through)));
         self.compact_disk();
         if self.compaction_due() != Time::NEVER {

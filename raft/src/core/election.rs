@@ -65,7 +65,7 @@ impl RaftCore {
             return;
         }
         if self.config.pre_vote {
-            self.ask_for_votes(true, false);
+            self.request_votes(true, false);
         } else {
             self.campaign(false);
         }
@@ -74,10 +74,10 @@ impl RaftCore {
     /// Whether this server may campaign: it is a voter, or was one before an uncommitted change that it may
     /// have to commit itself (Raft dissertation, section 4.2.2).
     pub(super) fn may_campaign(&self) -> bool {
-        let before = self.configurations.at(self.configuration_index().previous()).1;
-        let undecided = self.configuration_index() > self.commit && self.votes_in(before);
-        let votes = self.votes_in(self.configuration()) || undecided;
-        votes && !self.disk_stalled() && !self.is_storing() && !self.is_abandoning_restore()
+        let previous = self.configurations.at(self.configuration_index().previous()).1;
+        let was_voter = self.configuration_index() > self.commit && self.votes_in(previous);
+        let is_voter = self.votes_in(self.configuration()) || was_voter;
+        is_voter && !self.disk_stalled() && !self.is_storing_restore() && !self.is_abandoning_restore()
     }
 
     /// Whether this incarnation is a voter in `configuration`. It must not use another incarnation's vote,
@@ -102,31 +102,31 @@ impl RaftCore {
         self.enter_term(term, Some(self.me.id.clone()));
         self.set_leader(None);
         self.reset_election_deadline();
-        self.ask_for_votes(false, transfer);
+        self.request_votes(false, transfer);
         self.count_own_vote();
     }
 
-    fn ask_for_votes(&mut self, pre_vote: bool, transfer: bool) {
+    fn request_votes(&mut self, pre_vote: bool, transfer: bool) {
         let mut candidate = Candidate { pre_vote, ..Candidate::default() };
         let last = self.log.last();
         let term = self.hard_state.term;
         let others: Vec<Peer> = self.other_voters().collect();
         for to in others {
             let sequence = self.take_sequence();
-            candidate.asked.insert(sequence, to.id.clone());
+            candidate.requested.insert(sequence, to.id.clone());
             let request = if pre_vote {
                 Request::PreVote { term: term.next(), last }
             } else {
                 Request::Vote { term, last, transfer }
             };
-            let regard = self.regard(&to.id);
-            let effect = Effect::Send { to, sequence, request, regard };
+            let expected_peer = self.expected_peer(&to.id);
+            let effect = Effect::Send { to, sequence, request, regard: expected_peer };
             self.out.extend(self.writes.after_hard_state(effect));
         }
         if pre_vote {
             candidate.granted.insert(self.me.id.clone(), self.hard_state.incarnation);
         }
-        let was = self.role.role();
+        let old_role = self.role.role();
         if let RoleState::Candidate(earlier) = &mut self.role
             && pre_vote
         {
@@ -137,7 +137,7 @@ impl RaftCore {
             };
         }
         self.role = RoleState::Candidate(candidate);
-        if was != self.role.role() || !pre_vote {
+        if old_role != self.role.role() || !pre_vote {
             self.notify_role();
         }
         self.count_votes();
@@ -165,8 +165,9 @@ impl RaftCore {
 
     fn count_votes(&mut self) {
         let RoleState::Candidate(candidate) = &self.role else { return };
-        let granted =
-            |server: &Server| candidate.granted.get(&server.id).is_some_and(|by| *by == server.incarnation);
+        let granted = |server: &Server| {
+            candidate.granted.get(&server.id).is_some_and(|incarnation| *incarnation == server.incarnation)
+        };
         if !quorum::has_quorum(self.configuration(), granted) {
             return;
         }
@@ -197,11 +198,11 @@ impl RaftCore {
             heartbeat_due: self.now,
             commit_due: Time::NEVER,
             commit_to_announce: LogIndex::ZERO,
-            uncommitted_bytes: self.uncommitted_bytes_here(),
+            uncommitted_bytes: self.uncommitted_log_bytes(),
             change: None,
             catch_up: None,
             transfer: None,
-            restore_asked: None,
+            restore_requested: None,
             restoring: None,
             reads: std::collections::VecDeque::new(),
             read_round: None,
@@ -217,31 +218,31 @@ impl RaftCore {
 
     /// Follows `leader` in `term`, which must not be lower than the current term.
     pub(super) fn become_follower(&mut self, term: Term, leader: Option<Peer>) {
-        let was = self.role.role();
-        let before = self.hard_state.term;
-        self.note_step_down(term);
+        let old_role = self.role.role();
+        let old_term = self.hard_state.term;
+        self.record_step_down(term);
         self.wait_for_successor();
         let old = std::mem::replace(&mut self.role, RoleState::Follower);
         if let RoleState::Leader(old) = old {
             self.leave_leadership(*old);
         }
-        if term > before {
+        if term > old_term {
             self.enter_term(term, None);
             self.set_leader(None);
         }
-        if leader.is_some() || was == super::Role::Leader {
+        if leader.is_some() || old_role == super::Role::Leader {
             self.set_leader(leader);
         }
-        if was != super::Role::Follower {
+        if old_role != super::Role::Follower {
             self.reset_election_deadline();
         }
-        if was != super::Role::Follower || term > before {
+        if old_role != super::Role::Follower || term > old_term {
             self.notify_role();
         }
     }
 
     /// Records why a leader becomes a follower in `term`.
-    fn note_step_down(&mut self, term: Term) {
+    fn record_step_down(&mut self, term: Term) {
         let RoleState::Leader(leader) = &self.role else { return };
         self.step_down_reason = Some(if self.storage_failed {
             "its storage or state machine failed"
@@ -265,11 +266,11 @@ impl RaftCore {
 
     fn leave_leadership(&mut self, old: Leader) {
         self.out.push(Effect::Abandon { from: self.commit.next() });
-        self.record_known_held(&old);
+        self.record_known_matches(&old);
         if let Some((request, _)) = old.change {
             self.refuse(request, Refusal::LeadershipLost);
         }
-        if let Some((request, _)) = old.restore_asked {
+        if let Some((request, _)) = old.restore_requested {
             self.refuse(request, Refusal::NotLeader { leader: None });
         }
         let restoring = old.restoring.map(|restoring| restoring.request);
@@ -279,20 +280,20 @@ impl RaftCore {
         for read in old.reads {
             match read.reader {
                 Reader::Client(request) => self.refuse(request, Refusal::NotLeader { leader: None }),
-                Reader::Peer(reply) => self.answer_read_index(reply, None),
+                Reader::Peer(reply) => self.respond_to_read_index(reply, None),
             }
         }
         if let Some(transfer) = old.transfer {
             let unknown = Outcome::Refused(Refusal::LeadershipLost);
             let outcome = if transfer.taken_over { Outcome::Transferred } else { unknown };
-            self.answer_transfer(transfer.request, outcome);
+            self.resolve_transfer(transfer.request, outcome);
         }
     }
 
     /// Queues a write of the new term and vote. Responses held back in the old term become rejections.
     fn enter_term(&mut self, term: Term, voted_for: Option<ServerId>) {
         debug_assert!(term > self.hard_state.term);
-        if self.led_term < self.hard_state.term && self.hard_state.voted_for.is_some() {
+        if self.last_leader_term < self.hard_state.term && self.hard_state.voted_for.is_some() {
             self.failed_elections = self.failed_elections.saturating_add(1);
         }
         self.hard_state.term = term;
@@ -332,12 +333,12 @@ impl RaftCore {
 
     pub(super) fn set_leader(&mut self, leader: Option<Peer>) {
         if leader.is_some() {
-            (self.led_term, self.failed_elections) = (self.hard_state.term, 0);
+            (self.last_leader_term, self.failed_elections) = (self.hard_state.term, 0);
             self.successor_deadline = self.now;
         }
         if self.leader != leader {
             self.leader.clone_from(&leader);
-            self.forget_asked_leader();
+            self.reject_unconfirmed_reads();
             self.out.push(Effect::Notify(Event::Leader { leader }));
         }
     }
@@ -347,13 +348,13 @@ impl RaftCore {
         self.out.push(Effect::Notify(Event::Role { role, term }));
     }
 
-    /// Whether a leader other than `asker` was heard within the election timeout (leader stickiness). This
+    /// Whether a leader other than `candidate` was heard within the election timeout (leader stickiness). This
     /// expires, so a dead leader cannot block elections.
-    pub(super) fn bound_to_another_leader(&self, asker: &ServerId) -> bool {
+    pub(super) fn bound_to_another_leader(&self, candidate: &ServerId) -> bool {
         let recent = |contact| self.now.since(contact) < self.config.election_timeout;
-        let follows_another = self.leader.as_ref().is_some_and(|leader| leader.id != *asker)
+        let follows_another = self.leader.as_ref().is_some_and(|leader| leader.id != *candidate)
             && self.leader_contact.is_some_and(recent);
-        self.bound_by_lease(asker) || matches!(self.role, RoleState::Leader(_)) || follows_another
+        self.bound_by_lease(candidate) || matches!(self.role, RoleState::Leader(_)) || follows_another
     }
 
     pub(super) fn on_pre_vote(
@@ -376,7 +377,7 @@ impl RaftCore {
             && granted
             && outranked
         {
-            candidate.asked.clear();
+            candidate.requested.clear();
         }
         let incarnation = self.hard_state.incarnation;
         let response = Response::PreVote { term: self.hard_state.term, granted, incarnation };
@@ -406,12 +407,12 @@ impl RaftCore {
             return;
         }
         if term > self.hard_state.term {
-            self.note_takeover(&from.id, term);
+            self.record_takeover(&from.id, term);
             self.become_follower(term, None);
         }
-        let free = self.hard_state.voted_for.as_ref().is_none_or(|id| *id == from.id);
+        let can_vote = self.hard_state.voted_for.as_ref().is_none_or(|id| *id == from.id);
         // The candidate's log must be at least as up to date as ours (Raft paper, section 5.4.1).
-        let granted = free && last >= self.vote_floor() && !matches!(self.role, RoleState::Leader(_));
+        let granted = can_vote && last >= self.vote_floor() && !matches!(self.role, RoleState::Leader(_));
         if granted {
             if self.hard_state.voted_for.is_none() {
                 self.save_vote(Some(from.id.clone()));
@@ -448,7 +449,7 @@ impl RaftCore {
     ) {
         if let RoleState::Candidate(candidate) = &mut self.role
             && let Some(election) =
-                candidate.election.take_if(|it| granted && it.asked.contains_key(&sequence))
+                candidate.election.take_if(|election| granted && election.requested.contains_key(&sequence))
         {
             *candidate = *election;
         }
@@ -459,7 +460,7 @@ impl RaftCore {
 
     fn count_grant(&mut self, from: &ServerId, sequence: Sequence, pre_vote: bool, incarnation: Incarnation) {
         let RoleState::Candidate(candidate) = &mut self.role else { return };
-        if candidate.pre_vote == pre_vote && candidate.asked.get(&sequence) == Some(from) {
+        if candidate.pre_vote == pre_vote && candidate.requested.get(&sequence) == Some(from) {
             candidate.granted.insert(from.clone(), incarnation);
             self.count_votes();
         }
@@ -470,25 +471,27 @@ impl RaftCore {
     pub(super) fn check_quorum(&mut self) {
         let RoleState::Leader(leader) = &self.role else { return };
         let now = self.now;
-        let (limit, distance) = match self.config.leader_lease_timeout {
+        let (limit, round_trip_max) = match self.config.leader_lease_timeout {
             Some(limit) => (limit, Duration::ZERO),
             None => (self.config.election_timeout, self.config.election_timeout),
         };
-        let quorum_contact = |distance| {
-            let heard = |server: &Server| {
+        let quorum_contact = |round_trip_max| {
+            let last_contact = |server: &Server| {
                 if server.id == self.me.id {
                     return now;
                 }
-                leader.counted(server).map_or(Time::ZERO, |progress| progress.heard_at(distance))
+                leader
+                    .counted(server)
+                    .map_or(Time::ZERO, |progress| progress.adjusted_contact(round_trip_max))
             };
-            quorum::reached_by_quorum(self.configuration(), heard)
+            quorum::reached_by_quorum(self.configuration(), last_contact)
         };
-        let lost = quorum_contact(distance).is_none_or(|heard| now.since(heard) > limit);
+        let lost = quorum_contact(round_trip_max).is_none_or(|contact| now.since(contact) > limit);
         let contact = quorum_contact(Duration::ZERO);
         if lost || self.disk_stalled() {
             self.become_follower(self.hard_state.term, None);
         } else if let Some(contact) = contact.filter(|_| self.is_ready()) {
-            self.note_committed(contact, self.commit);
+            self.record_committed(contact, self.commit);
         }
     }
 
@@ -511,7 +514,7 @@ impl RaftCore {
         }
     }
 
-    pub(super) fn refuse_everything(&mut self, input: &Input) {
+    pub(super) fn reject_input(&mut self, input: &Input) {
         match input {
             Input::Request { reply, .. } => self.out.push(Effect::Ignore { reply: *reply }),
             Input::Bootstrap { request, .. }

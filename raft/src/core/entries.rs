@@ -14,7 +14,7 @@ use super::message::{Entry, EntryKind};
 
 /// A stored entry, less than half the size of an [`Entry`]: fields that plain commands lack are boxed.
 #[derive(Clone, Debug)]
-pub(crate) struct Kept {
+pub(crate) struct StoredEntry {
     pub(crate) id: EntryId,
     data: Bytes,
     rest: Option<Box<(EntryKind, Bytes)>>,
@@ -22,7 +22,7 @@ pub(crate) struct Kept {
     offset: usize,
 }
 
-impl Kept {
+impl StoredEntry {
     pub(crate) fn kind(&self) -> &EntryKind {
         self.rest.as_ref().map_or(&EntryKind::Command, |rest| &rest.0)
     }
@@ -34,7 +34,7 @@ const BLOCK: usize = 256;
 /// Every block is full but the first and the last. None is empty.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Entries {
-    blocks: VecDeque<Vec<Kept>>,
+    blocks: VecDeque<Vec<StoredEntry>>,
     len: usize,
     /// The offset of the next entry.
     end: usize,
@@ -45,12 +45,12 @@ impl Entries {
         self.len
     }
 
-    pub(crate) fn last(&self) -> Option<&Kept> {
+    pub(crate) fn last(&self) -> Option<&StoredEntry> {
         self.blocks.back()?.last()
     }
 
     /// The block index and the offset in that block for a position.
-    fn place(&self, position: usize) -> (usize, usize) {
+    fn locate(&self, position: usize) -> (usize, usize) {
         let first = self.blocks.front().map_or(0, Vec::len);
         match position.checked_sub(first) {
             None => (0, position),
@@ -58,9 +58,9 @@ impl Entries {
         }
     }
 
-    pub(crate) fn get(&self, position: usize) -> Option<&Kept> {
-        let (block, place) = self.place(position);
-        self.blocks.get(block)?.get(place)
+    pub(crate) fn get(&self, position: usize) -> Option<&StoredEntry> {
+        let (block, slot) = self.locate(position);
+        self.blocks.get(block)?.get(slot)
     }
 
     fn offset(&self, position: usize) -> usize {
@@ -72,14 +72,14 @@ impl Entries {
         self.offset(positions.end.max(positions.start)).wrapping_sub(self.offset(positions.start))
     }
 
-    fn blocks_from(&self, position: usize) -> impl Iterator<Item = &[Kept]> {
-        let (block, mut skip) = self.place(position.min(self.len));
+    fn blocks_from(&self, position: usize) -> impl Iterator<Item = &[StoredEntry]> {
+        let (block, mut skip) = self.locate(position.min(self.len));
         self.blocks
             .range(block.min(self.blocks.len())..)
             .map(move |block| &block[std::mem::take(&mut skip)..])
     }
 
-    pub(crate) fn iter_from(&self, position: usize) -> impl Iterator<Item = &Kept> {
+    pub(crate) fn iter_from(&self, position: usize) -> impl Iterator<Item = &StoredEntry> {
         self.blocks_from(position).flatten()
     }
 
@@ -87,16 +87,17 @@ impl Entries {
     pub(crate) fn copy(&self, positions: Range<usize>) -> Vec<Entry> {
         let mut entries = Vec::with_capacity(positions.len());
         for block in self.blocks_from(positions.start) {
-            let had = entries.len();
-            let part = &block[..block.len().min(positions.len() - had)];
+            let start = entries.len();
+            let part = &block[..block.len().min(positions.len() - start)];
             if part.is_empty() {
                 break;
             }
             // In two passes, so that the first builds each entry in its place.
-            entries
-                .extend(part.iter().map(|kept| Entry::new(kept.id, EntryKind::Command, kept.data.clone())));
-            for (entry, kept) in entries[had..].iter_mut().zip(part) {
-                if let Some(rest) = &kept.rest {
+            entries.extend(
+                part.iter().map(|stored| Entry::new(stored.id, EntryKind::Command, stored.data.clone())),
+            );
+            for (entry, stored) in entries[start..].iter_mut().zip(part) {
+                if let Some(rest) = &stored.rest {
                     (entry.kind, entry.extensions) = (**rest).clone();
                 }
             }
@@ -119,13 +120,13 @@ impl Entries {
         while entries.len() > 0 {
             match self.blocks.back_mut() {
                 Some(block) if block.len() < BLOCK => {
-                    let fitting = entries.by_ref().take(BLOCK - block.len());
-                    block.extend(fitting.map(|(size, data, Entry { id, kind, extensions, .. })| {
-                        let plain = matches!(kind, EntryKind::Command) && extensions.is_empty();
-                        let rest = (!plain).then(|| Box::new((kind.clone(), extensions.clone())));
+                    let batch = entries.by_ref().take(BLOCK - block.len());
+                    block.extend(batch.map(|(size, data, Entry { id, kind, extensions, .. })| {
+                        let is_plain_command = matches!(kind, EntryKind::Command) && extensions.is_empty();
+                        let rest = (!is_plain_command).then(|| Box::new((kind.clone(), extensions.clone())));
                         let offset = self.end;
                         self.end = offset.wrapping_add(size);
-                        Kept { id: *id, data, rest, offset }
+                        StoredEntry { id: *id, data, rest, offset }
                     }));
                 }
                 Some(_) => self.blocks.push_back(Vec::with_capacity(BLOCK)),
@@ -140,19 +141,19 @@ impl Entries {
         if count >= self.len {
             return self.clear();
         }
-        let (block, place) = self.place(count);
+        let (block, slot) = self.locate(count);
         self.blocks.drain(..block);
-        self.blocks[0].drain(..place);
+        self.blocks[0].drain(..slot);
         self.len -= count;
     }
 
     /// Keeps at most the first `count` entries.
     pub(crate) fn truncate(&mut self, count: usize) {
         if count < self.len {
-            let (block, place) = self.place(count);
+            let (block, slot) = self.locate(count);
             (self.end, self.len) = (self.offset(count), count);
-            self.blocks[block].truncate(place);
-            self.blocks.truncate(block + usize::from(place > 0));
+            self.blocks[block].truncate(slot);
+            self.blocks.truncate(block + usize::from(slot > 0));
         }
     }
 
@@ -178,42 +179,45 @@ mod tests {
     }
 
     #[test]
-    fn it_holds_what_a_plain_list_would() {
-        let mut random = Xoshiro256PlusPlus::seed_from_u64(3);
+    fn matches_vec_model() {
+        let mut rng = Xoshiro256PlusPlus::seed_from_u64(3);
         let mut entries = Entries { end: usize::MAX - 100, ..Entries::default() };
-        let mut plain: Vec<Entry> = (0..9).map(entry).collect();
-        entries.share(&plain);
-        for turn in 1..1000 {
-            assert_eq!(entries.bytes(0..usize::MAX), plain.iter().map(Entry::size).sum::<usize>());
-            // Often exactly to the edge of a block.
-            let count = [0, 1, BLOCK, random.random_range(0..BLOCK * 2)][random.random_range(0..4)];
-            let more: Vec<Entry> = (0..count).map(|number| entry(turn * 1000 + number)).collect();
-            match random.random_range(0..4) {
+        let mut model: Vec<Entry> = (0..9).map(entry).collect();
+        entries.share(&model);
+        for round in 1..1000 {
+            assert_eq!(entries.bytes(0..usize::MAX), model.iter().map(Entry::size).sum::<usize>());
+            // Often ends exactly at a block boundary.
+            let count = [0, 1, BLOCK, rng.random_range(0..BLOCK * 2)][rng.random_range(0..4)];
+            let batch: Vec<Entry> = (0..count).map(|number| entry(round * 1000 + number)).collect();
+            match rng.random_range(0..4) {
                 0 => {
                     entries.drop_first(count);
-                    plain.drain(..count.min(plain.len()));
+                    model.drain(..count.min(model.len()));
                 }
                 1 => {
-                    plain.truncate(plain.len().saturating_sub(count));
-                    entries.truncate(plain.len());
+                    model.truncate(model.len().saturating_sub(count));
+                    entries.truncate(model.len());
                 }
                 2 => {
-                    entries.share(&more);
-                    plain.extend(more);
+                    entries.share(&batch);
+                    model.extend(batch);
                 }
                 _ => {
-                    plain.extend_from_slice(&more);
-                    entries.take(more);
+                    model.extend_from_slice(&batch);
+                    entries.take(batch);
                 }
             }
-            assert_eq!(entries.len(), plain.len());
-            assert_eq!(entries.last().map(|kept| kept.id), plain.last().map(|entry| entry.id));
-            let from = random.random_range(0..=plain.len());
-            let to = random.random_range(from..=plain.len());
-            assert_eq!(entries.copy(from..to), plain[from..to]);
-            assert_eq!(entries.bytes(from..to), plain[from..to].iter().map(Entry::size).sum::<usize>());
+            assert_eq!(entries.len(), model.len());
+            assert_eq!(entries.last().map(|stored| stored.id), model.last().map(|entry| entry.id));
+            let from = rng.random_range(0..=model.len());
+            let to = rng.random_range(from..=model.len());
+            assert_eq!(entries.copy(from..to), model[from..to]);
+            assert_eq!(entries.bytes(from..to), model[from..to].iter().map(Entry::size).sum::<usize>());
             assert!(
-                entries.iter_from(from).map(Kept::kind).eq(plain[from..].iter().map(|entry| &entry.kind))
+                entries
+                    .iter_from(from)
+                    .map(StoredEntry::kind)
+                    .eq(model[from..].iter().map(|entry| &entry.kind))
             );
         }
     }

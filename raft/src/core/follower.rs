@@ -9,44 +9,44 @@ use super::{RaftCore, Role};
 
 /// The fields common to all requests from a leader.
 #[derive(Debug)]
-pub(super) struct Claim {
+pub(super) struct RequestHeader {
     /// The server that claims to be leader.
     pub(super) from: Peer,
     pub(super) term: Term,
     /// The identity that the sender expects this server to have.
-    pub(super) regard: Option<ExpectedPeer>,
+    pub(super) expected_peer: Option<ExpectedPeer>,
     pub(super) reply: ReplyToken,
 }
 
 impl RaftCore {
     /// Accepts the sender as leader. Returns false, after rejecting or dropping the request, if its term is
     /// stale or already has another leader.
-    pub(super) fn follow(&mut self, claim: Claim, refusal: Response) -> bool {
-        let Claim { from, term, regard, reply } = claim;
+    pub(super) fn follow(&mut self, header: RequestHeader, refusal: Response) -> bool {
+        let RequestHeader { from, term, expected_peer, reply } = header;
         let blank = self.is_blank();
         if term < self.hard_state.term {
             self.respond_after_hard_state(reply, refusal);
             return false;
         }
-        let other = self.leader.as_ref().is_some_and(|leader| leader.id != from.id);
-        if term == self.hard_state.term && (other || matches!(self.role, RoleState::Leader(_))) {
+        let has_other_leader = self.leader.as_ref().is_some_and(|leader| leader.id != from.id);
+        if term == self.hard_state.term && (has_other_leader || matches!(self.role, RoleState::Leader(_))) {
             // A term has one leader, so the sender belongs to another cluster.
             self.out.push(Effect::Ignore { reply });
             return false;
         }
         self.promise_lease(&from.id);
-        self.note_takeover(&from.id, term);
+        self.record_takeover(&from.id, term);
         if term > self.hard_state.term || self.role.role() != Role::Follower {
             self.become_follower(term, Some(from));
         } else {
             self.set_leader(Some(from));
         }
         self.leader_contact = Some(self.now);
-        self.learn_cluster(regard);
+        self.learn_cluster(expected_peer);
         self.reset_election_deadline();
         // An empty server contacted by the leader of a running cluster is not a bootstrap member.
-        let outsider = blank && regard.is_some();
-        if outsider || self.detects_lost_entries(term, regard) {
+        let is_joining = blank && expected_peer.is_some();
+        if is_joining || self.detects_lost_entries(term, expected_peer) {
             self.start_new_incarnation();
         }
         true
@@ -66,34 +66,43 @@ impl RaftCore {
         }
     }
 
-    pub(super) fn on_heartbeat(&mut self, claim: Claim, features: Features) {
-        let (last_log, reply) = (self.log.last().index, claim.reply);
+    pub(super) fn on_heartbeat(&mut self, header: RequestHeader, features: Features) {
+        let (last_log, reply) = (self.log.last().index, header.reply);
         let refusal = self.append_refusal(last_log);
-        if self.follow(claim, refusal) {
-            self.note_leaders_features(features);
-            self.joint_leader =
-                self.leader.as_ref().filter(|_| features.contains(Features::JOINT)).map(|it| it.id.clone());
+        if self.follow(header, refusal) {
+            self.record_leader_features(features);
+            self.joint_leader = self
+                .leader
+                .as_ref()
+                .filter(|_| features.contains(Features::JOINT))
+                .map(|leader| leader.id.clone());
             let response = self.append_response(true, last_log);
             self.respond_after_hard_state(reply, response);
         }
     }
 
-    pub(super) fn on_append(&mut self, claim: Claim, prev: EntryId, entries: Vec<Entry>, commit: LogIndex) {
-        let (reply, regard) = (claim.reply, claim.regard);
+    pub(super) fn on_append(
+        &mut self,
+        header: RequestHeader,
+        prev: EntryId,
+        entries: Vec<Entry>,
+        commit: LogIndex,
+    ) {
+        let (reply, expected_peer) = (header.reply, header.expected_peer);
         let refusal = self.append_refusal(self.log.last().index);
-        if !well_formed(claim.term, prev, &entries) {
+        if !well_formed(header.term, prev, &entries) {
             self.out.push(Effect::Ignore { reply });
             return;
         }
-        if !self.follow(claim, refusal) {
+        if !self.follow(header, refusal) {
             return;
         }
-        if self.is_storing() {
+        if self.is_storing_restore() {
             // A restore is being stored, so entries acknowledged now could be lost on restart.
             self.out.push(Effect::Ignore { reply });
             return;
         }
-        if self.was_bootstrapped_separately(regard) {
+        if self.was_bootstrapped_separately(expected_peer) {
             if prev.index > LogIndex::ZERO {
                 // Ask for the leader's whole log. Keep ours until it arrives, because a bootstrap member
                 // without a log could not take part in elections.
@@ -109,16 +118,16 @@ impl RaftCore {
             self.on_divergence(reply);
             return;
         }
-        if self.detects_conflicting_entry(regard, prev) {
+        if self.detects_conflicting_entry(expected_peer, prev) {
             self.start_new_incarnation();
         }
-        self.compare(prev, entries, commit, reply);
+        self.match_and_append(prev, entries, commit, reply);
     }
 
     /// Runs the log matching check, then appends the entries or rejects the request.
-    fn compare(&mut self, prev: EntryId, entries: Vec<Entry>, commit: LogIndex, reply: ReplyToken) {
+    fn match_and_append(&mut self, prev: EntryId, entries: Vec<Entry>, commit: LogIndex, reply: ReplyToken) {
         let matched = LogIndex(prev.index.0 + entries.len() as u64);
-        let Some(entries) = self.after_base(prev, entries) else {
+        let Some(entries) = self.strip_compacted(prev, entries) else {
             // All entries are compacted here, so they are committed, and they match as far as can be checked.
             self.acknowledge(matched, reply);
             return;
@@ -137,14 +146,14 @@ impl RaftCore {
             self.out.push(Effect::Ignore { reply });
             return;
         }
-        if !self.take_entries(entries) {
+        if !self.append_missing(entries) {
             // The entries conflict with committed ones, which no leader of this cluster would send.
             self.out.push(Effect::Ignore { reply });
             return;
         }
-        self.note_agreement();
+        self.record_log_match();
         self.commit_through(commit.min(matched));
-        self.note_committed(self.now, commit);
+        self.record_committed(self.now, commit);
         self.acknowledge(matched, reply);
     }
 
@@ -160,14 +169,14 @@ impl RaftCore {
     /// Only committed entries count towards the limit. They are eventually compacted, whereas uncommitted
     /// ones may need the very next entry in order to commit.
     fn is_full_for(&self, entries: &[Entry]) -> bool {
-        let news = entries.iter().find(|entry| self.log.term_at(entry.id.index) != Some(entry.id.term));
-        news.is_some_and(|entry| entry.id.index > self.log.last().index)
+        let first_new = entries.iter().find(|entry| self.log.term_at(entry.id.index) != Some(entry.id.term));
+        first_new.is_some_and(|entry| entry.id.index > self.log.last().index)
             && self.log.bytes() >= self.config.log_bytes_max
-            && self.log.bytes() - self.uncommitted_bytes_here() >= self.config.log_bytes_max
+            && self.log.bytes() - self.uncommitted_log_bytes() >= self.config.log_bytes_max
     }
 
     /// Drops the entries that are already compacted here; `None` if that is all of them.
-    fn after_base(&self, prev: EntryId, mut entries: Vec<Entry>) -> Option<Vec<Entry>> {
+    fn strip_compacted(&self, prev: EntryId, mut entries: Vec<Entry>) -> Option<Vec<Entry>> {
         let base = self.log.base().index;
         let compacted = usize::try_from(base.ahead_of(prev.index)).unwrap_or(usize::MAX);
         if compacted == 0 {
@@ -181,8 +190,8 @@ impl RaftCore {
 
     /// Appends the missing entries. Truncates only on a term conflict, never because the request ends early:
     /// it may be a delayed one. Returns false if committed entries would be removed.
-    fn take_entries(&mut self, mut entries: Vec<Entry>) -> bool {
-        for (known, entry) in entries.iter().enumerate() {
+    fn append_missing(&mut self, mut entries: Vec<Entry>) -> bool {
+        for (position, entry) in entries.iter().enumerate() {
             let index = entry.id.index;
             match self.log.term_at(index) {
                 Some(term) if term == entry.id.term => continue,
@@ -190,7 +199,7 @@ impl RaftCore {
                 Some(_) => self.truncate_from(index),
                 None => {}
             }
-            entries.drain(..known);
+            entries.drain(..position);
             self.push_entries(entries);
             break;
         }
@@ -211,13 +220,13 @@ fn well_formed(term: Term, prev: EntryId, entries: &[Entry]) -> bool {
     if prev.index.0.checked_add(entries.len() as u64).is_none() || prev.term > term {
         return false;
     }
-    let mut before = prev;
+    let mut previous = prev;
     entries.iter().all(|entry| {
-        let follows = entry.id.index == before.index.next()
-            && entry.id.term >= before.term
+        let follows = entry.id.index == previous.index.next()
+            && entry.id.term >= previous.term
             && entry.id.term > Term(0)
             && entry.id.term <= term;
-        before = entry.id;
+        previous = entry.id;
         follows
     })
 }

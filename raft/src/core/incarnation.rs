@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 use raft_types::{Configuration, EntryId, Incarnation, LogIndex, Server, ServerId, Suffrage, Term};
 use rand::RngExt;
 
-use super::cluster::number;
+use super::cluster::wire_cluster_id;
 use super::io::{Effect, Event, Peer, Sequence};
 use super::message::{ExpectedPeer, Response};
 use super::progress::{Divergence, Progress};
@@ -36,7 +36,7 @@ pub(super) const BOOTSTRAP_ENTRY: EntryId = EntryId::new(1, 1);
 
 /// The index that each peer was known to hold when this server last led. Kept across terms, but not across
 /// restarts.
-pub(super) type KnownHeld = BTreeMap<ServerId, (Incarnation, LogIndex)>;
+pub(super) type KnownMatches = BTreeMap<ServerId, (Incarnation, LogIndex)>;
 
 impl RaftCore {
     /// Whether this server has no Raft state and has not been contacted by a cluster.
@@ -75,10 +75,14 @@ impl RaftCore {
     /// which could prevent any election. This waits until the server has everything committed up to that
     /// leader's term, because its previous incarnation may have acknowledged those entries.
     pub(super) fn adopt_bootstrap_incarnation(&mut self, term: Term, committed: LogIndex) {
-        let follows = self.role.role() == Role::Follower && self.hard_state.term == term;
-        let holds = self.commit >= committed && self.log.term_at(self.commit) == Some(term);
-        let unnamed = self.configuration().is_voter_as(&self.me.id, Incarnation::BOOTSTRAP);
-        if follows && holds && unnamed && !self.hard_state.incarnation.is_bootstrap() {
+        let is_follower = self.role.role() == Role::Follower && self.hard_state.term == term;
+        let has_committed_entries = self.commit >= committed && self.log.term_at(self.commit) == Some(term);
+        let listed_as_bootstrap = self.configuration().is_voter_as(&self.me.id, Incarnation::BOOTSTRAP);
+        if is_follower
+            && has_committed_entries
+            && listed_as_bootstrap
+            && !self.hard_state.incarnation.is_bootstrap()
+        {
             self.hard_state.incarnation = Incarnation::BOOTSTRAP;
             self.save_vote(self.hard_state.voted_for.clone());
         }
@@ -89,66 +93,71 @@ impl RaftCore {
     /// A new incarnation costs the cluster a vote, so act on this only if the sender is the current leader or
     /// a voter requesting a vote. Do not act on an unknown sender, or on a pre-vote, which must not change
     /// state.
-    pub(super) fn detects_lost_entries(&self, term: Term, regard: Option<ExpectedPeer>) -> bool {
-        let meant =
-            regard.filter(|regard| regard.incarnation == self.hard_state.incarnation && !self.is_blank());
+    pub(super) fn detects_lost_entries(&self, term: Term, expected_peer: Option<ExpectedPeer>) -> bool {
+        let expected =
+            expected_peer.filter(|peer| peer.incarnation == self.hard_state.incarnation && !self.is_blank());
         // After an abandoned restore, entries acknowledged before it are expected to be missing for a while.
         term >= self.hard_state.term
             && !self.is_abandoning_restore()
-            && meant.is_some_and(|regard| self.log.last().index < regard.held)
+            && expected.is_some_and(|peer| self.log.last().index < peer.held)
     }
 
     /// Whether the log conflicts with `prev` at an index that the leader knows to have matched. A stale disk
     /// copy can be longer than the acknowledged log and still differ from it.
-    pub(super) fn detects_conflicting_entry(&self, regard: Option<ExpectedPeer>, prev: EntryId) -> bool {
-        let meant =
-            regard.filter(|regard| regard.incarnation == self.hard_state.incarnation && !self.is_blank());
-        meant.is_some_and(|regard| prev.index <= regard.held)
+    pub(super) fn detects_conflicting_entry(
+        &self,
+        expected_peer: Option<ExpectedPeer>,
+        prev: EntryId,
+    ) -> bool {
+        let expected =
+            expected_peer.filter(|peer| peer.incarnation == self.hard_state.incarnation && !self.is_blank());
+        expected.is_some_and(|peer| prev.index <= peer.held)
             && self.log.term_at(prev.index).is_some_and(|term| term != prev.term)
     }
 
     /// Whether this incarnation may vote for the candidate. Starts a new incarnation if a voter's request
     /// reveals data loss.
-    pub(super) fn is_fit_to_vote(
+    pub(super) fn check_vote_eligibility(
         &mut self,
         from: &Peer,
         term: Term,
         last: EntryId,
-        regard: Option<ExpectedPeer>,
+        expected_peer: Option<ExpectedPeer>,
     ) -> bool {
-        let lost = self.detects_lost_entries(term, regard);
+        let lost = self.detects_lost_entries(term, expected_peer);
         if lost && self.configuration().is_voter(&from.id) {
             self.start_new_incarnation();
         }
-        !lost && self.may_vote_for(last, regard)
+        !lost && self.may_vote_for(last, expected_peer)
     }
 
     /// Whether the candidate addresses this incarnation. A server without state votes only in the initial
     /// election after bootstrap.
-    pub(super) fn may_vote_for(&self, last: EntryId, regard: Option<ExpectedPeer>) -> bool {
-        let meant = regard.is_none_or(|regard| regard.incarnation == self.hard_state.incarnation);
-        meant && (!self.is_blank() || last == BOOTSTRAP_ENTRY)
+    pub(super) fn may_vote_for(&self, last: EntryId, expected_peer: Option<ExpectedPeer>) -> bool {
+        let is_addressee = expected_peer.is_none_or(|peer| peer.incarnation == self.hard_state.incarnation);
+        is_addressee && (!self.is_blank() || last == BOOTSTRAP_ENTRY)
     }
 
     /// The expected identity to send with a request to `id`.
-    pub(super) fn regard(&self, id: &ServerId) -> ExpectedPeer {
+    pub(super) fn expected_peer(&self, id: &ServerId) -> ExpectedPeer {
         let configuration = self.configuration();
-        let named = configuration.voter_or_member(id).map(|server| server.incarnation).unwrap_or_default();
+        let configured =
+            configuration.voter_or_member(id).map(|server| server.incarnation).unwrap_or_default();
         let progress = match &self.role {
             RoleState::Leader(leader) => leader.followers.get(id),
             RoleState::Follower | RoleState::Candidate(_) => None,
         };
-        let incarnation = progress.and_then(|progress| progress.incarnation).unwrap_or(named);
+        let incarnation = progress.and_then(|progress| progress.incarnation).unwrap_or(configured);
         // A follower that has recovered from divergence may revert to the diverged state after a crash.
-        let sure = progress.filter(|progress| progress.divergence == Divergence::No);
-        let matched = sure.map_or(LogIndex::ZERO, |progress| progress.matched);
-        let known_held = self.known_held.get(id).filter(|(known, _)| *known == incarnation);
-        let held = known_held.map_or(matched, |(_, index)| matched.max(*index));
-        ExpectedPeer { incarnation, held, epoch: number(configuration) }
+        let not_diverged = progress.filter(|progress| progress.divergence == Divergence::No);
+        let matched = not_diverged.map_or(LogIndex::ZERO, |progress| progress.matched);
+        let known_matches = self.known_matches.get(id).filter(|(known, _)| *known == incarnation);
+        let held = known_matches.map_or(matched, |(_, index)| matched.max(*index));
+        ExpectedPeer { incarnation, held, epoch: wire_cluster_id(configuration) }
     }
 
     /// Records the committed index that each follower holds. Committed entries are never truncated.
-    pub(super) fn record_known_held(&mut self, leader: &Leader) {
+    pub(super) fn record_known_matches(&mut self, leader: &Leader) {
         if self.may_hold_uncommitted_restore() {
             // The snapshot may come from a restore that never commits.
             return;
@@ -156,42 +165,44 @@ impl RaftCore {
         for (id, progress) in &leader.followers {
             let Some(incarnation) = progress.incarnation else { continue };
             let held = progress.matched.min(self.commit);
-            let known = self.known_held.entry(id.clone()).or_insert((incarnation, held));
+            let known = self.known_matches.entry(id.clone()).or_insert((incarnation, held));
             *known =
                 if known.0 == incarnation { (incarnation, known.1.max(held)) } else { (incarnation, held) };
         }
         let members = self.configurations.latest().1;
-        self.known_held.retain(|id, _| members.server(id).is_some());
+        self.known_matches.retain(|id, _| members.server(id).is_some());
     }
 
     /// Records the responder's incarnation. If it changed, the follower's progress is reset, which also
     /// discards in-flight responses from the old incarnation.
-    pub(super) fn note_incarnation(&mut self, from: &ServerId, sequence: Sequence, response: &Response) {
+    pub(super) fn record_incarnation(&mut self, from: &ServerId, sequence: Sequence, response: &Response) {
         let Some(incarnation) = response.incarnation() else { return };
         let (now, next) = (self.now, self.log.last().index.next());
-        let named = self.configuration().voter_or_member(from);
-        let voter = named.filter(|named| named.suffrage == Suffrage::Voter).map(|named| named.incarnation);
+        let configured = self.configuration().voter_or_member(from);
+        let voter = configured
+            .filter(|configured| configured.suffrage == Suffrage::Voter)
+            .map(|configured| configured.incarnation);
         let Some(progress) = self.leader_mut().and_then(|leader| leader.followers.get_mut(from)) else {
             return;
         };
-        if progress.incarnation == Some(incarnation) || !progress.awaits(sequence) {
+        if progress.incarnation == Some(incarnation) || !progress.is_outstanding(sequence) {
             return;
         }
         if progress.incarnation.is_some() {
             *progress = Progress::new(progress.peer.clone(), next, now);
         }
         progress.incarnation = Some(incarnation);
-        if voter.is_some_and(|named| named != incarnation) {
+        if voter.is_some_and(|configured| configured != incarnation) {
             self.out.push(Effect::Notify(Event::NotCounted { id: from.clone() }));
         }
     }
 
     /// Fills in the incarnation of every server that `next` promotes.
     pub(super) fn with_voter_incarnations(&self, mut next: Configuration) -> Configuration {
-        let now = self.configuration();
-        let gaining: Vec<Server> =
-            next.voters().filter(|server| !now.is_voter(&server.id)).cloned().collect();
-        for server in gaining {
+        let current = self.configuration();
+        let promoted: Vec<Server> =
+            next.voters().filter(|server| !current.is_voter(&server.id)).cloned().collect();
+        for server in promoted {
             let incarnation = self.incarnation_of(&server.id).unwrap_or(server.incarnation);
             next = next.with(Server { incarnation, ..server });
         }
@@ -217,16 +228,16 @@ impl RaftCore {
     /// Whether `id` is not yet a voter and is not responding, so that the incarnation to promote is unknown.
     pub(super) fn is_unresponsive_nonvoter(&self, id: &ServerId) -> bool {
         let RoleState::Leader(leader) = &self.role else { return false };
-        let answers = |progress: &Progress| progress.incarnation.is_some() && self.is_responsive(progress);
+        let responds = |progress: &Progress| progress.incarnation.is_some() && self.is_responsive(progress);
         !self.configuration().is_voter(id)
             && *id != self.me.id
-            && !leader.followers.get(id).is_some_and(answers)
+            && !leader.followers.get(id).is_some_and(responds)
     }
 
     /// Whether the follower has responded within the election timeout.
     pub(super) fn is_responsive(&self, progress: &Progress) -> bool {
         let timeout = self.config.election_timeout;
-        self.now.since(progress.heard_at(timeout)) <= timeout
+        self.now.since(progress.adjusted_contact(timeout)) <= timeout
     }
 
     /// Demotes a voter whose incarnation changed, or promotes a non-voter that awaits readmission. Runs only
@@ -236,9 +247,10 @@ impl RaftCore {
         if !due || self.check_change(None).is_err() {
             return;
         }
-        let level = self.caught_up_nonvoters();
+        let keeping_up = self.caught_up_nonvoters();
         let members = self.configuration().servers();
-        if let Some(next) = members.iter().find_map(|server| self.next_readmission_step(server, &level)) {
+        if let Some(next) = members.iter().find_map(|server| self.next_readmission_step(server, &keeping_up))
+        {
             self.start_change(next);
         }
     }
@@ -246,17 +258,22 @@ impl RaftCore {
     /// The non-voters that await readmission and keep up with the log. Under load they always lag slightly.
     fn caught_up_nonvoters(&mut self) -> Vec<ServerId> {
         let (now, last, limit) = (self.now, self.log.last().index, self.config.election_timeout);
-        let waits =
+        let awaits_readmission =
             |server: &&Server| server.suffrage == Suffrage::Nonvoter && !server.incarnation.is_bootstrap();
-        let mut level: Vec<ServerId> =
-            self.configuration().servers().iter().filter(waits).map(|server| server.id.clone()).collect();
+        let mut keeping_up: Vec<ServerId> = self
+            .configuration()
+            .servers()
+            .iter()
+            .filter(awaits_readmission)
+            .map(|server| server.id.clone())
+            .collect();
         let Some(leader) = self.leader_mut() else { return Vec::new() };
-        level.retain(|id| leader.followers.get_mut(id).is_some_and(|p| p.keeps_up(last, now, limit)));
-        level
+        keeping_up.retain(|id| leader.followers.get_mut(id).is_some_and(|p| p.keeps_up(last, now, limit)));
+        keeping_up
     }
 
     /// The configuration for this member's next readmission step, if one is due.
-    fn next_readmission_step(&self, server: &Server, level: &[ServerId]) -> Option<Configuration> {
+    fn next_readmission_step(&self, server: &Server, keeping_up: &[ServerId]) -> Option<Configuration> {
         let RoleState::Leader(leader) = &self.role else { return None };
         let progress = leader.followers.get(&server.id)?;
         let incarnation = progress.incarnation?;
@@ -265,23 +282,23 @@ impl RaftCore {
         }
         match server.suffrage {
             Suffrage::Voter if incarnation != server.incarnation => {
-                let mark = if incarnation.is_bootstrap() { Incarnation::PENDING } else { incarnation };
-                let without = self.configuration().with(Server {
+                let marker = if incarnation.is_bootstrap() { Incarnation::PENDING } else { incarnation };
+                let demoted = self.configuration().with(Server {
                     suffrage: Suffrage::Nonvoter,
-                    incarnation: mark,
+                    incarnation: marker,
                     ..server.clone()
                 });
-                let enough = quorum::has_quorum(&without, |other| {
+                let has_live_quorum = quorum::has_quorum(&demoted, |other| {
                     other.id == self.me.id
                         || leader.counted(other).is_some_and(|progress| self.is_responsive(progress))
                 });
-                enough.then_some(without)
+                has_live_quorum.then_some(demoted)
             }
             Suffrage::Nonvoter if !server.incarnation.is_bootstrap() => {
                 let behind = self.log.last().index.ahead_of(progress.matched);
-                let near = behind <= self.config.append_entries_max as u64;
-                let caught_up =
-                    (near || level.contains(&server.id)) && progress.mode == super::progress::Mode::Replicate;
+                let is_close = behind <= self.config.append_entries_max as u64;
+                let caught_up = (is_close || keeping_up.contains(&server.id))
+                    && progress.mode == super::progress::Mode::Replicate;
                 let voter = Server { suffrage: Suffrage::Voter, incarnation, ..server.clone() };
                 caught_up.then(|| self.configuration().with(voter))
             }
@@ -293,9 +310,9 @@ impl RaftCore {
 impl Leader {
     /// A member's progress, unless it responded with a different incarnation than the configuration records.
     pub(super) fn counted(&self, server: &Server) -> Option<&Progress> {
-        let means =
+        let is_counted =
             |progress: &&Progress| progress.incarnation.is_none_or(|known| known == server.incarnation);
-        self.followers.get(&server.id).filter(means)
+        self.followers.get(&server.id).filter(is_counted)
     }
 
     /// A cheap check for whether any member may need readmission.

@@ -13,16 +13,16 @@ const WINDOW: Duration = Duration::from_secs(1);
 pub(super) struct Latency {
     current: Option<Duration>,
     previous: Option<Duration>,
-    window_began: Time,
+    window_start: Time,
 }
 
 impl Latency {
-    /// Records an operation that began at `began` and ends `now`.
-    pub(super) fn record(&mut self, began: Time, now: Time) {
-        let (sample, age) = (now.since(began), now.since(self.window_began));
+    /// Records an operation that began at `start` and ends `now`.
+    pub(super) fn record(&mut self, start: Time, now: Time) {
+        let (sample, age) = (now.since(start), now.since(self.window_start));
         if age >= WINDOW {
             self.previous = self.current.take().filter(|_| age < WINDOW * 2);
-            self.window_began = now;
+            self.window_start = now;
         }
         self.current = Some(self.current.map_or(sample, |current| current.min(sample)));
     }
@@ -40,8 +40,8 @@ mod tests {
     #[test]
     fn follows_lasting_changes_and_ignores_spikes() {
         let mut latency = Latency::default();
-        let mut record = |at, took| {
-            latency.record(Time::from_millis(at - took), Time::from_millis(at));
+        let mut record = |at, elapsed| {
+            latency.record(Time::from_millis(at - elapsed), Time::from_millis(at));
             latency.get().map(|estimate| estimate.as_millis())
         };
         assert_eq!([record(5_000, 2), record(5_500, 400), record(6_100, 400)], [Some(2); 3]);

@@ -104,7 +104,7 @@ impl RaftCore {
         while let Some((next, mode)) = self.may_send(id) {
             let prev = next.previous();
             let divergence =
-                self.progress(id).is_some_and(|progress| progress.divergence == Divergence::WantsSnapshot);
+                self.progress(id).is_some_and(|progress| progress.divergence == Divergence::NeedsSnapshot);
             let Some(prev_term) = self.log.term_at(prev).filter(|_| !divergence) else {
                 self.send_snapshot(id);
                 return;
@@ -166,31 +166,32 @@ impl RaftCore {
         let Some(progress) = self.leader_mut().and_then(|leader| leader.followers.get_mut(id)) else {
             return;
         };
-        progress.sent(sequence, now, Sent::Append { prev: prev.index, last, bytes });
+        progress.record_sent(sequence, now, Sent::Append { prev: prev.index, last, bytes });
         progress.commit_sent = commit;
         if progress.mode == Mode::Replicate {
             progress.next = last.next();
         }
         let to = progress.peer.clone();
         let request = Request::Append { term, prev, entries, commit };
-        let regard = self.regard(id);
-        self.out.push(Effect::Send { to, sequence, request, regard });
+        let expected_peer = self.expected_peer(id);
+        self.out.push(Effect::Send { to, sequence, request, regard: expected_peer });
     }
 
     fn send_heartbeats(&mut self) {
         let (now, term) = (self.now, self.hard_state.term);
-        let regards: Vec<ExpectedPeer> = self.follower_ids().iter().map(|id| self.regard(id)).collect();
+        let expected_peers: Vec<ExpectedPeer> =
+            self.follower_ids().iter().map(|id| self.expected_peer(id)).collect();
         let RoleState::Leader(leader) = &mut self.role else { return };
-        for (progress, regard) in leader.followers.values_mut().zip(regards) {
+        for (progress, expected_peer) in leader.followers.values_mut().zip(expected_peers) {
             if !progress.may_send_heartbeat() {
                 continue;
             }
             let sequence = Sequence(self.next_sequence);
             self.next_sequence += 1;
-            progress.sent(sequence, now, Sent::Heartbeat);
+            progress.record_sent(sequence, now, Sent::Heartbeat);
             let to = progress.peer.clone();
             let request = Request::Heartbeat { term, features: Features::OURS };
-            self.out.push(Effect::Send { to, sequence, request, regard });
+            self.out.push(Effect::Send { to, sequence, request, regard: expected_peer });
         }
     }
 
@@ -244,7 +245,7 @@ impl RaftCore {
         if success {
             progress.measure(sequence, now);
         }
-        match progress.answered(sequence) {
+        match progress.record_response(sequence) {
             Some(Sent::Append { last, .. }) if success => {
                 if last >= first {
                     progress.divergence = Divergence::No;
@@ -287,7 +288,7 @@ impl RaftCore {
         let Some(progress) = self.leader_mut().and_then(|leader| leader.followers.get_mut(to)) else {
             return;
         };
-        match progress.failed(sequence) {
+        match progress.record_failure(sequence) {
             Some(sent @ (Sent::Append { .. } | Sent::Snapshot { .. })) => {
                 // An unanswered probe says nothing about where the logs match. Backing up could send a
                 // snapshot to a follower that was only briefly unreachable.

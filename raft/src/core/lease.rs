@@ -23,7 +23,7 @@ pub(super) struct Lease {
     clock_behind: bool,
     /// This leader has no lease for the rest of its term: its clock went backwards, or it sent `TimeoutNow`,
     /// which may arrive at any time and starts an election that bypasses leases.
-    void: bool,
+    revoked: bool,
     /// The latest expiry of any lease read granted by this leader or, as an upper bound, by an earlier one.
     reads_granted_until: Time,
 }
@@ -34,21 +34,21 @@ impl Lease {
             vote_after: Time::ZERO,
             promised: None,
             clock_behind: false,
-            void: false,
+            revoked: false,
             reads_granted_until: Time::ZERO,
         }
     }
 
     /// Records whether the clock is behind its highest reading. Returns true if it has just fallen behind.
-    pub(super) const fn note_clock(&mut self, behind: bool) -> bool {
+    pub(super) const fn record_clock(&mut self, behind: bool) -> bool {
         let was_behind = std::mem::replace(&mut self.clock_behind, behind);
-        self.void |= behind;
+        self.revoked |= behind;
         behind && !was_behind
     }
 
     /// Ends this leader's lease for the rest of its term.
-    pub(super) const fn give_up(&mut self) {
-        self.void = true;
+    pub(super) const fn revoke(&mut self) {
+        self.revoked = true;
     }
 
     /// When all granted lease reads have expired.
@@ -59,7 +59,7 @@ impl Lease {
 
 impl RaftCore {
     /// A restarted server has forgotten its promises, so it grants no votes for the maximum lease duration.
-    pub(super) fn wait_out_forgotten_promises(&mut self) {
+    pub(super) fn delay_votes_after_restart(&mut self) {
         if self.config.lease_reads && self.hard_state.term > Term(0) {
             self.lease.vote_after = self.now + self.config.election_timeout;
         }
@@ -84,7 +84,7 @@ impl RaftCore {
     /// any clock.
     pub(super) fn begin_lease(&mut self) {
         let leases = self.config.lease_reads;
-        self.lease.void = self.lease.clock_behind;
+        self.lease.revoked = self.lease.clock_behind;
         self.lease.reads_granted_until =
             if leases { self.now + self.config.election_timeout } else { Time::ZERO };
     }
@@ -109,19 +109,19 @@ impl RaftCore {
     #[must_use]
     pub fn lease(&self) -> Option<Time> {
         let RoleState::Leader(leader) = &self.role else { return None };
-        let given_up = self.lease.void || leader.transfer.is_some();
-        let usable = self.config.lease_reads && leader.ready && !given_up;
+        let revoked = self.lease.revoked || leader.transfer.is_some();
+        let usable = self.config.lease_reads && leader.ready && !revoked;
         if !usable || self.awaits_restore() || self.disk_stalled() {
             return None;
         }
-        let asked = |server: &Server| {
+        let last_contact = |server: &Server| {
             if server.id == self.me.id {
                 return self.now;
             }
-            let heard = leader.counted(server).filter(|progress| progress.acknowledged > Sequence(0));
-            heard.map_or(Time::ZERO, |progress| progress.contact)
+            let responded = leader.counted(server).filter(|progress| progress.acknowledged > Sequence(0));
+            responded.map_or(Time::ZERO, |progress| progress.contact)
         };
-        let sent = quorum::reached_by_quorum(self.configuration(), asked)?;
+        let sent = quorum::reached_by_quorum(self.configuration(), last_contact)?;
         let drift = self.config.clock_drift_permille;
         let lease = self.config.election_timeout * (1000 - drift) / (1000 + drift);
         (sent > Time::ZERO).then(|| sent + lease)

@@ -5,7 +5,7 @@
 
 use raft_types::{EntryId, LogIndex, Term};
 
-use super::entries::{Entries, Kept};
+use super::entries::{Entries, StoredEntry};
 use super::message::Entry;
 
 #[derive(Debug)]
@@ -18,9 +18,9 @@ pub(super) struct Log {
 
 impl Log {
     pub(super) fn new(base: EntryId, entries: Vec<Entry>) -> Self {
-        let mut kept = Entries::default();
-        kept.take(entries);
-        Self { base, bytes: kept.bytes(0..kept.len()), entries: kept }
+        let mut stored = Entries::default();
+        stored.take(entries);
+        Self { base, bytes: stored.bytes(0..stored.len()), entries: stored }
     }
 
     pub(super) const fn base(&self) -> EntryId {
@@ -44,7 +44,7 @@ impl Log {
         self.get(index).map(|entry| entry.id.term)
     }
 
-    pub(super) fn get(&self, index: LogIndex) -> Option<&Kept> {
+    pub(super) fn get(&self, index: LogIndex) -> Option<&StoredEntry> {
         let offset = index.0.checked_sub(self.base.index.0 + 1)?;
         self.entries.get(usize::try_from(offset).ok()?)
     }
@@ -73,7 +73,7 @@ impl Log {
         self.entries.bytes(self.count_through(after)..self.count_through(through))
     }
 
-    pub(super) fn iter_from(&self, from: LogIndex) -> impl Iterator<Item = &Kept> {
+    pub(super) fn iter_from(&self, from: LogIndex) -> impl Iterator<Item = &StoredEntry> {
         self.entries.iter_from(self.count_through(from.previous()))
     }
 
@@ -118,9 +118,9 @@ impl Log {
     /// The wire carries one index and no term, so whole terms are skipped at once: a leader needs at most one
     /// round trip per term (Raft paper, end of section 5.3).
     pub(super) fn conflict_hint(&self, prev: EntryId, floor: LogIndex) -> LogIndex {
-        let here = self.term_at(prev.index);
+        let local_term = self.term_at(prev.index);
         let mut index = prev.index.previous();
-        match here {
+        match local_term {
             None => return self.last().index,
             Some(term) if term > prev.term => {
                 while index > floor && self.term_at(index).is_some_and(|t| t > prev.term) {
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn slices_hold_at_least_one_entry_and_stop_at_every_limit() {
+    fn slice_respects_limits_but_returns_first_entry() {
         let log = log(2, &[1, 1, 2, 2]);
         let ids = |from, through, count, bytes| -> Vec<u64> {
             log.slice(LogIndex(from), LogIndex(through), count, bytes).iter().map(|e| e.id.index.0).collect()
@@ -162,29 +162,37 @@ mod tests {
         assert_eq!(ids(3, 6, 9, 9999), [3, 4, 5, 6]);
         assert_eq!(ids(4, 6, 9, 0), [4]);
         assert_eq!(ids(4, 6, 2, 9999), [4, 5]);
-        assert_eq!(ids(2, 6, 9, 9999), [0_u64; 0], "compacted entries are not here");
+        assert_eq!(ids(2, 6, 9, 9999), [0_u64; 0], "compacted entries are not returned");
         assert_eq!(ids(7, 9, 9, 9999), [0_u64; 0]);
     }
 
     #[test]
     fn hints_skip_whole_terms() {
         let log = log(0, &[1, 1, 3, 3, 3, 5]);
-        assert_eq!(log.conflict_hint(EntryId::new(9, 9), LogIndex(0)), LogIndex(6), "too short: the end");
+        assert_eq!(
+            log.conflict_hint(EntryId::new(9, 9), LogIndex(0)),
+            LogIndex(6),
+            "log too short: its last index"
+        );
         assert_eq!(
             log.conflict_hint(EntryId::new(4, 6), LogIndex(0)),
             LogIndex(5),
-            "newer term: down to an older one"
+            "higher local term: skip entries above the leader's term"
         );
-        assert_eq!(log.conflict_hint(EntryId::new(4, 5), LogIndex(0)), LogIndex(2), "older term: all of it");
+        assert_eq!(
+            log.conflict_hint(EntryId::new(4, 5), LogIndex(0)),
+            LogIndex(2),
+            "lower local term: skip that term"
+        );
         assert_eq!(
             log.conflict_hint(EntryId::new(4, 5), LogIndex(4)),
             LogIndex(4),
-            "never below what is committed"
+            "never below the commit index"
         );
     }
 
     #[test]
-    fn compaction_and_truncation_keep_the_count_of_bytes() {
+    fn compaction_and_truncation_update_byte_count() {
         let mut log = log(0, &[1, 1, 2, 2]);
         let one = log.bytes() / 4;
         log.compact_through(LogIndex(2));

@@ -41,13 +41,13 @@ impl Configurations {
     /// Adds a configuration. A known index is skipped: the snapshot and the log hold the same entry.
     pub(super) fn push(&mut self, index: LogIndex, configuration: Configuration) {
         if index > self.latest().0 {
-            let configuration = self.in_this_cluster(configuration);
+            let configuration = self.inherit_cluster_id(configuration);
             self.0.push((index, configuration));
         }
     }
 
     /// Inherits the cluster id if the configuration was written by a server that knows none.
-    fn in_this_cluster(&self, configuration: Configuration) -> Configuration {
+    fn inherit_cluster_id(&self, configuration: Configuration) -> Configuration {
         let known = self.latest().1.raw_cluster_id();
         if configuration.raw_cluster_id() == 0 {
             configuration.with_raw_cluster_id(known)
@@ -57,14 +57,14 @@ impl Configurations {
     }
 
     /// Whether `id` appears in no known configuration.
-    pub(super) fn never_had(&self, id: &ServerId) -> bool {
+    pub(super) fn never_contained(&self, id: &ServerId) -> bool {
         self.0.iter().all(|(_, configuration)| configuration.server(id).is_none())
     }
 
     /// Sets the cluster id of all configurations that have none.
-    pub(super) fn learn(&mut self, epoch: u64) {
+    pub(super) fn learn_cluster_id(&mut self, cluster_id: u64) {
         for (_, configuration) in self.0.iter_mut().filter(|(_, known)| known.cluster().is_none()) {
-            *configuration = std::mem::take(configuration).with_raw_cluster_id(epoch);
+            *configuration = std::mem::take(configuration).with_raw_cluster_id(cluster_id);
         }
     }
 
@@ -75,7 +75,7 @@ impl Configurations {
     }
 
     /// Whether there is a configuration at `index` and later ones changed only the cluster id.
-    fn holds_since(&self, index: LogIndex) -> bool {
+    fn unchanged_since(&self, index: LogIndex) -> bool {
         let (found, configuration) = self.at(index);
         found == index && self.since(index).all(|later| later == configuration)
     }
@@ -114,7 +114,7 @@ impl Configurations {
 
     /// Replaces the configurations that a snapshot covers with the snapshot's, and keeps later ones.
     pub(super) fn replace(&mut self, meta: &SnapshotMeta) {
-        let configuration = self.in_this_cluster(meta.configuration.clone());
+        let configuration = self.inherit_cluster_id(meta.configuration.clone());
         self.0.retain(|(at, _)| *at > meta.last.index);
         self.0.insert(0, (meta.configuration_index, configuration));
     }
@@ -156,7 +156,8 @@ impl RaftCore {
         {
             return self.begin_catch_up(request, id.clone(), address.clone(), expected, false);
         }
-        let next = self.check_change(expected).and_then(|now| now.apply(change).map_err(Refusal::Invalid));
+        let next =
+            self.check_change(expected).and_then(|current| current.apply(change).map_err(Refusal::Invalid));
         self.begin_or_refuse(request, next);
     }
 
@@ -166,8 +167,9 @@ impl RaftCore {
         changes: &[ConfigurationChange],
         expected: Option<LogIndex>,
     ) {
-        let next =
-            self.check_change(expected).and_then(|now| now.apply_all(changes).map_err(Refusal::Invalid));
+        let next = self
+            .check_change(expected)
+            .and_then(|current| current.apply_all(changes).map_err(Refusal::Invalid));
         let next = next.and_then(|next| match self.member_without_joint(&next) {
             Some(server) => Err(Refusal::NotSpoken { server }),
             None => Ok(next),
@@ -181,16 +183,19 @@ impl RaftCore {
     /// in this term counts with what its heartbeats advertised, so that it can be replaced in one step.
     fn member_without_joint(&self, next: &Configuration) -> Option<ServerId> {
         let RoleState::Leader(leader) = &self.role else { return None };
-        let speaks = |id: &ServerId| {
+        let supports_joint = |id: &ServerId| {
             *id == self.me.id
                 || self.joint_leader.as_ref() == Some(id)
                 || leader.followers.get(id).is_some_and(|p| p.features.contains(Features::JOINT))
         };
-        let silent = |server: &&raft_types::Server| !speaks(&server.id);
-        next.is_joint().then(|| next.servers().iter().find(silent)).flatten().map(|server| server.id.clone())
+        let unsupported = |server: &&raft_types::Server| !supports_joint(&server.id);
+        next.is_joint()
+            .then(|| next.servers().iter().find(unsupported))
+            .flatten()
+            .map(|server| server.id.clone())
     }
 
-    pub(super) fn note_features(&mut self, from: &ServerId, features: Features) {
+    pub(super) fn record_features(&mut self, from: &ServerId, features: Features) {
         if let Some(progress) = self.leader_mut().and_then(|leader| leader.followers.get_mut(from)) {
             progress.features = features;
             self.joint_leader.take_if(|id| id == from);
@@ -229,13 +234,13 @@ impl RaftCore {
             return Err(Refusal::NotReady);
         }
         let index = self.configuration_index();
-        let moved = |expected| !self.configurations.holds_since(expected);
-        if expected.is_some_and(moved) {
+        let is_outdated = |expected| !self.configurations.unchanged_since(expected);
+        if expected.is_some_and(is_outdated) {
             return Err(Refusal::ConfigurationMoved { index });
         }
         // An entry that only assigns the cluster id leaves the quorums unchanged, so it blocks no change.
         let committed = self.configurations.at(self.commit).0;
-        if !self.configurations.holds_since(committed) || self.configuration().is_joint() {
+        if !self.configurations.unchanged_since(committed) || self.configuration().is_joint() {
             return Err(Refusal::ChangeInProgress { index });
         }
         Ok(self.configuration())
@@ -310,21 +315,21 @@ impl RaftCore {
             return;
         }
         let index = self.append_configuration(self.configuration().leave_joint());
-        if let Some((_, waits_for)) = self.leader_mut().and_then(|leader| leader.change.as_mut()) {
-            *waits_for = index;
+        if let Some((_, change_index)) = self.leader_mut().and_then(|leader| leader.change.as_mut()) {
+            *change_index = index;
         }
         self.replicate_to_all();
         // A single voter may be all that is left.
         self.advance_commit();
     }
 
-    /// The other voter with the longest log among those that satisfy `is_fit`.
-    pub(super) fn best_voter(&self, is_fit: impl Fn(&Progress) -> bool) -> Option<ServerId> {
+    /// The other voter with the longest log among those that satisfy `predicate`.
+    pub(super) fn best_voter(&self, predicate: impl Fn(&Progress) -> bool) -> Option<ServerId> {
         let RoleState::Leader(leader) = &self.role else { return None };
         self.configuration()
             .voters()
             .filter_map(|server| leader.counted(server))
-            .filter(|progress| is_fit(progress))
+            .filter(|progress| predicate(progress))
             .max_by_key(|progress| (progress.matched, progress.contact))
             .map(|progress| progress.peer.id.clone())
     }

@@ -172,10 +172,10 @@ impl Features {
     pub const OURS: Self =
         Self(Self::JOINT.0 | Self::READ_INDEX.0 | Self::SNAPSHOT_OFFSET.0 | Self::CLUSTER.0);
 
-    /// Whether all flags in `wanted` are set.
+    /// Whether all flags in `flags` are set.
     #[must_use]
-    pub const fn contains(self, wanted: Self) -> bool {
-        self.0 & wanted.0 == wanted.0
+    pub const fn contains(self, flags: Self) -> bool {
+        self.0 & flags.0 == flags.0
     }
 }
 

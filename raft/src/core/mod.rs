@@ -57,9 +57,9 @@ pub use status::{FollowerView, Status};
 
 use applied::{ApplyMark, Freshness};
 use compaction::Compaction;
-use follower::Claim;
+use follower::RequestHeader;
 use follower_read::FollowerReads;
-use incarnation::KnownHeld;
+use incarnation::KnownMatches;
 use lease::Lease;
 use log::Log;
 use membership::Configurations;
@@ -129,7 +129,7 @@ pub struct RaftCore {
     /// After a leadership transfer, the election timer starts no earlier than this, unless a leader is known by then.
     successor_deadline: Time,
     /// The last term in which a leader was known.
-    led_term: Term,
+    last_leader_term: Term,
     /// The number of elections since then that this server voted in and that ended without a leader.
     failed_elections: u32,
     lease: Lease,
@@ -142,7 +142,7 @@ pub struct RaftCore {
     restore: Restore,
     configurations: Configurations,
     writes: Writes,
-    known_held: KnownHeld,
+    known_matches: KnownMatches,
     follower_reads: FollowerReads,
     /// The last leader that this server followed, if it advertised joint consensus.
     joint_leader: Option<ServerId>,
@@ -210,7 +210,7 @@ impl RaftCore {
             config: config.clone(),
             rng: Xoshiro256PlusPlus::seed_from_u64(seed),
             now,
-            led_term: hard_state.term,
+            last_leader_term: hard_state.term,
             failed_elections: 0,
             hard_state,
             role: RoleState::Follower,
@@ -228,7 +228,7 @@ impl RaftCore {
             compaction: Compaction::new(prefix, base.index, now),
             restore: Restore::new(snapshot_last.index),
             writes: Writes::new(durable),
-            known_held: KnownHeld::new(),
+            known_matches: KnownMatches::new(),
             follower_reads: FollowerReads::default(),
             joint_leader: None,
             freshness: Freshness::default(),
@@ -250,7 +250,7 @@ impl RaftCore {
         if incarnation_missing {
             core.start_new_incarnation();
         }
-        core.wait_out_forgotten_promises();
+        core.delay_votes_after_restart();
         core.reset_election_deadline();
         core.finish(effects);
         Ok(core)
@@ -273,14 +273,14 @@ impl RaftCore {
     /// # Panics
     /// If one of the module's invariants is violated, because continuing would risk committed data.
     pub fn step(&mut self, now: Time, input: Input, effects: &mut Vec<Effect>) {
-        self.take_time(now);
+        self.advance_clock(now);
         if self.storage_failed {
-            self.refuse_everything(&input);
+            self.reject_input(&input);
         } else {
             self.dispatch(input);
             if !self.storage_failed {
                 self.run_timers();
-                self.compact_some();
+                self.compact_step();
             }
         }
         self.finish(effects);
@@ -298,7 +298,7 @@ impl RaftCore {
         if self.storage_failed {
             return self.step(now, Input::Barrier { request }, effects);
         }
-        self.take_time(now);
+        self.advance_clock(now);
         self.on_barrier(request, extensions);
         self.step(now, Input::Tick, effects);
     }
@@ -323,8 +323,8 @@ impl RaftCore {
         Ok(())
     }
 
-    fn take_time(&mut self, now: Time) {
-        if self.lease.note_clock(now < self.now) {
+    fn advance_clock(&mut self, now: Time) {
+        if self.lease.record_clock(now < self.now) {
             self.out.push(Effect::Notify(Event::ClockWentBack { by: self.now.since(now) }));
         }
         self.now = self.now.max(now);
@@ -348,7 +348,9 @@ impl RaftCore {
                 self.assign_cluster_id();
                 self.readmit_restarted_voters();
             }
-            Input::Request { from, request, reply, regard } => self.on_request(from, request, reply, regard),
+            Input::Request { from, request, reply, regard: expected_peer } => {
+                self.on_request(from, request, reply, expected_peer);
+            }
             Input::Response { from, sequence, response } => self.on_response(&from, sequence, response),
             Input::SendFailed { to, sequence } => self.on_send_failed(&to, sequence),
             Input::Persisted { through } => self.on_persisted(through),
@@ -376,34 +378,42 @@ impl RaftCore {
         }
     }
 
-    fn on_request(&mut self, from: Peer, request: Request, reply: ReplyToken, regard: Option<ExpectedPeer>) {
+    fn on_request(
+        &mut self,
+        from: Peer,
+        request: Request,
+        reply: ReplyToken,
+        expected_peer: Option<ExpectedPeer>,
+    ) {
         if request.term().is_some_and(|term| self.is_term_too_far_ahead(term))
-            || !self.accepts_peer(&from, regard)
+            || !self.accepts_peer(&from, expected_peer)
         {
             self.out.push(Effect::Ignore { reply });
             return;
         }
         match request {
             Request::PreVote { term, last } => {
-                let eligible = self.may_vote_for(last, regard);
+                let eligible = self.may_vote_for(last, expected_peer);
                 self.on_pre_vote(&from, term, last, eligible, reply);
             }
-            Request::Vote { term, last, .. } if !self.is_fit_to_vote(&from, term, last, regard) => {
+            Request::Vote { term, last, .. }
+                if !self.check_vote_eligibility(&from, term, last, expected_peer) =>
+            {
                 self.refuse_vote(reply);
             }
             Request::Vote { term, last, transfer } => self.on_vote(&from, term, last, transfer, reply),
             Request::Append { term, prev, entries, commit } => {
-                self.on_append(Claim { from, term, regard, reply }, prev, entries, commit);
-                if regard.is_none() {
+                self.on_append(RequestHeader { from, term, expected_peer, reply }, prev, entries, commit);
+                if expected_peer.is_none() {
                     self.adopt_bootstrap_incarnation(term, commit);
                 }
             }
             Request::Heartbeat { term, features } => {
-                self.on_heartbeat(Claim { from, term, regard, reply }, features);
+                self.on_heartbeat(RequestHeader { from, term, expected_peer, reply }, features);
             }
             Request::ReadIndex => self.on_read_index(reply),
             Request::InstallSnapshot { term, meta } => {
-                self.on_install_snapshot(Claim { from, term, regard, reply }, meta);
+                self.on_install_snapshot(RequestHeader { from, term, expected_peer, reply }, meta);
             }
             Request::TimeoutNow { term } => self.on_timeout_now(&from, term, reply),
         }
@@ -424,11 +434,11 @@ impl RaftCore {
             && let Some(term) = response.term()
             && term > self.hard_state.term
         {
-            self.note_takeover(from, term);
+            self.record_takeover(from, term);
             self.become_follower(term, None);
             return;
         }
-        self.note_incarnation(from, sequence, &response);
+        self.record_incarnation(from, sequence, &response);
         match response {
             Response::PreVote { term, granted, incarnation } => {
                 self.on_pre_vote_response(from, sequence, term, granted, incarnation);
@@ -437,8 +447,8 @@ impl RaftCore {
                 self.on_vote_response(from, sequence, granted, incarnation);
             }
             Response::Append { success, last_log, features, .. } => {
-                self.note_features(from, features);
-                self.note_follower_divergence(from, sequence, success, features);
+                self.record_features(from, features);
+                self.record_follower_divergence(from, sequence, success, features);
                 self.on_append_response(from, sequence, success, last_log);
             }
             Response::InstallSnapshot { success, .. } => self.on_snapshot_response(from, sequence, success),
@@ -545,7 +555,7 @@ impl RaftCore {
     }
 
     /// Total size of the entries after the commit index, of any term.
-    fn uncommitted_bytes_here(&self) -> usize {
+    fn uncommitted_log_bytes(&self) -> usize {
         self.log.bytes_between(self.commit, self.log.last().index)
     }
 

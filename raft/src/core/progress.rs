@@ -28,16 +28,16 @@ pub(super) enum Divergence {
     /// No known divergence.
     No,
     /// The follower reported divergence and needs a snapshot, even if the log could serve it.
-    WantsSnapshot,
+    NeedsSnapshot,
     /// The follower has installed the snapshot, but may revert to the diverged state after a crash.
-    Returning,
+    Recovering,
 }
 
 impl Divergence {
     /// Records that the follower installed this leader's snapshot.
     pub(super) const fn snapshot_installed(&mut self) {
-        if matches!(self, Self::WantsSnapshot) {
-            *self = Self::Returning;
+        if matches!(self, Self::NeedsSnapshot) {
+            *self = Self::Recovering;
         }
     }
 }
@@ -107,16 +107,16 @@ impl Progress {
         }
     }
 
-    pub(super) fn sent(&mut self, sequence: Sequence, now: Time, what: Sent) {
-        self.outstanding.insert(sequence, (now, what));
+    pub(super) fn record_sent(&mut self, sequence: Sequence, now: Time, request: Sent) {
+        self.outstanding.insert(sequence, (now, request));
     }
 
     /// Whether this request is still outstanding.
-    pub(super) fn awaits(&self, sequence: Sequence) -> bool {
+    pub(super) fn is_outstanding(&self, sequence: Sequence) -> bool {
         self.outstanding.contains_key(&sequence)
     }
 
-    /// Measures the response time of a request that succeeded. Call it before [`Progress::answered`].
+    /// Measures the response time of a request that succeeded. Call it before [`Progress::record_response`].
     pub(super) fn measure(&mut self, sequence: Sequence, now: Time) {
         match self.outstanding.get(&sequence) {
             Some(&(sent, Sent::Heartbeat)) => self.round_trip.record(sent, now),
@@ -129,7 +129,7 @@ impl Progress {
 
     /// The time of the last contact, moved forward by the round trip, but by at most `limit`. Distance then does not
     /// count as silence. Leases must use `contact` itself.
-    pub(super) fn heard_at(&self, limit: Duration) -> Time {
+    pub(super) fn adjusted_contact(&self, limit: Duration) -> Time {
         self.contact + self.round_trip.get().unwrap_or_default().min(limit)
     }
 
@@ -139,55 +139,56 @@ impl Progress {
     }
 
     /// Records a response. Returns `None` if the request is no longer outstanding.
-    pub(super) fn answered(&mut self, sequence: Sequence) -> Option<Sent> {
-        let (sent, what) = self.outstanding.remove(&sequence)?;
+    pub(super) fn record_response(&mut self, sequence: Sequence) -> Option<Sent> {
+        let (sent, request) = self.outstanding.remove(&sequence)?;
         self.contact = self.contact.max(sent);
         self.acknowledged = self.acknowledged.max(sequence);
-        Some(what)
+        Some(request)
     }
 
     /// Forgets a failed request.
-    pub(super) fn failed(&mut self, sequence: Sequence) -> Option<Sent> {
-        self.outstanding.remove(&sequence).map(|(_, what)| what)
+    pub(super) fn record_failure(&mut self, sequence: Sequence) -> Option<Sent> {
+        self.outstanding.remove(&sequence).map(|(_, request)| request)
     }
 
     /// The number and total size of the appends in flight.
     pub(super) fn in_flight(&self) -> (usize, usize) {
-        let appends = self.outstanding.values().filter_map(|(_, what)| match what {
+        let appends = self.outstanding.values().filter_map(|(_, request)| match request {
             Sent::Append { bytes, .. } => Some(*bytes),
             Sent::Heartbeat | Sent::Snapshot { .. } | Sent::TimeoutNow => None,
         });
-        appends.fold((0, 0), |(count, all), bytes| (count + 1, all + bytes))
+        appends.fold((0, 0), |(count, total), bytes| (count + 1, total + bytes))
     }
 
     /// The last entry in the snapshot in flight.
     pub(super) fn snapshot_in_flight(&self) -> Option<LogIndex> {
-        self.outstanding.values().find_map(|(_, what)| match what {
+        self.outstanding.values().find_map(|(_, request)| match request {
             Sent::Snapshot { last } => Some(last.index),
             Sent::Append { .. } | Sent::Heartbeat | Sent::TimeoutNow => None,
         })
     }
 
     pub(super) fn may_send_heartbeat(&self) -> bool {
-        self.outstanding.values().filter(|(_, what)| *what == Sent::Heartbeat).count() < HEARTBEATS_MAX
+        self.outstanding.values().filter(|(_, request)| *request == Sent::Heartbeat).count() < HEARTBEATS_MAX
     }
 
     /// Whether the follower reached, within `limit` and its replication time, the index that was last when the round began. Entries
     /// appended since do not count. A round spans several calls.
     pub(super) fn keeps_up(&mut self, last: LogIndex, now: Time, limit: Duration) -> bool {
-        let (end, began) = *self.round.get_or_insert((last, now));
+        let (end, start) = *self.round.get_or_insert((last, now));
         let ended = self.matched >= end;
         if ended {
             self.round = None;
         }
-        ended && now.since(began) <= limit + self.replication_time()
+        ended && now.since(start) <= limit + self.replication_time()
     }
 
     /// Restarts probing at `next`. Responses to earlier appends and snapshots are ignored.
     pub(super) fn probe_from(&mut self, next: LogIndex) {
         self.mode = Mode::Probe;
         self.next = next.max(self.matched.next());
-        self.outstanding.retain(|_, (_, what)| !matches!(what, Sent::Append { .. } | Sent::Snapshot { .. }));
+        self.outstanding
+            .retain(|_, (_, request)| !matches!(request, Sent::Append { .. } | Sent::Snapshot { .. }));
     }
 
     /// Advances the match index to `index`.

@@ -11,16 +11,16 @@ pub(super) fn reached_by_quorum<T: Ord + Copy>(
     let reached = |servers: &[Server]| {
         let voters = || servers.iter().filter(|server| server.suffrage == Suffrage::Voter).map(&value);
         // This runs for every response, so avoid allocating for up to nine voters.
-        let (mut few, mut many) = ([None; 9], Vec::new());
+        let (mut inline, mut heap) = ([None; 9], Vec::new());
         let count = voters().count();
-        let values = match few.get_mut(..count) {
+        let values = match inline.get_mut(..count) {
             Some(values) => {
                 values.iter_mut().zip(voters()).for_each(|(slot, value)| *slot = Some(value));
                 values
             }
             None => {
-                many.extend(voters().map(Some));
-                &mut many[..]
+                heap.extend(voters().map(Some));
+                &mut heap[..]
             }
         };
         values.sort_unstable_by(|a, b| b.cmp(a));
@@ -28,19 +28,25 @@ pub(super) fn reached_by_quorum<T: Ord + Copy>(
     };
     // `None` is less than any value, so a set without voters decides nothing.
     let found = configuration.quorum_sets().map(reached).min().flatten();
-    debug_assert!(found == by_counting(configuration, &value), "sorting and counting agree");
+    debug_assert!(found == reached_by_counting(configuration, &value), "sorting and counting agree");
     found
 }
 
 /// Naive reference implementation: the highest value that a majority of every voter set has reached.
-fn by_counting<T: Ord + Copy>(configuration: &Configuration, value: impl Fn(&Server) -> T) -> Option<T> {
-    let reached = |set: &[Server], least: T| {
+fn reached_by_counting<T: Ord + Copy>(
+    configuration: &Configuration,
+    value: impl Fn(&Server) -> T,
+) -> Option<T> {
+    let reached = |set: &[Server], threshold: T| {
         let voters = set.iter().filter(|server| server.suffrage == Suffrage::Voter);
-        let there = voters.clone().filter(|server| value(server) >= least).count();
-        2 * there > voters.count()
+        let count = voters.clone().filter(|server| value(server) >= threshold).count();
+        2 * count > voters.count()
     };
     let voters = configuration.quorum_sets().flatten().filter(|server| server.suffrage == Suffrage::Voter);
-    voters.map(&value).filter(|least| configuration.quorum_sets().all(|set| reached(set, *least))).max()
+    voters
+        .map(&value)
+        .filter(|threshold| configuration.quorum_sets().all(|set| reached(set, *threshold)))
+        .max()
 }
 
 /// Whether a quorum of the voters satisfies a condition.
@@ -56,10 +62,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_joint_configuration_needs_both_quorums() {
+    fn joint_configuration_needs_both_quorums() {
         let set = |ids: &str| ids.chars().map(|c| Server::voter(c.to_string(), format!("{c}:1"))).collect();
         let joint = Configuration::joint(set("cde"), set("abc"));
-        let holds = |yes: &str| has_quorum(&joint, |server| yes.contains(server.id.as_str()));
+        let holds = |ids: &str| has_quorum(&joint, |server| ids.contains(server.id.as_str()));
         assert!(holds("abde") && holds("cad"));
         assert!(!holds("abc") && !holds("cde") && !holds("de"));
     }
@@ -76,39 +82,42 @@ mod tests {
                     let n: u32 = server.id.as_str().parse().expect("a number");
                     assignment / 4_u64.pow(n.min(5)) % 4
                 };
-                assert_eq!(reached_by_quorum(&configuration, value), by_counting(&configuration, value));
+                assert_eq!(
+                    reached_by_quorum(&configuration, value),
+                    reached_by_counting(&configuration, value)
+                );
             }
         }
     }
 
-    fn voters(random: &mut Xoshiro256PlusPlus) -> Vec<Server> {
+    fn voters(rng: &mut Xoshiro256PlusPlus) -> Vec<Server> {
         let mut ids: Vec<usize> = (0..9).collect();
-        let count = random.random_range(1..=9);
+        let count = rng.random_range(1..=9);
         (0..count)
             .map(|_| {
-                let id = ids.swap_remove(random.random_range(0..ids.len())).to_string();
+                let id = ids.swap_remove(rng.random_range(0..ids.len())).to_string();
                 Server::voter(id.clone(), format!("{id}:1"))
             })
             .collect()
     }
 
     #[test]
-    fn agrees_with_counting_for_random_clusters_joint_ones_too() {
-        let mut random = Xoshiro256PlusPlus::seed_from_u64(7);
+    fn agrees_with_counting_for_random_joint_clusters() {
+        let mut rng = Xoshiro256PlusPlus::seed_from_u64(7);
         for round in 0..10_000 {
-            let mut new = voters(&mut random);
+            let mut new = voters(&mut rng);
             let configuration = if round % 2 == 0 {
                 new.push(Server::nonvoter("x", "x:1"));
                 Configuration::new(new)
             } else {
-                Configuration::joint(new, voters(&mut random))
+                Configuration::joint(new, voters(&mut rng))
             };
-            let acks: [u64; 10] = std::array::from_fn(|_| random.random_range(0..5));
+            let acks: [u64; 10] = std::array::from_fn(|_| rng.random_range(0..5));
             let value = |server: &Server| acks[server.id.as_str().parse::<usize>().unwrap_or(9)];
             let found = reached_by_quorum(&configuration, value);
-            assert_eq!(found, by_counting(&configuration, value), "{configuration:?} with {acks:?}");
-            let has = |least: u64| has_quorum(&configuration, |server| value(server) >= least);
-            assert!((0..6).all(|least| has(least) == (found >= Some(least))));
+            assert_eq!(found, reached_by_counting(&configuration, value), "{configuration:?} with {acks:?}");
+            let is_reached = |threshold: u64| has_quorum(&configuration, |server| value(server) >= threshold);
+            assert!((0..6).all(|threshold| is_reached(threshold) == (found >= Some(threshold))));
         }
     }
 }

@@ -19,7 +19,7 @@ impl RaftCore {
         if matches!(self.role, RoleState::Leader(_)) {
             self.on_verify_leader(request);
         } else {
-            self.ask_leader_to_read(request);
+            self.queue_follower_read(request);
         }
     }
 
@@ -80,15 +80,15 @@ impl RaftCore {
         }
         let RoleState::Leader(leader) = &mut self.role else { return };
         leader.read_round = None;
-        let of_the_round = |read: &&PendingRead| read.after.is_some_and(|after| after <= round);
-        let count = leader.reads.iter().take_while(of_the_round).count();
+        let in_round = |read: &&PendingRead| read.after.is_some_and(|after| after <= round);
+        let count = leader.reads.iter().take_while(in_round).count();
         let confirmed: Vec<PendingRead> = leader.reads.drain(..count).collect();
         for PendingRead { reader, index, .. } in confirmed {
             match reader {
                 Reader::Client(request) => {
                     self.out.push(Effect::Resolve { request, outcome: Outcome::Read { index } });
                 }
-                Reader::Peer(reply) => self.answer_read_index(reply, Some(index)),
+                Reader::Peer(reply) => self.respond_to_read_index(reply, Some(index)),
             }
         }
         self.start_read_round();

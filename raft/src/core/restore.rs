@@ -7,7 +7,7 @@
 //! quorum to have the snapshot. No reads are served until then.
 //!
 //! A leader that fails earlier may be left with state that the others lack. [`RaftCore::contradicts_base`]
-//! keeps it from acknowledging their entries as matching, and [`RaftCore::shares_history`] from serving reads
+//! keeps it from acknowledging their entries as matching, and [`RaftCore::matches_leader_log`] from serving reads
 //! from that state. The next section describes how it recovers.
 //!
 //! While the snapshot is being stored, a restart may already load it and discard the log. So until the driver
@@ -72,7 +72,7 @@ pub(super) struct Restore {
     /// has.
     installed: LogIndex,
     /// The latest term in which the log was verified to match the leader's.
-    agreed: Term,
+    matched_term: Term,
 }
 
 impl Restore {
@@ -82,7 +82,7 @@ impl Restore {
             diverged_in: Term(0),
             abandoned: EntryId::default(),
             installed,
-            agreed: Term(0),
+            matched_term: Term(0),
         }
     }
 
@@ -117,7 +117,7 @@ impl RaftCore {
             return;
         }
         if let Some(leader) = self.leader_mut() {
-            leader.restore_asked = Some((request, above));
+            leader.restore_requested = Some((request, above));
         }
         self.begin_restore();
     }
@@ -125,15 +125,15 @@ impl RaftCore {
     /// When the requested restore may begin; `None` if there is none.
     pub(super) fn restore_due(&self) -> Option<Time> {
         let RoleState::Leader(leader) = &self.role else { return None };
-        leader.restore_asked.map(|_| self.lease.reads_granted_until())
+        leader.restore_requested.map(|_| self.lease.reads_granted_until())
     }
 
     pub(super) fn begin_restore(&mut self) {
         if self.restore_due().is_none_or(|due| due > self.now) {
             return;
         }
-        let asked = self.leader_mut().and_then(|leader| leader.restore_asked.take());
-        let Some((request, above)) = asked else { return };
+        let requested = self.leader_mut().and_then(|leader| leader.restore_requested.take());
+        let Some((request, above)) = requested else { return };
         let index = LogIndex(self.log.last().index.max(above).0.saturating_add(1));
         if index.0 > INDEX_MAX {
             self.refuse(request, Refusal::RestoreFailed);
@@ -155,12 +155,12 @@ impl RaftCore {
     /// If leadership was lost in the meantime the restore is rejected, and this server stays fenced until the
     /// snapshot is deleted from disk.
     pub(super) fn on_restore_stored(&mut self, request: RequestId, last: EntryId, size: Option<u64>) {
-        let leads = matches!(self.role, RoleState::Leader(_)) && last.term == self.hard_state.term;
-        let refusal = if leads { Refusal::RestoreFailed } else { self.not_leader() };
+        let is_leader = matches!(self.role, RoleState::Leader(_)) && last.term == self.hard_state.term;
+        let refusal = if is_leader { Refusal::RestoreFailed } else { self.not_leader() };
         let storing = self.restore.storing.take_if(|storing| storing.meta.last == last);
         match (storing, size) {
-            (Some(Storing { meta, .. }), Some(size)) if leads => {
-                self.take_restored(request, SnapshotMeta { size, ..meta });
+            (Some(Storing { meta, .. }), Some(size)) if is_leader => {
+                self.install_restored_snapshot(request, SnapshotMeta { size, ..meta });
             }
             (Some(storing), Some(_)) => {
                 self.restore.storing = Some(Storing { refused: true, ..storing });
@@ -178,16 +178,16 @@ impl RaftCore {
 
     /// Whether a restart might load an external snapshot that is not this server's state, and discard the
     /// log.
-    pub(super) fn is_storing(&self) -> bool {
+    pub(super) fn is_storing_restore(&self) -> bool {
         self.restore.storing.is_some()
     }
 
-    fn take_restored(&mut self, request: RequestId, meta: SnapshotMeta) {
+    fn install_restored_snapshot(&mut self, request: RequestId, meta: SnapshotMeta) {
         let last = meta.last;
         self.reset_log(last);
         self.commit = last.index;
         self.configurations.replace(&meta);
-        self.start_from(&meta);
+        self.set_origin_snapshot(&meta);
         self.restore.installed = last.index;
         self.notify_configuration();
         self.out.push(Effect::Restore { meta });
@@ -235,15 +235,15 @@ impl RaftCore {
     pub(super) fn restore_state_machine(&mut self, meta: SnapshotMeta) {
         self.notify_configuration();
         self.restore.installed = meta.last.index;
-        self.drop_overtaken_reads();
+        self.reject_superseded_reads();
         self.out.push(Effect::Restore { meta });
-        self.note_agreement();
+        self.record_log_match();
     }
 
     /// Records that the log matches the leader's at or after the start of both. Forgets an abandoned restore
     /// once the log ends in a newer entry.
-    pub(super) fn note_agreement(&mut self) {
-        self.restore.agreed = self.hard_state.term;
+    pub(super) fn record_log_match(&mut self) {
+        self.restore.matched_term = self.hard_state.term;
         if self.log.last() >= self.restore.abandoned {
             self.restore.abandoned = EntryId::default();
         }
@@ -252,8 +252,8 @@ impl RaftCore {
 
     /// Whether the local state is known to match the leader's log, so that the leader's indexes are valid
     /// here.
-    pub(super) fn shares_history(&self) -> bool {
-        self.restore.agreed == self.hard_state.term
+    pub(super) fn matches_leader_log(&self) -> bool {
+        self.restore.matched_term == self.hard_state.term
     }
 
     /// Handles entries that diverge from the compacted prefix of the log.
@@ -285,8 +285,8 @@ impl RaftCore {
     /// state machine has finished applying that state.
     #[must_use]
     pub fn should_roll_back(&self, last: EntryId) -> bool {
-        let shown = self.restore.diverged_in == self.hard_state.term || self.contradicts_base(last);
-        shown
+        let diverged = self.restore.diverged_in == self.hard_state.term || self.contradicts_base(last);
+        diverged
             && self.may_hold_uncommitted_restore()
             && self.applied == self.commit
             && last.index <= self.commit
@@ -301,7 +301,7 @@ impl RaftCore {
         self.commit = to.index;
         // Nothing counts as applied until the driver reports it.
         self.applied = LogIndex::ZERO;
-        self.start_from(&meta);
+        self.set_origin_snapshot(&meta);
         self.configurations = Configurations::recompute(Some(&meta), &[], &self.log);
         self.restore_state_machine(meta);
         self.acknowledge_snapshot(reply);
@@ -322,7 +322,7 @@ impl RaftCore {
     /// Records that a follower has diverged, and resets its match index. Its earlier acknowledgements were
     /// for entries that it had compacted and assumed committed, or a crash has since reverted it to the
     /// diverged state.
-    pub(super) fn note_follower_divergence(
+    pub(super) fn record_follower_divergence(
         &mut self,
         from: &ServerId,
         sequence: Sequence,
@@ -332,8 +332,8 @@ impl RaftCore {
         let Some(progress) = self.leader_mut().and_then(|leader| leader.followers.get_mut(from)) else {
             return;
         };
-        if !success && features.contains(Features::DIVERGED) && progress.awaits(sequence) {
-            progress.divergence = Divergence::WantsSnapshot;
+        if !success && features.contains(Features::DIVERGED) && progress.is_outstanding(sequence) {
+            progress.divergence = Divergence::NeedsSnapshot;
             progress.matched = LogIndex::ZERO;
         }
     }

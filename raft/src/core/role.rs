@@ -33,7 +33,8 @@ pub(super) struct Candidate {
     pub(super) pre_vote: bool,
     /// The servers that granted their vote, with their incarnations.
     pub(super) granted: BTreeMap<ServerId, Incarnation>,
-    pub(super) asked: BTreeMap<Sequence, ServerId>,
+    /// The recipient of each request of this round.
+    pub(super) requested: BTreeMap<Sequence, ServerId>,
     /// For a pre-vote round: the election of the current term, whose votes still count.
     pub(super) election: Option<Box<Self>>,
 }
@@ -58,7 +59,7 @@ pub(super) struct Leader {
     pub(super) catch_up: Option<CatchUp>,
     pub(super) transfer: Option<Transfer>,
     /// A restore that has not started yet, and the index that its snapshot must exceed.
-    pub(super) restore_asked: Option<(RequestId, LogIndex)>,
+    pub(super) restore_requested: Option<(RequestId, LogIndex)>,
     pub(super) restoring: Option<Restoring>,
     pub(super) reads: VecDeque<PendingRead>,
     /// The first sequence number of the read round in progress.

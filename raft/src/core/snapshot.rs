@@ -3,7 +3,7 @@
 use raft_types::{EntryId, ServerId};
 
 use super::RaftCore;
-use super::follower::Claim;
+use super::follower::RequestHeader;
 use super::io::{Effect, ReplyToken, Sequence};
 use super::message::{Features, Request, Response, SnapshotMeta};
 use super::progress::{Divergence, Mode, Progress, Sent};
@@ -18,7 +18,7 @@ impl RaftCore {
     /// Whether a follower responds, and only a snapshot can bring it up to date.
     pub(super) fn needs_snapshot(&self, progress: &Progress) -> bool {
         let is_behind =
-            progress.next <= self.log.base().index || progress.divergence == Divergence::WantsSnapshot;
+            progress.next <= self.log.base().index || progress.divergence == Divergence::NeedsSnapshot;
         is_behind && progress.acknowledged > Sequence(0) && self.is_responsive(progress)
     }
 
@@ -48,10 +48,10 @@ impl RaftCore {
         if is_needed {
             progress.transfer = Some(meta.last.index);
         }
-        progress.sent(sequence, now, Sent::Snapshot { last: meta.last });
+        progress.record_sent(sequence, now, Sent::Snapshot { last: meta.last });
         let to = progress.peer.clone();
-        let (request, regard) = (Request::InstallSnapshot { term, meta }, self.regard(id));
-        self.out.push(Effect::Send { to, sequence, request, regard });
+        let (request, expected_peer) = (Request::InstallSnapshot { term, meta }, self.expected_peer(id));
+        self.out.push(Effect::Send { to, sequence, request, regard: expected_peer });
     }
 
     /// Whether the follower has advertised that it can resume a snapshot transfer from a byte offset.
@@ -65,7 +65,7 @@ impl RaftCore {
         let Some(progress) = self.leader_mut().and_then(|leader| leader.followers.get_mut(from)) else {
             return;
         };
-        let Some(Sent::Snapshot { last }) = progress.answered(sequence) else { return };
+        let Some(Sent::Snapshot { last }) = progress.record_response(sequence) else { return };
         if success {
             progress.divergence.snapshot_installed();
             progress.matched_through(last.index);
@@ -93,18 +93,18 @@ impl RaftCore {
     ///
     /// Later entries are kept only if the log contains the snapshot's last entry; otherwise they conflict
     /// with the leader's log (Raft paper, figure 13, rules 6 and 7).
-    pub(super) fn on_install_snapshot(&mut self, claim: Claim, meta: SnapshotMeta) {
-        let reply = claim.reply;
+    pub(super) fn on_install_snapshot(&mut self, header: RequestHeader, meta: SnapshotMeta) {
+        let reply = header.reply;
         let incarnation = self.hard_state.incarnation;
         let refusal = Response::InstallSnapshot { term: self.hard_state.term, success: false, incarnation };
-        if !meta.is_valid_in(claim.term) {
+        if !meta.is_valid_in(header.term) {
             self.respond_after_hard_state(reply, refusal);
             return;
         }
-        if !self.follow(claim, refusal) {
+        if !self.follow(header, refusal) {
             return;
         }
-        if self.is_storing() {
+        if self.is_storing_restore() {
             // A restore is being stored, so a snapshot acknowledged now could be lost on restart.
             self.out.push(Effect::Ignore { reply });
             return;
@@ -113,8 +113,8 @@ impl RaftCore {
             self.roll_back_to_snapshot(meta, reply);
             return;
         }
-        let other = self.log.term_at(meta.last.index).is_some_and(|term| term != meta.last.term);
-        if meta.last.index <= self.commit && (other || self.contradicts_base(meta.last)) {
+        let term_differs = self.log.term_at(meta.last.index).is_some_and(|term| term != meta.last.term);
+        if meta.last.index <= self.commit && (term_differs || self.contradicts_base(meta.last)) {
             // The snapshot conflicts with committed entries, which no leader of this cluster would send.
             self.out.push(Effect::Ignore { reply });
             return;
@@ -125,7 +125,7 @@ impl RaftCore {
             }
             self.commit = meta.last.index;
             self.configurations.replace(&meta);
-            self.start_from(&meta);
+            self.set_origin_snapshot(&meta);
             self.compact();
             self.restore_state_machine(meta);
         }

@@ -263,7 +263,7 @@ impl RaftCore {
                 .append_latency
                 .get()
                 .zip(round_trip)
-                .map(|(both, link)| both.saturating_sub(link)),
+                .map(|(total, network)| total.saturating_sub(network)),
         }
     }
 }

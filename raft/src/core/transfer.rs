@@ -62,8 +62,9 @@ impl RaftCore {
     /// its vote. Writes wait meanwhile, so it is bounded.
     fn transfer_phase(&self, target: &ServerId) -> Duration {
         let RoleState::Leader(leader) = &self.role else { return Duration::ZERO };
-        let theirs = leader.followers.get(target).map_or(Duration::ZERO, Progress::replication_time);
-        theirs.min(self.config.disk_stall_limit)
+        let replication_time =
+            leader.followers.get(target).map_or(Duration::ZERO, Progress::replication_time);
+        replication_time.min(self.config.disk_stall_limit)
     }
 
     /// Delays the next campaign of a leader that steps down for its successor, which may need the slowest follower's vote.
@@ -97,19 +98,19 @@ impl RaftCore {
     pub(super) fn send_timeout_now(&mut self, to: &ServerId) -> Sequence {
         let sequence = self.take_sequence();
         let (now, term) = (self.now, self.hard_state.term);
-        self.lease.give_up();
+        self.lease.revoke();
         let Some(leader) = self.leader_mut() else { return sequence };
         let Some(progress) = leader.followers.get_mut(to) else { return sequence };
-        progress.sent(sequence, now, Sent::TimeoutNow);
+        progress.record_sent(sequence, now, Sent::TimeoutNow);
         let to = progress.peer.clone();
         let request = Request::TimeoutNow { term: Some(term) };
-        let regard = self.regard(&to.id);
-        self.out.push(Effect::Send { to, sequence, request, regard });
+        let expected_peer = self.expected_peer(&to.id);
+        self.out.push(Effect::Send { to, sequence, request, regard: expected_peer });
         sequence
     }
 
     /// Marks the transfer as successful if its target appears in a higher term after `TimeoutNow` was sent.
-    pub(super) fn note_takeover(&mut self, from: &ServerId, term: Term) {
+    pub(super) fn record_takeover(&mut self, from: &ServerId, term: Term) {
         let newer = term > self.hard_state.term;
         if let Some(transfer) = self.leader_mut().and_then(|leader| leader.transfer.as_mut()) {
             transfer.taken_over |= newer && transfer.timeout_now.is_some() && transfer.target == *from;
@@ -128,27 +129,27 @@ impl RaftCore {
     /// Handles a failure to send `TimeoutNow`.
     pub(super) fn on_timeout_now_failed(&mut self, sequence: Sequence) {
         // Ignore failures from an earlier transfer.
-        let of_this_one = |leader: &mut super::role::Leader| {
+        let is_current_transfer = |leader: &mut super::role::Leader| {
             leader.transfer.as_ref().is_some_and(|transfer| transfer.timeout_now == Some(sequence))
         };
-        if self.leader_mut().is_some_and(of_this_one) {
+        if self.leader_mut().is_some_and(is_current_transfer) {
             self.fail_transfer();
         }
     }
 
     pub(super) fn fail_transfer(&mut self) {
         if let Some(transfer) = self.leader_mut().and_then(|leader| leader.transfer.take()) {
-            self.answer_transfer(transfer.request, Outcome::Refused(Refusal::TransferFailed));
+            self.resolve_transfer(transfer.request, Outcome::Refused(Refusal::TransferFailed));
         }
     }
 
-    pub(super) fn answer_transfer(&mut self, request: Option<RequestId>, outcome: Outcome) {
+    pub(super) fn resolve_transfer(&mut self, request: Option<RequestId>, outcome: Outcome) {
         self.out.extend(request.map(|request| Effect::Resolve { request, outcome }));
     }
 
     pub(super) fn on_timeout_now_response(&mut self, from: &ServerId, sequence: Sequence) {
         if let Some(progress) = self.leader_mut().and_then(|leader| leader.followers.get_mut(from)) {
-            progress.answered(sequence);
+            progress.record_response(sequence);
         }
     }
 
@@ -156,9 +157,9 @@ impl RaftCore {
     /// server may campaign. With lease reads, a request without a term is ignored, because it may predate the
     /// current lease.
     pub(super) fn on_timeout_now(&mut self, from: &Peer, term: Option<Term>, reply: ReplyToken) {
-        let of_this_term = term.map_or(!self.config.lease_reads, |term| term == self.hard_state.term);
-        let of_the_leader = self.leader.as_ref().is_some_and(|leader| leader.id == from.id);
-        if of_this_term && of_the_leader && self.may_campaign() && !matches!(self.role, RoleState::Leader(_))
+        let in_current_term = term.map_or(!self.config.lease_reads, |term| term == self.hard_state.term);
+        let from_leader = self.leader.as_ref().is_some_and(|leader| leader.id == from.id);
+        if in_current_term && from_leader && self.may_campaign() && !matches!(self.role, RoleState::Leader(_))
         {
             self.out.push(Effect::Respond { reply, response: Response::TimeoutNow });
             self.campaign(true);

@@ -147,12 +147,12 @@ mod tests {
     use super::*;
     use crate::core::ReplyToken;
 
-    fn probe(n: u64) -> Effect {
+    fn effect_for(n: u64) -> Effect {
         Effect::Ignore { reply: ReplyToken(n) }
     }
 
     #[test]
-    fn a_completion_that_comes_after_a_truncation_makes_nothing_durable_above_it() {
+    fn completion_after_truncation_skips_truncated_entries() {
         let mut writes = Writes::new(LogIndex(9));
         writes.pending();
         writes.mark_entries(LogIndex(10));
@@ -167,19 +167,19 @@ mod tests {
     }
 
     #[test]
-    fn effects_wait_for_the_write_they_rest_on() {
+    fn effects_wait_for_their_write() {
         let mut writes = Writes::new(LogIndex(0));
         writes.pending();
         writes.mark_hard_state();
-        assert!(writes.after_hard_state(probe(1)).is_none());
+        assert!(writes.after_hard_state(effect_for(1)).is_none());
         writes.flush(Time::ZERO, LogIndex(0), LogIndex::ZERO);
         writes.pending();
         writes.mark_entries(LogIndex(1));
-        assert!(writes.after_entries(LogIndex(1), probe(2)).is_none());
+        assert!(writes.after_entries(LogIndex(1), effect_for(2)).is_none());
         writes.flush(Time::ZERO, LogIndex(1), LogIndex::ZERO);
         assert_eq!(writes.persisted(WriteId(1), Time::ZERO).len(), 1);
-        assert!(writes.after_hard_state(probe(3)).is_some());
+        assert!(writes.after_hard_state(effect_for(3)).is_some());
         assert_eq!(writes.persisted(WriteId(2), Time::ZERO).len(), 1);
-        assert!(writes.after_entries(LogIndex(1), probe(4)).is_some());
+        assert!(writes.after_entries(LogIndex(1), effect_for(4)).is_some());
     }
 }

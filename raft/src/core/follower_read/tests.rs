@@ -7,7 +7,7 @@ use crate::core::{Entry, EntryKind, HardState, Input, Persisted, SnapshotMeta};
 
 use super::*;
 
-/// `b` of three voters, in term 5 with two entries, of which one is known to be committed.
+/// Server `b` of three voters, in term 5. It has two entries, and knows that the first is committed.
 struct Follower {
     core: RaftCore,
     now: Time,
@@ -30,9 +30,10 @@ impl Follower {
         };
         let (me, config) = (Peer::new("b", "b:1"), Config::default());
         let core = RaftCore::restore(me, &config, 1, Time::ZERO, persisted, &mut Vec::new());
-        let mut follower = Self { core: core.expect("a sound disk"), now: Time::from_millis(1), tokens: 0 };
-        follower.hears("a", 5, Features::OURS);
-        follower.learns(1);
+        let mut follower =
+            Self { core: core.expect("valid persisted state"), now: Time::from_millis(1), tokens: 0 };
+        follower.heartbeat("a", 5, Features::OURS);
+        follower.learn_commit(1);
         follower
     }
 
@@ -49,44 +50,44 @@ impl Follower {
         effects
     }
 
-    fn asked(&mut self, from: &str, request: Request) -> Vec<Effect> {
+    fn receive(&mut self, from: &str, request: Request) -> Vec<Effect> {
         self.tokens += 1;
         let reply = ReplyToken(self.tokens);
         let from = Peer::new(from, format!("{from}:1"));
         self.step(Input::Request { from, request, reply, regard: None })
     }
 
-    fn hears(&mut self, leader: &str, term: u64, features: Features) -> Vec<Effect> {
-        self.asked(leader, Request::Heartbeat { term: Term(term), features })
+    fn heartbeat(&mut self, leader: &str, term: u64, features: Features) -> Vec<Effect> {
+        self.receive(leader, Request::Heartbeat { term: Term(term), features })
     }
 
-    /// The leader tells the commit index.
-    fn learns(&mut self, commit: u64) -> Vec<Effect> {
+    /// Delivers an empty append that carries the commit index.
+    fn learn_commit(&mut self, commit: u64) -> Vec<Effect> {
         let (prev, commit) = (EntryId::new(5, 2), LogIndex(commit));
-        self.asked("a", Request::Append { term: Term(5), prev, entries: Vec::new(), commit })
+        self.receive("a", Request::Append { term: Term(5), prev, entries: Vec::new(), commit })
     }
 
     fn read(&mut self, request: u64) -> Vec<Effect> {
         self.step(Input::Read { request: RequestId(request) })
     }
 
-    fn answer(&mut self, sequence: Sequence, index: Option<u64>) -> Vec<Effect> {
+    fn respond(&mut self, sequence: Sequence, index: Option<u64>) -> Vec<Effect> {
         let response = Response::ReadIndex { term: Term(5), index: index.map(LogIndex) };
         self.step(Input::Response { from: "a".into(), sequence, response })
     }
 }
 
-fn sent(effects: &[Effect]) -> Option<Sequence> {
+fn sent_request(effects: &[Effect]) -> Option<Sequence> {
     effects.iter().find_map(|effect| match effect {
         Effect::Send { to, sequence, request: Request::ReadIndex, .. } => {
-            assert_eq!(to.id, "a".into(), "the leader is asked");
+            assert_eq!(to.id, "a".into(), "the request should go to the leader");
             Some(*sequence)
         }
         _ => None,
     })
 }
 
-fn ended(effects: &[Effect]) -> Vec<(u64, Outcome)> {
+fn resolved(effects: &[Effect]) -> Vec<(u64, Outcome)> {
     let outcome = |effect: &Effect| match effect {
         Effect::Resolve { request, outcome } => Some((request.0, outcome.clone())),
         _ => None,
@@ -103,188 +104,191 @@ fn refused(request: u64, refusal: Refusal) -> (u64, Outcome) {
 }
 
 #[test]
-fn a_read_is_served_once_what_the_leader_had_committed_is_here() {
+fn read_waits_for_local_commit_of_read_index() {
     let mut follower = Follower::new();
-    let asked = sent(&follower.read(1)).expect("asked at once");
-    assert_eq!(ended(&follower.answer(asked, Some(2))), [], "it is not known to be committed here");
-    assert_eq!(ended(&follower.learns(2)), [served(1, 2)]);
-    assert_eq!(ended(&follower.answer(asked, Some(2))), [], "the answer came before");
+    let sequence = sent_request(&follower.read(1)).expect("a read index request");
+    assert_eq!(resolved(&follower.respond(sequence, Some(2))), [], "index 2 is not committed here yet");
+    assert_eq!(resolved(&follower.learn_commit(2)), [served(1, 2)]);
+    assert_eq!(resolved(&follower.respond(sequence, Some(2))), [], "a duplicate response is ignored");
 }
 
 #[test]
-fn reads_that_come_while_a_request_is_on_its_way_share_the_next_one() {
+fn reads_share_next_request_while_one_is_pending() {
     let mut follower = Follower::new();
-    let first = sent(&follower.read(1)).expect("asked at once");
-    assert_eq!(sent(&follower.read(2)), None);
-    assert_eq!(sent(&follower.read(3)), None);
-    let effects = follower.answer(first, Some(1));
-    assert_eq!(ended(&effects), [served(1, 1)]);
-    let second = sent(&effects).expect("for both");
-    assert_eq!(ended(&follower.answer(first, Some(1))), [], "an old answer confirms nothing");
-    assert_eq!(ended(&follower.answer(second, Some(1))), [served(2, 1), served(3, 1)]);
+    let first = sent_request(&follower.read(1)).expect("a read index request");
+    assert_eq!(sent_request(&follower.read(2)), None);
+    assert_eq!(sent_request(&follower.read(3)), None);
+    let effects = follower.respond(first, Some(1));
+    assert_eq!(resolved(&effects), [served(1, 1)]);
+    let second = sent_request(&effects).expect("one request for both reads");
+    assert_eq!(resolved(&follower.respond(first, Some(1))), [], "a stale response confirms nothing");
+    assert_eq!(resolved(&follower.respond(second, Some(1))), [served(2, 1), served(3, 1)]);
 }
 
 #[test]
-fn a_leader_that_does_not_say_that_it_knows_the_call_is_not_asked() {
+fn read_fails_if_leader_lacks_read_index_support() {
     let mut follower = Follower::new();
-    follower.hears("a", 5, Features(0));
+    follower.heartbeat("a", 5, Features(0));
     let effects = follower.read(1);
-    assert_eq!(sent(&effects), None);
+    assert_eq!(sent_request(&effects), None);
     let leader = Peer::new("a", "a:1");
-    assert_eq!(ended(&effects), [refused(1, Refusal::ReadNotSpoken { leader })]);
-    // What the last leader could do says nothing of the next.
+    assert_eq!(resolved(&effects), [refused(1, Refusal::ReadNotSpoken { leader })]);
+    // The previous leader's features do not carry over to the next.
     let mut follower = Follower::new();
     let term = Term(6);
     let prev = EntryId::new(5, 2);
-    follower.asked("c", Request::Append { term, prev, entries: Vec::new(), commit: LogIndex(1) });
+    follower.receive("c", Request::Append { term, prev, entries: Vec::new(), commit: LogIndex(1) });
     let leader = Peer::new("c", "c:1");
-    assert_eq!(sent(&follower.read(1)), None);
-    assert_eq!(ended(&follower.hears("c", 6, Features(0))), [refused(1, Refusal::ReadNotSpoken { leader })]);
+    assert_eq!(sent_request(&follower.read(1)), None);
+    assert_eq!(
+        resolved(&follower.heartbeat("c", 6, Features(0))),
+        [refused(1, Refusal::ReadNotSpoken { leader })]
+    );
 }
 
 #[test]
-fn every_read_ends_when_the_leader_says_no_changes_or_is_not_reached() {
-    let no = Refusal::ReadUnconfirmed;
+fn read_fails_on_rejection_send_failure_or_leader_change() {
+    let unconfirmed = Refusal::ReadUnconfirmed;
     let mut follower = Follower::new();
-    let asked = sent(&follower.read(1)).expect("asked");
+    let sequence = sent_request(&follower.read(1)).expect("a read index request");
     follower.read(2);
-    let effects = follower.answer(asked, None);
-    assert_eq!(ended(&effects), [refused(1, no.clone())]);
-    let asked = sent(&effects).expect("the second waited for its own request");
-    let effects = follower.step(Input::SendFailed { to: "a".into(), sequence: asked });
-    assert_eq!((ended(&effects), sent(&effects)), (vec![refused(2, no)], None));
+    let effects = follower.respond(sequence, None);
+    assert_eq!(resolved(&effects), [refused(1, unconfirmed.clone())]);
+    let sequence = sent_request(&effects).expect("a separate request for the second read");
+    let effects = follower.step(Input::SendFailed { to: "a".into(), sequence });
+    assert_eq!((resolved(&effects), sent_request(&effects)), (vec![refused(2, unconfirmed)], None));
 
-    let asked = sent(&follower.read(3)).expect("asked");
-    let effects = follower.hears("c", 6, Features::OURS);
-    assert_eq!(ended(&effects), [refused(3, Refusal::NotLeader { leader: None })]);
-    assert_eq!(ended(&follower.answer(asked, Some(1))), [], "it ended before");
+    let sequence = sent_request(&follower.read(3)).expect("a read index request");
+    let effects = follower.heartbeat("c", 6, Features::OURS);
+    assert_eq!(resolved(&effects), [refused(3, Refusal::NotLeader { leader: None })]);
+    assert_eq!(resolved(&follower.respond(sequence, Some(1))), [], "the read was already rejected");
 }
 
 #[test]
-fn a_read_that_nobody_answers_or_whose_index_does_not_come_ends_in_time() {
+fn read_times_out_without_response_or_entries() {
     let mut follower = Follower::new();
-    let asked = sent(&follower.read(1)).expect("asked");
-    follower.answer(asked, Some(9));
+    let sequence = sent_request(&follower.read(1)).expect("a read index request");
+    follower.respond(sequence, Some(9));
     follower.now = follower.now + Duration::from_millis(100);
-    let lost = sent(&follower.read(2)).expect("asked");
+    let lost = sent_request(&follower.read(2)).expect("a read index request");
     let limit = Config::default().election_timeout * 2;
-    let mut ends = Vec::new();
-    // The leader goes on: it is heard, and nothing else comes.
+    let mut outcomes = Vec::new();
+    // The leader sends only heartbeats.
     for _ in 0..100 {
         follower.now = follower.now + limit / 40;
-        ends.extend(ended(&follower.hears("a", 5, Features::OURS)));
+        outcomes.extend(resolved(&follower.heartbeat("a", 5, Features::OURS)));
     }
-    assert_eq!(ends, [refused(1, Refusal::ReadUnconfirmed), refused(2, Refusal::ReadUnconfirmed)]);
-    let asked = sent(&follower.read(3)).expect("a lost request keeps nobody from asking again");
-    assert_eq!(ended(&follower.answer(lost, Some(1))), [], "that one is over");
-    assert_eq!(ended(&follower.answer(asked, Some(1))), [served(3, 1)]);
+    assert_eq!(outcomes, [refused(1, Refusal::ReadUnconfirmed), refused(2, Refusal::ReadUnconfirmed)]);
+    let sequence = sent_request(&follower.read(3)).expect("a new request after the lost one");
+    assert_eq!(resolved(&follower.respond(lost, Some(1))), [], "the expired request is ignored");
+    assert_eq!(resolved(&follower.respond(sequence, Some(1))), [served(3, 1)]);
 }
 
 #[test]
-fn the_core_asks_to_be_woken_when_a_read_must_end() {
+fn next_wake_includes_read_deadline() {
     let mut follower = Follower::new();
-    let asked = sent(&follower.read(1)).expect("asked");
-    follower.answer(asked, Some(9));
+    let sequence = sent_request(&follower.read(1)).expect("a read index request");
+    follower.respond(sequence, Some(9));
     for _ in 0..100 {
         follower.now = follower.core.next_wake();
-        let ends = ended(&follower.step(Input::Tick));
-        if !ends.is_empty() {
-            assert_eq!(ends, [refused(1, Refusal::ReadUnconfirmed)]);
+        let outcomes = resolved(&follower.step(Input::Tick));
+        if !outcomes.is_empty() {
+            assert_eq!(outcomes, [refused(1, Refusal::ReadUnconfirmed)]);
             assert!(follower.now <= Time::from_millis(1) + Config::default().election_timeout * 2);
             return;
         }
     }
-    panic!("the read never ends");
+    panic!("the read never timed out");
 }
 
 #[test]
-fn a_failed_store_ends_reads_in_every_state() {
+fn storage_failure_rejects_all_pending_reads() {
     let mut follower = Follower::new();
-    let asked = sent(&follower.read(1)).expect("asked");
-    follower.answer(asked, Some(9));
+    let sequence = sent_request(&follower.read(1)).expect("a read index request");
+    follower.respond(sequence, Some(9));
     follower.read(2);
     follower.read(3);
-    let mut ends = ended(&follower.step(Input::StorageFailed));
-    ends.sort_by_key(|(request, _)| *request);
-    assert_eq!(ends.iter().map(|(request, _)| *request).collect::<Vec<_>>(), [1, 2, 3]);
-    assert!(ends.iter().all(|(_, outcome)| matches!(outcome, Outcome::Refused(_))));
+    let mut outcomes = resolved(&follower.step(Input::StorageFailed));
+    outcomes.sort_by_key(|(request, _)| *request);
+    assert_eq!(outcomes.iter().map(|(request, _)| *request).collect::<Vec<_>>(), [1, 2, 3]);
+    assert!(outcomes.iter().all(|(_, outcome)| matches!(outcome, Outcome::Refused(_))));
 }
 
 #[test]
-fn no_more_reads_wait_than_fit() {
+fn pending_reads_are_bounded() {
     let mut follower = Follower::new();
     for request in 0..READS_MAX as u64 {
-        assert_eq!(ended(&follower.read(request)), []);
+        assert_eq!(resolved(&follower.read(request)), []);
     }
-    assert_eq!(ended(&follower.read(1 << 40)), [refused(1 << 40, Refusal::Overloaded)]);
+    assert_eq!(resolved(&follower.read(1 << 40)), [refused(1 << 40, Refusal::Overloaded)]);
 }
 
 #[test]
-fn who_does_not_lead_says_no_at_once() {
+fn non_leader_rejects_read_index_request() {
     let mut follower = Follower::new();
-    let effects = follower.asked("c", Request::ReadIndex);
-    let says_no = |effect: &Effect| {
+    let effects = follower.receive("c", Request::ReadIndex);
+    let is_rejection = |effect: &Effect| {
         matches!(effect, Effect::Respond { response: Response::ReadIndex { index: None, .. }, .. })
     };
-    assert!(effects.iter().any(says_no), "{effects:?}");
+    assert!(effects.iter().any(is_rejection), "{effects:?}");
     assert_eq!(follower.core.leader().map(|leader| leader.id.clone()), Some("a".into()));
 }
 
-/// A snapshot may be one from outside that no quorum has: what was confirmed for the state before says
-/// nothing about it.
+/// The snapshot may be an external one that no quorum has, so a read index for the previous state does not apply.
 #[test]
-fn reads_confirmed_below_an_installed_snapshot_are_not_served_from_it() {
+fn installed_snapshot_rejects_reads_below_its_index() {
     let mut follower = Follower::new();
-    let waiting = sent(&follower.read(1)).expect("asked at once");
-    assert_eq!(ended(&follower.answer(waiting, Some(2))), [], "it is not known to be committed here");
-    let asked = sent(&follower.read(2)).expect("asked at once");
+    let first = sent_request(&follower.read(1)).expect("a read index request");
+    assert_eq!(resolved(&follower.respond(first, Some(2))), [], "index 2 is not committed here yet");
+    let sequence = sent_request(&follower.read(2)).expect("a read index request");
     let meta = SnapshotMeta {
         last: EntryId::new(5, 9),
         configuration: follower.core.configuration().clone(),
         configuration_index: LogIndex(1),
         size: 1,
     };
-    let installed = follower.asked("a", Request::InstallSnapshot { term: Term(5), meta });
-    assert_eq!(ended(&installed), [refused(1, Refusal::ReadUnconfirmed)]);
-    assert_eq!(ended(&follower.answer(asked, Some(2))), [refused(2, Refusal::ReadUnconfirmed)]);
-    let asked = sent(&follower.read(3)).expect("asked at once");
-    assert_eq!(ended(&follower.answer(asked, Some(9))), [served(3, 9)]);
+    let installed = follower.receive("a", Request::InstallSnapshot { term: Term(5), meta });
+    assert_eq!(resolved(&installed), [refused(1, Refusal::ReadUnconfirmed)]);
+    assert_eq!(resolved(&follower.respond(sequence, Some(2))), [refused(2, Refusal::ReadUnconfirmed)]);
+    let sequence = sent_request(&follower.read(3)).expect("a read index request");
+    assert_eq!(resolved(&follower.respond(sequence, Some(9))), [served(3, 9)]);
 }
 
-/// In a new term the state here may be one that a restore left behind until the logs are compared.
+/// In a new term, the local state may come from an abandoned restore until an append proves that the logs match.
 #[test]
-fn a_read_is_served_once_the_log_is_known_to_be_the_leaders() {
+fn read_waits_for_log_match_in_new_term() {
     let mut follower = Follower::new();
-    follower.learns(2);
-    follower.hears("c", 6, Features::OURS);
+    follower.learn_commit(2);
+    follower.heartbeat("c", 6, Features::OURS);
     let effects = follower.read(1);
     let sequence = effects.iter().find_map(|effect| match effect {
         Effect::Send { sequence, request: Request::ReadIndex, .. } => Some(*sequence),
         _ => None,
     });
     let response = Response::ReadIndex { term: Term(6), index: Some(LogIndex(2)) };
-    let sequence = sequence.expect("asked at once");
-    let told = follower.step(Input::Response { from: "c".into(), sequence, response });
-    assert_eq!(ended(&told), []);
+    let sequence = sequence.expect("a read index request");
+    let effects = follower.step(Input::Response { from: "c".into(), sequence, response });
+    assert_eq!(resolved(&effects), []);
     let (prev, entries) = (EntryId::new(5, 2), Vec::new());
-    let same = follower.asked("c", Request::Append { term: Term(6), prev, entries, commit: LogIndex(2) });
-    assert_eq!(ended(&same), [served(1, 2)]);
+    let appended =
+        follower.receive("c", Request::Append { term: Term(6), prev, entries, commit: LogIndex(2) });
+    assert_eq!(resolved(&appended), [served(1, 2)]);
 }
 
-/// An append overtakes the new leader's first heartbeat, which says what that leader can do.
+/// An append overtakes the new leader's first heartbeat, which advertises its features.
 #[test]
-fn a_read_before_the_leaders_first_heartbeat_waits_for_it() {
-    for (features, asks) in [(Features::OURS, true), (Features(0), false)] {
+fn read_waits_for_leaders_first_heartbeat() {
+    for (features, supported) in [(Features::OURS, true), (Features(0), false)] {
         let mut follower = Follower::new();
         let (prev, commit) = (EntryId::new(5, 2), LogIndex(1));
-        follower.asked("a", Request::Append { term: Term(6), prev, entries: Vec::new(), commit });
+        follower.receive("a", Request::Append { term: Term(6), prev, entries: Vec::new(), commit });
         let effects = follower.read(1);
         assert!(effects.is_empty(), "{effects:?}");
-        let effects = follower.hears("a", 6, features);
-        assert_eq!(sent(&effects).is_some(), asks);
+        let effects = follower.heartbeat("a", 6, features);
+        assert_eq!(sent_request(&effects).is_some(), supported);
         let refused = effects.iter().any(|effect| {
             matches!(effect, Effect::Resolve { outcome: Outcome::Refused(Refusal::ReadNotSpoken { .. }), .. })
         });
-        assert_eq!(refused, !asks);
+        assert_eq!(refused, !supported);
     }
 }

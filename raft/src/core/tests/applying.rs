@@ -1,74 +1,88 @@
-//! Leaders whose state machine hangs.
+//! Leadership transfer when the leader's state machine stalls.
 
 use super::*;
 
-/// Longer than any leader waits for its state machine.
-const LONG: u64 = 100_000;
+/// Longer than the apply stall limit.
+const LONG_WAIT_MS: u64 = 100_000;
 
-/// `a` leads, and something is committed that these do not apply.
-fn with_hanging(hanging: &[&str]) -> Net {
-    let mut net = Net::new(&["a", "b", "c"], &[]);
-    net.pass(200);
-    net.hanging = hanging.iter().map(|id| (*id).into()).collect();
-    net.propose("a");
-    net.pass(10);
-    assert_eq!((net.core("a").commit_index(), net.core("b").commit_index()), (LogIndex(3), LogIndex(3)));
-    net
+/// A cluster led by `a`, with a committed entry that the given servers do not apply.
+fn with_stalled_apply(apply_stalled: &[&str]) -> Cluster {
+    let mut cluster = Cluster::new(&["a", "b", "c"], &[]);
+    cluster.advance(200);
+    cluster.apply_stalled = apply_stalled.iter().map(|id| (*id).into()).collect();
+    cluster.propose("a");
+    cluster.advance(10);
+    assert_eq!(
+        (cluster.core("a").commit_index(), cluster.core("b").commit_index()),
+        (LogIndex(3), LogIndex(3))
+    );
+    cluster
 }
 
 #[test]
-fn l12_a_leader_whose_state_machine_hangs_hands_over_once_the_limit_has_passed() {
-    let mut net = with_hanging(&["a", "b"]);
+fn l12_stalled_leader_transfers_after_apply_limit() {
+    let mut cluster = with_stalled_apply(&["a", "b"]);
     let limit = Config::default().apply_stall_limit.expect("on by default");
-    let term = net.core("a").term();
-    net.pass(u64::try_from(limit.as_millis()).expect("short") - 100);
-    assert_eq!(net.leader(), "a");
-    net.pass(200);
-    assert_eq!(net.leader(), "c", "the only one that could serve");
-    net.pass(LONG);
-    assert_eq!((net.leader().as_str(), net.core("c").term()), ("c", term.next()), "and there it stays");
+    let term = cluster.core("a").term();
+    cluster.advance(u64::try_from(limit.as_millis()).expect("fits in u64") - 100);
+    assert_eq!(cluster.leader(), "a");
+    cluster.advance(200);
+    assert_eq!(cluster.leader(), "c", "only c has applied everything");
+    cluster.advance(LONG_WAIT_MS);
+    assert_eq!(
+        (cluster.leader().as_str(), cluster.core("c").term()),
+        ("c", term.next()),
+        "leadership should move only once"
+    );
 }
 
 #[test]
-fn l12_leadership_stays_where_nobody_could_serve_sooner() {
-    for (hanging, silent, patient) in [("abc", "", false), ("ab", "c", false), ("a", "", true)] {
-        let mut net = with_hanging(&hanging.split("").filter(|id| !id.is_empty()).collect::<Vec<_>>());
-        let term = net.core("a").term();
-        net.isolated.extend(silent.split("").filter(|id| !id.is_empty()).map(ServerId::from));
-        for core in net.cores.values_mut().filter(|_| patient) {
+fn l12_stalled_leader_stays_without_better_voter() {
+    for (apply_stalled, isolated, no_limit) in [("abc", "", false), ("ab", "c", false), ("a", "", true)] {
+        let mut cluster =
+            with_stalled_apply(&apply_stalled.split("").filter(|id| !id.is_empty()).collect::<Vec<_>>());
+        let term = cluster.core("a").term();
+        cluster.isolated.extend(isolated.split("").filter(|id| !id.is_empty()).map(ServerId::from));
+        for core in cluster.cores.values_mut().filter(|_| no_limit) {
             core.config.apply_stall_limit = None;
         }
-        net.pass(LONG);
-        assert_eq!((net.leader().as_str(), net.core("a").term()), ("a", term), "{hanging} hang");
+        cluster.advance(LONG_WAIT_MS);
+        assert_eq!(
+            (cluster.leader().as_str(), cluster.core("a").term()),
+            ("a", term),
+            "stalled: {apply_stalled}"
+        );
     }
 }
 
 #[test]
-fn l12_who_cannot_hand_over_tries_once_a_term() {
-    let mut net = with_hanging(&["a"]);
-    net.hand_overs_travel = true;
-    net.pass(LONG);
-    assert_eq!((net.leader().as_str(), net.travelling.len()), ("a", 1));
-    let request = net.propose("a");
-    assert!(matches!(net.outcomes[&request], Outcome::Proposed { .. }), "it goes on");
+fn l12_failed_transfer_is_attempted_once_per_term() {
+    let mut cluster = with_stalled_apply(&["a"]);
+    cluster.hold_timeout_now = true;
+    cluster.advance(LONG_WAIT_MS);
+    assert_eq!((cluster.leader().as_str(), cluster.held_requests.len()), ("a", 1));
+    let request = cluster.propose("a");
+    assert!(
+        matches!(cluster.outcomes[&request], Outcome::Proposed { .. }),
+        "the leader should accept writes again"
+    );
 }
 
-/// One that works through a long backlog is no better than one that hangs, and a command now and then that
-/// takes its time is no reason to move anything.
+/// A long backlog counts as a stall. A short, constant lag does not.
 #[test]
-fn l12_what_counts_is_how_long_something_committed_waits() {
-    for (lag, moves) in [(1, false), (50, true)] {
-        let mut net = with_hanging(&["a"]);
-        // A command a second is committed, and applied `lag` seconds later.
+fn l12_stall_is_measured_from_commit_time() {
+    for (lag, transfers) in [(1, false), (50, true)] {
+        let mut cluster = with_stalled_apply(&["a"]);
+        // One command is committed per second, and applied `lag` seconds later.
         for second in 0..100_u64 {
-            if net.leader() != "a" {
+            if cluster.leader() != "a" {
                 break;
             }
-            net.propose("a");
-            net.pass(1000);
+            cluster.propose("a");
+            cluster.advance(1000);
             let index = LogIndex(3 + second.saturating_sub(lag));
-            net.queue.push_back(("a".into(), Input::Applied { index }));
+            cluster.queue.push_back(("a".into(), Input::Applied { index }));
         }
-        assert_eq!(net.leader() != "a", moves, "{lag} s behind");
+        assert_eq!(cluster.leader() != "a", transfers, "{lag} s behind");
     }
 }

@@ -1,51 +1,54 @@
-//! Clocks that go back, which those of the contract never do.
+//! Clocks that go backwards, which violates the contract of `RaftCore::step`.
 
 use super::*;
 
 const STEP: Duration = Duration::from_millis(1);
 
-/// One server is told a time that is over already.
-fn goes_back(net: &mut Net, id: &str, by: Duration) {
-    let now = net.now - by;
-    net.cores.get_mut(&id.into()).expect("a server").step(now, Input::Tick, &mut Vec::new());
+/// Steps one server with a time in the past.
+fn rewind_clock(cluster: &mut Cluster, id: &str, by: Duration) {
+    let now = cluster.now - by;
+    cluster.cores.get_mut(&id.into()).expect("a server").step(now, Input::Tick, &mut Vec::new());
 }
 
-fn by_lease(net: &mut Net, at: &str) -> bool {
-    let outcome = lease(net, at);
+fn reads_by_lease(cluster: &mut Cluster, at: &str) -> bool {
+    let outcome = lease(cluster, at);
     assert!(matches!(outcome, Some(Outcome::LeaseRead { .. } | Outcome::Read { .. })), "{outcome:?}");
     matches!(outcome, Some(Outcome::LeaseRead { .. }))
 }
 
 #[test]
-fn l06_a_leader_whose_clock_went_back_asks_a_quorum_until_the_next_term() {
-    let mut net = with_leases();
-    assert!(by_lease(&mut net, "a"));
-    goes_back(&mut net, "a", STEP);
-    assert_eq!(net.core("a").lease(), None);
+fn l06_clock_rewind_disables_lease_until_next_term() {
+    let mut cluster = with_leases();
+    assert!(reads_by_lease(&mut cluster, "a"));
+    rewind_clock(&mut cluster, "a", STEP);
+    assert_eq!(cluster.core("a").lease(), None);
     for _ in 0..3 {
-        assert!(!by_lease(&mut net, "a"), "also once the clock has caught up");
-        net.pass(500);
+        assert!(
+            !reads_by_lease(&mut cluster, "a"),
+            "the lease should stay revoked after the clock catches up"
+        );
+        cluster.advance(500);
     }
-    for heir in ["b", "a"] {
-        let leader = net.leader();
-        net.request(&leader, |request| Input::Transfer { request, to: Some(heir.into()) });
-        net.pass(100);
-        assert!(by_lease(&mut net, heir));
+    for successor in ["b", "a"] {
+        let leader = cluster.leader();
+        cluster.request(&leader, |request| Input::Transfer { request, to: Some(successor.into()) });
+        cluster.advance(100);
+        assert!(reads_by_lease(&mut cluster, successor));
     }
 }
 
-/// What is sent while the clock is behind seems to be sent later than it is.
+/// Requests sent while the clock is behind get a send time that is too late.
 #[test]
-fn l06_a_leader_that_is_elected_while_its_clock_is_behind_has_no_lease() {
+fn l06_leader_elected_during_clock_rewind_has_no_lease() {
     for behind in [false, true] {
-        let only = Configuration::new(vec![Server::voter("a", "a:1")]);
-        let first = Entry::new(EntryId::new(1, 1), EntryKind::Configuration(only), Bytes::new());
+        let single_voter = Configuration::new(vec![Server::voter("a", "a:1")]);
+        let first = Entry::new(EntryId::new(1, 1), EntryKind::Configuration(single_voter), Bytes::new());
         let hard_state = HardState { term: Term(1), ..HardState::default() };
         let persisted = Persisted { hard_state, entries: vec![first], ..Persisted::default() };
         let config = Config { lease_reads: true, ..Config::default() };
         let (me, mut effects) = (Peer::new("a", "a:1"), Vec::new());
-        let mut core =
-            RaftCore::restore(me, &config, 1, Time::ZERO, persisted, &mut effects).expect("a disk");
+        let mut core = RaftCore::restore(me, &config, 1, Time::ZERO, persisted, &mut effects)
+            .expect("valid persisted state");
         let now = Time::ZERO + config.election_timeout * 3;
         core.step(now, Input::Tick, &mut effects);
         while !core.is_ready() {
@@ -53,26 +56,26 @@ fn l06_a_leader_that_is_elected_while_its_clock_is_behind_has_no_lease() {
                 Effect::Persist(write) => Some(write.id),
                 _ => None,
             });
-            let through = write.expect("its vote, then its first entry");
+            let through = write.expect("a write of the vote or of the first entry");
             let voted = core.role() == Role::Candidate;
-            let shown = if behind && voted { now - STEP } else { now };
-            core.step(shown, Input::Persisted { through }, &mut effects);
+            let reported = if behind && voted { now - STEP } else { now };
+            core.step(reported, Input::Persisted { through }, &mut effects);
         }
         assert_eq!(core.lease().is_none(), behind);
     }
 }
 
 #[test]
-fn l06_a_promise_lasts_no_shorter_where_the_clock_went_back() {
-    let mut net = with_leases();
-    let last = net.core("b").last();
-    let request = Request::PreVote { term: net.core("b").term().next(), last };
-    let until = net.now + Config::default().election_timeout;
-    net.isolated.push("a".into());
-    goes_back(&mut net, "b", Duration::from_millis(100));
-    while net.now < until {
-        assert!(!promises::granted(&mut net, "b", "c", request.clone()), "at {}", net.now);
-        net.now = net.now + Duration::from_millis(10);
+fn l06_clock_rewind_does_not_shorten_lease_promise() {
+    let mut cluster = with_leases();
+    let last = cluster.core("b").last();
+    let request = Request::PreVote { term: cluster.core("b").term().next(), last };
+    let until = cluster.now + Config::default().election_timeout;
+    cluster.isolated.push("a".into());
+    rewind_clock(&mut cluster, "b", Duration::from_millis(100));
+    while cluster.now < until {
+        assert!(!promises::granted(&mut cluster, "b", "c", request.clone()), "at {}", cluster.now);
+        cluster.now = cluster.now + Duration::from_millis(10);
     }
-    assert!(promises::granted(&mut net, "b", "c", request));
+    assert!(promises::granted(&mut cluster, "b", "c", request));
 }

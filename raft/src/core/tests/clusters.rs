@@ -1,4 +1,4 @@
-//! Which cluster a server belongs to, and whom it listens to.
+//! Cluster ids, and which senders a server accepts.
 
 use raft_types::ClusterId;
 
@@ -6,15 +6,15 @@ use super::*;
 
 const OURS: ClusterId = ClusterId::bootstrapped(0x1111_0000);
 const THEIRS: ClusterId = ClusterId::bootstrapped(0x2222_0000);
-const GIVEN: ClusterId = ClusterId::assigned(0x3333_0000);
+const ASSIGNED: ClusterId = ClusterId::assigned(0x3333_0000);
 
 fn members() -> Configuration {
     Configuration::new(["a", "b", "c"].map(|id| Server::voter(id, format!("{id}:1"))).to_vec())
 }
 
-/// A server that starts with this first configuration, a no-op after it, and so much of it committed.
-fn started(epoch: u64, commit: u64) -> RaftCore {
-    let configuration = EntryKind::Configuration(members().with_raw_cluster_id(epoch));
+/// A server whose log holds a configuration with this cluster id and a no-op, committed through `commit`.
+fn restored_core(cluster_id: u64, commit: u64) -> RaftCore {
+    let configuration = EntryKind::Configuration(members().with_raw_cluster_id(cluster_id));
     let entries = vec![
         Entry::new(EntryId::new(1, 1), configuration, Bytes::new()),
         Entry::new(EntryId::new(2, 2), EntryKind::Noop, Bytes::new()),
@@ -22,24 +22,27 @@ fn started(epoch: u64, commit: u64) -> RaftCore {
     let hard_state = HardState { term: Term(2), ..HardState::default() };
     let persisted = Persisted { hard_state, entries, commit: LogIndex(commit), ..Persisted::default() };
     let (me, mut effects) = (Peer::new("a", "a:1"), Vec::new());
-    RaftCore::restore(me, &Config::default(), 1, Time::ZERO, persisted, &mut effects).expect("a whole disk")
+    RaftCore::restore(me, &Config::default(), 1, Time::ZERO, persisted, &mut effects)
+        .expect("valid persisted state")
 }
 
-fn hears(core: &RaftCore, from: &str, epoch: u64) -> bool {
-    core.accepts_sender(&from.into(), Some(ExpectedPeer { epoch, ..ExpectedPeer::default() }))
+fn accepts(core: &RaftCore, from: &str, cluster_id: u64) -> bool {
+    core.accepts_sender(&from.into(), Some(ExpectedPeer { epoch: cluster_id, ..ExpectedPeer::default() }))
 }
 
-/// What a leader with this id sends in term 3: all of its log from the beginning, or what follows `prev`.
+/// Sends an append from a leader of term 3 with this cluster id. Returns `success` and `last_log` of the response.
 fn append(
     core: &mut RaftCore,
-    epoch: Option<u64>,
+    cluster_id: Option<u64>,
     prev: EntryId,
     entries: Vec<Entry>,
 ) -> Option<(bool, LogIndex)> {
-    let regard = epoch.map(|epoch| ExpectedPeer { epoch, ..ExpectedPeer::default() });
+    let expected_peer =
+        cluster_id.map(|cluster_id| ExpectedPeer { epoch: cluster_id, ..ExpectedPeer::default() });
     let request = Request::Append { term: Term(3), prev, entries, commit: LogIndex(0) };
-    let (mut effects, mut answer) = (Vec::new(), None);
-    let input = Input::Request { from: Peer::new("b", "b:1"), request, reply: ReplyToken(1), regard };
+    let (mut effects, mut result) = (Vec::new(), None);
+    let input =
+        Input::Request { from: Peer::new("b", "b:1"), request, reply: ReplyToken(1), regard: expected_peer };
     core.step(Time::from_millis(1), input, &mut effects);
     while let Some(effect) = (!effects.is_empty()).then(|| effects.remove(0)) {
         match effect {
@@ -47,119 +50,136 @@ fn append(
                 core.step(Time::from_millis(1), Input::Persisted { through: write.id }, &mut effects);
             }
             Effect::Respond { response: Response::Append { success, last_log, .. }, .. } => {
-                answer = Some((success, last_log));
+                result = Some((success, last_log));
             }
             _ => {}
         }
     }
-    answer
+    result
 }
 
 #[test]
-fn a_server_of_another_cluster_is_ignored_whatever_its_name() {
-    let core = started(OURS.0, 2);
-    assert!(hears(&core, "b", OURS.0) && hears(&core, "unheard-of", OURS.0));
-    for stranger in ["b", "unheard-of"] {
-        for epoch in [0, THEIRS.0, GIVEN.0] {
-            assert!(!hears(&core, stranger, epoch), "{stranger} of {epoch:x}");
+fn other_cluster_is_ignored_regardless_of_server_id() {
+    let core = restored_core(OURS.0, 2);
+    assert!(accepts(&core, "b", OURS.0) && accepts(&core, "unknown", OURS.0));
+    for sender in ["b", "unknown"] {
+        for cluster_id in [0, THEIRS.0, ASSIGNED.0] {
+            assert!(!accepts(&core, sender, cluster_id), "{sender} of {cluster_id:x}");
         }
     }
-    assert!(core.accepts_sender(&"b".into(), None), "hashicorp/raft says nothing of it");
+    assert!(core.accepts_sender(&"b".into(), None), "hashicorp/raft sends no cluster id");
 }
 
 #[test]
-fn a_cluster_without_an_id_takes_one_from_its_members_alone() {
-    let core = started(0, 2);
-    assert!(hears(&core, "b", 0) && hears(&core, "b", GIVEN.0));
-    assert!(!hears(&core, "unheard-of", GIVEN.0), "a stranger");
-    assert!(!hears(&core, "b", THEIRS.0), "a cluster that was founded with it, and an old disk here");
-    assert!(!hears(&core, "b", ClusterId::recovered(7).0), "it was recovered, and this server was not");
+fn assigned_id_is_accepted_only_from_members() {
+    let core = restored_core(0, 2);
+    assert!(accepts(&core, "b", 0) && accepts(&core, "b", ASSIGNED.0));
+    assert!(!accepts(&core, "unknown", ASSIGNED.0), "not a member");
+    assert!(
+        !accepts(&core, "b", THEIRS.0),
+        "the sender was bootstrapped with an id, so this disk is of an older cluster"
+    );
+    assert!(
+        !accepts(&core, "b", ClusterId::recovered(7).0),
+        "the sender was recovered, and this server was not"
+    );
 }
 
-/// The leader may have drawn it and die before it is committed; the next leader knows none, and is to be
-/// heard.
+/// The leader may fail before the id is committed. The next leader then has none, and must be accepted.
 #[test]
-fn an_id_that_a_leader_is_about_to_give_counts_for_no_follower_before_it_is_in_its_log() {
-    let mut core = started(0, 2);
-    assert!(append(&mut core, Some(GIVEN.0), EntryId::new(2, 2), Vec::new()).is_some());
+fn assigned_id_is_adopted_only_from_log() {
+    let mut core = restored_core(0, 2);
+    assert!(append(&mut core, Some(ASSIGNED.0), EntryId::new(2, 2), Vec::new()).is_some());
     assert_eq!(core.cluster(), None);
-    assert!(hears(&core, "c", 0));
+    assert!(accepts(&core, "c", 0));
 }
 
 #[test]
-fn a_founder_gives_up_its_log_for_the_first_leaders_until_something_is_committed() {
-    let mut founder = started(OURS.0, 0);
-    assert!(hears(&founder, "b", THEIRS.0) && !hears(&founder, "unheard-of", THEIRS.0));
-    // The logs look the same at the entry before.
+fn initial_voter_adopts_first_leaders_log_before_commit() {
+    let mut initial_voter = restored_core(OURS.0, 0);
+    assert!(accepts(&initial_voter, "b", THEIRS.0) && !accepts(&initial_voter, "unknown", THEIRS.0));
+    // The logs appear to match at the previous entry.
     let next = Entry::new(EntryId::new(3, 2), EntryKind::Noop, Bytes::new());
-    let refused = append(&mut founder, Some(THEIRS.0), EntryId::new(1, 1), vec![next.clone()]);
-    assert_eq!(refused, Some((false, LogIndex(0))), "all of the leader's log is wanted");
+    let refused = append(&mut initial_voter, Some(THEIRS.0), EntryId::new(1, 1), vec![next.clone()]);
+    assert_eq!(refused, Some((false, LogIndex(0))), "should request the leader's whole log");
     let first = EntryKind::Configuration(members().with_raw_cluster_id(THEIRS.0));
     let all = vec![Entry::new(EntryId::new(1, 1), first, Bytes::new()), next];
-    assert_eq!(append(&mut founder, Some(THEIRS.0), EntryId::default(), all), Some((true, LogIndex(2))));
-    assert_eq!(founder.cluster(), Some(THEIRS));
+    assert_eq!(
+        append(&mut initial_voter, Some(THEIRS.0), EntryId::default(), all),
+        Some((true, LogIndex(2)))
+    );
+    assert_eq!(initial_voter.cluster(), Some(THEIRS));
 
-    let mut member = started(OURS.0, 1);
-    assert_eq!(append(&mut member, Some(THEIRS.0), EntryId::default(), Vec::new()), None, "it is ignored");
+    let mut member = restored_core(OURS.0, 1);
+    assert_eq!(
+        append(&mut member, Some(THEIRS.0), EntryId::default(), Vec::new()),
+        None,
+        "the request should be ignored"
+    );
     assert_eq!((member.cluster(), member.term()), (Some(OURS), Term(2)));
 }
 
 #[test]
-fn an_id_outlives_leaders_that_keep_none() {
-    let mut core = started(OURS.0, 2);
+fn cluster_id_survives_legacy_leaders() {
+    let mut core = restored_core(OURS.0, 2);
     let changed = EntryKind::Configuration(members().with(Server::nonvoter("c", "c:1")));
     let entry = Entry::new(EntryId::new(3, 3), changed, Bytes::new());
     assert_eq!(append(&mut core, None, EntryId::new(2, 2), vec![entry]), Some((true, LogIndex(3))));
     assert_eq!(core.cluster(), Some(OURS));
-    // A server that got its state from such a leader learns the id from a member that leads.
-    let mut joined = started(ClusterId::UNKNOWN.0, 2);
+    // A server that got its state from a leader without ids learns the id from the next leader.
+    let mut joined = restored_core(ClusterId::UNKNOWN.0, 2);
     assert_eq!(joined.cluster(), None);
-    assert!(hears(&joined, "b", OURS.0) && hears(&joined, "b", 0) && !hears(&joined, "unheard-of", OURS.0));
+    assert!(
+        accepts(&joined, "b", OURS.0) && accepts(&joined, "b", 0) && !accepts(&joined, "unknown", OURS.0)
+    );
     assert!(append(&mut joined, Some(OURS.0), EntryId::new(2, 2), Vec::new()).is_some());
     assert_eq!(joined.cluster(), Some(OURS));
-    assert!(hears(&joined, "unheard-of", OURS.0) && !hears(&joined, "b", THEIRS.0));
+    assert!(accepts(&joined, "unknown", OURS.0) && !accepts(&joined, "b", THEIRS.0));
 }
 
-/// A member that was away has an older log, so it cannot lead, and does not listen to who can.
+/// A member that was offline has an older log, so it cannot lead, and it rejects the server that can.
 #[test]
-fn who_knows_no_id_takes_that_of_a_member_that_refuses_it() {
-    let mut joined = started(ClusterId::UNKNOWN.0, 2);
-    assert!(!joined.learn_from_refusal(&"unheard-of".into(), Some(OURS)), "a stranger");
+fn unknown_id_is_learned_from_member_rejection() {
+    let mut joined = restored_core(ClusterId::UNKNOWN.0, 2);
+    assert!(!joined.learn_from_refusal(&"unknown".into(), Some(OURS)), "not a member");
     assert!(!joined.learn_from_refusal(&"b".into(), None) && joined.cluster().is_none());
     assert!(joined.learn_from_refusal(&"b".into(), Some(OURS)) && joined.cluster() == Some(OURS));
-    assert!(!joined.learn_from_refusal(&"b".into(), Some(THEIRS)), "it is of another cluster");
-    for epoch in [0, OURS.0] {
-        let mut core = started(epoch, 2);
-        assert!(!core.learn_from_refusal(&"b".into(), Some(THEIRS)), "{epoch:x} became another");
+    assert!(!joined.learn_from_refusal(&"b".into(), Some(THEIRS)), "a known id should not be replaced");
+    for cluster_id in [0, OURS.0] {
+        let mut core = restored_core(cluster_id, 2);
+        assert!(!core.learn_from_refusal(&"b".into(), Some(THEIRS)), "id {cluster_id:x} was replaced");
     }
 }
 
-/// The leader may have joined after the id was given, while this server was away.
+/// The leader may have joined after the id was assigned, while this server was offline.
 #[test]
-fn a_candidate_without_an_id_accepts_the_id_that_a_member_reports() {
-    let mut core = started(0, 2);
-    assert!(!core.learn_from_refusal(&"b".into(), Some(GIVEN)), "it is not a candidate");
+fn candidate_without_id_accepts_id_reported_by_member() {
+    let mut core = restored_core(0, 2);
+    assert!(!core.learn_from_refusal(&"b".into(), Some(ASSIGNED)), "not a candidate");
     core.step(Time::from_millis(60_000), Input::Tick, &mut Vec::new());
     assert_eq!(core.role(), Role::Candidate);
-    assert!(!core.learn_from_refusal(&"unheard-of".into(), Some(GIVEN)), "not a member");
-    assert!(!core.learn_from_refusal(&"b".into(), Some(THEIRS)), "another cluster was founded with it");
-    assert!(!hears(&core, "unheard-of", GIVEN.0) && !hears(&core, "unheard-of", THEIRS.0));
+    assert!(!core.learn_from_refusal(&"unknown".into(), Some(ASSIGNED)), "not a member");
+    assert!(
+        !core.learn_from_refusal(&"b".into(), Some(THEIRS)),
+        "the id of a separately bootstrapped cluster"
+    );
+    assert!(!accepts(&core, "unknown", ASSIGNED.0) && !accepts(&core, "unknown", THEIRS.0));
 
-    assert!(core.learn_from_refusal(&"b".into(), Some(GIVEN)));
-    assert!(hears(&core, "unheard-of", GIVEN.0));
-    assert!(!hears(&core, "unheard-of", ClusterId::assigned(0x4444_0000).0));
+    assert!(core.learn_from_refusal(&"b".into(), Some(ASSIGNED)));
+    assert!(accepts(&core, "unknown", ASSIGNED.0));
+    assert!(!accepts(&core, "unknown", ClusterId::assigned(0x4444_0000).0));
     assert_eq!(core.cluster(), None, "the id comes from the log only");
-    assert!(hears(&core, "c", 0));
+    assert!(accepts(&core, "c", 0));
 }
 
 /// The restored snapshot would make the id permanent here, although the others may never commit it.
 #[test]
-fn a_restore_waits_until_the_cluster_id_is_committed() {
-    let mut net = Net::new(&["a", "b", "c"], &[]);
-    net.pass(200);
-    let leader = net.leader();
-    let core = net.cores.get_mut(&ServerId::from(leader.as_str())).expect("a server");
-    core.start_change(core.configuration().clone().with_raw_cluster_id(GIVEN.0));
+fn restore_waits_until_cluster_id_is_committed() {
+    let mut cluster = Cluster::new(&["a", "b", "c"], &[]);
+    cluster.advance(200);
+    let leader = cluster.leader();
+    let core = cluster.cores.get_mut(&ServerId::from(leader.as_str())).expect("a server");
+    core.start_change(core.configuration().clone().with_raw_cluster_id(ASSIGNED.0));
     let (request, mut effects) = (RequestId(u64::MAX), Vec::new());
     core.step(core.now, Input::BeginRestore { request, above: LogIndex(0) }, &mut effects);
     let refused = Outcome::Refused(Refusal::ChangeInProgress { index: core.configuration_index() });

@@ -1,15 +1,15 @@
-//! Logs that are too long to be dropped in one step.
+//! Log compaction, and the entries that it retains for lagging followers.
 
 use super::*;
 
 #[test]
-fn a_long_log_is_dropped_with_pauses_unless_it_fills_up() {
+fn incremental_compaction_pauses_unless_log_is_full() {
     for (log_bytes_max, pauses) in [(usize::MAX, true), (1000, false)] {
-        let mut net = Net::new(&["a"], &[]);
-        net.pass(100);
+        let mut cluster = Cluster::new(&["a"], &[]);
+        cluster.advance(100);
         let commands = vec![Default::default(); 10_000];
-        net.request("a", |request| Input::Propose { request, commands });
-        let core = net.cores.values_mut().next().expect("one server");
+        cluster.request("a", |request| Input::Propose { request, commands });
+        let core = cluster.cores.values_mut().next().expect("one server");
         (core.config.trailing_logs, core.config.log_bytes_max) = (0, log_bytes_max);
         let (now, last) = (core.now, core.last());
         let (configuration, configuration_index) = (core.configuration().clone(), core.configuration_index());

@@ -1,73 +1,76 @@
-//! A vote that is given unchecked to a server that nobody has heard.
+//! Promotion to voter, with and without waiting for the server to catch up.
 
 use super::*;
 
-fn alone_with_a_stranger() -> Net {
-    let mut net = Net::new(&["a"], &["n", "m"]);
-    net.pass(100);
-    net.isolated.push("n".into());
-    net
+fn with_unreachable_server() -> Cluster {
+    let mut cluster = Cluster::new(&["a"], &["n", "m"]);
+    cluster.advance(100);
+    cluster.isolated.push("n".into());
+    cluster
 }
 
 #[test]
-fn who_was_refused_its_vote_does_not_get_it_when_it_comes_later() {
-    let mut net = alone_with_a_stranger();
-    let request = net.change("a", voter("n"));
-    net.pass(5000);
-    assert!(matches!(net.outcomes[&request], Outcome::Refused(Refusal::NotCaughtUp { .. })));
-    let index = net.core("a").configuration_index();
-    net.isolated.clear();
-    net.pass(5000);
-    assert_eq!(net.core("n").last(), net.core("a").last(), "it is a member");
-    assert_eq!((voters(&net, "a"), net.core("a").configuration_index()), (vec!["a".to_owned()], index));
+fn failed_promotion_is_not_resumed_on_reconnect() {
+    let mut cluster = with_unreachable_server();
+    let request = cluster.change("a", voter("n"));
+    cluster.advance(5000);
+    assert!(matches!(cluster.outcomes[&request], Outcome::Refused(Refusal::NotCaughtUp { .. })));
+    let index = cluster.core("a").configuration_index();
+    cluster.isolated.clear();
+    cluster.advance(5000);
+    assert_eq!(cluster.core("n").last(), cluster.core("a").last(), "n should replicate as a non-voter");
+    assert_eq!(
+        (voters(&cluster, "a"), cluster.core("a").configuration_index()),
+        (vec!["a".to_owned()], index)
+    );
 }
 
 #[test]
-fn the_first_answer_is_enough() {
-    let mut net = alone_with_a_stranger();
-    let request = net.change("a", voter("n"));
-    net.pass(1000);
-    assert!(!net.outcomes.contains_key(&request));
-    net.isolated.clear();
-    net.pass(1000);
-    let index = net.core("a").configuration_index();
-    assert_eq!(net.outcomes[&request], Outcome::Changed { index });
-    assert_eq!(voters(&net, "a"), ["a", "n"]);
-    assert!(net.core("a").configuration().is_voter_as(&"n".into(), net.core("n").incarnation()));
+fn unchecked_promotion_completes_on_first_response() {
+    let mut cluster = with_unreachable_server();
+    let request = cluster.change("a", voter("n"));
+    cluster.advance(1000);
+    assert!(!cluster.outcomes.contains_key(&request));
+    cluster.isolated.clear();
+    cluster.advance(1000);
+    let index = cluster.core("a").configuration_index();
+    assert_eq!(cluster.outcomes[&request], Outcome::Changed { index });
+    assert_eq!(voters(&cluster, "a"), ["a", "n"]);
+    assert!(cluster.core("a").configuration().is_voter_as(&"n".into(), cluster.core("n").incarnation()));
 }
 
 #[test]
-fn the_configuration_must_still_be_the_expected_one() {
-    let mut net = alone_with_a_stranger();
-    let expected = Some(net.core("a").configuration_index());
-    let request = net.request("a", |request| Input::Change { request, change: voter("n"), expected });
-    net.change("a", ConfigurationChange::AddNonvoter { id: "m".into(), address: "m:1".into() });
-    let index = net.core("a").configuration_index();
-    net.isolated.clear();
-    net.pass(1000);
-    assert_eq!(net.outcomes[&request], Outcome::Refused(Refusal::ConfigurationMoved { index }));
-    assert_eq!(voters(&net, "a"), ["a"]);
+fn promotion_rechecks_expected_configuration() {
+    let mut cluster = with_unreachable_server();
+    let expected = Some(cluster.core("a").configuration_index());
+    let request = cluster.request("a", |request| Input::Change { request, change: voter("n"), expected });
+    cluster.change("a", ConfigurationChange::AddNonvoter { id: "m".into(), address: "m:1".into() });
+    let index = cluster.core("a").configuration_index();
+    cluster.isolated.clear();
+    cluster.advance(1000);
+    assert_eq!(cluster.outcomes[&request], Outcome::Refused(Refusal::ConfigurationMoved { index }));
+    assert_eq!(voters(&cluster, "a"), ["a"]);
 }
 
-/// It took longer than the patience with a server from which nothing comes.
+/// Each transfer fails after more time than an unresponsive server is allowed.
 #[test]
-fn a_snapshot_that_breaks_late_does_not_cost_the_vote() {
-    for breaks in [1, 15] {
-        let mut net = Net::new(&["a"], &["n"]);
-        net.pass(100);
-        net.cores.get_mut(&"a".into()).expect("a server").config.trailing_logs = 0;
-        lagging::snapshot(&mut net);
-        net.snapshots_travel = true;
-        let request = add_voter(&mut net, "n");
-        for _ in 0..breaks {
-            net.pass(10_000);
-            let Some(sequence) = net.travelling.pop() else { break };
-            net.queue.push_back(("a".into(), Input::SendFailed { to: "n".into(), sequence }));
-            net.run();
+fn promotion_tolerates_limited_snapshot_failures() {
+    for failures in [1, 15] {
+        let mut cluster = Cluster::new(&["a"], &["n"]);
+        cluster.advance(100);
+        cluster.cores.get_mut(&"a".into()).expect("a server").config.trailing_logs = 0;
+        lagging::snapshot(&mut cluster);
+        cluster.hold_snapshots = true;
+        let request = add_voter(&mut cluster, "n");
+        for _ in 0..failures {
+            cluster.advance(10_000);
+            let Some(sequence) = cluster.held_requests.pop() else { break };
+            cluster.queue.push_back(("a".into(), Input::SendFailed { to: "n".into(), sequence }));
+            cluster.run();
         }
-        net.snapshots_travel = false;
-        net.pass(2000);
-        let given = matches!(net.outcomes[&request], Outcome::Changed { .. });
-        assert_eq!(given, breaks == 1, "{:?}", net.outcomes[&request]);
+        cluster.hold_snapshots = false;
+        cluster.advance(2000);
+        let promoted = matches!(cluster.outcomes[&request], Outcome::Changed { .. });
+        assert_eq!(promoted, failures == 1, "{:?}", cluster.outcomes[&request]);
     }
 }

@@ -1,135 +1,134 @@
-//! Followers that are behind.
+//! Log replication, commits and flow control.
 
 use super::*;
 
-pub(super) fn snapshot(net: &mut Net) -> LogIndex {
-    let (index, configuration) = net.core("a").configuration_at(net.core("a").commit_index());
+pub(super) fn snapshot(cluster: &mut Cluster) -> LogIndex {
+    let (index, configuration) = cluster.core("a").configuration_at(cluster.core("a").commit_index());
     let meta = SnapshotMeta {
-        last: EntryId { term: net.core("a").term(), index: net.core("a").commit_index() },
+        last: EntryId { term: cluster.core("a").term(), index: cluster.core("a").commit_index() },
         configuration: configuration.clone(),
         configuration_index: index,
         size: 0,
     };
-    net.queue.push_back(("a".into(), Input::SnapshotTaken { meta: meta.clone() }));
-    net.run();
+    cluster.queue.push_back(("a".into(), Input::SnapshotTaken { meta: meta.clone() }));
+    cluster.run();
     meta.last.index
 }
 
-/// It has its snapshot, reads on slowly, and must not be overtaken by each next compaction.
+/// Compaction must not overtake a follower that is slowly catching up after its snapshot.
 #[test]
-fn the_log_is_kept_for_a_follower_that_reads_on() {
-    for (there, limit) in [(true, usize::MAX), (true, 300), (false, usize::MAX)] {
-        let mut net = Net::new(&["a"], &["n"]);
-        net.pass(100);
-        for core in net.cores.values_mut() {
+fn log_is_retained_for_slow_follower() {
+    for (reachable, limit) in [(true, usize::MAX), (true, 300), (false, usize::MAX)] {
+        let mut cluster = Cluster::new(&["a"], &["n"]);
+        cluster.advance(100);
+        for core in cluster.cores.values_mut() {
             core.config.trailing_logs = 0;
             core.config.inflight_max = 1;
             core.config.append_entries_max = 2;
         }
-        net.change("a", ConfigurationChange::AddNonvoter { id: "n".into(), address: "n:1".into() });
-        let matched = net.core("a").follower(&"n".into()).expect("a leader").matched.index;
-        // Its disk is slow: it hears the leader, and acknowledges nothing for now.
-        net.stalled.push("n".into());
-        if !there {
-            net.isolated.push("n".into());
-            net.pass(1000);
+        cluster.change("a", ConfigurationChange::AddNonvoter { id: "n".into(), address: "n:1".into() });
+        let matched = cluster.core("a").follower(&"n".into()).expect("a leader").matched.index;
+        // Its disk is slow: it responds to heartbeats but acknowledges no entries.
+        cluster.disk_stalled.push("n".into());
+        if !reachable {
+            cluster.isolated.push("n".into());
+            cluster.advance(1000);
         }
         for _ in 0..5 {
-            net.propose("a");
+            cluster.propose("a");
         }
-        net.cores.get_mut(&"a".into()).expect("a server").config.log_bytes_max = limit;
-        let end = snapshot(&mut net);
+        cluster.cores.get_mut(&"a".into()).expect("a server").config.log_bytes_max = limit;
+        let end = snapshot(&mut cluster);
         assert!(end > matched.next());
-        let kept = net.core("a").term_at(matched.next()).is_some();
-        assert_eq!(kept, there && limit == usize::MAX, "{there} {limit}");
-        assert_eq!(net.core("a").bytes_since_snapshot(), 0);
+        let kept = cluster.core("a").term_at(matched.next()).is_some();
+        assert_eq!(kept, reachable && limit == usize::MAX, "{reachable} {limit}");
+        assert_eq!(cluster.core("a").bytes_since_snapshot(), 0);
     }
 }
 
-/// Otherwise one snapshot would follow the other for as long as there is a backlog, and keep it from being
-/// worked off.
+/// Otherwise a backlog would trigger one snapshot after another, which would keep it from shrinking.
 #[test]
-fn what_is_not_applied_yet_calls_for_no_snapshot() {
-    let mut net = Net::new(&["a", "b"], &[]);
-    net.pass(200);
-    snapshot(&mut net);
-    net.isolated.push("b".into());
+fn unapplied_entries_do_not_trigger_snapshot() {
+    let mut cluster = Cluster::new(&["a", "b"], &[]);
+    cluster.advance(200);
+    snapshot(&mut cluster);
+    cluster.isolated.push("b".into());
     for _ in 0..5 {
-        net.propose("a");
+        cluster.propose("a");
     }
-    assert_eq!(net.core("a").bytes_since_snapshot(), 0);
-    net.isolated.clear();
-    net.pass(100);
+    assert_eq!(cluster.core("a").bytes_since_snapshot(), 0);
+    cluster.isolated.clear();
+    cluster.advance(100);
     let entry = Entry::new(EntryId::default(), EntryKind::Command, Bytes::from_static(b"x"));
-    assert_eq!(net.core("a").bytes_since_snapshot(), 5 * entry.size());
-    snapshot(&mut net);
-    assert_eq!(net.core("a").bytes_since_snapshot(), 0);
+    assert_eq!(cluster.core("a").bytes_since_snapshot(), 5 * entry.size());
+    snapshot(&mut cluster);
+    assert_eq!(cluster.core("a").bytes_since_snapshot(), 0);
 }
 
-/// It was away when the leader began, and lacks a few entries. hashicorp/raft would put an older snapshot in
-/// the place of its newer state, and never find into the log again.
+/// The follower was offline when the term began, and lacks a few entries. A hashicorp/raft follower would replace
+/// its state with the older snapshot, and never match the log again.
 #[test]
-fn who_was_away_for_a_moment_gets_entries_and_no_snapshot() {
-    let mut net = Net::new(&["a", "b", "c"], &[]);
-    net.pass(200);
-    for core in net.cores.values_mut() {
+fn briefly_offline_follower_gets_entries_not_snapshot() {
+    let mut cluster = Cluster::new(&["a", "b", "c"], &[]);
+    cluster.advance(200);
+    for core in cluster.cores.values_mut() {
         core.config.trailing_logs = 0;
     }
-    net.propose("a");
-    snapshot(&mut net);
-    net.propose("a");
-    net.isolated.push("c".into());
-    net.pass(10);
-    // A new term, in which the leader has not heard of it yet.
-    net.request("a", |request| Input::Transfer { request, to: Some("b".into()) });
-    net.request("b", |request| Input::Transfer { request, to: Some("a".into()) });
-    net.pass(200);
-    assert_eq!(net.leader(), "a");
-    net.snapshots_travel = true;
-    net.isolated.clear();
-    net.pass(200);
-    assert!(net.travelling.is_empty(), "no snapshot is sent");
-    assert_eq!(net.core("c").last(), net.core("a").last());
+    cluster.propose("a");
+    snapshot(&mut cluster);
+    cluster.propose("a");
+    cluster.isolated.push("c".into());
+    cluster.advance(10);
+    // Start a new term, in which `c` has not responded to the leader yet.
+    cluster.request("a", |request| Input::Transfer { request, to: Some("b".into()) });
+    cluster.request("b", |request| Input::Transfer { request, to: Some("a".into()) });
+    cluster.advance(200);
+    assert_eq!(cluster.leader(), "a");
+    cluster.hold_snapshots = true;
+    cluster.isolated.clear();
+    cluster.advance(200);
+    assert!(cluster.held_requests.is_empty(), "no snapshot is sent");
+    assert_eq!(cluster.core("c").last(), cluster.core("a").last());
 }
 
-/// Under load: more is on its way to it at any moment than one request holds.
+/// Under this load the follower always lags by more entries than fit in one request.
 #[test]
-fn a_wiped_voter_gets_its_vote_back_while_writes_go_on() {
-    let mut net = Net::new(&["a", "b", "c"], &[]);
-    net.pass(200);
-    net.cores.get_mut(&"a".into()).expect("a server").config.append_entries_max = 2;
-    let (me, nothing) = (Peer::new("c", "c:1"), Persisted::default());
-    let blank = RaftCore::restore(me, &Config::default(), 9, net.now, nothing, &mut Vec::new());
-    net.cores.insert("c".into(), blank.expect("an empty disk"));
-    net.stalled.push("c".into());
+fn wiped_voter_is_readmitted_under_load() {
+    let mut cluster = Cluster::new(&["a", "b", "c"], &[]);
+    cluster.advance(200);
+    cluster.cores.get_mut(&"a".into()).expect("a server").config.append_entries_max = 2;
+    let (me, empty) = (Peer::new("c", "c:1"), Persisted::default());
+    let blank = RaftCore::restore(me, &Config::default(), 9, cluster.now, empty, &mut Vec::new());
+    cluster.cores.insert("c".into(), blank.expect("an empty disk"));
+    cluster.disk_stalled.push("c".into());
     for _ in 0..100 {
-        let writes = std::mem::take(&mut net.writes);
+        let writes = std::mem::take(&mut cluster.writes);
         for _ in 0..5 {
-            net.propose("a");
+            cluster.propose("a");
         }
-        net.pass(10);
+        cluster.advance(10);
         for (id, through) in writes {
-            net.queue.push_back((id, Input::Persisted { through }));
+            cluster.queue.push_back((id, Input::Persisted { through }));
         }
-        net.run();
+        cluster.run();
     }
-    let incarnation = net.core("c").incarnation();
-    assert!(!incarnation.is_bootstrap(), "it has begun anew");
-    assert!(net.core("a").configuration().is_voter_as(&"c".into(), incarnation));
+    let incarnation = cluster.core("c").incarnation();
+    assert!(!incarnation.is_bootstrap(), "c should have a new incarnation");
+    assert!(cluster.core("a").configuration().is_voter_as(&"c".into(), incarnation));
 }
 
-/// A server of another implementation came back without its log under the same leader, which its answers do
-/// not say.
+/// A server of another implementation restarts without its log under the same leader. Its responses carry no
+/// incarnation that would reveal this.
 #[test]
-fn a_wiped_follower_without_incarnations_is_found_from_the_beginning() {
-    let mut net = Net::new(&["a", "b", "c"], &[]);
-    net.pass(200);
-    net.propose("a");
-    let mut core = net.cores.remove(&"a".into()).expect("a server");
+fn wiped_legacy_follower_is_probed_from_log_start() {
+    let mut cluster = Cluster::new(&["a", "b", "c"], &[]);
+    cluster.advance(200);
+    cluster.propose("a");
+    let mut core = cluster.cores.remove(&"a".into()).expect("a server");
     let mut effects = Vec::new();
     let commands = vec![(Bytes::from_static(b"x"), Bytes::new())];
-    core.step(net.now, Input::Propose { request: RequestId(1), commands }, &mut effects);
-    let mut asked = 0;
+    core.step(cluster.now, Input::Propose { request: RequestId(1), commands }, &mut effects);
+    let mut probes = 0;
     loop {
         let sent = std::mem::take(&mut effects).into_iter().find_map(|effect| match effect {
             Effect::Send { to, sequence, request: Request::Append { prev, .. }, .. }
@@ -141,15 +140,15 @@ fn a_wiped_follower_without_incarnations_is_found_from_the_beginning() {
         });
         let Some((sequence, prev)) = sent else {
             // The next heartbeat is due.
-            net.now = net.now + Duration::from_millis(50);
-            core.step(net.now, Input::Tick, &mut effects);
+            cluster.now = cluster.now + Duration::from_millis(50);
+            core.step(cluster.now, Input::Tick, &mut effects);
             continue;
         };
         if prev.index == LogIndex(0) {
             break;
         }
-        asked += 1;
-        assert!(asked < 5, "it asks the same again and again");
+        probes += 1;
+        assert!(probes < 5, "the leader keeps repeating the same probe");
         let response = Response::Append {
             term: core.term(),
             success: false,
@@ -157,6 +156,6 @@ fn a_wiped_follower_without_incarnations_is_found_from_the_beginning() {
             features: Features(0),
             incarnation: Incarnation::BOOTSTRAP,
         };
-        core.step(net.now, Input::Response { from: "b".into(), sequence, response }, &mut effects);
+        core.step(cluster.now, Input::Response { from: "b".into(), sequence, response }, &mut effects);
     }
 }

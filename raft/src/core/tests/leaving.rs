@@ -1,17 +1,16 @@
-//! A server that a restore left behind, and a leader who lacks it.
+//! A server that has diverged because of an uncommitted restore, under a leader that lacks the restore.
 
 use super::*;
 
 const RESTORED: EntryId = EntryId::new(6, 118);
 
-struct Alone {
+struct TestServer {
     core: RaftCore,
     effects: Vec<Effect>,
 }
 
-impl Alone {
-    /// One of three servers, after a restart: all it has is the restore, and an entry after it that nobody
-    /// committed.
+impl TestServer {
+    /// One of three servers after a restart. It holds only the restored snapshot and one uncommitted entry.
     fn restored() -> Self {
         let servers = ["a", "b", "c"].map(|id| Server::voter(id, format!("{id}:1")));
         let configuration = Configuration::new(servers.to_vec());
@@ -27,7 +26,7 @@ impl Alone {
         };
         let (me, mut effects) = (Peer::new("b", "b:1"), Vec::new());
         let core = RaftCore::restore(me, &Config::default(), 1, Time::ZERO, persisted, &mut effects);
-        Self { core: core.expect("a disk"), effects }
+        Self { core: core.expect("valid persisted state"), effects }
     }
 
     fn step(&mut self, input: Input) {
@@ -35,11 +34,11 @@ impl Alone {
         self.core.step(Time::ZERO, input, &mut self.effects);
     }
 
-    /// Asks it something, and makes durable what it writes.
-    fn ask(&mut self, from: &str, request: Request, held: u64) -> Option<Response> {
-        let regard = ExpectedPeer { held: LogIndex(held), ..ExpectedPeer::default() };
+    /// Delivers a request, completes the resulting write, and returns the response.
+    fn handle(&mut self, from: &str, request: Request, held: u64) -> Option<Response> {
+        let expected_peer = ExpectedPeer { held: LogIndex(held), ..ExpectedPeer::default() };
         let from = Peer::new(from, format!("{from}:1"));
-        self.step(Input::Request { from, request, reply: ReplyToken(1), regard: Some(regard) });
+        self.step(Input::Request { from, request, reply: ReplyToken(1), regard: Some(expected_peer) });
         let mut all = std::mem::take(&mut self.effects);
         let through = all.iter().find_map(|effect| match effect {
             Effect::Persist(write) => Some(write.id),
@@ -61,8 +60,8 @@ impl Alone {
     }
 }
 
-fn short(term: u64) -> Request {
-    let core = Alone::restored().core;
+fn install_snapshot(term: u64) -> Request {
+    let core = TestServer::restored().core;
     let configuration = core.configuration().clone();
     let meta = SnapshotMeta {
         last: EntryId::new(term, 50),
@@ -78,51 +77,51 @@ fn granted(response: Option<Response>) -> bool {
 }
 
 #[test]
-fn a_snapshot_of_a_newer_term_shows_by_itself_that_a_restore_before_it_is_over() {
-    let mut server = Alone::restored();
-    // Of the restore's own term it says nothing: it may have been taken before.
-    server.ask("a", short(6), 0);
+fn higher_term_snapshot_rolls_back_restore() {
+    let mut server = TestServer::restored();
+    // A snapshot of the restore's own term proves nothing: it may predate the restore.
+    server.handle("a", install_snapshot(6), 0);
     assert!(!server.is_restored());
-    assert!(server.core.should_roll_back(EntryId::new(7, 50)), "its state is worth being stored");
-    server.ask("a", short(7), 0);
+    assert!(server.core.should_roll_back(EntryId::new(7, 50)), "the snapshot should be accepted");
+    server.handle("a", install_snapshot(7), 0);
     assert!(server.is_restored());
     assert_eq!((server.core.last(), server.core.commit_index()), (EntryId::new(7, 50), LogIndex(50)));
-    assert!(!server.core.is_abandoning_restore(), "it is newer than the restore");
+    assert!(!server.core.is_abandoning_restore(), "the snapshot is newer than the restore");
 }
 
 #[test]
-fn who_leaves_a_restore_for_something_older_compares_candidates_with_the_restore_and_believes_no_loss() {
-    let mut server = Alone::restored();
+fn rollback_keeps_vote_floor_and_incarnation() {
+    let mut server = TestServer::restored();
     let noop = Entry::new(EntryId::new(91, 61), EntryKind::Noop, Bytes::new());
     let append = |prev, entries| Request::Append { term: Term(91), prev, entries, commit: LogIndex(50) };
-    let refusal = server.ask("a", append(EntryId::new(5, 60), vec![noop.clone()]), 0);
+    let refusal = server.handle("a", append(EntryId::new(5, 60), vec![noop.clone()]), 0);
     let Some(Response::Append { success: false, features, .. }) = refusal else { panic!("{refusal:?}") };
     assert!(features.contains(Features::DIVERGED));
-    server.ask("a", short(5), 0);
+    server.handle("a", install_snapshot(5), 0);
     assert!(server.is_restored() && server.core.is_abandoning_restore());
-    let old = |term| Request::Vote { term: Term(term), last: EntryId::new(6, 117), transfer: false };
-    // It held more before the restore, and will again.
-    assert!(!granted(server.ask("c", old(92), 100)));
+    let stale_vote = |term| Request::Vote { term: Term(term), last: EntryId::new(6, 117), transfer: false };
+    // Entries acknowledged before the restore are missing only temporarily, so this is not data loss.
+    assert!(!granted(server.handle("c", stale_vote(92), 100)));
     assert!(server.core.incarnation().is_bootstrap());
     server.step(Input::Campaign);
     assert_eq!(server.core.role(), Role::Follower);
     let restored = Request::Vote { term: Term(93), last: EntryId::new(6, 119), transfer: false };
-    assert!(granted(server.ask("c", restored, 100)));
-    // The rest of the leader's log: from its own entry on the restore is nothing to this server any more.
+    assert!(granted(server.handle("c", restored, 100)));
+    // Send the rest of the leader's log. An entry of the leader's term ends the rollback.
     let mut entries: Vec<Entry> =
         (51..=60).map(|index| Entry::new(EntryId::new(5, index), EntryKind::Noop, Bytes::new())).collect();
     let own = Entry::new(EntryId::new(94, 61), EntryKind::Noop, Bytes::new());
     entries.push(own.clone());
     let request =
         Request::Append { term: Term(94), prev: EntryId::new(5, 50), entries, commit: LogIndex(50) };
-    let answer = server.ask("a", request, 50);
-    assert!(matches!(answer, Some(Response::Append { success: true, .. })), "{answer:?}");
+    let response = server.handle("a", request, 50);
+    assert!(matches!(response, Some(Response::Append { success: true, .. })), "{response:?}");
     assert!(!server.core.is_abandoning_restore() && server.core.last() == own.id);
 }
 
 #[test]
-fn who_begins_a_new_life_asks_for_no_votes_in_the_name_of_the_old_one() {
-    let mut server = Alone::restored();
+fn new_incarnation_drops_pending_vote_requests() {
+    let mut server = TestServer::restored();
     server.core.config.pre_vote = false;
     server.step(Input::Campaign);
     let term = server.core.term();
@@ -133,12 +132,12 @@ fn who_begins_a_new_life_asks_for_no_votes_in_the_name_of_the_old_one() {
     };
     let through = campaign.id;
     let heartbeat = Request::Heartbeat { term, features: Features::OURS };
-    let regard = Some(ExpectedPeer { held: LogIndex(1000), ..ExpectedPeer::default() });
+    let expected_peer = Some(ExpectedPeer { held: LogIndex(1000), ..ExpectedPeer::default() });
     let from = Peer::new("a", "a:1");
-    server.step(Input::Request { from, request: heartbeat, reply: ReplyToken(1), regard });
+    server.step(Input::Request { from, request: heartbeat, reply: ReplyToken(1), regard: expected_peer });
     assert!(!server.core.incarnation().is_bootstrap());
-    let begins = WriteId(through.0 + 1);
-    server.step(Input::Persisted { through: begins });
-    let asks = |effect: &Effect| matches!(effect, Effect::Send { .. });
-    assert!(!server.effects.iter().any(asks), "{:?}", server.effects);
+    let incarnation_write = WriteId(through.0 + 1);
+    server.step(Input::Persisted { through: incarnation_write });
+    let is_send = |effect: &Effect| matches!(effect, Effect::Send { .. });
+    assert!(!server.effects.iter().any(is_send), "{:?}", server.effects);
 }

@@ -1,11 +1,11 @@
-//! Leases bind whoever answered the leader.
+//! Leader leases, and the promises of followers that they depend on.
 
 use super::*;
 
-/// A request that nobody sent, and whether it is granted.
-pub(super) fn granted(net: &mut Net, at: &str, from: &str, request: Request) -> bool {
-    let now = net.now;
-    let core = net.cores.get_mut(&at.into()).expect("a server");
+/// Injects a vote or pre-vote request, and returns whether it is granted.
+pub(super) fn granted(cluster: &mut Cluster, at: &str, from: &str, request: Request) -> bool {
+    let now = cluster.now;
+    let core = cluster.cores.get_mut(&at.into()).expect("a server");
     let (from, reply) = (Peer::new(from, format!("{from}:1")), ReplyToken(u64::MAX));
     let mut effects = Vec::new();
     core.step(now, Input::Request { from, request, reply, regard: None }, &mut effects);
@@ -28,73 +28,77 @@ pub(super) fn granted(net: &mut Net, at: &str, from: &str, request: Request) -> 
 }
 
 #[test]
-fn a_newer_term_in_which_nobody_leads_ends_no_promise() {
-    let mut net = with_leases();
-    net.isolated.push("a".into());
-    let term = net.core("b").term().next();
+fn higher_term_without_leader_keeps_lease_promise() {
+    let mut cluster = with_leases();
+    cluster.isolated.push("a".into());
+    let term = cluster.core("b").term().next();
     let response = Response::Vote { term, granted: false, incarnation: Incarnation::BOOTSTRAP };
-    net.queue.push_back(("b".into(), Input::Response { from: "c".into(), sequence: Sequence(0), response }));
-    net.run();
-    assert_eq!((net.core("b").term(), net.core("b").leader()), (term, None));
-    let last = net.core("b").last();
+    cluster
+        .queue
+        .push_back(("b".into(), Input::Response { from: "c".into(), sequence: Sequence(0), response }));
+    cluster.run();
+    assert_eq!((cluster.core("b").term(), cluster.core("b").leader()), (term, None));
+    let last = cluster.core("b").last();
     let pre_vote = Request::PreVote { term: term.next(), last };
     let vote = Request::Vote { term: term.next(), last, transfer: false };
-    assert!(!granted(&mut net, "b", "c", pre_vote.clone()));
-    assert!(!granted(&mut net, "b", "c", vote.clone()));
-    assert!(granted(&mut net, "b", "a", pre_vote.clone()), "it is bound to this one");
-    net.now = net.now + Config::default().election_timeout;
-    assert!(granted(&mut net, "b", "c", pre_vote));
-    assert!(granted(&mut net, "b", "c", vote));
+    assert!(!granted(&mut cluster, "b", "c", pre_vote.clone()));
+    assert!(!granted(&mut cluster, "b", "c", vote.clone()));
+    assert!(granted(&mut cluster, "b", "a", pre_vote.clone()), "the lease holder may get the vote");
+    cluster.now = cluster.now + Config::default().election_timeout;
+    assert!(granted(&mut cluster, "b", "c", pre_vote));
+    assert!(granted(&mut cluster, "b", "c", vote));
 }
 
 #[test]
-fn who_promised_a_lease_does_not_campaign_even_if_told_to() {
-    let mut net = with_leases();
-    net.queue.push_back(("b".into(), Input::Campaign));
-    net.run();
-    assert_eq!((net.core("b").role(), net.leader().as_str()), (Role::Follower, "a"));
-    net.isolated.push("a".into());
-    net.now = net.now + Config::default().election_timeout;
-    net.queue.push_back(("b".into(), Input::Campaign));
-    net.run();
-    assert_eq!(net.core("b").role(), Role::Leader);
+fn lease_promise_blocks_requested_campaign() {
+    let mut cluster = with_leases();
+    cluster.queue.push_back(("b".into(), Input::Campaign));
+    cluster.run();
+    assert_eq!((cluster.core("b").role(), cluster.leader().as_str()), (Role::Follower, "a"));
+    cluster.isolated.push("a".into());
+    cluster.now = cluster.now + Config::default().election_timeout;
+    cluster.queue.push_back(("b".into(), Input::Campaign));
+    cluster.run();
+    assert_eq!(cluster.core("b").role(), Role::Leader);
 }
 
-/// A hashicorp/raft leader names no term, so its TimeoutNow may be of a term before the lease.
+/// A hashicorp/raft leader sends no term, so its `TimeoutNow` may predate the current lease.
 #[test]
-fn a_timeout_now_without_a_term_is_obeyed_only_where_there_are_no_leases() {
+fn timeout_now_without_term_is_ignored_with_leases() {
     for leases in [false, true] {
-        let mut net = if leases { with_leases() } else { Net::new(&["a", "b", "c"], &[]) };
-        net.pass(200);
+        let mut cluster = if leases { with_leases() } else { Cluster::new(&["a", "b", "c"], &[]) };
+        cluster.advance(200);
         let reply = ReplyToken(u64::MAX);
-        net.replies.insert(reply, ("a".into(), Sequence(u64::MAX), "b".into()));
+        cluster.replies.insert(reply, ("a".into(), Sequence(u64::MAX), "b".into()));
         let (from, request) = (Peer::new("a", "a:1"), Request::TimeoutNow { term: None });
-        net.queue.push_back(("b".into(), Input::Request { from, request, reply, regard: None }));
-        net.run();
-        assert_eq!(net.leader(), if leases { "a" } else { "b" });
+        cluster.queue.push_back(("b".into(), Input::Request { from, request, reply, regard: None }));
+        cluster.run();
+        assert_eq!(cluster.leader(), if leases { "a" } else { "b" });
     }
 }
 
-/// Whoever handed over, be it for a moment, may have clients that look at its state until their lease ends,
-/// and a restore may reach it before a quorum has it.
+/// Clients of a previous leader may read its state until their lease expires, however briefly the successor led.
+/// A restore could reach that server before a quorum has it.
 #[test]
-fn nobody_restores_while_clients_of_an_earlier_leader_may_read_by_lease() {
-    for heirs in [&["b"][..], &["b", "a"]] {
-        let mut net = with_leases();
-        let Some(Outcome::LeaseRead { until, .. }) = lease(&mut net, "a") else { panic!("a lease") };
-        for heir in heirs {
-            let from = net.leader();
-            net.request(&from, |request| Input::Transfer { request, to: Some((*heir).into()) });
-            assert_eq!(net.leader(), *heir);
+fn restore_waits_for_previous_leaders_lease() {
+    for successors in [&["b"][..], &["b", "a"]] {
+        let mut cluster = with_leases();
+        let Some(Outcome::LeaseRead { until, .. }) = lease(&mut cluster, "a") else {
+            panic!("expected a lease read")
+        };
+        for successor in successors {
+            let from = cluster.leader();
+            cluster.request(&from, |request| Input::Transfer { request, to: Some((*successor).into()) });
+            assert_eq!(cluster.leader(), *successor);
         }
-        assert!(net.now < until);
-        let leader = net.leader();
-        let begun = net.request(&leader, |request| Input::BeginRestore { request, above: LogIndex(0) });
-        while net.now < until {
-            assert_eq!(net.outcomes.get(&begun), None, "at {}, until {until}", net.now);
-            net.pass(10);
+        assert!(cluster.now < until);
+        let leader = cluster.leader();
+        let begun = cluster.request(&leader, |request| Input::BeginRestore { request, above: LogIndex(0) });
+        while cluster.now < until {
+            assert_eq!(cluster.outcomes.get(&begun), None, "at {}, until {until}", cluster.now);
+            cluster.advance(10);
         }
-        net.pass(400);
-        assert!(matches!(net.outcomes[&begun], Outcome::RestoreBegun { .. }));
+        cluster.advance(400);
+        assert!(matches!(cluster.outcomes[&begun], Outcome::RestoreBegun { .. }));
     }
 }

@@ -1,71 +1,73 @@
-//! What whoever asked for a transfer of leadership is told.
+//! Leadership transfer.
 
 use super::*;
 
-fn transfer(net: &mut Net, to: &str) -> RequestId {
-    net.request("a", |request| Input::Transfer { request, to: Some(to.into()) })
+fn transfer(cluster: &mut Cluster, to: &str) -> RequestId {
+    cluster.request("a", |request| Input::Transfer { request, to: Some(to.into()) })
 }
 
-/// `b` is to take over and cannot be told yet.
-fn asked() -> (Net, RequestId) {
-    let mut net = Net::new(&["a", "b", "c"], &[]);
-    net.pass(200);
-    net.isolated.push("b".into());
-    net.propose("a");
-    let request = transfer(&mut net, "b");
-    assert!(!net.outcomes.contains_key(&request));
-    (net, request)
+/// Starts a transfer to `b`, which is isolated and behind.
+fn pending_transfer() -> (Cluster, RequestId) {
+    let mut cluster = Cluster::new(&["a", "b", "c"], &[]);
+    cluster.advance(200);
+    cluster.isolated.push("b".into());
+    cluster.propose("a");
+    let request = transfer(&mut cluster, "b");
+    assert!(!cluster.outcomes.contains_key(&request));
+    (cluster, request)
 }
 
 #[test]
-fn a_newer_term_of_somebody_else_is_no_sign_that_the_target_took_over() {
-    let (mut net, request) = asked();
-    let response = net.core("c").append_response(false, LogIndex(0));
+fn higher_term_from_non_target_reports_leadership_lost() {
+    let (mut cluster, request) = pending_transfer();
+    let response = cluster.core("c").append_response(false, LogIndex(0));
     let Response::Append { success, last_log, features, incarnation, .. } = response else {
         panic!("{response:?}");
     };
-    let term = net.core("a").term().next();
+    let term = cluster.core("a").term().next();
     let response = Response::Append { term, success, last_log, features, incarnation };
-    net.queue.push_back(("a".into(), Input::Response { from: "c".into(), sequence: Sequence(0), response }));
-    net.run();
-    assert_eq!(net.outcomes[&request], Outcome::Refused(Refusal::LeadershipLost));
+    cluster
+        .queue
+        .push_back(("a".into(), Input::Response { from: "c".into(), sequence: Sequence(0), response }));
+    cluster.run();
+    assert_eq!(cluster.outcomes[&request], Outcome::Refused(Refusal::LeadershipLost));
 }
 
 #[test]
-fn who_gives_up_for_another_reason_does_not_say_that_it_leads_on() {
-    let (mut net, request) = asked();
-    net.queue.push_back(("a".into(), Input::StorageFailed));
-    net.run();
-    assert_eq!(net.outcomes[&request], Outcome::Refused(Refusal::LeadershipLost));
+fn storage_failure_during_transfer_reports_leadership_lost() {
+    let (mut cluster, request) = pending_transfer();
+    cluster.queue.push_back(("a".into(), Input::StorageFailed));
+    cluster.run();
+    assert_eq!(cluster.outcomes[&request], Outcome::Refused(Refusal::LeadershipLost));
 }
 
 #[test]
-fn a_lost_word_of_an_earlier_transfer_does_not_end_the_next_one() {
-    let mut net = Net::new(&["a", "b", "c"], &[]);
-    net.pass(200);
-    net.hand_overs_travel = true;
-    let first = transfer(&mut net, "b");
-    let early = net.travelling.pop().expect("it was told");
-    net.pass(500);
-    assert_eq!(net.outcomes[&first], Outcome::Refused(Refusal::TransferFailed));
+fn stale_send_failure_does_not_abort_next_transfer() {
+    let mut cluster = Cluster::new(&["a", "b", "c"], &[]);
+    cluster.advance(200);
+    cluster.hold_timeout_now = true;
+    let first = transfer(&mut cluster, "b");
+    let early = cluster.held_requests.pop().expect("a TimeoutNow request");
+    cluster.advance(500);
+    assert_eq!(cluster.outcomes[&first], Outcome::Refused(Refusal::TransferFailed));
     for to in ["b", "c"] {
-        let second = transfer(&mut net, to);
-        net.queue.push_back(("a".into(), Input::SendFailed { to: "b".into(), sequence: early }));
-        net.run();
-        assert!(!net.outcomes.contains_key(&second), "{:?}", net.outcomes.get(&second));
-        net.pass(500);
+        let second = transfer(&mut cluster, to);
+        cluster.queue.push_back(("a".into(), Input::SendFailed { to: "b".into(), sequence: early }));
+        cluster.run();
+        assert!(!cluster.outcomes.contains_key(&second), "{:?}", cluster.outcomes.get(&second));
+        cluster.advance(500);
     }
 }
 
-/// It would lead a cluster in which it has no vote as soon as the joint configuration is left, beside whom
-/// those elect that do.
+/// The target would stop being a voter once the joint configuration is left, and could then lead alongside a
+/// leader that the new voters elect.
 #[test]
-fn leadership_goes_to_no_server_that_is_being_left() {
-    let mut net = three_and_two();
-    net.isolated.extend(["d".into(), "e".into()]);
-    let changes = vec![voter("d"), voter("e"), gone("b")];
-    net.request("a", |request| Input::ChangeMembership { request, changes, expected: None });
-    assert!(net.core("a").configuration().is_joint());
-    let request = transfer(&mut net, "b");
-    assert_eq!(net.outcomes[&request], Outcome::Refused(Refusal::InvalidTarget));
+fn transfer_to_outgoing_voter_is_rejected() {
+    let mut cluster = with_two_nonvoters();
+    cluster.isolated.extend(["d".into(), "e".into()]);
+    let changes = vec![voter("d"), voter("e"), remove("b")];
+    cluster.request("a", |request| Input::ChangeMembership { request, changes, expected: None });
+    assert!(cluster.core("a").configuration().is_joint());
+    let request = transfer(&mut cluster, "b");
+    assert_eq!(cluster.outcomes[&request], Outcome::Refused(Refusal::InvalidTarget));
 }
