@@ -147,8 +147,8 @@ impl Config {
     /// # Errors
     /// The first bound that does not hold.
     pub fn validate(&self) -> Result<(), ConfigError> {
-        let holds = |name: &'static str, holds: bool, bound: &'static str| {
-            if holds { Ok(()) } else { Err(ConfigError { name, bound }) }
+        let require = |name: &'static str, valid: bool, bound: &'static str| {
+            if valid { Ok(()) } else { Err(ConfigError { name, bound }) }
         };
         for (name, duration) in [
             ("heartbeat_interval", self.heartbeat_interval),
@@ -157,39 +157,39 @@ impl Config {
             ("disk_stall_limit", self.disk_stall_limit),
             ("apply_stall_limit", self.apply_stall_limit.unwrap_or_default()),
         ] {
-            holds(name, duration <= DURATION_LIMIT, "at most 365 days")?;
+            require(name, duration <= DURATION_LIMIT, "at most 365 days")?;
         }
-        holds("heartbeat_interval", self.heartbeat_interval >= Duration::from_millis(1), "at least 1ms")?;
-        holds(
+        require("heartbeat_interval", self.heartbeat_interval >= Duration::from_millis(1), "at least 1ms")?;
+        require(
             "election_timeout",
             self.election_timeout >= 3 * self.heartbeat_interval,
             "at least three heartbeat intervals",
         )?;
         let lease = self.leader_lease_timeout.unwrap_or(self.election_timeout);
-        holds(
+        require(
             "leader_lease_timeout",
             lease >= 2 * self.heartbeat_interval && lease <= self.election_timeout,
             "at least two heartbeat intervals and at most the election timeout",
         )?;
-        holds("append_entries_max", self.append_entries_max >= 1, "at least 1")?;
-        holds("append_entries_max", self.append_entries_max <= APPEND_ENTRIES_LIMIT, "at most 65,536")?;
-        holds("inflight_max", self.inflight_max >= 1, "at least 1")?;
-        holds("uncommitted_bytes_max", self.uncommitted_bytes_max >= 1, "at least 1")?;
-        holds("log_bytes_max", self.log_bytes_max >= 1, "at least 1")?;
-        holds(
+        require("append_entries_max", self.append_entries_max >= 1, "at least 1")?;
+        require("append_entries_max", self.append_entries_max <= APPEND_ENTRIES_LIMIT, "at most 65,536")?;
+        require("inflight_max", self.inflight_max >= 1, "at least 1")?;
+        require("uncommitted_bytes_max", self.uncommitted_bytes_max >= 1, "at least 1")?;
+        require("log_bytes_max", self.log_bytes_max >= 1, "at least 1")?;
+        require(
             "log_bytes_max",
             self.log_bytes_max / 2 >= self.snapshot_threshold_bytes,
             "at least twice snapshot_threshold_bytes",
         )?;
-        holds("clock_drift_permille", self.clock_drift_permille < 500, "below 500")?;
-        holds("command_bytes_max", self.command_bytes_max >= 1, "at least 1")?;
-        holds("command_bytes_max", self.command_bytes_max <= COMMAND_BYTES_LIMIT, "at most 48 MiB")?;
-        holds("append_bytes_max", self.append_bytes_max <= APPEND_BYTES_LIMIT, "at most 16 MiB")?;
-        holds("snapshot_threshold", self.snapshot_threshold >= 1, "at least 1")?;
-        holds("snapshots_retained", self.snapshots_retained >= 1, "at least 1")?;
-        holds("proposal_queue", self.proposal_queue >= 1, "at least 1")?;
-        holds("proposal_queue", self.proposal_queue <= PROPOSAL_QUEUE_LIMIT, "at most 1,048,576")?;
-        holds(
+        require("clock_drift_permille", self.clock_drift_permille < 500, "below 500")?;
+        require("command_bytes_max", self.command_bytes_max >= 1, "at least 1")?;
+        require("command_bytes_max", self.command_bytes_max <= COMMAND_BYTES_LIMIT, "at most 48 MiB")?;
+        require("append_bytes_max", self.append_bytes_max <= APPEND_BYTES_LIMIT, "at most 16 MiB")?;
+        require("snapshot_threshold", self.snapshot_threshold >= 1, "at least 1")?;
+        require("snapshots_retained", self.snapshots_retained >= 1, "at least 1")?;
+        require("proposal_queue", self.proposal_queue >= 1, "at least 1")?;
+        require("proposal_queue", self.proposal_queue <= PROPOSAL_QUEUE_LIMIT, "at most 1,048,576")?;
+        require(
             "disk_stall_limit",
             self.disk_stall_limit >= self.election_timeout,
             "at least the election timeout",
@@ -258,12 +258,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_bound_has_a_message_of_its_own() {
-        type Spoil = fn(&mut Config);
-        let good = Config::default();
-        assert_eq!(good.validate(), Ok(()));
+    fn each_bound_has_specific_message() {
+        type Mutation = fn(&mut Config);
+        let valid = Config::default();
+        assert_eq!(valid.validate(), Ok(()));
         let millis = Duration::from_millis;
-        let cases: &[(Spoil, &str)] = &[
+        let cases: &[(Mutation, &str)] = &[
             (|c| c.heartbeat_interval = Duration::ZERO, "heartbeat_interval must be at least 1ms"),
             (
                 |c| c.election_timeout = 2 * c.heartbeat_interval,
@@ -304,23 +304,23 @@ mod tests {
             ),
             (|c| c.apply_stall_limit = Some(Duration::MAX), "apply_stall_limit must be at most 365 days"),
         ];
-        for (spoil, message) in cases {
-            let mut config = good.clone();
-            spoil(&mut config);
+        for (mutate, message) in cases {
+            let mut config = valid.clone();
+            mutate(&mut config);
             assert_eq!(config.validate().map_err(|error| error.to_string()), Err((*message).to_owned()));
         }
-        let short = Config { leader_lease_timeout: Some(millis(100)), ..good.clone() };
+        let short = Config { leader_lease_timeout: Some(millis(100)), ..valid.clone() };
         assert_eq!(short.validate(), Ok(()));
-        let large = Config { command_bytes_max: 48 << 20, append_bytes_max: 16 << 20, ..good.clone() };
+        let large = Config { command_bytes_max: 48 << 20, append_bytes_max: 16 << 20, ..valid.clone() };
         assert_eq!(large.validate(), Ok(()));
         let year = Duration::from_secs(365 * 24 * 3600);
-        let rare = Config {
+        let longest = Config {
             election_timeout: year,
             disk_stall_limit: year,
             apply_stall_limit: None,
             snapshot_interval: year,
-            ..good
+            ..valid
         };
-        assert_eq!(rare.validate(), Ok(()));
+        assert_eq!(longest.validate(), Ok(()));
     }
 }

@@ -111,22 +111,22 @@ impl RaftCore {
     #[doc(hidden)]
     #[deprecated(note = "renamed to `accepts_cluster`")]
     #[must_use]
-    pub fn listens_to(&self, regard: Option<ExpectedPeer>) -> bool {
-        self.accepts_cluster(regard)
+    pub fn listens_to(&self, expected_peer: Option<ExpectedPeer>) -> bool {
+        self.accepts_cluster(expected_peer)
     }
 
     #[doc(hidden)]
     #[deprecated(note = "renamed to `accepts_sender`")]
     #[must_use]
-    pub fn hears(&self, from: &ServerId, regard: Option<ExpectedPeer>) -> bool {
-        self.accepts_sender(from, regard)
+    pub fn hears(&self, from: &ServerId, expected_peer: Option<ExpectedPeer>) -> bool {
+        self.accepts_sender(from, expected_peer)
     }
 
     #[doc(hidden)]
     #[deprecated(note = "renamed to `accepts_peer`")]
     #[must_use]
-    pub fn hears_peer(&self, from: &Peer, regard: Option<ExpectedPeer>) -> bool {
-        self.accepts_peer(from, regard)
+    pub fn hears_peer(&self, from: &Peer, expected_peer: Option<ExpectedPeer>) -> bool {
+        self.accepts_peer(from, expected_peer)
     }
 
     #[doc(hidden)]

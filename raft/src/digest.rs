@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_complete_majority_names_diverged_servers() {
+    fn divergence_requires_all_digests_and_majority() {
         let diverged = |ids: &[&str]| Verdict::Diverged(ids.iter().map(|id| ServerId::from(*id)).collect());
         for (states, expected) in [
             ("A", Verdict::Agree),
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn different_programs_name_no_server() {
+    fn different_programs_report_no_divergence() {
         let program = |number| u64::from(number == 2);
         assert_eq!(verdict("AAB", program), Verdict::DifferAcrossPrograms);
         assert_eq!(verdict("BAA", program), Verdict::DifferAcrossPrograms);

@@ -183,9 +183,9 @@ pub fn read_peers_json(path: impl AsRef<Path>) -> Result<Configuration, PeersErr
 }
 
 fn read_peers_on(fs: &dyn FileSystem, path: &Path) -> Result<Configuration, PeersError> {
-    let failed = |source| PeersError::Io { path: path.to_owned(), source };
+    let io_error = |source| PeersError::Io { path: path.to_owned(), source };
     let mut bytes = Vec::new();
-    fs.reader(path).map_err(failed)?.take(PEERS_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)?;
+    fs.reader(path).map_err(io_error)?.take(PEERS_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(io_error)?;
     if bytes.len() as u64 > PEERS_BYTES_MAX {
         return Err(PeersError::TooLarge { path: path.to_owned() });
     }
@@ -244,8 +244,8 @@ pub fn recover_cluster(
         Some(meta) if meta.last == last && is_recovery_to(meta, configuration) => (meta.clone(), true),
         _ => {
             let id = recovered_entry(last)?;
-            let before = origin.meta().map_or(0, |meta| meta.configuration.raw_cluster_id());
-            let forced = forced(before, last, configuration);
+            let old_cluster_id = origin.meta().map_or(0, |meta| meta.configuration.raw_cluster_id());
+            let forced = forced(old_cluster_id, last, configuration);
             replay(snapshots, machine, &origin, &tail, id)?;
             (store_snapshot(snapshots, machine, id, &forced)?, false)
         }
@@ -306,8 +306,8 @@ pub fn last_stored(
 }
 
 /// Returns the configuration with the id of the recovered cluster.
-pub(crate) fn forced(before: u64, last: EntryId, configuration: &Configuration) -> Configuration {
-    configuration.clone().with_raw_cluster_id(epoch(before, last, configuration))
+pub(crate) fn forced(old_cluster_id: u64, last: EntryId, configuration: &Configuration) -> Configuration {
+    configuration.clone().with_raw_cluster_id(recovered_cluster_id(old_cluster_id, last, configuration))
 }
 
 /// Whether a recovery to this configuration wrote the snapshot. Compaction may have written one with the same
@@ -320,14 +320,14 @@ fn is_recovery_to(snapshot: &SnapshotMeta, configuration: &Configuration) -> boo
 
 /// Derives the id of the recovered cluster. Survivors get the same id only if their logs and forced members
 /// are equal, so clusters that were recovered separately cannot merge.
-fn epoch(before: u64, last: EntryId, configuration: &Configuration) -> u64 {
+fn recovered_cluster_id(old_cluster_id: u64, last: EntryId, configuration: &Configuration) -> u64 {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
     let mut fold = |bytes: &[u8]| {
         for byte in bytes {
             hash = (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
         }
     };
-    for number in [before, last.term.0, last.index.0] {
+    for number in [old_cluster_id, last.term.0, last.index.0] {
         fold(&number.to_le_bytes());
     }
     for server in configuration.servers() {
@@ -362,9 +362,10 @@ fn replay(
         return Ok(());
     }
     let persistence = if applied.is_some() { Persistence::Checkpointed } else { Persistence::Memory };
-    let held = applied.and_then(|applied| included(applied, origin.last(), tail));
-    let snapshot = if held.is_none() { origin.to_restore(applied.unwrap_or_default())? } else { None };
-    match (snapshot, held, applied) {
+    let applied_count = applied.and_then(|applied| count_applied(applied, origin.last(), tail));
+    let snapshot =
+        if applied_count.is_none() { origin.to_restore(applied.unwrap_or_default())? } else { None };
+    match (snapshot, applied_count, applied) {
         (Some(meta), None, _) => {
             persistence.restore(machine, snapshots, meta).map_err(|failure| match failure {
                 RestoreFailure::Store(error) => RecoverError::Storage(error),
@@ -377,12 +378,13 @@ fn replay(
         }
         _ => {}
     }
-    apply_tail(machine, persistence, &tail[held.unwrap_or(0)..], recovered).map_err(RecoverError::Apply)
+    apply_tail(machine, persistence, &tail[applied_count.unwrap_or(0)..], recovered)
+        .map_err(RecoverError::Apply)
 }
 
 /// Returns how many of the entries after the origin a state at `applied` includes. `None` if that state is behind the
 /// origin or does not belong to this log.
-fn included(applied: EntryId, origin: EntryId, tail: &[Entry]) -> Option<usize> {
+fn count_applied(applied: EntryId, origin: EntryId, tail: &[Entry]) -> Option<usize> {
     std::iter::once(origin).chain(tail.iter().map(|entry| entry.id)).position(|id| id == applied)
 }
 
@@ -394,7 +396,7 @@ pub(crate) fn apply_tail(
     recovered: EntryId,
 ) -> io::Result<()> {
     let is_command = |entry: &Entry| matches!(entry.kind, EntryKind::Command);
-    for run in tail.chunk_by(|one, next| is_command(one) && is_command(next)) {
+    for run in tail.chunk_by(|entry, next| is_command(entry) && is_command(next)) {
         match &run[0].kind {
             EntryKind::Command => {
                 for commands in run.chunks(APPLY_BATCH) {

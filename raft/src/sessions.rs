@@ -11,14 +11,14 @@
 //! untouched.
 //!
 //! After a forced recovery, or in a backup of another cluster, that index may belong to another client. So
-//! each client sends a random nonce (`drawn`) with every request; if it does not match, the session has
-//! expired.
+//! each client sends a random nonce with every request; if it does not match, the session has expired.
 //!
 //! ```text
-//! extensions   "RSx1" kind:u8 session:u64le drawn:u64le number:u64le rest…      kind 0 opens a session, 1 is a request
-//! response     status:u8 …        0 done, then the answer; 1 opened, then the id u64le; 2 expired; 3 overtaken;
-//!                                 4 done before, the answer was too large to keep; 5 malformed
-//! snapshot     "RSs1" count:u32le, each session: id, drawn, number, used: u64le, kept:u8, length:u32le, answer; then the state
+//! extensions   "RSx1" kind:u8 session:u64le nonce:u64le number:u64le rest…   kind 0 opens a session, 1 is a request
+//! response     status:u8 …        0 done, then the response; 1 opened, then the id u64le; 2 expired; 3 superseded;
+//!                                 4 done before, the response was too large to cache; 5 malformed
+//! snapshot     "RSs1" count:u32le, the sessions, then the inner state
+//! session      id, nonce, number, last_used: u64le, cached:u8, length:u32le, response
 //! ```
 //!
 //! **Limits.** At most [`SessionLimits::sessions_max`] sessions are kept; opening another evicts the least
@@ -49,7 +49,7 @@ const HEADER_MAGIC: &[u8; 4] = b"RSx1";
 const HEADER_BYTES: usize = 4 + 1 + 8 + 8 + 8;
 const SNAPSHOT_MAGIC: &[u8; 4] = b"RSs1";
 /// The hard limit for a cached response, also when reading a snapshot; far above any useful value.
-const ANSWER_BYTES_MAX: u32 = 64 << 20;
+const RESPONSE_BYTES_MAX: u32 = 64 << 20;
 
 /// Limits of the session table. **Must be the same on every server and never change**, because they determine
 /// which requests are applied.
@@ -72,16 +72,16 @@ impl Default for SessionLimits {
 /// The session header in an entry's extensions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Header {
-    Open { drawn: u64 },
-    Request { session: u64, drawn: u64, number: u64 },
+    Open { nonce: u64 },
+    Request { session: u64, nonce: u64, number: u64 },
 }
 
 impl Header {
     #[cfg(any(feature = "tokio", test))]
     fn encode(self) -> Bytes {
         let (kind, numbers) = match self {
-            Self::Open { drawn } => (0, [0, drawn, 0]),
-            Self::Request { session, drawn, number } => (1, [session, drawn, number]),
+            Self::Open { nonce } => (0, [0, nonce, 0]),
+            Self::Request { session, nonce, number } => (1, [session, nonce, number]),
         };
         let mut bytes = BytesMut::with_capacity(HEADER_BYTES);
         bytes.put_slice(HEADER_MAGIC);
@@ -100,10 +100,10 @@ impl Header {
             bytes.map(u64::from_le_bytes).ok_or(())
         };
         let decoded = number_at(1).and_then(|session| {
-            let (drawn, number) = (number_at(9)?, number_at(17)?);
+            let (nonce, number) = (number_at(9)?, number_at(17)?);
             match rest[0] {
-                0 => Ok(Self::Open { drawn }),
-                1 => Ok(Self::Request { session, drawn, number }),
+                0 => Ok(Self::Open { nonce }),
+                1 => Ok(Self::Request { session, nonce, number }),
                 _ => Err(()),
             }
         });
@@ -113,31 +113,31 @@ impl Header {
 
 /// A response of the session layer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Answer {
+enum Reply {
     Done(Bytes),
     Opened(u64),
     Expired,
-    Overtaken,
-    NotKept,
+    Superseded,
+    NotCached,
     Malformed,
 }
 
-impl Answer {
+impl Reply {
     fn encode(&self) -> Bytes {
         let mut bytes = BytesMut::new();
         match self {
-            Self::Done(answer) => {
-                bytes.reserve(1 + answer.len());
+            Self::Done(response) => {
+                bytes.reserve(1 + response.len());
                 bytes.put_u8(0);
-                bytes.put_slice(answer);
+                bytes.put_slice(response);
             }
             Self::Opened(id) => {
                 bytes.put_u8(1);
                 bytes.put_u64_le(*id);
             }
             Self::Expired => bytes.put_u8(2),
-            Self::Overtaken => bytes.put_u8(3),
-            Self::NotKept => bytes.put_u8(4),
+            Self::Superseded => bytes.put_u8(3),
+            Self::NotCached => bytes.put_u8(4),
             Self::Malformed => bytes.put_u8(5),
         }
         bytes.freeze()
@@ -149,8 +149,8 @@ impl Answer {
             0 => Some(Self::Done(bytes.slice(1..))),
             1 => Some(Self::Opened(u64::from_le_bytes(bytes.get(1..9)?.try_into().ok()?))),
             2 => Some(Self::Expired),
-            3 => Some(Self::Overtaken),
-            4 => Some(Self::NotKept),
+            3 => Some(Self::Superseded),
+            4 => Some(Self::NotCached),
             5 => Some(Self::Malformed),
             _ => None,
         }
@@ -158,58 +158,58 @@ impl Answer {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Remembered {
+struct SessionState {
     /// The client's nonce.
-    drawn: u64,
+    nonce: u64,
     /// The last applied sequence number; zero before the first.
     number: u64,
     /// Its response; `None` if it was too large.
-    answer: Option<Bytes>,
+    response: Option<Bytes>,
     /// The log index of its latest request.
-    used: u64,
+    last_used: u64,
 }
 
 /// The sessions, which are part of the replicated state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Table {
-    sessions: BTreeMap<u64, Remembered>,
+    sessions: BTreeMap<u64, SessionState>,
     /// The index of the latest request and the id of each session, for LRU eviction.
-    by_use: BTreeSet<(u64, u64)>,
+    lru: BTreeSet<(u64, u64)>,
     /// The sessions that changed since the last checkpoint; `None` unless the state machine is durable.
     changed: Option<BTreeSet<u64>>,
 }
 
-impl Remembered {
+impl SessionState {
     fn write(&self, out: &mut dyn Write) -> io::Result<()> {
-        for number in [self.drawn, self.number, self.used] {
+        for number in [self.nonce, self.number, self.last_used] {
             out.write_all(&number.to_le_bytes())?;
         }
-        let answer = self.answer.clone().unwrap_or_default();
-        let length = u32::try_from(answer.len()).map_err(io::Error::other)?;
-        out.write_all(&[u8::from(self.answer.is_some())])?;
+        let response = self.response.clone().unwrap_or_default();
+        let length = u32::try_from(response.len()).map_err(io::Error::other)?;
+        out.write_all(&[u8::from(self.response.is_some())])?;
         out.write_all(&length.to_le_bytes())?;
-        out.write_all(&answer)
+        out.write_all(&response)
     }
 
     fn read(from: &mut dyn Read) -> io::Result<Self> {
-        let drawn = u64::from_le_bytes(take(from)?);
+        let nonce = u64::from_le_bytes(take(from)?);
         let number = u64::from_le_bytes(take(from)?);
-        let used = u64::from_le_bytes(take(from)?);
-        let kept = take::<1>(from)?[0] == 1;
+        let last_used = u64::from_le_bytes(take(from)?);
+        let cached = take::<1>(from)?[0] == 1;
         let length = u32::from_le_bytes(take(from)?);
-        if length > ANSWER_BYTES_MAX {
-            return Err(damaged("a session's cached response exceeds the size limit"));
+        if length > RESPONSE_BYTES_MAX {
+            return Err(invalid_data("a session's cached response exceeds the size limit"));
         }
-        let mut answer = Vec::new();
-        if from.take(u64::from(length)).read_to_end(&mut answer)? < length as usize {
+        let mut response = Vec::new();
+        if from.take(u64::from(length)).read_to_end(&mut response)? < length as usize {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        Ok(Self { drawn, number, answer: kept.then(|| Bytes::from(answer)), used })
+        Ok(Self { nonce, number, response: cached.then(|| Bytes::from(response)), last_used })
     }
 }
 
-fn damaged(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what.to_owned())
+fn invalid_data(message: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, message.to_owned())
 }
 
 impl Table {
@@ -219,51 +219,51 @@ impl Table {
         }
     }
 
-    fn insert(&mut self, id: u64, remembered: Remembered) {
+    fn insert(&mut self, id: u64, state: SessionState) {
         self.touch(id);
-        let used = remembered.used;
-        if let Some(replaced) = self.sessions.insert(id, remembered) {
-            self.by_use.remove(&(replaced.used, id));
+        let last_used = state.last_used;
+        if let Some(replaced) = self.sessions.insert(id, state) {
+            self.lru.remove(&(replaced.last_used, id));
         }
-        self.by_use.insert((used, id));
+        self.lru.insert((last_used, id));
     }
 
-    fn open(&mut self, index: u64, drawn: u64, limits: SessionLimits) {
+    fn open(&mut self, index: u64, nonce: u64, limits: SessionLimits) {
         while self.sessions.len() >= limits.sessions_max.max(1) {
-            let Some((_, oldest)) = self.by_use.pop_first() else { break };
+            let Some((_, oldest)) = self.lru.pop_first() else { break };
             self.sessions.remove(&oldest);
             self.touch(oldest);
         }
-        self.insert(index, Remembered { drawn, used: index, ..Remembered::default() });
+        self.insert(index, SessionState { nonce, last_used: index, ..SessionState::default() });
     }
 
     /// Returns the response to a request that must not be applied, or `None` to apply it.
-    fn judge(&mut self, session: u64, drawn: u64, number: u64, index: u64) -> Option<Answer> {
-        let Some(known) = self.sessions.get_mut(&session).filter(|known| known.drawn == drawn) else {
-            return Some(Answer::Expired);
+    fn check_request(&mut self, session: u64, nonce: u64, number: u64, index: u64) -> Option<Reply> {
+        let Some(state) = self.sessions.get_mut(&session).filter(|state| state.nonce == nonce) else {
+            return Some(Reply::Expired);
         };
         if let Some(changed) = &mut self.changed {
             changed.insert(session);
         }
-        self.by_use.remove(&(known.used, session));
-        known.used = index;
-        self.by_use.insert((index, session));
-        if number > known.number {
-            known.number = number;
-            known.answer = None;
+        self.lru.remove(&(state.last_used, session));
+        state.last_used = index;
+        self.lru.insert((index, session));
+        if number > state.number {
+            state.number = number;
+            state.response = None;
             return None;
         }
-        if number < known.number {
-            return Some(Answer::Overtaken);
+        if number < state.number {
+            return Some(Reply::Superseded);
         }
-        Some(known.answer.clone().map_or(Answer::NotKept, Answer::Done))
+        Some(state.response.clone().map_or(Reply::NotCached, Reply::Done))
     }
 
-    fn remember(&mut self, session: u64, answer: &Bytes, limits: SessionLimits) {
-        if let Some(known) = self.sessions.get_mut(&session)
-            && answer.len() <= limits.answer_bytes_max.min(ANSWER_BYTES_MAX as usize)
+    fn cache_response(&mut self, session: u64, response: &Bytes, limits: SessionLimits) {
+        if let Some(state) = self.sessions.get_mut(&session)
+            && response.len() <= limits.answer_bytes_max.min(RESPONSE_BYTES_MAX as usize)
         {
-            known.answer = Some(answer.clone());
+            state.response = Some(response.clone());
         }
     }
 
@@ -271,25 +271,25 @@ impl Table {
         out.write_all(SNAPSHOT_MAGIC)?;
         let count = u32::try_from(self.sessions.len()).map_err(io::Error::other)?;
         out.write_all(&count.to_le_bytes())?;
-        for (id, known) in &self.sessions {
+        for (id, state) in &self.sessions {
             out.write_all(&id.to_le_bytes())?;
-            known.write(out)?;
+            state.write(out)?;
         }
         Ok(())
     }
 
     fn read(from: &mut dyn Read) -> io::Result<Self> {
         if take::<4>(from)? != *SNAPSHOT_MAGIC {
-            return Err(damaged("the snapshot was not written with sessions"));
+            return Err(invalid_data("the snapshot was not written with sessions"));
         }
         let mut table = Self::default();
         let count = u32::from_le_bytes(take(from)?);
         for _ in 0..count {
             let id = u64::from_le_bytes(take(from)?);
-            table.insert(id, Remembered::read(from)?);
+            table.insert(id, SessionState::read(from)?);
         }
         if table.sessions.len() != count as usize {
-            return Err(damaged("duplicate session id"));
+            return Err(invalid_data("duplicate session id"));
         }
         Ok(table)
     }
@@ -334,15 +334,15 @@ impl<S: StateMachine> SessionStateMachine<S> {
         if run.commands.is_empty() {
             return Ok(());
         }
-        let answers = persistence::apply(&mut self.inner, &run.commands)?;
+        let results = persistence::apply(&mut self.inner, &run.commands)?;
         run.commands.clear();
         run.sessions.clear();
-        for ((position, session), answer) in run.places.drain(..).zip(answers) {
+        for ((position, session), response) in run.positions.drain(..).zip(results) {
             responses[position] = match session {
-                None => answer,
+                None => response,
                 Some(session) => {
-                    self.table.remember(session, &answer, self.limits);
-                    Answer::Done(answer).encode()
+                    self.table.cache_response(session, &response, self.limits);
+                    Reply::Done(response).encode()
                 }
             };
         }
@@ -354,7 +354,7 @@ impl<S: StateMachine> SessionStateMachine<S> {
 #[derive(Default)]
 struct Run {
     commands: Vec<Entry>,
-    places: Vec<(usize, Option<u64>)>,
+    positions: Vec<(usize, Option<u64>)>,
     /// The sessions among them.
     sessions: BTreeSet<u64>,
 }
@@ -369,38 +369,38 @@ impl<S: StateMachine> StateMachine for SessionStateMachine<S> {
         let mut run = Run::default();
         for (position, entry) in commands.iter().enumerate() {
             let index = entry.id.index.0;
-            let answer = match Header::decode(&entry.extensions) {
+            let reply = match Header::decode(&entry.extensions) {
                 None => {
                     run.commands.push(entry.clone());
-                    run.places.push((position, None));
+                    run.positions.push((position, None));
                     continue;
                 }
-                Some(Err(())) => Answer::Malformed,
-                Some(Ok(Header::Open { drawn })) => {
+                Some(Err(())) => Reply::Malformed,
+                Some(Ok(Header::Open { nonce })) => {
                     // Pending responses may belong to the session that is about to be evicted.
                     self.flush(&mut run, &mut responses)?;
-                    self.table.open(index, drawn, self.limits);
-                    Answer::Opened(index)
+                    self.table.open(index, nonce, self.limits);
+                    Reply::Opened(index)
                 }
-                Some(Ok(Header::Request { session, drawn, number })) => {
+                Some(Ok(Header::Request { session, nonce, number })) => {
                     // A duplicate needs the response to a command that is not applied yet.
                     if run.sessions.contains(&session) {
                         self.flush(&mut run, &mut responses)?;
                     }
-                    match self.table.judge(session, drawn, number, index) {
-                        Some(answer) => answer,
+                    match self.table.check_request(session, nonce, number, index) {
+                        Some(reply) => reply,
                         None => {
                             let mut inner = entry.clone();
                             inner.extensions = entry.extensions.slice(HEADER_BYTES..);
                             run.commands.push(inner);
-                            run.places.push((position, Some(session)));
+                            run.positions.push((position, Some(session)));
                             run.sessions.insert(session);
                             continue;
                         }
                     }
                 }
             };
-            responses[position] = answer.encode();
+            responses[position] = reply.encode();
         }
         self.flush(&mut run, &mut responses)?;
         Ok(responses)
@@ -441,8 +441,11 @@ impl<S: StateMachine> StateMachine for SessionStateMachine<S> {
     /// Leaves out the cached responses, because equal values may be encoded differently.
     fn digest(&self) -> Option<Digester> {
         let inner = self.inner.digest()?;
-        let numbers =
-            self.table.sessions.iter().flat_map(|(id, known)| [*id, known.drawn, known.number, known.used]);
+        let numbers = self
+            .table
+            .sessions
+            .iter()
+            .flat_map(|(id, state)| [*id, state.nonce, state.number, state.last_used]);
         Some(crate::digest::with_bytes(inner, numbers.flat_map(u64::to_le_bytes).collect()))
     }
 

@@ -49,14 +49,14 @@ struct Shared {
     /// The application's last capture, and the commands since.
     capture: (LogIndex, Bytes),
     tail: VecDeque<(EntryId, Bytes)>,
-    /// The last entry in the application's state, as far as it was read since the last snapshot came.
+    /// The last entry that the application has read since the latest snapshot.
     read: LogIndex,
-    /// The snapshot that was read last, until a command after it is.
-    offered: Option<LogIndex>,
+    /// The index of the snapshot that was read last; cleared once a later command is read.
+    offered_snapshot: Option<LogIndex>,
     /// How many snapshots have replaced the state.
     restores: u64,
-    machine_gone: bool,
-    stream_gone: bool,
+    machine_dropped: bool,
+    stream_dropped: bool,
 }
 
 /// The application's position in its [`ApplyStream`]. Invalid once a snapshot has replaced the state.
@@ -113,14 +113,14 @@ impl ApplyStream {
                     match &message {
                         ApplyMessage::Command { id, .. } => {
                             shared.read = id.index;
-                            shared.offered = None;
+                            shared.offered_snapshot = None;
                         }
-                        ApplyMessage::Snapshot { index, .. } => shared.offered = Some(*index),
+                        ApplyMessage::Snapshot { index, .. } => shared.offered_snapshot = Some(*index),
                     }
                     self.0.not_full.notify_one();
                     return Some(message);
                 }
-                if shared.machine_gone {
+                if shared.machine_dropped {
                     return None;
                 }
             }
@@ -156,7 +156,7 @@ impl ApplyStream {
     /// later message has been read or another snapshot supersedes it. If true, the position moves to `index`.
     pub fn install_if_newer(&self, index: LogIndex) -> bool {
         let mut shared = self.0.lock();
-        let newest = shared.offered == Some(index);
+        let newest = shared.offered_snapshot == Some(index);
         if newest {
             shared.read = index;
         }
@@ -167,7 +167,7 @@ impl ApplyStream {
 impl Drop for ApplyStream {
     fn drop(&mut self) {
         let mut shared = self.0.lock();
-        shared.stream_gone = true;
+        shared.stream_dropped = true;
         shared.queue.clear();
         self.0.not_full.notify_one();
     }
@@ -175,7 +175,7 @@ impl Drop for ApplyStream {
 
 impl Drop for ChannelStateMachine {
     fn drop(&mut self) {
-        self.0.lock().machine_gone = true;
+        self.0.lock().machine_dropped = true;
         self.0.not_empty.notify_one();
     }
 }
@@ -183,11 +183,11 @@ impl Drop for ChannelStateMachine {
 impl StateMachine for ChannelStateMachine {
     fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
         for entry in commands {
-            let full = |shared: &mut Shared| shared.queue.len() >= self.0.capacity && !shared.stream_gone;
+            let full = |shared: &mut Shared| shared.queue.len() >= self.0.capacity && !shared.stream_dropped;
             let shared = self.0.not_full.wait_while(self.0.lock(), full);
             let mut shared = shared.unwrap_or_else(PoisonError::into_inner);
             shared.tail.push_back((entry.id, entry.data.clone()));
-            if !shared.stream_gone {
+            if !shared.stream_dropped {
                 shared.queue.push_back(ApplyMessage::Command { id: entry.id, command: entry.data.clone() });
             }
             self.0.not_empty.notify_one();
@@ -201,11 +201,11 @@ impl StateMachine for ChannelStateMachine {
         let tail = shared.tail.clone();
         Box::new(move |out| {
             out.write_all(SNAPSHOT_MAGIC)?;
-            put(out, index.0, &state)?;
+            write_record(out, index.0, &state)?;
             out.write_all(&(tail.len() as u64).to_le_bytes())?;
             for (id, command) in tail {
                 out.write_all(&id.term.0.to_le_bytes())?;
-                put(out, id.index.0, &command)?;
+                write_record(out, id.index.0, &command)?;
             }
             Ok(())
         })
@@ -216,11 +216,11 @@ impl StateMachine for ChannelStateMachine {
             let text = "the snapshot was not written by a stream";
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
-        let (index, capture) = get(state)?;
+        let (index, capture) = read_record(state)?;
         let mut tail = VecDeque::new();
         for _ in 0..u64::from_le_bytes(take(state)?) {
             let term = u64::from_le_bytes(take(state)?);
-            let (index, command) = get(state)?;
+            let (index, command) = read_record(state)?;
             tail.push_back((EntryId::new(term, index), command));
         }
         let mut shared = self.0.lock();
@@ -228,8 +228,8 @@ impl StateMachine for ChannelStateMachine {
         // Earlier positions refer to the replaced state and must not be accepted for captures of this one.
         shared.restores += 1;
         shared.read = LogIndex::ZERO;
-        shared.offered = None;
-        if !shared.stream_gone {
+        shared.offered_snapshot = None;
+        if !shared.stream_dropped {
             // Ignores the capacity: the application cannot read before the server has started, and the
             // snapshot's size bounds the queue.
             shared.queue.clear();
@@ -248,13 +248,13 @@ impl StateMachine for ChannelStateMachine {
     }
 }
 
-fn put(out: &mut dyn Write, index: u64, bytes: &[u8]) -> io::Result<()> {
+fn write_record(out: &mut dyn Write, index: u64, bytes: &[u8]) -> io::Result<()> {
     out.write_all(&index.to_le_bytes())?;
     out.write_all(&(bytes.len() as u64).to_le_bytes())?;
     out.write_all(bytes)
 }
 
-fn get(from: &mut dyn Read) -> io::Result<(u64, Bytes)> {
+fn read_record(from: &mut dyn Read) -> io::Result<(u64, Bytes)> {
     let index = u64::from_le_bytes(take(from)?);
     let length = u64::from_le_bytes(take(from)?);
     if length > PART_BYTES_MAX {
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_snapshot_is_the_last_capture_and_the_commands_since() {
+    async fn snapshot_holds_last_capture_and_later_commands() {
         let (mut machine, mut stream) = channel(16);
         machine.apply(&commands(1..=6));
         assert!(!stream.compact(stream.position(), "nothing"), "nothing was read yet");
@@ -300,13 +300,13 @@ mod tests {
         let older = stream.position();
         assert_eq!(stream.next().await, Some(message(4)));
         assert!(stream.compact(stream.position(), "one to four"));
-        assert!(!stream.compact(older, "one to three"), "a later capture is there");
+        assert!(!stream.compact(older, "one to three"), "a later capture exists");
         let mut bytes = Vec::new();
-        machine.snapshot()(&mut bytes).expect("memory");
+        machine.snapshot()(&mut bytes).expect("in-memory I/O");
 
         let (mut other, mut restored) = channel(1);
         other.apply(&commands(1..=1));
-        other.restore(&mut &bytes[..]).expect("its own format");
+        other.restore(&mut &bytes[..]).expect("a valid snapshot");
         let first = restored.next().await;
         let capture =
             ApplyMessage::Snapshot { index: LogIndex(4), state: Bytes::from_static(b"one to four") };
@@ -323,7 +323,7 @@ mod tests {
         }
     }
 
-    /// A snapshot of captures and commands, as another server's stream writes it.
+    /// Builds another server's snapshot: a capture at `capture`, and the commands up to `through`.
     async fn snapshot(capture: u64, name: &'static str, through: u64) -> Vec<u8> {
         let (mut machine, mut stream) = channel(256);
         machine.apply(&commands(1..=through));
@@ -332,20 +332,20 @@ mod tests {
         }
         assert!(stream.compact(stream.position(), name));
         let mut bytes = Vec::new();
-        machine.snapshot()(&mut bytes).expect("memory");
+        machine.snapshot()(&mut bytes).expect("in-memory I/O");
         bytes
     }
 
-    /// The leader's capture is older than what was read here: the state goes back to it, so that no command
-    /// is applied twice.
+    /// The leader's capture is older than what was read here. The state reverts to it, so that no command is applied
+    /// twice.
     #[tokio::test]
-    async fn a_snapshot_replaces_a_state_that_was_further_than_its_capture() {
+    async fn snapshot_replaces_state_ahead_of_its_capture() {
         let (mut machine, mut stream) = channel(256);
         machine.apply(&commands(1..=95));
         for index in 1..=95 {
             assert_eq!(stream.next().await, Some(message(index)));
         }
-        machine.restore(&mut &snapshot(50, "one to fifty", 200).await[..]).expect("its own format");
+        machine.restore(&mut &snapshot(50, "one to fifty", 200).await[..]).expect("a valid snapshot");
         let capture =
             ApplyMessage::Snapshot { index: LogIndex(50), state: Bytes::from_static(b"one to fifty") };
         assert_eq!(stream.next().await, Some(capture));
@@ -356,9 +356,9 @@ mod tests {
         assert!(stream.compact(stream.position(), "all of it"));
     }
 
-    /// A backup comes in while the application captures what it had.
+    /// A backup is restored while the application is capturing its previous state.
     #[tokio::test]
-    async fn a_capture_of_the_state_before_a_snapshot_does_not_pass_for_one_of_the_state_after_it() {
+    async fn capture_from_before_restore_is_rejected() {
         let (mut machine, mut stream) = channel(256);
         machine.apply(&commands(1..=95));
         for index in 1..=95 {
@@ -366,28 +366,28 @@ mod tests {
         }
         let before = stream.position();
         let backup = snapshot(7, "the backup", 9).await;
-        machine.restore(&mut &backup[..]).expect("its own format");
+        machine.restore(&mut &backup[..]).expect("a valid snapshot");
         assert!(!stream.compact(before, "the state before"));
         assert!(!stream.install_if_newer(LogIndex(7)), "not read yet");
         assert!(matches!(stream.next().await, Some(ApplyMessage::Snapshot { index: LogIndex(7), .. })));
-        machine.restore(&mut &snapshot(3, "another", 4).await[..]).expect("its own format");
-        assert!(!stream.install_if_newer(LogIndex(7)), "another one waits");
+        machine.restore(&mut &snapshot(3, "another", 4).await[..]).expect("a valid snapshot");
+        assert!(!stream.install_if_newer(LogIndex(7)), "a newer snapshot is queued");
         assert!(matches!(stream.next().await, Some(ApplyMessage::Snapshot { index: LogIndex(3), .. })));
         assert!(!stream.compact(before, "the state before"));
         assert!(stream.install_if_newer(LogIndex(3)));
         assert_eq!(stream.next().await, Some(message(4)));
-        // The log goes on above everything, so an older index looks as if it had been read.
+        // The log continues above all earlier indexes, so the old position looks like one that was read.
         machine.apply(&commands(1001..=1001));
         assert_eq!(stream.next().await, Some(message(1001)));
         assert!(!stream.compact(before, "the state before"));
         assert!(stream.compact(stream.position(), "another and two more"));
         let mut bytes = Vec::new();
-        machine.snapshot()(&mut bytes).expect("memory");
+        machine.snapshot()(&mut bytes).expect("in-memory I/O");
         assert!(bytes.windows(20).any(|part| part == b"another and two more"));
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_full_stream_holds_the_server_up_and_a_dropped_one_does_not() {
+    async fn full_stream_blocks_apply_until_dropped() {
         let (mut machine, mut stream) = channel(2);
         let applying = tokio::task::spawn_blocking(move || {
             machine.apply(&commands(1..=100));
@@ -398,7 +398,7 @@ mod tests {
             assert!(stream.0.lock().queue.len() <= 2);
         }
         drop(stream);
-        let machine = applying.await.expect("it is not held up any more");
-        assert_eq!(machine.0.lock().tail.len(), 100, "a snapshot still has everything");
+        let machine = applying.await.expect("apply should finish");
+        assert_eq!(machine.0.lock().tail.len(), 100, "the tail should keep every command");
     }
 }

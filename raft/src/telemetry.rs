@@ -36,7 +36,7 @@ pub struct MetricDescription {
     pub meaning: &'static str,
 }
 
-macro_rules! figures {
+macro_rules! define_metrics {
     ($($constant:ident $name:literal $kind:ident $meaning:literal;)*) => {
         $(pub(crate) const $constant: &str = $name;)*
 
@@ -46,7 +46,7 @@ macro_rules! figures {
     };
 }
 
-figures! {
+define_metrics! {
     MAIN_SATURATION "raft_thread_main_saturation" Histogram "fraction of time that the Raft actor is busy, 0 to 1";
     FSM_SATURATION "raft_thread_fsm_saturation" Histogram "fraction of time that the state machine is busy, 0 to 1";
     APPLY "raft_apply" Counter "commands proposed";
@@ -150,10 +150,10 @@ impl Saturation {
     pub(crate) fn busy(&mut self) {
         let now = Instant::now();
         self.idle += now - self.idle_from;
-        let passed = now - self.reported;
-        if passed >= SATURATION_INTERVAL {
-            let part = 1.0 - self.idle.as_secs_f64() / passed.as_secs_f64();
-            metrics::histogram!(self.name).record(part.clamp(0.0, 1.0));
+        let elapsed = now - self.reported;
+        if elapsed >= SATURATION_INTERVAL {
+            let busy_fraction = 1.0 - self.idle.as_secs_f64() / elapsed.as_secs_f64();
+            metrics::histogram!(self.name).record(busy_fraction.clamp(0.0, 1.0));
             (self.reported, self.idle) = (now, Duration::ZERO);
         }
     }

@@ -106,8 +106,8 @@ pub(super) fn check_peers(id: &str, peers: &[String]) -> Result<(), ElectionErro
     if peers.iter().any(String::is_empty) {
         return Err(ElectionError::EmptyName);
     }
-    if let Some(twice) = (1..peers.len()).find(|at| peers[..*at].contains(&peers[*at])) {
-        return Err(ElectionError::PeerTwice { peer: peers[twice].clone() });
+    if let Some(duplicate) = (1..peers.len()).find(|at| peers[..*at].contains(&peers[*at])) {
+        return Err(ElectionError::PeerTwice { peer: peers[duplicate].clone() });
     }
     if !peers.iter().any(|peer| peer == id) {
         return Err(ElectionError::NotAPeer { id: id.to_owned() });

@@ -58,7 +58,7 @@ pub enum Effect {
 }
 
 /// How long acknowledging a heartbeat binds a follower. Includes a 20% margin for clock drift and jumps.
-fn promise(config: &ElectionConfig) -> Duration {
+fn promise_duration(config: &ElectionConfig) -> Duration {
     config.heartbeat_timeout * 6 / 5
 }
 
@@ -94,23 +94,23 @@ enum RoleState {
         votes: Option<BTreeSet<String>>,
     },
     /// It won the vote.
-    Leader(Leading),
+    Leader(LeaderState),
     Stopped,
 }
 
 #[derive(Debug)]
-struct Leading {
+struct LeaderState {
     /// The term in which it won.
     term: u64,
     /// When it won.
-    won: Time,
-    /// When it won, or when it last heard from a majority of an earlier list of peers.
+    elected_at: Time,
+    /// When it was elected, or its last quorum contact under an earlier peer list.
     since: Time,
     /// Whether a majority has acknowledged a heartbeat. Only then is it reported as leader.
     confirmed: bool,
     next_heartbeat: Time,
     /// The send time of the last heartbeat that each peer acknowledged.
-    answered: BTreeMap<String, Time>,
+    acknowledged: BTreeMap<String, Time>,
 }
 
 impl ElectionCore {
@@ -122,7 +122,7 @@ impl ElectionCore {
         config.validate()?;
         let alone = config.peers.len() == 1;
         let mut core = Self {
-            startup_delay: if alone { Duration::ZERO } else { promise(&config) },
+            startup_delay: if alone { Duration::ZERO } else { promise_duration(&config) },
             config,
             rng: Xoshiro256PlusPlus::seed_from_u64(seed),
             now,
@@ -144,7 +144,8 @@ impl ElectionCore {
         match input {
             Input::Tick => {}
             Input::Request(request) => {
-                let response = self.answer(request).unwrap_or_else(|error| Response::Refused { error });
+                let response =
+                    self.handle_request(request).unwrap_or_else(|error| Response::Refused { error });
                 self.out.push(Effect::Respond(response));
             }
             Input::Response { from, sent, response } => self.on_response(&from, sent, &response),
@@ -163,7 +164,9 @@ impl ElectionCore {
     pub fn next_wake(&self) -> Time {
         let due = match &self.role {
             RoleState::Stopped => return Time::NEVER,
-            RoleState::Leader(leading) => leading.next_heartbeat.min(self.leads_until(leading)),
+            RoleState::Leader(leader_state) => {
+                leader_state.next_heartbeat.min(self.leadership_deadline(leader_state))
+            }
             _ => self.now + self.wait_limit.saturating_sub(self.waited),
         };
         due.min(self.now + self.tick())
@@ -175,7 +178,7 @@ impl ElectionCore {
         let me = || Some(self.config.id.clone());
         let (role, leader) = match &self.role {
             RoleState::Follower { leader } => (Role::Follower, leader.clone()),
-            RoleState::Leader(Leading { confirmed: true, .. }) => (Role::Leader, me()),
+            RoleState::Leader(LeaderState { confirmed: true, .. }) => (Role::Leader, me()),
             RoleState::Candidate { .. } | RoleState::Leader(_) => (Role::Candidate, None),
             RoleState::Stopped => (Role::Shutdown, None),
         };
@@ -193,7 +196,7 @@ impl ElectionCore {
     #[must_use]
     pub const fn leader_term(&self) -> Option<u64> {
         match &self.role {
-            RoleState::Leader(Leading { confirmed: true, term, .. }) => Some(*term),
+            RoleState::Leader(LeaderState { confirmed: true, term, .. }) => Some(*term),
             _ => None,
         }
     }
@@ -205,24 +208,24 @@ impl ElectionCore {
     fn advance_time(&mut self, now: Time) {
         let went_back = now < self.now;
         // Cap the elapsed time, so that after a clock jump or a process pause the leader can still be heard.
-        let passed = now.since(self.now).min(self.tick());
+        let elapsed = now.since(self.now).min(self.tick());
         self.now = now;
-        self.waited += passed;
-        self.startup_delay = self.startup_delay.saturating_sub(passed);
+        self.waited += elapsed;
+        self.startup_delay = self.startup_delay.saturating_sub(elapsed);
         match &self.role {
             RoleState::Stopped => {}
             // The recorded acknowledgement times are no longer reliable.
             RoleState::Leader(_) if went_back => self.step_down(None),
             RoleState::Leader(_) => self.lead(),
             _ if self.waited < self.wait_limit => {}
-            RoleState::Candidate { votes: None } => self.ask_for_votes(),
+            RoleState::Candidate { votes: None } => self.request_votes(),
             RoleState::Follower { .. } | RoleState::Candidate { .. } => self.campaign(),
         }
     }
 
     /// Multiplies a duration by a random factor of 1 to 2.
-    fn jittered(&mut self, least: Duration) -> Duration {
-        least.mul_f64(self.rng.random_range(1.0..2.0))
+    fn jittered(&mut self, base: Duration) -> Duration {
+        base.mul_f64(self.rng.random_range(1.0..2.0))
     }
 
     fn wait(&mut self, wait_limit: Duration) {
@@ -235,7 +238,7 @@ impl ElectionCore {
         let wait_limit = if leader.is_none() && self.config.peers.len() == 1 {
             self.jittered(timeout / 5)
         } else {
-            self.jittered(timeout) + promise(&self.config).saturating_sub(timeout)
+            self.jittered(timeout) + promise_duration(&self.config).saturating_sub(timeout)
         };
         self.role = RoleState::Follower { leader };
         self.wait(wait_limit);
@@ -248,7 +251,7 @@ impl ElectionCore {
         self.wait(delay.max(self.startup_delay));
     }
 
-    fn ask_for_votes(&mut self) {
+    fn request_votes(&mut self) {
         let wait_limit = self.jittered(self.config.election_timeout);
         self.wait(wait_limit);
         self.deferred = false;
@@ -268,44 +271,44 @@ impl ElectionCore {
         let RoleState::Candidate { votes: Some(votes) } = &self.role else { return };
         let peers = &self.config.peers;
         if peers.iter().filter(|peer| votes.contains(*peer)).count() > peers.len() / 2 {
-            self.role = RoleState::Leader(Leading {
+            self.role = RoleState::Leader(LeaderState {
                 term: self.term,
-                won: self.now,
+                elected_at: self.now,
                 since: self.now,
                 confirmed: false,
                 next_heartbeat: self.now,
-                answered: BTreeMap::new(),
+                acknowledged: BTreeMap::new(),
             });
             self.lead();
         }
     }
 
     /// The latest time such that a majority has acknowledged a heartbeat sent at or after it.
-    fn quorum_contact(&self, leading: &Leading) -> Option<Time> {
-        let answered = |peer: &String| match *peer == self.config.id {
+    fn quorum_contact(&self, leader_state: &LeaderState) -> Option<Time> {
+        let acknowledged_at = |peer: &String| match *peer == self.config.id {
             true => Some(self.now),
-            false => leading.answered.get(peer).copied(),
+            false => leader_state.acknowledged.get(peer).copied(),
         };
-        let mut sent: Vec<_> = self.config.peers.iter().map(answered).collect();
+        let mut sent: Vec<_> = self.config.peers.iter().map(acknowledged_at).collect();
         sent.sort_unstable();
         sent[(sent.len() - 1) / 2]
     }
 
-    fn leads_until(&self, leading: &Leading) -> Time {
-        let heard = self.quorum_contact(leading).unwrap_or(Time::ZERO);
-        heard.max(leading.since) + self.config.leader_quorum_timeout
+    fn leadership_deadline(&self, leader_state: &LeaderState) -> Time {
+        let contact = self.quorum_contact(leader_state).unwrap_or(Time::ZERO);
+        contact.max(leader_state.since) + self.config.leader_quorum_timeout
     }
 
     fn lead(&mut self) {
-        let RoleState::Leader(leading) = &self.role else { return };
-        let (heard, until) = (self.quorum_contact(leading), self.leads_until(leading));
+        let RoleState::Leader(leader_state) = &self.role else { return };
+        let (contact, until) = (self.quorum_contact(leader_state), self.leadership_deadline(leader_state));
         if self.now >= until {
             return self.step_down(None);
         }
-        let RoleState::Leader(leading) = &mut self.role else { return };
-        leading.confirmed |= heard.is_some();
-        if self.now >= leading.next_heartbeat {
-            leading.next_heartbeat = self.now + self.config.heartbeat_timeout / 3;
+        let RoleState::Leader(leader_state) = &mut self.role else { return };
+        leader_state.confirmed |= contact.is_some();
+        if self.now >= leader_state.next_heartbeat {
+            leader_state.next_heartbeat = self.now + self.config.heartbeat_timeout / 3;
             self.send_all(&Request::Heartbeat { from: self.config.id.clone(), term: self.term }, None);
         }
     }
@@ -324,12 +327,14 @@ impl ElectionCore {
     }
 
     /// The leader that this server has promised to follow.
-    fn promised(&self) -> Option<&str> {
+    fn promised_leader(&self) -> Option<&str> {
         match &self.role {
-            RoleState::Follower { leader } if self.waited < promise(&self.config) => leader.as_deref(),
-            RoleState::Leader(leading) => {
-                let heard = self.quorum_contact(leading)?;
-                (self.now.since(heard) < self.config.heartbeat_timeout).then_some(&self.config.id)
+            RoleState::Follower { leader } if self.waited < promise_duration(&self.config) => {
+                leader.as_deref()
+            }
+            RoleState::Leader(leader_state) => {
+                let contact = self.quorum_contact(leader_state)?;
+                (self.now.since(contact) < self.config.heartbeat_timeout).then_some(&self.config.id)
             }
             _ => None,
         }
@@ -347,18 +352,18 @@ impl ElectionCore {
         Ok(())
     }
 
-    fn answer(&mut self, request: Request) -> Result<Response, String> {
+    fn handle_request(&mut self, request: Request) -> Result<Response, String> {
         let id = self.config.id.clone();
         if matches!(self.role, RoleState::Stopped) && request != (Request::GetState {}) {
             return Err(format!("{id} has left the election"));
         }
         match request {
-            Request::Heartbeat { from, term } => self.answer_heartbeat(from, term),
-            Request::Vote { candidate, term } => self.answer_vote(candidate, term),
+            Request::Heartbeat { from, term } => self.on_heartbeat(from, term),
+            Request::Vote { candidate, term } => self.on_vote(candidate, term),
             Request::ResetElection { from, term } => {
-                let of_leader = matches!(&self.role, RoleState::Follower { leader } if *leader == from);
+                let from_leader = matches!(&self.role, RoleState::Follower { leader } if *leader == from);
                 // Ignore a delayed reset from an earlier term of the same leader.
-                if from.is_some() && of_leader && term >= self.term {
+                if from.is_some() && from_leader && term >= self.term {
                     self.campaign();
                 }
                 Ok(Response::ResetElection {})
@@ -379,10 +384,10 @@ impl ElectionCore {
         }
     }
 
-    fn answer_heartbeat(&mut self, from: String, term: u64) -> Result<Response, String> {
+    fn on_heartbeat(&mut self, from: String, term: u64) -> Result<Response, String> {
         self.check(&from, term)?;
         let id = self.config.id.clone();
-        if let Some(leader) = self.promised().filter(|leader| *leader != from) {
+        if let Some(leader) = self.promised_leader().filter(|leader| *leader != from) {
             return Err(format!("{id} follows {leader}"));
         }
         self.term = self.term.max(term);
@@ -397,18 +402,18 @@ impl ElectionCore {
         Ok(Response::Heartbeat { from: id, term: self.term })
     }
 
-    fn answer_vote(&mut self, candidate: String, term: u64) -> Result<Response, String> {
+    fn on_vote(&mut self, candidate: String, term: u64) -> Result<Response, String> {
         self.check(&candidate, term)?;
         let has_leader = matches!(self.role, RoleState::Leader(_))
-            || self.promised().is_some_and(|leader| leader != candidate);
+            || self.promised_leader().is_some_and(|leader| leader != candidate);
         let voted_for_another =
-            matches!(&self.vote, Some((voted, whom)) if *voted == term && *whom != candidate);
+            matches!(&self.vote, Some((vote_term, id)) if *vote_term == term && *id != candidate);
         let granted = !has_leader && term >= self.term && !voted_for_another;
         if granted {
             self.term = term;
             self.vote = Some((term, candidate));
             // A promise stands even if the leader itself asks for votes: it may have done so before it led.
-            if self.promised().is_none() {
+            if self.promised_leader().is_none() {
                 if !std::mem::replace(&mut self.deferred, true) {
                     self.follow(None);
                 } else if !matches!(self.role, RoleState::Candidate { votes: None }) {
@@ -421,16 +426,19 @@ impl ElectionCore {
     }
 
     fn set_peers(&mut self, peers: Vec<String>) {
-        let heard =
-            if let RoleState::Leader(leading) = &self.role { self.quorum_contact(leading) } else { None };
+        let contact = if let RoleState::Leader(leader_state) = &self.role {
+            self.quorum_contact(leader_state)
+        } else {
+            None
+        };
         let old = std::mem::replace(&mut self.config.peers, peers);
         if old.len() == self.config.peers.len() && old.iter().all(|peer| self.config.peers.contains(peer)) {
             return;
         }
-        if let RoleState::Leader(leading) = &mut self.role {
+        if let RoleState::Leader(leader_state) = &mut self.role {
             // New peers get the time that is left from the old majority. The change itself adds none.
-            leading.since = leading.since.max(heard.unwrap_or(Time::ZERO));
-            leading.next_heartbeat = self.now;
+            leader_state.since = leader_state.since.max(contact.unwrap_or(Time::ZERO));
+            leader_state.next_heartbeat = self.now;
             match self.config.peers.len() < self.config.minimum_quorum {
                 true => self.step_down(None),
                 false => self.lead(),
@@ -438,7 +446,7 @@ impl ElectionCore {
         }
     }
 
-    fn on_response(&mut self, peer: &str, at: Time, response: &Response) {
+    fn on_response(&mut self, peer: &str, sent: Time, response: &Response) {
         let (Response::Heartbeat { from, term } | Response::Vote { candidate: from, term, .. }) = response
         else {
             return;
@@ -448,11 +456,11 @@ impl ElectionCore {
             return;
         }
         match (&mut self.role, response) {
-            (RoleState::Leader(leading), Response::Heartbeat { .. })
-                if (leading.won..=self.now).contains(&at) =>
+            (RoleState::Leader(leader_state), Response::Heartbeat { .. })
+                if (leader_state.elected_at..=self.now).contains(&sent) =>
             {
-                let last = leading.answered.entry(from.clone()).or_insert(at);
-                *last = at.max(*last);
+                let last = leader_state.acknowledged.entry(from.clone()).or_insert(sent);
+                *last = sent.max(*last);
                 self.term = self.term.max(*term);
                 self.lead();
             }

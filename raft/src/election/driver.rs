@@ -32,7 +32,7 @@ pub trait ElectionRpc: Send + Sync + 'static {
     ) -> impl Future<Output = Result<Response, Box<dyn Error + Send + Sync>>> + Send;
 }
 
-type Answer = Pin<Box<dyn Future<Output = Result<Response, Box<dyn Error + Send + Sync>>> + Send>>;
+type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response, Box<dyn Error + Send + Sync>>> + Send>>;
 
 /// A server in an election; cheap to clone. It takes part until [`Election::stop`], or until the last handle is
 /// dropped.
@@ -45,7 +45,7 @@ struct Shared {
     clock: Clock,
     /// Updated while the core is locked. Callers only get clones, so they cannot block an update.
     state: watch::Sender<State>,
-    rpc: Box<dyn Fn(String, Request) -> Answer + Send + Sync>,
+    rpc: Box<dyn Fn(String, Request) -> ResponseFuture + Send + Sync>,
     /// The request timeout.
     request_timeout: Duration,
     requests: TaskTracker,
@@ -213,29 +213,29 @@ impl Shared {
             // Read the clock while holding the lock, so that the core sees monotonic time.
             let now = self.clock.now();
             core.step(now, input, &mut effects);
-            self.state.send_if_modified(|shown| {
+            self.state.send_if_modified(|published| {
                 let state = core.state();
-                let changed = *shown != state;
-                *shown = state;
+                let changed = *published != state;
+                *published = state;
                 changed
             });
             now
         };
-        let mut answer = None;
+        let mut result = None;
         for effect in effects {
             match effect {
-                Effect::Respond(response) => answer = Some(response),
+                Effect::Respond(response) => result = Some(response),
                 Effect::Send { to, request } => self.send(now, to, request),
             }
         }
-        answer
+        result
     }
 
     fn send(self: &Arc<Self>, sent: Time, to: String, request: Request) {
-        let answer = (self.rpc)(to.clone(), request);
+        let pending = (self.rpc)(to.clone(), request);
         let (weak, request_timeout) = (Arc::downgrade(self), self.request_timeout);
         let task = async move {
-            match timeout(request_timeout, answer).await {
+            match timeout(request_timeout, pending).await {
                 Ok(Ok(response)) => {
                     if let Some(shared) = weak.upgrade() {
                         shared.step(Input::Response { from: to, sent, response });

@@ -1,4 +1,4 @@
-//! One server and what it makes of what it is told. Whole elections are in `tests/simulation/tests/election`.
+//! Unit tests of a single server. Tests of whole elections are in `tests/simulation/tests/election`.
 
 use std::time::Duration;
 
@@ -7,9 +7,9 @@ use serde_json::{from_str, to_string};
 
 use super::*;
 
-/// The texts are those of holster's own tests.
+/// The JSON strings come from holster's own tests.
 #[test]
-fn requests_and_answers_have_the_json_of_holster() {
+fn json_format_matches_holster() {
     let (from, candidate, term) = (String::from("node1"), String::from("node1"), 1);
     let peers = vec![String::from("n0"), String::from("n1")];
     for (request, text) in [
@@ -58,7 +58,7 @@ fn requests_and_answers_have_the_json_of_holster() {
 }
 
 #[test]
-fn json_of_another_version_is_refused_with_a_reason_or_read_without_what_is_new() {
+fn unknown_rpcs_fail_and_unknown_fields_are_ignored() {
     let text = r#"{"rpc":"pre-vote","request":{"candidate":"n1"}}"#;
     let error = from_str::<Request>(text).unwrap_err().to_string();
     assert!(error.contains("unknown variant `pre-vote`, expected one of `heartbeat`"), "{error}");
@@ -71,35 +71,35 @@ fn json_of_another_version_is_refused_with_a_reason_or_read_without_what_is_new(
 }
 
 /// One of three servers, and a clock.
-struct One {
+struct TestServer {
     core: ElectionCore,
     now: Time,
     effects: Vec<Effect>,
 }
 
-impl One {
+impl TestServer {
     fn of_three() -> Self {
         let core = ElectionCore::new(ElectionConfig::new("n1", ["n1", "n2", "n3"]), 1, Time::ZERO).unwrap();
         Self { core, now: Time::ZERO, effects: Vec::new() }
     }
 
-    /// One whose request for votes is on its way.
+    /// A server that has just sent its vote requests.
     fn candidate() -> Self {
-        let mut one = Self::of_three();
-        while !one.effects.iter().any(|effect| matches!(effect, Effect::Send { .. })) {
-            one.now = one.core.next_wake();
-            one.give(Input::Tick);
+        let mut server = Self::of_three();
+        while !server.effects.iter().any(|effect| matches!(effect, Effect::Send { .. })) {
+            server.now = server.core.next_wake();
+            server.step(Input::Tick);
         }
-        one
+        server
     }
 
-    fn give(&mut self, input: Input) {
+    fn step(&mut self, input: Input) {
         self.core.step(self.now, input, &mut self.effects);
     }
 
-    fn ask(&mut self, request: Request) -> Response {
+    fn handle(&mut self, request: Request) -> Response {
         self.effects.clear();
-        self.give(Input::Request(request));
+        self.step(Input::Request(request));
         let response = self.effects.iter().find_map(|effect| match effect {
             Effect::Respond(response) => Some(response.clone()),
             Effect::Send { .. } => None,
@@ -107,14 +107,14 @@ impl One {
         response.unwrap()
     }
 
-    fn wants_followers(&self) -> bool {
+    fn sent_heartbeats(&self) -> bool {
         let heartbeat =
             |effect: &Effect| matches!(effect, Effect::Send { request: Request::Heartbeat { .. }, .. });
         self.effects.iter().any(heartbeat)
     }
 
-    fn answered(&mut self, asked: &str, sent: Time, response: Response) -> Role {
-        self.give(Input::Response { from: asked.to_owned(), sent, response });
+    fn receive(&mut self, peer: &str, sent: Time, response: Response) -> Role {
+        self.step(Input::Response { from: peer.to_owned(), sent, response });
         self.core.state().role
     }
 }
@@ -123,44 +123,48 @@ fn vote(candidate: &str, term: u64) -> Response {
     Response::Vote { candidate: candidate.to_owned(), term, granted: true }
 }
 
-fn heard(from: &str, term: u64) -> Response {
+fn heartbeat_ack(from: &str, term: u64) -> Response {
     Response::Heartbeat { from: from.to_owned(), term }
 }
 
 #[test]
-fn only_answers_to_what_was_asked_make_a_leader() {
-    let mut one = One::candidate();
-    let asked = one.now;
+fn only_matching_responses_elect_leader() {
+    let mut server = TestServer::candidate();
+    let requested_at = server.now;
     for (peer, response) in [
-        ("n2", vote("n3", 1)),              // of another server
-        ("n2", vote("n2", 0)),              // of an earlier vote
-        ("n9", vote("n9", 1)),              // of a stranger
-        ("n2", heard("n2", 1)),             // to another request
-        ("n2", vote("n2", u64::MAX)),       // of no election
+        ("n2", vote("n3", 1)),              // from another server
+        ("n2", vote("n2", 0)),              // from an earlier term
+        ("n9", vote("n9", 1)),              // from an unknown peer
+        ("n2", heartbeat_ack("n2", 1)),     // to another request
+        ("n2", vote("n2", u64::MAX)),       // with an implausible term
         ("n2", Response::ResetElection {}), // to another request
     ] {
-        one.answered(peer, asked, response.clone());
-        assert!(!one.wants_followers(), "{response:?}");
+        server.receive(peer, requested_at, response.clone());
+        assert!(!server.sent_heartbeats(), "{response:?}");
     }
-    assert_eq!(one.answered("n2", asked, vote("n2", 1)), Role::Candidate, "nobody follows it yet");
-    assert!(one.wants_followers());
-    let won = one.now;
-    one.now = won + Duration::from_millis(1);
+    assert_eq!(
+        server.receive("n2", requested_at, vote("n2", 1)),
+        Role::Candidate,
+        "no heartbeat is acknowledged yet"
+    );
+    assert!(server.sent_heartbeats());
+    let elected_at = server.now;
+    server.now = elected_at + Duration::from_millis(1);
     for (peer, sent, response) in [
-        ("n2", won, heard("n3", 1)),
-        ("n2", won, vote("n2", 1)),
-        ("n9", won, heard("n9", 1)),
-        ("n2", won - Duration::from_millis(1), heard("n2", 1)),
-        ("n2", one.now + Duration::from_millis(1), heard("n2", 1)),
+        ("n2", elected_at, heartbeat_ack("n3", 1)),
+        ("n2", elected_at, vote("n2", 1)),
+        ("n9", elected_at, heartbeat_ack("n9", 1)),
+        ("n2", elected_at - Duration::from_millis(1), heartbeat_ack("n2", 1)),
+        ("n2", server.now + Duration::from_millis(1), heartbeat_ack("n2", 1)),
     ] {
-        assert_eq!(one.answered(peer, sent, response.clone()), Role::Candidate, "{response:?}");
+        assert_eq!(server.receive(peer, sent, response.clone()), Role::Candidate, "{response:?}");
     }
-    assert_eq!(one.answered("n2", won, heard("n2", 1)), Role::Leader);
+    assert_eq!(server.receive("n2", elected_at, heartbeat_ack("n2", 1)), Role::Leader);
 }
 
 #[test]
-fn a_list_of_peers_that_makes_no_sense_is_refused_with_its_reason() {
-    let mut one = One::of_three();
+fn invalid_peer_list_is_rejected_with_reason() {
+    let mut server = TestServer::of_three();
     for (peers, reason) in [
         (vec![], "the peer list is empty; it must name every server, including n1"),
         (vec!["n2", "n3"], "n1 is not among its peers; to leave the election, stop it"),
@@ -171,13 +175,13 @@ fn a_list_of_peers_that_makes_no_sense_is_refused_with_its_reason() {
         assert_eq!(error.to_string(), reason);
         let peers = peers.into_iter().map(str::to_owned).collect();
         let error = reason.to_owned();
-        assert_eq!(one.ask(Request::SetPeers { peers }), Response::Refused { error });
-        assert_eq!(one.core.state().peers, ["n1", "n2", "n3"]);
+        assert_eq!(server.handle(Request::SetPeers { peers }), Response::Refused { error });
+        assert_eq!(server.core.state().peers, ["n1", "n2", "n3"]);
     }
 }
 
 #[test]
-fn timeouts_out_of_bounds_are_refused_by_name() {
+fn invalid_timeout_is_rejected_by_name() {
     let error = |change: fn(&mut ElectionConfig)| {
         let mut config = ElectionConfig::new("n1", ["n1"]);
         change(&mut config);
@@ -194,31 +198,34 @@ fn timeouts_out_of_bounds_are_refused_by_name() {
 }
 
 #[test]
-fn nobody_else_can_have_a_server_forget_its_leader() {
-    let mut one = One::of_three();
+fn only_current_leader_can_reset_election() {
+    let mut server = TestServer::of_three();
     let heartbeat = |from: &str, term| Request::Heartbeat { from: from.to_owned(), term };
-    assert!(matches!(one.ask(heartbeat("n2", 3)), Response::Refused { .. }), "it may have promised another");
+    assert!(
+        matches!(server.handle(heartbeat("n2", 3)), Response::Refused { .. }),
+        "rejected during the startup delay"
+    );
     for (from, term) in [(None, 3), (Some("n3"), 3), (Some("n2"), 2)] {
-        one.ask(Request::ResetElection { from: from.map(str::to_owned), term });
-        assert_eq!(one.core.state().leader.as_deref(), Some("n2"), "{from:?} {term}");
+        server.handle(Request::ResetElection { from: from.map(str::to_owned), term });
+        assert_eq!(server.core.state().leader.as_deref(), Some("n2"), "{from:?} {term}");
     }
     for request in [heartbeat("n3", 4), heartbeat("n9", 4), heartbeat("n1", 4), heartbeat("n2", u64::MAX)] {
-        let response = one.ask(request.clone());
+        let response = server.handle(request.clone());
         assert!(matches!(response, Response::Refused { .. }), "{request:?} {response:?}");
     }
-    let ask = Request::Vote { candidate: String::from("n3"), term: 9 };
-    assert!(matches!(one.ask(ask), Response::Vote { granted: false, .. }));
-    assert_eq!(one.core.state().leader.as_deref(), Some("n2"));
-    one.ask(Request::ResetElection { from: Some(String::from("n2")), term: 3 });
-    assert_eq!(one.core.state().leader, None);
+    let request = Request::Vote { candidate: String::from("n3"), term: 9 };
+    assert!(matches!(server.handle(request), Response::Vote { granted: false, .. }));
+    assert_eq!(server.core.state().leader.as_deref(), Some("n2"));
+    server.handle(Request::ResetElection { from: Some(String::from("n2")), term: 3 });
+    assert_eq!(server.core.state().leader, None);
 }
 
 #[test]
-fn who_has_left_takes_no_part() {
-    let mut one = One::of_three();
-    one.give(Input::Stop);
-    assert_eq!((one.core.state().role, one.core.next_wake()), (Role::Shutdown, Time::NEVER));
-    let ask = Request::Vote { candidate: String::from("n2"), term: 1 };
-    assert_eq!(one.ask(ask), Response::Refused { error: String::from("n1 has left the election") });
-    assert!(matches!(one.ask(Request::GetState {}), Response::GetState(_)));
+fn stopped_server_rejects_requests() {
+    let mut server = TestServer::of_three();
+    server.step(Input::Stop);
+    assert_eq!((server.core.state().role, server.core.next_wake()), (Role::Shutdown, Time::NEVER));
+    let request = Request::Vote { candidate: String::from("n2"), term: 1 };
+    assert_eq!(server.handle(request), Response::Refused { error: String::from("n1 has left the election") });
+    assert!(matches!(server.handle(Request::GetState {}), Response::GetState(_)));
 }

@@ -11,7 +11,7 @@ use crate::core::{Effect, Input, Peer, Persisted, RaftCore};
 use crate::storage::{MemoryLog, MemorySnapshots};
 use crate::testing::{Always, CrashChoice, Kept, MemoryFileSystem};
 
-/// Keeps every command, one to a line.
+/// Stores every command as a line of text.
 #[derive(Default)]
 struct Lines(Vec<String>);
 
@@ -33,11 +33,11 @@ impl StateMachine for Lines {
     }
 }
 
-fn three() -> Configuration {
+fn three_voters() -> Configuration {
     Configuration::new(["a", "b", "c"].map(|id| Server::voter(id, format!("{id}:1"))).to_vec())
 }
 
-fn alone() -> Configuration {
+fn single_voter() -> Configuration {
     Configuration::new(vec![Server::voter("a", "a:1")])
 }
 
@@ -45,9 +45,9 @@ fn command(term: u64, index: u64) -> Entry {
     Entry::new(EntryId::new(term, index), EntryKind::Command, Bytes::from(format!("command {index}")))
 }
 
-/// A server that took a snapshot at 4 and goes on to 9, the last entries in a term of their own.
+/// Stores a snapshot at index 4 and a log through index 9, whose last entries have a higher term.
 fn fill(log: &mut dyn LogStore, snapshots: &dyn SnapshotStore) {
-    let first = Entry::new(EntryId::new(1, 1), EntryKind::Configuration(three()), Bytes::new());
+    let first = Entry::new(EntryId::new(1, 1), EntryKind::Configuration(three_voters()), Bytes::new());
     let noop = Entry::new(EntryId::new(3, 7), EntryKind::Noop, Bytes::new());
     let mut entries = vec![first];
     entries.extend((2..=6).map(|index| command(1, index)));
@@ -56,23 +56,23 @@ fn fill(log: &mut dyn LogStore, snapshots: &dyn SnapshotStore) {
     let hard_state = HardState { term: Term(5), voted_for: Some("b".into()), ..HardState::default() };
     log.recover().expect("an empty log");
     log.write(&[Write { id: WriteId(1), hard_state: Some(hard_state), entries, ..Write::default() }])
-        .expect("a good disk");
+        .expect("no injected fault");
     let meta = SnapshotMeta {
         last: EntryId::new(1, 4),
-        configuration: three(),
+        configuration: three_voters(),
         configuration_index: LogIndex(1),
         size: 0,
     };
-    let mut sink = snapshots.create(&meta).expect("a good disk");
-    sink.write_all(b"command 2\ncommand 3\ncommand 4").expect("a good disk");
-    sink.finish().expect("a good disk");
+    let mut sink = snapshots.create(&meta).expect("no injected fault");
+    sink.write_all(b"command 2\ncommand 3\ncommand 4").expect("no injected fault");
+    sink.finish().expect("no injected fault");
 }
 
-const EVERYTHING: [&str; 7] =
+const ALL_COMMANDS: [&str; 7] =
     ["command 2", "command 3", "command 4", "command 5", "command 6", "command 8", "command 9"];
 
-/// Starts a core on what is stored, as a server would, and gives it with the state machine's content.
-fn started(log: &mut dyn LogStore, snapshots: &dyn SnapshotStore) -> (RaftCore, Vec<String>) {
+/// Starts a core from the stores, as a server would. Returns it with the state machine's contents.
+fn start_core(log: &mut dyn LogStore, snapshots: &dyn SnapshotStore) -> (RaftCore, Vec<String>) {
     let Recovered { hard_state, base, entries, commit } = log.recover().expect("readable");
     let snapshot = snapshots.latest().expect("readable");
     let mut machine = Lines::default();
@@ -86,7 +86,7 @@ fn started(log: &mut dyn LogStore, snapshots: &dyn SnapshotStore) -> (RaftCore, 
 }
 
 #[test]
-fn both_forms_of_the_file_are_read_and_everything_else_is_refused_with_its_reason() {
+fn peers_json_accepts_both_formats_and_explains_errors() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join(PEERS_FILE);
     let read = |text: &str| {
@@ -112,7 +112,7 @@ fn both_forms_of_the_file_are_read_and_everything_else_is_refused_with_its_reaso
         let error = read(text).expect_err(text);
         assert!(matches!(error, PeersError::Malformed { .. }), "{text}: {error}");
         assert!(error.to_string().contains(reason), "{text}: {error}");
-        assert!(error.to_string().contains("non_voter"), "the forms are named: {error}");
+        assert!(error.to_string().contains("non_voter"), "should describe the formats: {error}");
     }
     for text in [
         "[]",
@@ -129,49 +129,49 @@ fn both_forms_of_the_file_are_read_and_everything_else_is_refused_with_its_reaso
 }
 
 #[test]
-fn everything_in_snapshot_and_log_survives_and_the_forced_configuration_is_in_force() {
+fn recovery_keeps_data_and_forces_configuration() {
     let (mut log, snapshots) = (MemoryLog::new(), MemorySnapshots::default());
     fill(&mut log, &snapshots);
-    let recovery =
-        recover_cluster(&mut log.clone(), &snapshots, &mut Lines::default(), &alone()).expect("recoverable");
+    let recovery = recover_cluster(&mut log.clone(), &snapshots, &mut Lines::default(), &single_voter())
+        .expect("recoverable");
     assert_eq!(recovery.last, EntryId::new(3, 9));
     assert_eq!(recovery.snapshot.last, EntryId::new(3 + RECOVERY_TERMS, 10));
     assert!(!recovery.repeated);
-    let (core, lines) = started(&mut log, &snapshots);
-    assert_eq!(lines, EVERYTHING);
-    assert_eq!(core.configuration().servers(), alone().servers());
-    assert_ne!(core.configuration().raw_cluster_id(), 0, "nobody else is of this cluster");
-    assert_eq!(core.configuration_index(), LogIndex(10), "a new stamp for changes");
+    let (core, lines) = start_core(&mut log, &snapshots);
+    assert_eq!(lines, ALL_COMMANDS);
+    assert_eq!(core.configuration().servers(), single_voter().servers());
+    assert_ne!(core.configuration().raw_cluster_id(), 0, "recovery should assign a cluster id");
+    assert_eq!(core.configuration_index(), LogIndex(10), "the configuration should get a new index");
     assert_eq!(core.hard_state(), &HardState { term: Term(3 + RECOVERY_TERMS), ..HardState::default() });
     assert_eq!((core.last(), core.commit_index()), (EntryId::new(3 + RECOVERY_TERMS, 10), LogIndex(10)));
 
-    let again =
-        recover_cluster(&mut log.clone(), &snapshots, &mut Lines::default(), &alone()).expect("recoverable");
-    assert!(again.repeated);
-    assert_eq!(again.snapshot.last, recovery.snapshot.last, "nothing was changed");
-    let other = recover_cluster(&mut log, &snapshots, &mut Lines::default(), &three())
+    let second = recover_cluster(&mut log.clone(), &snapshots, &mut Lines::default(), &single_voter())
+        .expect("recoverable");
+    assert!(second.repeated);
+    assert_eq!(second.snapshot.last, recovery.snapshot.last, "nothing was changed");
+    let other = recover_cluster(&mut log, &snapshots, &mut Lines::default(), &three_voters())
         .expect("another configuration");
     assert_eq!(other.snapshot.last, EntryId::new(3 + 2 * RECOVERY_TERMS, 11));
-    assert_eq!(started(&mut log, &snapshots).1, EVERYTHING);
+    assert_eq!(start_core(&mut log, &snapshots).1, ALL_COMMANDS);
 }
 
 /// An operator takes the last configuration and removes the lost servers. Members that joined later have an
 /// incarnation in it, and a joint change may have been in progress.
 #[test]
-fn a_survivor_leads_whatever_the_forced_configuration_remembers_of_the_old_cluster() {
+fn survivor_leads_despite_old_incarnation_and_joint_configuration() {
     let (mut log, snapshots) = (MemoryLog::new(), MemorySnapshots::default());
     fill(&mut log, &snapshots);
     let survivor = Server { incarnation: Incarnation(7), ..Server::voter("a", "a:1") };
-    let forced = Configuration::joint(vec![survivor], three().servers().to_vec());
+    let forced = Configuration::joint(vec![survivor], three_voters().servers().to_vec());
     recover_cluster(&mut log.clone(), &snapshots, &mut Lines::default(), &forced).expect("recoverable");
-    let again = recover_cluster(&mut log.clone(), &snapshots, &mut Lines::default(), &forced);
-    assert!(again.expect("recoverable").repeated);
-    let (mut core, _) = started(&mut log, &snapshots);
-    assert_eq!(core.configuration().servers(), alone().servers());
+    let second = recover_cluster(&mut log.clone(), &snapshots, &mut Lines::default(), &forced);
+    assert!(second.expect("recoverable").repeated);
+    let (mut core, _) = start_core(&mut log, &snapshots);
+    assert_eq!(core.configuration().servers(), single_voter().servers());
     let mut now = Time::ZERO;
     while core.role() != crate::Role::Leader {
         now = now + std::time::Duration::from_millis(10);
-        assert!(now < Time::from_millis(10_000), "it elects itself");
+        assert!(now < Time::from_millis(10_000), "the survivor should have elected itself");
         let mut effects = Vec::new();
         core.step(now, Input::Tick, &mut effects);
         for effect in effects {
@@ -184,52 +184,53 @@ fn a_survivor_leads_whatever_the_forced_configuration_remembers_of_the_old_clust
 
 /// M16: survivors with equal logs and equal forced members form one cluster; all others stay separate.
 #[test]
-fn m16_survivors_are_of_one_epoch_only_if_they_were_recovered_to_the_same() {
-    let recovered = |members: &Configuration, more: u64| {
+fn m16_cluster_id_depends_on_log_and_members() {
+    let recovered = |members: &Configuration, extra_entries: u64| {
         let (mut log, snapshots) = (MemoryLog::new(), MemorySnapshots::new(2));
         fill(&mut log, &snapshots);
-        let entries = (10..10 + more).map(|index| command(3, index)).collect();
-        log.write(&[Write { id: WriteId(2), entries, ..Write::default() }]).expect("memory");
+        let entries = (10..10 + extra_entries).map(|index| command(3, index)).collect();
+        log.write(&[Write { id: WriteId(2), entries, ..Write::default() }]).expect("in-memory I/O");
         let mut log = log.clone();
         let forced =
             recover_cluster(&mut log, &snapshots, &mut Lines::default(), members).expect("recoverable");
         forced.snapshot.configuration.raw_cluster_id()
     };
-    let one = recovered(&three(), 0);
-    assert_ne!(one, 0);
-    assert_eq!(one, recovered(&three(), 0), "the same log and the same members");
-    assert_ne!(one, recovered(&three(), 1), "another log");
-    assert_ne!(one, recovered(&alone(), 0), "other members");
+    let baseline = recovered(&three_voters(), 0);
+    assert_ne!(baseline, 0);
+    assert_eq!(baseline, recovered(&three_voters(), 0), "the same log and the same members");
+    assert_ne!(baseline, recovered(&three_voters(), 1), "another log");
+    assert_ne!(baseline, recovered(&single_voter(), 0), "other members");
 }
 
 /// All addresses have changed, so no server can reach another: the same members are forced on each, with the
 /// new addresses.
 #[test]
-fn a_cluster_that_moves_as_a_whole_goes_on_with_its_data_at_its_new_addresses() {
+fn recovery_moves_cluster_to_new_addresses() {
     let moved = Configuration::new(["a", "b", "c"].map(|id| Server::voter(id, format!("{id}:2"))).to_vec());
     let recovered = || {
         let (mut log, snapshots) = (MemoryLog::new(), MemorySnapshots::new(2));
         fill(&mut log, &snapshots);
         recover_cluster(&mut log.clone(), &snapshots, &mut Lines::default(), &moved).expect("recoverable");
-        let (core, lines) = started(&mut log, &snapshots);
-        assert_eq!(lines, EVERYTHING);
+        let (core, lines) = start_core(&mut log, &snapshots);
+        assert_eq!(lines, ALL_COMMANDS);
         assert_eq!(core.configuration().servers(), moved.servers());
         core
     };
-    let (one, other) = (recovered(), recovered());
-    assert_eq!((one.last(), one.hard_state()), (other.last(), other.hard_state()));
-    let epoch = one.configuration().raw_cluster_id();
-    let regard = |epoch| Some(crate::core::ExpectedPeer { epoch, ..crate::core::ExpectedPeer::default() });
+    let (first, second) = (recovered(), recovered());
+    assert_eq!((first.last(), first.hard_state()), (second.last(), second.hard_state()));
+    let id = first.configuration().raw_cluster_id();
+    let expected_peer =
+        |id| Some(crate::core::ExpectedPeer { epoch: id, ..crate::core::ExpectedPeer::default() });
     assert!(
-        other.accepts_cluster(regard(epoch)) && !other.accepts_cluster(regard(0)),
-        "they are one cluster, and a new one"
+        second.accepts_cluster(expected_peer(id)) && !second.accepts_cluster(expected_peer(0)),
+        "both should have the same new cluster id"
     );
 }
 
 /// Compaction may have reached the last entry on one survivor and not on another, and a snapshot may hold a
 /// joint configuration: a snapshot that lists the forced members need not come from a recovery.
 #[test]
-fn m16_a_snapshot_at_the_last_entry_is_no_recovery() {
+fn m16_ordinary_snapshot_is_not_mistaken_for_recovery() {
     let compacted = |configuration: Configuration| {
         let (mut log, snapshots) = (MemoryLog::new(), MemorySnapshots::new(2));
         fill(&mut log, &snapshots);
@@ -239,97 +240,99 @@ fn m16_a_snapshot_at_the_last_entry_is_no_recovery() {
             configuration_index: LogIndex(9),
             size: 0,
         };
-        let mut sink = snapshots.create(&meta).expect("memory");
-        sink.write_all(EVERYTHING.join("\n").as_bytes()).expect("memory");
-        sink.finish().expect("memory");
+        let mut sink = snapshots.create(&meta).expect("in-memory I/O");
+        sink.write_all(ALL_COMMANDS.join("\n").as_bytes()).expect("in-memory I/O");
+        sink.finish().expect("in-memory I/O");
         (log, snapshots)
     };
     let (mut log, snapshots) = (MemoryLog::new(), MemorySnapshots::new(2));
     fill(&mut log, &snapshots);
-    let expected =
-        recover_cluster(&mut log, &snapshots, &mut Lines::default(), &three()).expect("recoverable").snapshot;
-    let joint = Configuration::joint(three().servers().to_vec(), alone().servers().to_vec());
-    for before in [three(), joint] {
+    let expected = recover_cluster(&mut log, &snapshots, &mut Lines::default(), &three_voters())
+        .expect("recoverable")
+        .snapshot;
+    let joint = Configuration::joint(three_voters().servers().to_vec(), single_voter().servers().to_vec());
+    for before in [three_voters(), joint] {
         let (mut log, snapshots) = compacted(before.clone());
-        let found = recover_cluster(&mut log.clone(), &snapshots, &mut Lines::default(), &three())
+        let found = recover_cluster(&mut log.clone(), &snapshots, &mut Lines::default(), &three_voters())
             .expect("recoverable");
         assert!(!found.repeated, "{before:?}");
         assert_eq!(found.snapshot.configuration, expected.configuration, "{before:?}");
         assert_eq!(found.snapshot.last, expected.last, "{before:?}");
-        assert_eq!(started(&mut log, &snapshots).1, EVERYTHING, "{before:?}");
-        let again = recover_cluster(&mut log, &snapshots, &mut Lines::default(), &three()).expect("again");
-        assert!(again.repeated, "{before:?}");
+        assert_eq!(start_core(&mut log, &snapshots).1, ALL_COMMANDS, "{before:?}");
+        let second = recover_cluster(&mut log, &snapshots, &mut Lines::default(), &three_voters())
+            .expect("recoverable");
+        assert!(second.repeated, "{before:?}");
     }
 }
 
 #[test]
-fn a_store_without_state_or_with_a_gap_is_refused_untouched() {
+fn empty_or_gapped_store_is_rejected_unchanged() {
     let (mut log, snapshots) = (MemoryLog::new(), MemorySnapshots::default());
     let run = |log: &MemoryLog, configuration: &Configuration| {
         recover_cluster(&mut log.clone(), &snapshots, &mut Lines::default(), configuration)
     };
-    assert!(matches!(run(&log, &alone()), Err(RecoverError::Empty)));
+    assert!(matches!(run(&log, &single_voter()), Err(RecoverError::Empty)));
     assert!(matches!(run(&log, &Configuration::default()), Err(RecoverError::Invalid(_))));
-    log.write(&[Write { reset_to: Some(EntryId::new(2, 7)), ..Write::default() }]).expect("memory");
-    assert!(matches!(run(&log, &alone()), Err(RecoverError::Gap { .. })));
-    assert_eq!(log.recover().expect("memory").base, EntryId::new(2, 7));
-    assert_eq!(snapshots.latest().expect("memory"), None);
+    log.write(&[Write { reset_to: Some(EntryId::new(2, 7)), ..Write::default() }]).expect("in-memory I/O");
+    assert!(matches!(run(&log, &single_voter()), Err(RecoverError::Gap { .. })));
+    assert_eq!(log.recover().expect("in-memory I/O").base, EntryId::new(2, 7));
+    assert_eq!(snapshots.latest().expect("in-memory I/O"), None);
 }
 
 #[test]
-fn a_snapshot_that_came_too_late_is_not_recovered() {
+fn stale_snapshot_is_ignored() {
     let (mut log, snapshots) = (MemoryLog::new(), MemorySnapshots::default());
     fill(&mut log, &snapshots);
-    // A leader of term 2 sent it, and entries of term 3 were acknowledged before it was whole.
+    // A leader of term 2 sent the snapshot, and entries of term 3 were acknowledged before it was complete.
     let meta = SnapshotMeta {
         last: EntryId::new(2, 1000),
-        configuration: three(),
+        configuration: three_voters(),
         configuration_index: LogIndex(1),
         size: 0,
     };
-    let mut sink = snapshots.create(&meta).expect("memory");
-    sink.write_all(b"late").expect("memory");
-    sink.finish().expect("memory");
-    let recovery =
-        recover_cluster(&mut log.clone(), &snapshots, &mut Lines::default(), &alone()).expect("recoverable");
+    let mut sink = snapshots.create(&meta).expect("in-memory I/O");
+    sink.write_all(b"late").expect("in-memory I/O");
+    sink.finish().expect("in-memory I/O");
+    let recovery = recover_cluster(&mut log.clone(), &snapshots, &mut Lines::default(), &single_voter())
+        .expect("recoverable");
     assert_eq!(recovery.last, EntryId::new(3, 9));
-    assert_eq!(started(&mut log, &snapshots).1, EVERYTHING);
+    assert_eq!(start_core(&mut log, &snapshots).1, ALL_COMMANDS);
 }
 
 #[test]
-fn a_log_that_its_snapshot_was_to_replace_is_not_applied() {
+fn log_superseded_by_snapshot_is_not_applied() {
     let (mut log, snapshots) = (MemoryLog::new(), MemorySnapshots::default());
     fill(&mut log, &snapshots);
     // A leader's snapshot arrived, and the server crashed before the log was reset.
     let meta = SnapshotMeta {
         last: EntryId::new(6, 8),
-        configuration: three(),
+        configuration: three_voters(),
         configuration_index: LogIndex(1),
         size: 0,
     };
-    let mut sink = snapshots.create(&meta).expect("memory");
-    sink.write_all(b"theirs").expect("memory");
-    sink.finish().expect("memory");
-    let recovery =
-        recover_cluster(&mut log.clone(), &snapshots, &mut Lines::default(), &alone()).expect("recoverable");
+    let mut sink = snapshots.create(&meta).expect("in-memory I/O");
+    sink.write_all(b"theirs").expect("in-memory I/O");
+    sink.finish().expect("in-memory I/O");
+    let recovery = recover_cluster(&mut log.clone(), &snapshots, &mut Lines::default(), &single_voter())
+        .expect("recoverable");
     assert_eq!(recovery.last, EntryId::new(6, 8));
-    assert_eq!(started(&mut log, &snapshots).1, ["theirs"]);
+    assert_eq!(start_core(&mut log, &snapshots).1, ["theirs"]);
 }
 
 const DATA: &str = "data";
 const PEERS: &str = r#"[{"id": "a", "address": "a:1"}]"#;
 
-/// A disk with a server's data and an operator's file, all durable.
+/// A disk with a server's data and a `peers.json`, all synced.
 fn disk() -> MemoryFileSystem {
     let fs = MemoryFileSystem::new();
     let mut directory = open(&fs).expect("a new disk");
-    directory.bind_id(&"a".into()).expect("a good disk");
-    let mut log = directory.log(LogOptions::default()).expect("a good disk");
-    fill(&mut log, &directory.snapshots(2).expect("a good disk"));
-    let mut file = fs.create(&Path::new(DATA).join(PEERS_FILE)).expect("a good disk");
-    file.write_at(0, PEERS.as_bytes()).expect("a good disk");
-    file.sync_data().expect("a good disk");
-    fs.sync_dir(Path::new(DATA)).expect("a good disk");
+    directory.bind_id(&"a".into()).expect("no injected fault");
+    let mut log = directory.log(LogOptions::default()).expect("no injected fault");
+    fill(&mut log, &directory.snapshots(2).expect("no injected fault"));
+    let mut file = fs.create(&Path::new(DATA).join(PEERS_FILE)).expect("no injected fault");
+    file.write_at(0, PEERS.as_bytes()).expect("no injected fault");
+    file.sync_data().expect("no injected fault");
+    fs.sync_dir(Path::new(DATA)).expect("no injected fault");
     drop((log, directory));
     fs.crash(&mut Always { kept: Kept::NOTHING, names: false });
     fs
@@ -344,12 +347,15 @@ fn run(fs: &MemoryFileSystem) -> Result<Option<Recovery>, RecoverError> {
     recover_from_file(&mut directory, &"a".into(), LogOptions::default(), 2, &mut Lines::default())
 }
 
-/// A crash that keeps all, nothing, or every other thing that was not synced.
-struct Choice(u32, u32);
+/// A crash that keeps none (mode 0), all (mode 1) or half of the unsynced data.
+struct CrashMode {
+    mode: u32,
+    names_seen: u32,
+}
 
-impl CrashChoice for Choice {
+impl CrashChoice for CrashMode {
     fn file(&mut self, _path: &Path, units: u64) -> Kept {
-        match self.0 {
+        match self.mode {
             0 => Kept::NOTHING,
             1 => Kept { units, ..Kept::NOTHING },
             _ => Kept { units: units / 2, ..Kept::NOTHING },
@@ -357,99 +363,105 @@ impl CrashChoice for Choice {
     }
 
     fn name(&mut self, _path: &Path) -> bool {
-        self.1 += 1;
-        match self.0 {
+        self.names_seen += 1;
+        match self.mode {
             0 => false,
             1 => true,
-            _ => self.1.is_multiple_of(2),
+            _ => self.names_seen.is_multiple_of(2),
         }
     }
 }
 
 #[test]
-fn after_a_crash_at_any_step_the_next_start_completes_the_recovery() {
-    let recovery = run(&disk()).expect("a good disk").expect("there is a file");
-    let whole = recovery.snapshot.configuration.raw_cluster_id();
-    assert_ne!(whole, 0);
+fn recovery_resumes_after_crash_at_any_step() {
+    let recovery = run(&disk()).expect("no injected fault").expect("there is a file");
+    let cluster_id = recovery.snapshot.configuration.raw_cluster_id();
+    assert_ne!(cluster_id, 0);
     for operations in 0.. {
-        let mut ended = false;
+        let mut completed = false;
         for choice in 0..3 {
             let fs = disk();
             fs.stop_after(Some(operations));
             let first = run(&fs);
-            ended = first.is_ok();
+            completed = first.is_ok();
             fs.stop_after(None);
-            fs.crash(&mut Choice(choice, 0));
-            let place = format!("{operations} operations, choice {choice}");
-            check_after_crash(&fs, whole, &place);
+            fs.crash(&mut CrashMode { mode: choice, names_seen: 0 });
+            let context = format!("{operations} operations, choice {choice}");
+            check_after_crash(&fs, cluster_id, &context);
         }
-        if ended {
-            assert!(operations > 10, "the recovery was run");
+        if completed {
+            assert!(operations > 10, "recovery should take more than ten operations");
             return;
         }
     }
 }
 
-/// `whole` is the epoch that an uninterrupted recovery produces.
-fn check_after_crash(fs: &MemoryFileSystem, whole: u64, place: &str) {
-    // What an older program, or a start that does not look at the file, would find.
+/// `cluster_id` is the id that an uninterrupted recovery produces.
+fn check_after_crash(fs: &MemoryFileSystem, cluster_id: u64, context: &str) {
+    // The state as an older version, or a start that ignores `peers.json`, would find it.
     let stores = || {
-        let mut directory = open(fs).unwrap_or_else(|error| panic!("{place}: {error}"));
-        let log = directory.log(LogOptions::default()).unwrap_or_else(|error| panic!("{place}: {error}"));
-        (log, directory.snapshots(2).unwrap_or_else(|error| panic!("{place}: {error}")))
+        let mut directory = open(fs).unwrap_or_else(|error| panic!("{context}: {error}"));
+        let log = directory.log(LogOptions::default()).unwrap_or_else(|error| panic!("{context}: {error}"));
+        (log, directory.snapshots(2).unwrap_or_else(|error| panic!("{context}: {error}")))
     };
     let (mut log, snapshots) = stores();
-    let (core, _) = started(&mut log, &snapshots);
-    // The forced configuration applies with its epoch or not at all: old and new members and epochs never
-    // mix.
-    let recovered = alone().with_raw_cluster_id(whole);
+    let (core, _) = start_core(&mut log, &snapshots);
+    // The forced members and the new cluster id take effect together or not at all.
+    let recovered = single_voter().with_raw_cluster_id(cluster_id);
     let forced = core.configuration() == &recovered;
-    assert!(forced || core.configuration() == &three(), "{place}: {:?}", core.configuration());
+    assert!(forced || core.configuration() == &three_voters(), "{context}: {:?}", core.configuration());
     drop((log, snapshots));
 
-    let second = run(fs).unwrap_or_else(|error| panic!("{place}: {error}"));
-    assert!(forced || second.is_some(), "{place}: the file is removed only once its content is in force");
-    assert!(run(fs).unwrap_or_else(|error| panic!("{place}: {error}")).is_none(), "{place}: consumed");
+    let second = run(fs).unwrap_or_else(|error| panic!("{context}: {error}"));
+    assert!(forced || second.is_some(), "{context}: the file was removed before it took effect");
+    assert!(
+        run(fs).unwrap_or_else(|error| panic!("{context}: {error}")).is_none(),
+        "{context}: the file remains"
+    );
     fs.crash(&mut Always { kept: Kept::NOTHING, names: false });
-    assert!(run(fs).unwrap_or_else(|error| panic!("{place}: {error}")).is_none(), "{place}: for good");
+    assert!(
+        run(fs).unwrap_or_else(|error| panic!("{context}: {error}")).is_none(),
+        "{context}: the file is back"
+    );
 
     let (mut log, snapshots) = stores();
-    let (core, lines) = started(&mut log, &snapshots);
-    assert_eq!(lines, EVERYTHING, "{place}");
-    assert_eq!(core.configuration(), &recovered, "{place}");
-    assert_eq!(core.cluster(), recovered.cluster(), "{place}: the cluster of a recovery without a crash");
-    assert_eq!(core.last(), EntryId::new(3 + RECOVERY_TERMS, 10), "{place}: recovered once, not twice");
+    let (core, lines) = start_core(&mut log, &snapshots);
+    assert_eq!(lines, ALL_COMMANDS, "{context}");
+    assert_eq!(core.configuration(), &recovered, "{context}");
+    assert_eq!(core.cluster(), recovered.cluster(), "{context}: the crash changed the cluster id");
+    assert_eq!(core.last(), EntryId::new(3 + RECOVERY_TERMS, 10), "{context}: recovered twice");
 }
 
 #[test]
-fn a_file_that_does_not_name_this_server_stays_and_stops_the_start() {
+fn peers_json_without_this_server_fails_and_is_kept() {
     let fs = disk();
-    let mut directory = open(&fs).expect("a good disk");
+    let mut directory = open(&fs).expect("no injected fault");
     let result =
         recover_from_file(&mut directory, &"b".into(), LogOptions::default(), 2, &mut Lines::default());
     assert!(matches!(result, Err(RecoverError::NotNamed { .. })), "{result:?}");
     drop(directory);
-    assert!(run(&fs).expect("for its own server").is_some());
+    assert!(run(&fs).expect("the file lists server a").is_some());
 }
 
 /// A snapshot from the servers that continued without a restore that only this server applied. A start drops
 /// the log for it, so recovery continues from it too.
 #[test]
-fn a_disk_that_a_server_starts_from_can_be_recovered() {
+fn recovery_uses_snapshot_that_supersedes_abandoned_restore() {
     let (mut log, snapshots) = (MemoryLog::new(), MemorySnapshots::default());
     fill(&mut log, &snapshots);
-    let alone_with = EntryId::new(3, 20);
-    log.write(&[Write { id: WriteId(2), reset_to: Some(alone_with), ..Write::default() }])
-        .expect("a good disk");
+    let local_restore = EntryId::new(3, 20);
+    log.write(&[Write { id: WriteId(2), reset_to: Some(local_restore), ..Write::default() }])
+        .expect("no injected fault");
     let last = EntryId::new(5, 6);
-    let meta = SnapshotMeta { last, configuration: three(), configuration_index: LogIndex(1), size: 0 };
-    let mut sink = snapshots.create(&meta).expect("a good disk");
-    sink.write_all(b"command 2").expect("a good disk");
-    sink.finish().expect("a good disk");
-    let (core, _) = started(&mut log.clone(), &snapshots);
+    let meta =
+        SnapshotMeta { last, configuration: three_voters(), configuration_index: LogIndex(1), size: 0 };
+    let mut sink = snapshots.create(&meta).expect("no injected fault");
+    sink.write_all(b"command 2").expect("no injected fault");
+    sink.finish().expect("no injected fault");
+    let (core, _) = start_core(&mut log.clone(), &snapshots);
     assert_eq!(core.last(), last);
     let mut machine = Lines::default();
-    let recovery =
-        recover_cluster(&mut log, &snapshots, &mut machine, &alone()).expect("it starts, so it can");
+    let recovery = recover_cluster(&mut log, &snapshots, &mut machine, &single_voter())
+        .expect("a store that can start is recoverable");
     assert_eq!((recovery.last, machine.0), (last, vec!["command 2".to_owned()]));
 }

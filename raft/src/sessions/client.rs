@@ -5,7 +5,7 @@ use raft_types::EntryId;
 use rand::RngExt;
 use thiserror::Error;
 
-use super::{Answer, Header};
+use super::{Header, Reply};
 use crate::driver::{Applied, Raft};
 use crate::error::ProposeError;
 
@@ -47,7 +47,7 @@ pub struct SessionResponse {
 pub struct Session {
     id: u64,
     /// A nonce that distinguishes it from a session with the same id before a recovery or in another cluster.
-    drawn: u64,
+    nonce: u64,
     next: u64,
 }
 
@@ -57,8 +57,8 @@ impl Session {
     /// # Errors
     /// See [`SessionError`]. Dropping the future may leave an unused session.
     pub async fn open(raft: &Raft) -> Result<Self, SessionError> {
-        let drawn = rand::rng().random();
-        Self::open_as(raft, drawn).await
+        let nonce = rand::rng().random();
+        Self::open_as(raft, nonce).await
     }
 
     /// Like [`Session::open`], with a nonce from the caller, for deterministic tests. Use a new nonce each
@@ -66,16 +66,16 @@ impl Session {
     ///
     /// # Errors
     /// See [`SessionError`]. Dropping the future may leave an unused session.
-    pub async fn open_as(raft: &Raft, drawn: u64) -> Result<Self, SessionError> {
-        let applied = raft.propose_with(Bytes::new(), Self::opening(drawn)).await?;
-        Self::opened(drawn, &applied.response)
+    pub async fn open_as(raft: &Raft, nonce: u64) -> Result<Self, SessionError> {
+        let applied = raft.propose_with(Bytes::new(), Self::opening(nonce)).await?;
+        Self::opened(nonce, &applied.response)
     }
 
     /// Returns the extensions of an empty command that opens a session, for a client that reaches the leader
-    /// by its own means. `drawn` is a random number.
+    /// by its own means. `nonce` is a random number.
     #[must_use]
-    pub fn opening(drawn: u64) -> Bytes {
-        Header::Open { drawn }.encode()
+    pub fn opening(nonce: u64) -> Bytes {
+        Header::Open { nonce }.encode()
     }
 
     /// Returns whether an entry with these extensions opens a session, and so never reaches the inner state
@@ -89,9 +89,9 @@ impl Session {
     ///
     /// # Errors
     /// [`SessionError::NoSessions`].
-    pub fn opened(drawn: u64, response: &Bytes) -> Result<Self, SessionError> {
-        match Answer::decode(response) {
-            Some(Answer::Opened(id)) => Ok(Self { id, drawn, next: 1 }),
+    pub fn opened(nonce: u64, response: &Bytes) -> Result<Self, SessionError> {
+        match Reply::decode(response) {
+            Some(Reply::Opened(id)) => Ok(Self { id, nonce, next: 1 }),
             _ => Err(SessionError::NoSessions),
         }
     }
@@ -128,8 +128,8 @@ impl SessionRequest<'_> {
     /// means.
     #[must_use]
     pub fn extensions(&self) -> Bytes {
-        let Session { id: session, drawn, .. } = *self.session;
-        Header::Request { session, drawn, number: self.number }.encode()
+        let Session { id: session, nonce, .. } = *self.session;
+        Header::Request { session, nonce, number: self.number }.encode()
     }
 
     /// Returns the inner state machine's response from the response to such a proposal.
@@ -137,12 +137,12 @@ impl SessionRequest<'_> {
     /// # Errors
     /// See [`SessionError`].
     pub fn decode(response: &Bytes) -> Result<Bytes, SessionError> {
-        match Answer::decode(response) {
-            Some(Answer::Done(response)) => Ok(response),
-            Some(Answer::Expired) => Err(SessionError::Expired),
-            Some(Answer::Overtaken) => Err(SessionError::Overtaken),
-            Some(Answer::NotKept) => Err(SessionError::AnswerNotKept),
-            Some(Answer::Opened(_) | Answer::Malformed) | None => Err(SessionError::NoSessions),
+        match Reply::decode(response) {
+            Some(Reply::Done(response)) => Ok(response),
+            Some(Reply::Expired) => Err(SessionError::Expired),
+            Some(Reply::Superseded) => Err(SessionError::Overtaken),
+            Some(Reply::NotCached) => Err(SessionError::AnswerNotKept),
+            Some(Reply::Opened(_) | Reply::Malformed) | None => Err(SessionError::NoSessions),
         }
     }
 }

@@ -11,7 +11,7 @@ use std::io;
 use bytes::Bytes;
 use raft_types::LogIndex;
 
-use super::{Remembered, Table, damaged, take};
+use super::{SessionState, Table, invalid_data, take};
 use crate::state_machine::Checkpoint;
 
 const PREFIX: &[u8] = b"RSr1";
@@ -27,12 +27,12 @@ impl Table {
             let Some(value) = value else { continue };
             match &key[PREFIX.len()..] {
                 [] => index = LogIndex(u64::from_le_bytes(take(&mut &*value)?)),
-                mut id => table.insert(u64::from_le_bytes(take(&mut id)?), Remembered::read(&mut &*value)?),
+                mut id => table.insert(u64::from_le_bytes(take(&mut id)?), SessionState::read(&mut &*value)?),
             }
         }
         // At index 0 the state is empty or about to be restored.
         if index != checkpoint.applied.index && checkpoint.applied.index != LogIndex::ZERO {
-            return Err(damaged(
+            return Err(invalid_data(
                 "the stored sessions do not match the applied index; commit_checkpoint must store the records in the same transaction as the state",
             ));
         }

@@ -4,14 +4,14 @@ use raft_types::EntryId;
 use super::*;
 use crate::core::EntryKind;
 
-/// Keeps every command and answers with how many came before it.
+/// Stores every command and responds with the number of earlier ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Journal(Vec<Bytes>);
 
 impl StateMachine for Journal {
     fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
         let number = |entry: &Entry| {
-            assert!(entry.extensions.is_empty(), "the layer's bytes are its own");
+            assert!(entry.extensions.is_empty(), "the session header should be stripped");
             self.0.push(entry.data.clone());
             Bytes::from((self.0.len() - 1).to_string())
         };
@@ -37,81 +37,81 @@ fn entry(index: u64, header: Header, data: &str) -> Entry {
 }
 
 /// All sessions of a test use the same nonce.
-const DRAWN: u64 = 7;
-const OPEN: Header = Header::Open { drawn: DRAWN };
+const NONCE: u64 = 7;
+const OPEN: Header = Header::Open { nonce: NONCE };
 
 fn request(index: u64, session: u64, number: u64) -> Entry {
-    entry(index, Header::Request { session, drawn: DRAWN, number }, &format!("{session}.{number}"))
+    entry(index, Header::Request { session, nonce: NONCE, number }, &format!("{session}.{number}"))
 }
 
-fn answers(machine: &mut SessionStateMachine<Journal>, entries: &[Entry]) -> Vec<Answer> {
-    machine.apply(entries).iter().map(|bytes| Answer::decode(bytes).expect("an answer")).collect()
+fn apply(machine: &mut SessionStateMachine<Journal>, entries: &[Entry]) -> Vec<Reply> {
+    machine.apply(entries).iter().map(|bytes| Reply::decode(bytes).expect("a valid reply")).collect()
 }
 
-fn done(text: &str) -> Answer {
-    Answer::Done(Bytes::from(text.to_owned()))
+fn done(text: &str) -> Reply {
+    Reply::Done(Bytes::from(text.to_owned()))
 }
 
 #[test]
-fn a_number_is_applied_once_and_repetitions_get_the_same_answer() {
+fn duplicate_request_gets_cached_response() {
     let mut machine = SessionStateMachine::new(Journal::default());
     // Within one batch, where the duplicate arrives before the first response exists, and across batches.
-    let first = answers(
+    let first = apply(
         &mut machine,
         &[entry(1, OPEN, ""), request(2, 1, 1), request(3, 1, 1), request(4, 1, 2), request(5, 1, 1)],
     );
-    assert_eq!(first, [Answer::Opened(1), done("0"), done("0"), done("1"), Answer::Overtaken]);
-    assert_eq!(answers(&mut machine, &[request(6, 1, 2), request(7, 9, 1)]), [done("1"), Answer::Expired]);
+    assert_eq!(first, [Reply::Opened(1), done("0"), done("0"), done("1"), Reply::Superseded]);
+    assert_eq!(apply(&mut machine, &[request(6, 1, 2), request(7, 9, 1)]), [done("1"), Reply::Expired]);
     assert_eq!(machine.inner.0, ["1.1", "1.2"]);
 }
 
 #[test]
-fn entries_without_a_session_pass_untouched_and_malformed_ones_not_at_all() {
+fn plain_entries_pass_and_malformed_headers_are_rejected() {
     let mut machine = SessionStateMachine::new(Journal::default());
     let plain = Entry::new(EntryId::new(1, 1), EntryKind::Command, Bytes::from_static(b"plain"));
     assert_eq!(machine.apply(&[plain.clone(), plain]), ["0", "1"]);
     for extensions in [&b"RSx1"[..], b"RSx1\x01short", b"RSx1\x07aaaaaaaabbbbbbbbcccccccc"] {
         let entry = Entry { extensions: Bytes::from(extensions), ..entry(3, OPEN, "") };
-        assert_eq!(answers(&mut machine, &[entry]), [Answer::Malformed]);
+        assert_eq!(apply(&mut machine, &[entry]), [Reply::Malformed]);
     }
     assert_eq!(machine.inner.0.len(), 2);
 }
 
 /// A recovery from quorum loss reuses indexes, and a backup of another cluster has its own indexes.
 #[test]
-fn a_request_of_another_history_does_not_pass_for_one_of_the_session_with_the_same_id() {
+fn request_with_wrong_nonce_is_expired() {
     let mut machine = SessionStateMachine::new(Journal::default());
-    let before = answers(&mut machine, &[entry(1160, OPEN, ""), request(1161, 1160, 1)]);
-    assert_eq!(before, [Answer::Opened(1160), done("0")]);
-    let other = Header::Request { session: 1160, drawn: DRAWN + 1, number: 1 };
-    let next = Header::Request { session: 1160, drawn: DRAWN + 1, number: 2 };
-    let strangers = answers(&mut machine, &[entry(1162, other, "x"), entry(1163, next, "x")]);
-    assert_eq!(strangers, [Answer::Expired, Answer::Expired]);
+    let before = apply(&mut machine, &[entry(1160, OPEN, ""), request(1161, 1160, 1)]);
+    assert_eq!(before, [Reply::Opened(1160), done("0")]);
+    let other = Header::Request { session: 1160, nonce: NONCE + 1, number: 1 };
+    let next = Header::Request { session: 1160, nonce: NONCE + 1, number: 2 };
+    let foreign = apply(&mut machine, &[entry(1162, other, "x"), entry(1163, next, "x")]);
+    assert_eq!(foreign, [Reply::Expired, Reply::Expired]);
     assert_eq!(
-        answers(&mut machine, &[request(1164, 1160, 1), request(1165, 1160, 2)]),
+        apply(&mut machine, &[request(1164, 1160, 1), request(1165, 1160, 2)]),
         [done("0"), done("1")]
     );
     assert_eq!(machine.inner.0, ["1160.1", "1160.2"]);
 }
 
 #[test]
-fn the_session_used_longest_ago_is_forgotten_first() {
+fn least_recently_used_session_is_evicted() {
     let limits = SessionLimits { sessions_max: 2, answer_bytes_max: 0 };
     let mut machine = SessionStateMachine::with_limits(Journal::default(), limits);
-    answers(&mut machine, &[entry(1, OPEN, ""), entry(2, OPEN, ""), request(3, 1, 1)]);
-    answers(&mut machine, &[entry(4, OPEN, "")]);
-    let after = answers(&mut machine, &[request(5, 2, 1), request(6, 1, 1), request(7, 4, 1)]);
-    assert_eq!(after, [Answer::Expired, Answer::NotKept, done("1")]);
+    apply(&mut machine, &[entry(1, OPEN, ""), entry(2, OPEN, ""), request(3, 1, 1)]);
+    apply(&mut machine, &[entry(4, OPEN, "")]);
+    let after = apply(&mut machine, &[request(5, 2, 1), request(6, 1, 1), request(7, 4, 1)]);
+    assert_eq!(after, [Reply::Expired, Reply::NotCached, done("1")]);
     assert_eq!(machine.sessions_count(), 2);
 }
 
 #[test]
-fn a_damaged_snapshot_is_refused_and_changes_nothing() {
+fn corrupt_snapshot_is_rejected_without_changes() {
     let mut machine = SessionStateMachine::new(Journal::default());
-    answers(&mut machine, &[entry(1, OPEN, ""), request(2, 1, 1)]);
+    apply(&mut machine, &[entry(1, OPEN, ""), request(2, 1, 1)]);
     let mut bytes = Vec::new();
-    machine.snapshot()(&mut bytes).expect("memory");
-    // The state inside ends wherever its text ends.
+    machine.snapshot()(&mut bytes).expect("in-memory I/O");
+    // Truncating the inner state is undetectable, so truncate only the session table.
     let table = bytes.len() - b"1.1\n".len();
     for length in 0..table {
         let mut other = SessionStateMachine::new(Journal::default());
@@ -120,16 +120,16 @@ fn a_damaged_snapshot_is_refused_and_changes_nothing() {
     }
     let mut huge = bytes.clone();
     huge[4 + 4 + 32 + 1..][..4].copy_from_slice(&u32::MAX.to_le_bytes());
-    assert!(machine.restore(&mut &huge[..]).is_err(), "a length is not believed");
+    assert!(machine.restore(&mut &huge[..]).is_err(), "an oversized length should be rejected");
 }
 
-/// Answers with more than a snapshot may hold.
+/// Returns responses that are too large for a snapshot.
 #[derive(Debug)]
-struct Verbose;
+struct OversizedResponses;
 
-impl StateMachine for Verbose {
+impl StateMachine for OversizedResponses {
     fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
-        vec![vec![0_u8; ANSWER_BYTES_MAX as usize + 1].into(); commands.len()]
+        vec![vec![0_u8; RESPONSE_BYTES_MAX as usize + 1].into(); commands.len()]
     }
 
     fn snapshot(&self) -> SnapshotWriter {
@@ -142,23 +142,23 @@ impl StateMachine for Verbose {
 }
 
 #[test]
-fn whatever_the_limits_a_snapshot_can_be_restored() {
+fn snapshot_restores_with_unlimited_response_size() {
     let limits = SessionLimits { answer_bytes_max: usize::MAX, ..SessionLimits::default() };
-    let mut machine = SessionStateMachine::with_limits(Verbose, limits);
+    let mut machine = SessionStateMachine::with_limits(OversizedResponses, limits);
     machine.apply(&[entry(1, OPEN, ""), request(2, 1, 1)]);
     let mut bytes = Vec::new();
-    machine.snapshot()(&mut bytes).expect("memory");
-    machine.restore(&mut &bytes[..]).expect("its own snapshot");
-    assert_eq!(Answer::decode(&machine.apply(&[request(3, 1, 1)])[0]), Some(Answer::NotKept));
+    machine.snapshot()(&mut bytes).expect("in-memory I/O");
+    machine.restore(&mut &bytes[..]).expect("a valid snapshot");
+    assert_eq!(Reply::decode(&machine.apply(&[request(3, 1, 1)])[0]), Some(Reply::NotCached));
 }
 
-/// One thing that reaches the log.
+/// One entry of a generated log.
 #[derive(Clone, Debug)]
 enum Step {
     Open,
     /// The nth session ever opened sends its next number.
     Next(usize),
-    /// It repeats one of its numbers, that many back.
+    /// The nth session repeats the request that many numbers back.
     Repeat(usize, u64),
     Plain,
 }
@@ -200,46 +200,46 @@ fn log(steps: &[Step]) -> Vec<Entry> {
 
 proptest! {
     #[test]
-    fn no_number_is_ever_applied_twice_however_the_log_is_cut_into_batches_and_snapshots(
+    fn requests_apply_once_across_batches_and_snapshots(
         steps in steps(),
-        cuts in prop::collection::vec((1..20_usize, any::<bool>()), 1..40),
+        batches in prop::collection::vec((1..20_usize, any::<bool>()), 1..40),
     ) {
         let limits = SessionLimits { sessions_max: 3, answer_bytes_max: 1 };
         let entries = log(&steps);
-        let mut whole = SessionStateMachine::with_limits(Journal::default(), limits);
-        let expected = whole.apply(&entries);
+        let mut reference = SessionStateMachine::with_limits(Journal::default(), limits);
+        let expected = reference.apply(&entries);
 
-        // Another server: other batches, and restarts from snapshots in between.
+        // A second server, with different batches and with restarts from snapshots.
         let mut machine = SessionStateMachine::with_limits(Journal::default(), limits);
         let mut responses = Vec::new();
         let mut rest = &entries[..];
-        let mut cuts = cuts.iter().cycle();
+        let mut batches = batches.iter().cycle();
         while !rest.is_empty() {
-            let (size, restart) = *cuts.next().expect("endless");
+            let (size, restart) = *batches.next().expect("endless");
             let (batch, later) = rest.split_at(size.min(rest.len()));
             responses.extend(machine.apply(batch));
             rest = later;
             if restart {
                 let mut bytes = Vec::new();
-                machine.snapshot()(&mut bytes).expect("memory");
+                machine.snapshot()(&mut bytes).expect("in-memory I/O");
                 machine = SessionStateMachine::with_limits(Journal::default(), limits);
-                machine.restore(&mut &bytes[..]).expect("its own snapshot");
+                machine.restore(&mut &bytes[..]).expect("a valid snapshot");
             }
         }
         prop_assert_eq!(&responses, &expected);
-        prop_assert_eq!(&machine.table, &whole.table);
-        prop_assert_eq!(&machine.inner, &whole.inner);
+        prop_assert_eq!(&machine.table, &reference.table);
+        prop_assert_eq!(&machine.inner, &reference.inner);
 
-        let mut requests: Vec<&Bytes> = whole.inner.0.iter().filter(|line| *line != "plain").collect();
+        let mut requests: Vec<&Bytes> = reference.inner.0.iter().filter(|line| *line != "plain").collect();
         let applied = requests.len();
         requests.sort();
         requests.dedup();
-        prop_assert_eq!(requests.len(), applied, "twice: {:?}", whole.inner.0);
-        prop_assert!(whole.sessions_count() <= 3);
+        prop_assert_eq!(requests.len(), applied, "applied twice: {:?}", reference.inner.0);
+        prop_assert!(reference.sessions_count() <= 3);
     }
 
     #[test]
-    fn whatever_bytes_stand_beside_a_command_nothing_panics(
+    fn arbitrary_extensions_do_not_panic(
         extensions in prop::collection::vec(any::<u8>(), 0..40),
         magic in any::<bool>(),
     ) {
@@ -248,17 +248,17 @@ proptest! {
         let _ = Header::decode(&extensions);
         if magic {
             let entry = Entry { extensions: extensions.into(), ..plain };
-            let mut machine = SessionStateMachine::new(Ignore);
+            let mut machine = SessionStateMachine::new(NoopMachine);
             prop_assert_eq!(machine.apply(&[entry]).len(), 1);
         }
     }
 }
 
-/// Takes anything.
+/// Accepts any command and keeps no state.
 #[derive(Debug)]
-struct Ignore;
+struct NoopMachine;
 
-impl StateMachine for Ignore {
+impl StateMachine for NoopMachine {
     fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
         vec![Bytes::new(); commands.len()]
     }

@@ -61,20 +61,20 @@ fn system() -> Clock {
 }
 
 #[cfg(test)]
-#[allow(clippy::disallowed_methods, reason = "this is about the clock")]
+#[allow(clippy::disallowed_methods, reason = "the test reads the real clock")]
 mod tests {
     use std::time::Duration;
 
     use super::*;
 
     #[test]
-    fn the_systems_clock_goes_forward() {
+    fn system_clock_is_monotonic() {
         let clock = Clock::system();
         let first = clock.now();
         std::thread::park_timeout(Duration::from_millis(2));
         let (second, third) = (clock.now(), clock.clone().now());
         assert!(first <= second && second <= third, "{first} {second} {third}");
         let hours = third.since(first).as_secs() / 3600;
-        assert_eq!(hours, 0, "nanoseconds, not another unit");
+        assert_eq!(hours, 0, "the clock should count nanoseconds");
     }
 }

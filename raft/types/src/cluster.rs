@@ -10,8 +10,8 @@ pub struct ClusterId(pub u64);
 
 impl ClusterId {
     const ORIGIN: u64 = 0xffff;
-    const FOUNDED: u64 = 0xc1a0;
-    const GIVEN: u64 = 0xc1a1;
+    const BOOTSTRAPPED: u64 = 0xc1a0;
+    const ASSIGNED: u64 = 0xc1a1;
     /// Placeholder for an id that is not known yet, because the server got its state from an implementation
     /// that stores none.
     pub const UNKNOWN: Self = Self(0xc1a2);
@@ -19,33 +19,33 @@ impl ClusterId {
     /// Creates the id of a cluster that is being bootstrapped.
     #[must_use]
     pub const fn bootstrapped(random: u64) -> Self {
-        Self(random & !Self::ORIGIN | Self::FOUNDED)
+        Self(random & !Self::ORIGIN | Self::BOOTSTRAPPED)
     }
 
     /// Creates an id for a running cluster that had none. Its members adopt it from each other.
     #[must_use]
     pub const fn assigned(random: u64) -> Self {
-        Self(random & !Self::ORIGIN | Self::GIVEN)
+        Self(random & !Self::ORIGIN | Self::ASSIGNED)
     }
 
     /// Creates the id of a cluster after a forced recovery, from a hash of the recovered state.
     #[must_use]
     pub const fn recovered(hash: u64) -> Self {
         // Zero means that there is no id.
-        let other = hash == 0 || matches!(hash & Self::ORIGIN, Self::FOUNDED..=0xc1a2);
-        Self(if other { hash ^ 4 } else { hash })
+        let is_reserved = hash == 0 || matches!(hash & Self::ORIGIN, Self::BOOTSTRAPPED..=0xc1a2);
+        Self(if is_reserved { hash ^ 4 } else { hash })
     }
 
     /// Whether the id was generated at bootstrap.
     #[must_use]
     pub const fn is_bootstrapped(self) -> bool {
-        self.0 & Self::ORIGIN == Self::FOUNDED
+        self.0 & Self::ORIGIN == Self::BOOTSTRAPPED
     }
 
     /// Whether the id was assigned to a running cluster.
     #[must_use]
     pub const fn is_assigned(self) -> bool {
-        self.0 & Self::ORIGIN == Self::GIVEN
+        self.0 & Self::ORIGIN == Self::ASSIGNED
     }
 
     /// Parses the 16 hexadecimal digits that `Display` prints. Zero is not a valid id.
@@ -68,21 +68,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_tells_where_it_comes_from_and_reads_as_it_is_shown() {
+    fn id_encodes_origin_and_round_trips_as_text() {
         for random in [0, 1, 0xc1a0, 0xc1a1, 0xc1a2, 0xdead_beef_0000_c1a0, u64::MAX] {
-            let (founded, given, recovered) =
+            let (bootstrapped, assigned, recovered) =
                 (ClusterId::bootstrapped(random), ClusterId::assigned(random), ClusterId::recovered(random));
-            assert!(founded.is_bootstrapped() && !founded.is_assigned());
-            assert!(given.is_assigned() && !given.is_bootstrapped());
+            assert!(bootstrapped.is_bootstrapped() && !bootstrapped.is_assigned());
+            assert!(assigned.is_assigned() && !assigned.is_bootstrapped());
             assert!(recovered.0 != 0 && !recovered.is_assigned() && !recovered.is_bootstrapped());
-            for id in [founded, given, recovered] {
+            for id in [bootstrapped, assigned, recovered] {
                 assert_eq!(ClusterId::parse(&id.to_string()), Some(id));
             }
         }
-        for wrong in
+        for invalid in
             ["", "0000000000000000", "c1a0", "+00000000000c1a0", "zzzzzzzzzzzzzzzz", "00000000000000c1a0"]
         {
-            assert_eq!(ClusterId::parse(wrong), None, "{wrong:?}");
+            assert_eq!(ClusterId::parse(invalid), None, "{invalid:?}");
         }
     }
 }

@@ -103,8 +103,8 @@ impl Configuration {
 
     /// Sets the raw cluster id ([`ClusterId`]).
     #[must_use]
-    pub const fn with_raw_cluster_id(mut self, epoch: u64) -> Self {
-        self.epoch = epoch;
+    pub const fn with_raw_cluster_id(mut self, cluster_id: u64) -> Self {
+        self.epoch = cluster_id;
         self
     }
 
@@ -160,14 +160,14 @@ impl Configuration {
     /// The bootstrap form of this configuration: not joint, with [`Incarnation::BOOTSTRAP`] for every member.
     #[must_use]
     pub fn for_bootstrap(&self) -> Self {
-        let founder = |server: &Server| Server { incarnation: Incarnation::BOOTSTRAP, ..server.clone() };
-        Self::new(self.servers.iter().map(founder).collect()).with_raw_cluster_id(self.epoch)
+        let reset = |server: &Server| Server { incarnation: Incarnation::BOOTSTRAP, ..server.clone() };
+        Self::new(self.servers.iter().map(reset).collect()).with_raw_cluster_id(self.epoch)
     }
 
     /// All servers that receive the log, including outgoing members while joint.
     pub fn all_servers(&self) -> impl Iterator<Item = &Server> {
-        let leaving = |server: &&Server| !self.servers.iter().any(|s| s.id == server.id);
-        self.servers.iter().chain(self.outgoing.iter().filter(leaving))
+        let is_outgoing_only = |server: &&Server| !self.servers.iter().any(|s| s.id == server.id);
+        self.servers.iter().chain(self.outgoing.iter().filter(is_outgoing_only))
     }
 
     /// Finds a server by id, including outgoing members.
@@ -191,8 +191,9 @@ impl Configuration {
     /// Whether this incarnation of a server votes, in either set while joint.
     #[must_use]
     pub fn is_voter_as(&self, id: &ServerId, incarnation: Incarnation) -> bool {
-        let is = |s: &Server| s.id == *id && s.suffrage == Suffrage::Voter && s.incarnation == incarnation;
-        self.quorum_sets().any(|set| set.iter().any(is))
+        let is_match =
+            |s: &Server| s.id == *id && s.suffrage == Suffrage::Voter && s.incarnation == incarnation;
+        self.quorum_sets().any(|set| set.iter().any(is_match))
     }
 
     /// Finds a server by id. While joint, prefers the set in which it is a voter.
@@ -403,8 +404,8 @@ pub const NAME_BYTES_MAX: usize = 1024;
 /// or control characters.
 #[must_use]
 pub fn is_valid_name(text: &str) -> bool {
-    let breaks = |c: char| c.is_control() || matches!(c, '\u{2028}' | '\u{2029}');
-    text.len() <= NAME_BYTES_MAX && !text.contains(breaks)
+    let is_forbidden = |c: char| c.is_control() || matches!(c, '\u{2028}' | '\u{2029}');
+    text.len() <= NAME_BYTES_MAX && !text.contains(is_forbidden)
 }
 
 /// Why a configuration is invalid. Nothing was changed, and retrying the same change fails again.
@@ -497,11 +498,11 @@ mod tests {
     }
 
     #[test]
-    fn adding_a_voter_as_nonvoter_keeps_its_vote() {
+    fn adding_voter_as_nonvoter_keeps_its_vote() {
         let change = ConfigurationChange::AddNonvoter { id: "a".into(), address: "a:2".into() };
         let next = three().apply(&change).expect("a plain address change");
         assert!(next.is_voter(&"a".into()));
-        assert_eq!(next.server(&"a".into()).expect("still there").address, "a:2".into());
+        assert_eq!(next.server(&"a".into()).expect("still there").address, "still a member".into());
     }
 
     fn add(id: &str) -> ConfigurationChange {
@@ -509,24 +510,24 @@ mod tests {
     }
 
     #[test]
-    fn several_votes_change_hands_through_a_joint_configuration() {
+    fn changing_several_voters_uses_joint_configuration() {
         let swap = [add("c"), ConfigurationChange::RemoveServer { id: "a".into() }];
         let joint = three().apply_all(&swap).expect("a valid swap");
         assert!(joint.is_joint() && joint.is_voter(&"a".into()) && joint.is_voter(&"c".into()));
         assert_eq!(joint.all_servers().count(), 3);
         assert_eq!(joint.apply(&add("d")), Err(ConfigurationError::Joint));
-        let settled = joint.leave_joint();
-        assert!(!settled.is_joint() && !settled.is_voter(&"a".into()));
-        let one = three().apply_all(&[add("c")]).expect("a valid promotion");
-        assert!(!one.is_joint(), "one vote more needs no second set");
+        let target = joint.leave_joint();
+        assert!(!target.is_joint() && !target.is_voter(&"a".into()));
+        let promoted = three().apply_all(&[add("c")]).expect("a valid promotion");
+        assert!(!promoted.is_joint(), "a single promotion needs no joint configuration");
     }
 
     #[test]
-    fn changes_that_cannot_stand_are_refused() {
+    fn invalid_changes_are_rejected() {
         let unknown = ConfigurationChange::RemoveServer { id: "x".into() };
         assert_eq!(three().apply(&unknown), Err(ConfigurationError::UnknownServer { id: "x".into() }));
-        let taken = ConfigurationChange::AddVoter { id: "d".into(), address: "a:1".into() };
-        assert!(matches!(three().apply(&taken), Err(ConfigurationError::RepeatedAddress { .. })));
+        let duplicate = ConfigurationChange::AddVoter { id: "d".into(), address: "a:1".into() };
+        assert!(matches!(three().apply(&duplicate), Err(ConfigurationError::RepeatedAddress { .. })));
         for name in ["a\nb", "a\u{1b}[2J", "a\u{2028}", &"n".repeat(NAME_BYTES_MAX + 1)] {
             let id = ConfigurationChange::AddNonvoter { id: name.into(), address: "x:1".into() };
             let address = ConfigurationChange::AddNonvoter { id: "x".into(), address: name.into() };
@@ -539,8 +540,8 @@ mod tests {
         }
         let longest = ConfigurationChange::AddNonvoter { id: "ü".repeat(512).into(), address: "x:1".into() };
         three().apply(&longest).expect("1024 bytes of text");
-        let one = Configuration::new(vec![Server::voter("a", "a:1")]);
+        let single = Configuration::new(vec![Server::voter("a", "a:1")]);
         let last = ConfigurationChange::DemoteVoter { id: "a".into() };
-        assert_eq!(one.apply(&last), Err(ConfigurationError::NoVoters));
+        assert_eq!(single.apply(&last), Err(ConfigurationError::NoVoters));
     }
 }
