@@ -1,8 +1,8 @@
-//! Commits a second of a durable cluster of three processes on loopback: `cargo bench -p raft --bench commits`.
+//! Commits per second of a durable cluster of three processes on loopback: `cargo bench -p raft --bench commits`.
 //!
-//! The leader runs here, with the clients, each of which proposes one command after the other; the followers are
-//! processes of their own. Every server has a log on disk with one `fdatasync` a batch, and talks the TCP wire. The state
-//! machine does nothing.
+//! The leader and the clients run in this process, and each client proposes one command at a time. The followers
+//! are child processes. Every server has a log on disk with one `fdatasync` per batch, and uses the TCP transport.
+//! The state machine does nothing.
 //!
 //! Options, after `--`: `--clients 1,64,256`, `--bytes 256`, `--seconds 3`, `--rounds 3`, `--directory DIR`.
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock and starts tasks")]
@@ -20,9 +20,9 @@ use raft::{Config, Configuration, Raft, Server, SnapshotWriter, StateMachine};
 
 type AnyError = Box<dyn std::error::Error>;
 
-struct Nothing;
+struct NoopMachine;
 
-impl StateMachine for Nothing {
+impl StateMachine for NoopMachine {
     fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
         vec![Bytes::new(); commands.len()]
     }
@@ -72,11 +72,11 @@ async fn start(id: &str, directory: &Path) -> Result<Raft, AnyError> {
     let transport = TcpTransport::bind("127.0.0.1:0", TcpOptions::default()).await?;
     // Busy processes share this machine's cores: a late heartbeat is not a failure.
     let config = Config { election_timeout: Duration::from_secs(2), ..Config::default() };
-    let builder = Raft::builder(id, Nothing).config(config);
+    let builder = Raft::builder(id, NoopMachine).config(config);
     Ok(builder.log_store(log).snapshots(snapshots).transport(transport).start().await?)
 }
 
-/// A follower: says its address and serves until its input ends.
+/// Runs a follower: prints its address and serves until stdin is closed.
 fn follower(id: &str, directory: &Path) -> Result<(), AnyError> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let raft = runtime.block_on(start(id, directory))?;
@@ -115,17 +115,17 @@ struct Round {
 }
 
 async fn round(raft: &Raft, clients: usize, bytes: usize, length: Duration) -> Result<Round, AnyError> {
-    let began = Instant::now();
+    let started = Instant::now();
     let tasks: Vec<_> = (0..clients)
         .map(|_| {
             let raft = raft.clone();
             let payload = Bytes::from(vec![7; bytes]);
             tokio::spawn(async move {
                 let mut latencies = Vec::new();
-                while began.elapsed() < length {
-                    let asked = Instant::now();
+                while started.elapsed() < length {
+                    let sent_at = Instant::now();
                     raft.propose(payload.clone()).await?;
-                    latencies.push(asked.elapsed());
+                    latencies.push(sent_at.elapsed());
                 }
                 Ok::<_, raft::ProposeError>(latencies)
             })
@@ -136,7 +136,7 @@ async fn round(raft: &Raft, clients: usize, bytes: usize, length: Duration) -> R
         latencies.extend(task.await??);
     }
     latencies.sort_unstable();
-    Ok(Round { commits: latencies.len(), elapsed: began.elapsed(), latencies })
+    Ok(Round { commits: latencies.len(), elapsed: started.elapsed(), latencies })
 }
 
 fn load() -> String {
@@ -165,12 +165,12 @@ async fn measure(options: &Options, directory: &Path) -> Result<(), AnyError> {
         for clients in &options.clients {
             let result =
                 round(&raft, *clients, options.bytes, Duration::from_secs_f64(options.seconds)).await?;
-            let at = |part: f64| {
-                let position = (result.latencies.len() as f64 * part) as usize;
+            let percentile = |fraction: f64| {
+                let position = (result.latencies.len() as f64 * fraction) as usize;
                 result.latencies.get(position).map_or(0.0, |l| l.as_secs_f64() * 1e3)
             };
             let rate = result.commits as f64 / result.elapsed.as_secs_f64();
-            let (p50, p99) = (at(0.5), at(0.99));
+            let (p50, p99) = (percentile(0.5), percentile(0.99));
             println!("{clients:>7}  {number:>5}  {rate:>10.0}  {p50:>9.2}  {p99:>9.2}  {}", load());
             io::stdout().flush()?;
         }

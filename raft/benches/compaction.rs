@@ -18,9 +18,9 @@ const BATCHES: usize = (1_usize << 30).div_ceil(VALUE_BYTES * BATCH);
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
-    let (folder, network, mut servers) = (tempfile::tempdir()?, MemoryNetwork::new(), Vec::new());
+    let (root, network, mut servers) = (tempfile::tempdir()?, MemoryNetwork::new(), Vec::new());
     for id in IDS {
-        let mut directory = DataDirectory::open(folder.path().join(id))?;
+        let mut directory = DataDirectory::open(root.path().join(id))?;
         let builder = Raft::builder(id, store::Store::open(&directory.path().join("state.redb"))?);
         let builder =
             builder.log_store(directory.log(LogOptions::default())?).snapshots(directory.snapshots(2)?);
@@ -28,13 +28,13 @@ async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
     }
     servers[0].bootstrap(Configuration::new(IDS.map(|id| Server::voter(id, id)).to_vec())).await?;
     servers[0].metrics().wait_for(|metrics| metrics.ready).await?;
-    let is_snapshot = |seen: &Observation| matches!(seen, Observation::SnapshotTaken { .. });
+    let is_snapshot = |observation: &Observation| matches!(observation, Observation::SnapshotTaken { .. });
     let mut observers: Vec<_> = servers.iter().map(|server| server.observe(is_snapshot)).collect();
 
     println!("| state at the start | MiB/s | full snapshots |\n|---|---|---|");
     let value = "x".repeat(VALUE_BYTES);
     for gibibytes in 0..2 {
-        let since = Instant::now();
+        let start = Instant::now();
         for batch in 0..BATCHES {
             let commands = (0..BATCH).map(|key| format!("{gibibytes}/{batch:04}/{key:02}={value}"));
             servers[0].propose_all(commands).await.into_iter().collect::<Result<Vec<_>, _>>()?;
@@ -43,7 +43,7 @@ async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
         for server in &servers {
             server.metrics().wait_for(|metrics| metrics.applied_index >= last).await?;
         }
-        let (rate, mut snapshots) = (1024.0 / since.elapsed().as_secs_f64(), 0);
+        let (rate, mut snapshots) = (1024.0 / start.elapsed().as_secs_f64(), 0);
         for observer in &mut observers {
             while let Ok(Some(_)) = tokio::time::timeout(Duration::ZERO, observer.next()).await {
                 snapshots += 1;

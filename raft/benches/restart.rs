@@ -13,22 +13,22 @@ const VALUE_BYTES: usize = 50_000;
 const ROUNDS: usize = 5;
 
 /// Measures from opening the database to the first applied write.
-async fn restart(folder: &Path, database: &str) -> Result<Duration, server::Error> {
-    let since = Instant::now();
-    let raft = server::start(folder, store::Store::open(&folder.join(database))?).await?;
+async fn restart(dir: &Path, database: &str) -> Result<Duration, server::Error> {
+    let start = Instant::now();
+    let raft = server::start(dir, store::Store::open(&dir.join(database))?).await?;
     raft.propose("restarts=x").await?;
-    let took = since.elapsed();
+    let elapsed = start.elapsed();
     raft.shutdown().await;
-    Ok(took)
+    Ok(elapsed)
 }
 
 #[tokio::main]
 async fn main() -> Result<(), server::Error> {
     println!("| state | restart: median (range) | with a restore |\n|---|---|---|");
     for megabytes in [100, 1000] {
-        let folder = tempfile::tempdir()?;
-        let folder = folder.path();
-        let raft = server::start(folder, store::Store::open(&folder.join("state.redb"))?).await?;
+        let dir = tempfile::tempdir()?;
+        let dir = dir.path();
+        let raft = server::start(dir, store::Store::open(&dir.join("state.redb"))?).await?;
         let value = "x".repeat(VALUE_BYTES);
         let commands = (0..megabytes * 1_000_000 / VALUE_BYTES).map(|key| format!("{key:08}={value}"));
         raft.propose_all(commands).await.into_iter().collect::<Result<Vec<_>, _>>()?;
@@ -37,12 +37,12 @@ async fn main() -> Result<(), server::Error> {
         raft.shutdown().await;
         let mut times = Vec::new();
         for _ in 0..ROUNDS {
-            times.push(restart(folder, "state.redb").await?);
+            times.push(restart(dir, "state.redb").await?);
         }
         times.sort_unstable();
-        let restored = restart(folder, "empty.redb").await?;
-        let (least, median, most) = (times[0], times[ROUNDS / 2], times[ROUNDS - 1]);
-        println!("| {megabytes} MB | {median:.0?} ({least:.0?} to {most:.0?}) | {restored:.1?} |");
+        let restored = restart(dir, "empty.redb").await?;
+        let (min, median, max) = (times[0], times[ROUNDS / 2], times[ROUNDS - 1]);
+        println!("| {megabytes} MB | {median:.0?} ({min:.0?} to {max:.0?}) | {restored:.1?} |");
     }
     Ok(())
 }

@@ -12,47 +12,48 @@ fn main() {
         let disk = Persisted::default(); // the persisted state, initially empty
         let seed = id.parse().expect("a number");
         RaftCore::restore(Peer::new(id, id), &Config::default(), seed, now, disk, &mut effects)
-            .expect("sound")
+            .expect("an empty disk is valid")
     });
     let members = cores.iter().map(|core| Server::voter(core.me().id.clone(), core.me().address.clone()));
     let configuration = Configuration::new(members.collect());
-    let found = Input::Bootstrap { request: RequestId(0), configuration };
-    let mut inputs = VecDeque::from([(0, found)]);
-    let (mut asked, mut logs, mut proposed) = (Vec::new(), [const { Vec::new() }; 3], false);
+    let bootstrap = Input::Bootstrap { request: RequestId(0), configuration };
+    let mut inputs = VecDeque::from([(0, bootstrap)]);
+    let (mut requests, mut logs, mut proposed) = (Vec::new(), [const { Vec::new() }; 3], false);
 
     while logs.iter().any(Vec::is_empty) {
-        let Some((at, input)) = inputs.pop_front() else {
+        let Some((node, input)) = inputs.pop_front() else {
             // Nothing happens until the next timer.
-            now = cores.iter().map(RaftCore::next_wake).min().expect("three").max(now);
-            inputs.extend((0..3).map(|at| (at, Input::Tick)));
+            now = cores.iter().map(RaftCore::next_wake).min().expect("three servers").max(now);
+            inputs.extend((0..3).map(|node| (node, Input::Tick)));
             continue;
         };
-        cores[at].step(now, input, &mut effects);
-        if cores[at].is_ready() && !proposed {
+        cores[node].step(now, input, &mut effects);
+        if cores[node].is_ready() && !proposed {
             proposed = true;
             let commands = vec![("hello".into(), Default::default())];
-            inputs.push_back((at, Input::Propose { request: RequestId(1), commands }));
+            inputs.push_back((node, Input::Propose { request: RequestId(1), commands }));
         }
         for effect in effects.drain(..) {
             match effect {
                 // Write it to the disk, and report it once it is synced.
-                Effect::Persist(write) => inputs.push_back((at, Input::Persisted { through: write.id })),
+                Effect::Persist(write) => inputs.push_back((node, Input::Persisted { through: write.id })),
                 Effect::Send { to, sequence, request, regard } => {
-                    let (from, reply) = (cores[at].me().clone(), ReplyToken(asked.len() as u64));
+                    let (from, reply) = (cores[node].me().clone(), ReplyToken(requests.len() as u64));
                     let to = to.id.as_str().parse().expect("a number");
-                    asked.push((at, sequence));
+                    requests.push((node, sequence));
                     inputs.push_back((to, Input::Request { from, request, reply, regard: Some(regard) }));
                 }
                 Effect::Respond { reply, response } => {
-                    let (asker, sequence) = asked[reply.0 as usize];
-                    let from = cores[at].me().id.clone();
-                    inputs.push_back((asker, Input::Response { from, sequence, response }));
+                    let (sender, sequence) = requests[reply.0 as usize];
+                    let from = cores[node].me().id.clone();
+                    inputs.push_back((sender, Input::Response { from, sequence, response }));
                 }
                 Effect::Commit { through } => {
-                    let entries = cores[at].entries(cores[at].applied_index().next(), through, usize::MAX);
-                    logs[at]
+                    let entries =
+                        cores[node].entries(cores[node].applied_index().next(), through, usize::MAX);
+                    logs[node]
                         .extend(entries.into_iter().filter(|e| e.kind == EntryKind::Command).map(|e| e.data));
-                    inputs.push_back((at, Input::Applied { index: through }));
+                    inputs.push_back((node, Input::Applied { index: through }));
                 }
                 Effect::Resolve { outcome, .. } => println!("at {now}: {outcome:?}"),
                 _ => {} // snapshots and observer events

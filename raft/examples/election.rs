@@ -15,15 +15,15 @@ struct Http(ureq::Agent);
 impl ElectionRpc for Http {
     async fn send(&self, peer: &str, request: Request) -> Result<Response, Box<dyn Error + Send + Sync>> {
         let call = self.0.post(format!("http://{peer}/rpc"));
-        let answer = tokio::task::spawn_blocking(move || call.send_json(request)?.body_mut().read_json());
-        Ok(answer.await??)
+        let response = tokio::task::spawn_blocking(move || call.send_json(request)?.body_mut().read_json());
+        Ok(response.await??)
     }
 }
 
 async fn receive(State(election): State<Election>, body: Bytes) -> Result<Vec<u8>, (StatusCode, String)> {
-    let unreadable = |error: serde_json::Error| (StatusCode::BAD_REQUEST, error.to_string());
-    let request = serde_json::from_slice(&body).map_err(unreadable)?;
-    serde_json::to_vec(&election.receive(request)).map_err(unreadable)
+    let bad_request = |error: serde_json::Error| (StatusCode::BAD_REQUEST, error.to_string());
+    let request = serde_json::from_slice(&body).map_err(bad_request)?;
+    serde_json::to_vec(&election.receive(request)).map_err(bad_request)
 }
 
 #[tokio::main]

@@ -1,7 +1,7 @@
-//! What the fuzz targets do with their input: one function each, which panics when something is wrong.
+//! The bodies of the fuzz targets: one function each, which panics if a property is violated.
 //!
-//! The functions are plain and safe, so that `raft/tests/fuzz_corpus.rs` runs the same code on a stable compiler over the
-//! committed corpus and small changes of it.
+//! The functions are safe Rust, so that `raft/tests/fuzz_corpus.rs` can run them on a stable compiler over the
+//! committed corpus and small mutations of it.
 
 use std::io::{self, Read, Write as _};
 use std::path::Path;
@@ -25,7 +25,7 @@ use raft::transport::wire::{
 use raft::transport::{retell_request, retell_response};
 use raft::{EntryId, LogIndex, Server, SnapshotWriter, StateMachine, Suffrage, Term};
 
-/// A target: takes any bytes, panics when something is wrong.
+/// A fuzz target: takes arbitrary bytes, and panics if a property is violated.
 pub type Body = fn(&[u8]);
 
 /// Every target with its name.
@@ -84,54 +84,54 @@ pub fn read_index(data: &[u8]) {
     request(128, data);
 }
 
-/// What is accepted means the same after it was encoded again, and a frame buffer cuts it at the same place.
+/// An accepted request survives an encoding round trip, and the frame buffer finds the same frame boundary.
 fn request(kind: u8, data: &[u8]) {
     let frame = Bytes::from([&[kind], data].concat());
     let decoded = RequestFrame::decode(&frame, &LIMITS);
-    let mut buffer = filled(&frame);
-    let taken = buffer.take_request();
+    let mut buffer = buffer_with(&frame);
+    let buffered = buffer.take_request();
     assert_bounded(&buffer, frame.len());
     let Ok(request) = decoded else {
-        if let Ok(Some(_)) = taken {
-            assert!(!buffer.is_empty(), "the buffer took as a whole what the decoder refuses");
+        if let Ok(Some(_)) = buffered {
+            assert!(!buffer.is_empty(), "the buffer accepted a frame that the decoder rejects");
         }
         return;
     };
-    if too_deep(&taken) {
+    if too_deep(&buffered) {
         return;
     }
-    assert_eq!(taken.as_ref(), Ok(&Some(request.clone())), "the buffer takes what the decoder takes");
-    assert!(buffer.is_empty(), "all of it");
+    assert_eq!(buffered.as_ref(), Ok(&Some(request.clone())), "the buffer and the decoder should agree");
+    assert!(buffer.is_empty(), "the buffer should consume the whole frame");
     for format in [TimeFormat::Legacy, TimeFormat::Timestamp] {
         let mut encoded = BytesMut::new();
         request.encode(format, &mut encoded);
-        let again = RequestFrame::decode(&encoded.freeze(), &LIMITS).expect("own bytes");
+        let second = RequestFrame::decode(&encoded.freeze(), &LIMITS).expect("a valid encoding");
         if format == TimeFormat::Legacy {
-            assert_eq!(again, request, "nothing is lost on the way");
+            assert_eq!(second, request, "the request should round-trip");
         }
     }
-    request_meaning(request);
+    check_request_conversion(request);
 }
 
-/// What the core makes of a request does not change when it is sent on, and is nothing that no cluster can say.
-fn request_meaning(request: RequestFrame) {
-    let Some(told) = retell_request(request, &LIMITS) else { return };
-    let request = RequestFrame::decode(&told, &LIMITS).expect("own bytes");
+/// Converting a request to the core's type and back is idempotent, and yields only well-formed appends.
+fn check_request_conversion(request: RequestFrame) {
+    let Some(converted) = retell_request(request, &LIMITS) else { return };
+    let request = RequestFrame::decode(&converted, &LIMITS).expect("a valid encoding");
     if let RequestFrame::AppendEntries(append) = &request {
         let entries = append.entries.as_deref().unwrap_or_default();
-        // Without a sender's address this is no heartbeat, and becomes one once it is sent on.
+        // Without a sender address this is not a heartbeat, but it becomes one after the conversion.
         if entries.is_empty() && append.prev_log_entry == 0 {
             return;
         }
         for (entry, index) in entries.iter().zip(append.prev_log_entry + 1..) {
-            assert_eq!(entry.index, index, "entries follow one another");
-            assert!((append.prev_log_term..=append.term).contains(&entry.term), "and their terms do");
+            assert_eq!(entry.index, index, "indexes should be consecutive");
+            assert!((append.prev_log_term..=append.term).contains(&entry.term), "term out of range");
         }
     }
-    assert_eq!(retell_request(request, &LIMITS), Some(told), "it means the same");
+    assert_eq!(retell_request(request, &LIMITS), Some(converted), "conversion should be idempotent");
 }
 
-/// A response; the first byte chooses the call that it answers.
+/// A response. The first byte selects the RPC.
 pub fn response(data: &[u8]) {
     let calls = [
         Call::AppendEntries,
@@ -145,49 +145,49 @@ pub fn response(data: &[u8]) {
     let call = calls[usize::from(*first) % calls.len()];
     let frame = Bytes::copy_from_slice(rest);
     let decoded = ResponseFrame::decode(call, frame, &LIMITS);
-    let mut buffer = filled(rest);
-    let taken = buffer.take_response(call);
+    let mut buffer = buffer_with(rest);
+    let buffered = buffer.take_response(call);
     assert_bounded(&buffer, rest.len());
     let Ok(response) = decoded else { return };
-    if too_deep(&taken) {
+    if too_deep(&buffered) {
         return;
     }
-    assert_eq!(taken.as_ref(), Ok(&Some(response.clone())), "the buffer takes what the decoder takes");
+    assert_eq!(buffered.as_ref(), Ok(&Some(response.clone())), "the buffer and the decoder should agree");
     let mut encoded = BytesMut::new();
     response.encode(&mut encoded);
-    let again = ResponseFrame::decode(call, encoded.freeze(), &LIMITS).expect("own bytes");
-    assert_eq!(again, response, "nothing is lost on the way");
-    response_meaning(call, response);
+    let second = ResponseFrame::decode(call, encoded.freeze(), &LIMITS).expect("a valid encoding");
+    assert_eq!(second, response, "the response should round-trip");
+    check_response_conversion(call, response);
 }
 
-/// The same for what the core makes of it. The recorded answers are those of server-1.
-fn response_meaning(call: Call, response: ResponseFrame) {
+/// Converting a response to the core's type and back is idempotent. The corpus holds responses of server-1.
+fn check_response_conversion(call: Call, response: ResponseFrame) {
     let pre_vote = (call == Call::RequestPreVote).then_some(Term(7));
-    let retell = |frame| retell_response(frame, &"server-1".into(), pre_vote, 1 << 40);
-    let Some(told) = retell(response) else { return };
+    let convert = |frame| retell_response(frame, &"server-1".into(), pre_vote, 1 << 40);
+    let Some(converted) = convert(response) else { return };
     let mut encoded = BytesMut::new();
-    told.encode(&mut encoded);
-    let again = ResponseFrame::decode(call, encoded.freeze(), &LIMITS).expect("own bytes");
-    assert_eq!(retell(again), Some(told), "it means the same");
+    converted.encode(&mut encoded);
+    let second = ResponseFrame::decode(call, encoded.freeze(), &LIMITS).expect("a valid encoding");
+    assert_eq!(convert(second), Some(converted), "conversion should be idempotent");
 }
 
 /// A configuration and a list of peers.
 pub fn configuration(data: &[u8]) {
     let bytes = Bytes::copy_from_slice(data);
     if let Ok(configuration) = Configuration::decode(bytes.clone(), &LIMITS) {
-        let again = Configuration::decode(configuration.encode(), &LIMITS).expect("own bytes");
-        assert_eq!(again, configuration);
+        let second = Configuration::decode(configuration.encode(), &LIMITS).expect("a valid encoding");
+        assert_eq!(second, configuration);
     }
     if let Ok(peers) = decode_peers(bytes, &LIMITS) {
-        let again = decode_peers(encode_peers(peers.as_deref()), &LIMITS).expect("own bytes");
-        assert_eq!(again, peers);
+        let second = decode_peers(encode_peers(peers.as_deref()), &LIMITS).expect("a valid encoding");
+        assert_eq!(second, peers);
     }
 }
 
-/// A stream of requests behind eight bytes that say how it is cut up: however it arrives, the same comes out.
+/// A stream of requests after an eight-byte seed for the chunk sizes. The frames must not depend on the chunking.
 pub fn frame_buffer(data: &[u8]) {
-    let Some((cuts, stream)) = data.split_first_chunk::<8>() else { return };
-    let mut whole = filled(stream);
+    let Some((seed, stream)) = data.split_first_chunk::<8>() else { return };
+    let mut whole = buffer_with(stream);
     let mut expected = Vec::new();
     let end = loop {
         match whole.take_request() {
@@ -195,13 +195,13 @@ pub fn frame_buffer(data: &[u8]) {
             end => break end,
         }
     };
-    let mut random = Random(u64::from_le_bytes(*cuts));
+    let mut random = Random(u64::from_le_bytes(*seed));
     let mut buffer = FrameBuffer::new(LIMITS);
     let mut rest = stream;
-    let mut found = Vec::new();
-    let found_end = loop {
+    let mut actual = Vec::new();
+    let actual_end = loop {
         match buffer.take_request() {
-            Ok(Some(frame)) => found.push(frame),
+            Ok(Some(frame)) => actual.push(frame),
             Ok(None) if !rest.is_empty() => {
                 let longest = rest.len().min(1 + random.below(64));
                 let (chunk, later) = rest.split_at(1 + random.below(longest));
@@ -212,30 +212,30 @@ pub fn frame_buffer(data: &[u8]) {
         }
         assert_bounded(&buffer, stream.len());
     };
-    assert_eq!(found, expected);
-    assert_eq!(found_end, end);
+    assert_eq!(actual, expected);
+    assert_eq!(actual_end, end);
     if end == Ok(None) {
         assert_eq!(buffer.take_bytes(usize::MAX), whole.take_bytes(usize::MAX));
     }
 }
 
-/// The buffer counts levels from the start of the message, the decoder from the start of an unknown field.
-fn too_deep<T>(taken: &Result<T, WireError>) -> bool {
-    matches!(taken, Err(WireError::Malformed(MsgpackError::TooDeep)))
+/// The buffer counts nesting depth from the start of the message, the decoder from the start of an unknown field.
+fn too_deep<T>(buffered: &Result<T, WireError>) -> bool {
+    matches!(buffered, Err(WireError::Malformed(MsgpackError::TooDeep)))
 }
 
-fn filled(bytes: &[u8]) -> FrameBuffer {
+fn buffer_with(bytes: &[u8]) -> FrameBuffer {
     let mut buffer = FrameBuffer::new(LIMITS);
     buffer.space().extend_from_slice(bytes);
     buffer
 }
 
-/// Memory follows what arrived, not what was announced.
+/// Memory use depends on the bytes received, not on declared lengths.
 fn assert_bounded(buffer: &FrameBuffer, arrived: usize) {
     assert!(buffer.capacity() <= 4 * arrived + (512 << 10), "{} for {arrived} bytes", buffer.capacity());
 }
 
-/// Numbers from a seed (xorshift64*), so that every run of an input does the same.
+/// A seeded generator (xorshift64*), so that every run of an input is the same.
 pub struct Random(pub u64);
 
 impl Random {
@@ -269,7 +269,7 @@ fn entries(term: u64, indexes: std::ops::RangeInclusive<u64>) -> Vec<Entry> {
     indexes.map(entry).collect()
 }
 
-/// The log whose segments are replaced: three of them, with every kind of record.
+/// The log whose segments the targets replace. It has three segments and every kind of record.
 pub fn base_log() -> MemoryFileSystem {
     let fs = MemoryFileSystem::new();
     fs.create_dir(Path::new(LOG)).expect("a new disk");
@@ -298,9 +298,9 @@ pub fn base_log() -> MemoryFileSystem {
         Write { hard_state: vote(3, "c"), entries: entries(3, 25..=26), ..Write::default() },
     ];
     for write in writes {
-        log.write(&[write]).expect("it fits");
+        log.write(&[write]).expect("a valid write");
     }
-    assert_eq!(segments(&fs), 3, "the targets count on three segments");
+    assert_eq!(segments(&fs), 3, "the targets assume three segments");
     fs
 }
 
@@ -310,7 +310,7 @@ fn segments(fs: &MemoryFileSystem) -> usize {
 
 /// The bytes of one segment of the base log.
 pub fn base_segment(sequence: u64) -> Vec<u8> {
-    base_log().content(Path::new(&segment(sequence))).expect("there")
+    base_log().content(Path::new(&segment(sequence))).expect("the segment exists")
 }
 
 fn open_log(fs: &MemoryFileSystem, segment_bytes: u64) -> FileLog {
@@ -327,32 +327,32 @@ fn put(fs: &MemoryFileSystem, path: &str, bytes: &[u8]) {
 fn contents(fs: &MemoryFileSystem) -> Vec<(String, Vec<u8>)> {
     let names = fs.list(Path::new(LOG)).expect("the log");
     let read = |name: String| {
-        let bytes = fs.content(&Path::new(LOG).join(&name)).expect("there");
+        let bytes = fs.content(&Path::new(LOG).join(&name)).expect("the file exists");
         (name, bytes)
     };
     names.into_iter().map(read).collect()
 }
 
-/// Any bytes in place of the last segment.
+/// Arbitrary bytes as the last segment.
 pub fn log_last_segment(data: &[u8]) {
     let fs = base_log();
     put(&fs, &segment(3), data);
     recover(&fs);
 }
 
-/// Any bytes in place of a segment that others follow.
+/// Arbitrary bytes as the middle segment.
 pub fn log_middle_segment(data: &[u8]) {
     let fs = base_log();
     put(&fs, &segment(2), data);
     recover(&fs);
 }
 
-/// Any bytes as the records of a frame with fitting checksums, behind the only segment's start.
+/// Arbitrary bytes as the records of a frame with valid checksums, after the header of the only segment.
 pub fn log_records(data: &[u8]) {
     let fs = MemoryFileSystem::new();
     fs.create_dir(Path::new(LOG)).expect("a new disk");
     open_log(&fs, 1 << 20).recover().expect("a new log");
-    let mut bytes = fs.content(Path::new(&segment(1))).expect("made");
+    let mut bytes = fs.content(Path::new(&segment(1))).expect("the segment exists");
     let frame = frame(bytes.len() as u64, data);
     bytes.extend_from_slice(&frame);
     put(&fs, &segment(1), &bytes);
@@ -375,19 +375,19 @@ fn frame(offset: u64, body: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// A log that reads well reads the same again, takes a write, and survives being written anew; one that does not is
-/// left as it was.
+/// A log that recovers must recover identically a second time, accept a write, and survive a rewrite. A log that
+/// fails to recover must be left unchanged.
 fn recover(fs: &MemoryFileSystem) {
     let before = contents(fs);
     let mut log = open_log(fs, 1 << 20);
     let Ok(recovered) = log.recover() else {
-        assert_eq!(contents(fs), before, "a log that cannot be trusted is not touched");
+        assert_eq!(contents(fs), before, "a corrupt log should be left unchanged");
         return;
     };
     drop(log);
     let mut log = open_log(fs, 1 << 20);
-    assert_eq!(log.recover().expect("it read well before"), recovered);
-    assert_eq!(rewritten(&recovered), recovered, "it can be written anew");
+    assert_eq!(log.recover().expect("it recovered before"), recovered);
+    assert_eq!(rewritten(&recovered), recovered, "the log should survive a rewrite");
 
     let last = recovered.entries.last().map_or(recovered.base, |entry| entry.id);
     let next = Entry::new(
@@ -395,7 +395,8 @@ fn recover(fs: &MemoryFileSystem) {
         EntryKind::Command,
         Bytes::from_static(b"next"),
     );
-    log.write(&[Write { entries: vec![next.clone()], ..Write::default() }]).expect("there is room behind it");
+    log.write(&[Write { entries: vec![next.clone()], ..Write::default() }])
+        .expect("an append after recovery");
     let mut expected = recovered;
     expected.entries.push(next);
     assert_eq!(open_log(fs, 1 << 20).recover().expect("just written"), expected);
@@ -413,86 +414,87 @@ fn rewritten(recovered: &Recovered) -> Recovered {
         commit: Some(recovered.commit),
         ..Write::default()
     };
-    log.write(&[write]).expect("what was recovered fits");
+    log.write(&[write]).expect("recovered entries are valid");
     open_log(&fs, 1 << 20).recover().expect("just written")
 }
 
 const SNAPSHOTS: &str = "snapshots";
-/// The state beside each meta.json.
+/// The snapshot data that accompanies each meta.json.
 pub const STATE: &[u8] = b"state";
 
-/// Any bytes as the meta.json of a snapshot.
+/// Arbitrary bytes as the meta.json of a snapshot.
 pub fn snapshot_meta(data: &[u8]) {
     let fs = MemoryFileSystem::new();
     fs.create_dir_all(Path::new("snapshots/1-1-1")).expect("a new disk");
     put(&fs, "snapshots/1-1-1/meta.json", data);
     put(&fs, "snapshots/1-1-1/state.bin", STATE);
-    let Some(meta) = snapshots(&fs).latest().expect("one bad snapshot is no error") else { return };
+    let Some(meta) = snapshots(&fs).latest().expect("a corrupt snapshot is skipped") else { return };
     assert_eq!(meta.size, STATE.len() as u64);
     if let Ok((opened, mut state)) = snapshots(&fs).open(meta.last) {
         assert_eq!(opened, meta);
         let mut bytes = Vec::new();
-        state.read_to_end(&mut bytes).expect("memory");
+        state.read_to_end(&mut bytes).expect("in-memory I/O");
         assert_eq!(bytes, STATE);
     }
     let fs = MemoryFileSystem::new();
     store_snapshot(&fs, &meta);
-    assert_eq!(snapshots(&fs).latest().expect("just written"), Some(meta), "it can be written anew");
+    assert_eq!(snapshots(&fs).latest().expect("just written"), Some(meta), "the metadata should round-trip");
 }
 
-/// Any bytes as what a part of an incoming snapshot says that it holds: what is there is the beginning, or all of it comes again.
+/// Arbitrary bytes as the progress file of a partial snapshot. The transfer resumes after a valid prefix, or restarts.
 pub fn snapshot_part(data: &[u8]) {
-    let (offered, last) = (MemoryFileSystem::new(), EntryId::new(2, 2));
+    let (source, last) = (MemoryFileSystem::new(), EntryId::new(2, 2));
     let meta = SnapshotMeta { last, size: STATE.len() as u64, ..SnapshotMeta::default() };
-    store_snapshot(&offered, &meta);
-    let checksum = snapshots(&offered).checksum(last).expect("memory").expect("just written");
+    store_snapshot(&source, &meta);
+    let checksum = snapshots(&source).checksum(last).expect("in-memory I/O").expect("just written");
     let fs = MemoryFileSystem::new();
     let (mut sink, _) = snapshots(&fs).resume(&meta, checksum).expect("a new disk");
-    sink.write_all(&STATE[..STATE.len() / 2]).expect("memory");
+    sink.write_all(&STATE[..STATE.len() / 2]).expect("in-memory I/O");
     drop(sink);
-    let part = fs.list(Path::new(SNAPSHOTS)).expect("memory").remove(0);
+    let part = fs.list(Path::new(SNAPSHOTS)).expect("in-memory I/O").remove(0);
     put(&fs, &format!("{SNAPSHOTS}/{part}/held"), data);
-    let (mut sink, held) = snapshots(&fs).resume(&meta, checksum).expect("a bad part is no error");
-    sink.write_all(&STATE[usize::try_from(held).expect("within the state")..]).expect("memory");
-    sink.finish().expect("what was held is the beginning of the state");
+    let (mut sink, offset) =
+        snapshots(&fs).resume(&meta, checksum).expect("a corrupt partial snapshot is discarded");
+    sink.write_all(&STATE[usize::try_from(offset).expect("within the state")..]).expect("in-memory I/O");
+    sink.finish().expect("the resumed prefix is valid");
 }
 
 fn snapshots(fs: &MemoryFileSystem) -> FileSnapshots {
-    FileSnapshots::open_on(Arc::new(fs.clone()), SNAPSHOTS, 2).expect("memory").with_clock(|| 1)
+    FileSnapshots::open_on(Arc::new(fs.clone()), SNAPSHOTS, 2).expect("in-memory I/O").with_clock(|| 1)
 }
 
-/// Writes a snapshot of [`STATE`] and gives the bytes of its meta.json.
+/// Writes a snapshot of [`STATE`] and returns the bytes of its meta.json.
 pub fn store_snapshot(fs: &MemoryFileSystem, meta: &SnapshotMeta) -> Vec<u8> {
-    let mut sink = snapshots(fs).create(meta).expect("memory");
-    sink.write_all(STATE).expect("memory");
-    sink.finish().expect("memory");
+    let mut sink = snapshots(fs).create(meta).expect("in-memory I/O");
+    sink.write_all(STATE).expect("in-memory I/O");
+    sink.finish().expect("in-memory I/O");
     let name = format!("{SNAPSHOTS}/{}-{}-1/meta.json", meta.last.term, meta.last.index);
     fs.content(Path::new(&name)).expect("just written")
 }
 
-/// Any bytes as the identity file of a data directory.
+/// Arbitrary bytes as the identity file of a data directory.
 pub fn identity(data: &[u8]) {
     let fs = MemoryFileSystem::new();
     fs.create_dir(Path::new("data")).expect("a new disk");
     put(&fs, "data/identity", data);
     let open = || DataDirectory::open_on(Arc::new(fs.clone()), "data");
     let Ok(mut directory) = open() else {
-        let after = fs.content(Path::new("data/identity")).expect("there");
-        assert_eq!(after, data, "a foreign directory is not touched");
+        let after = fs.content(Path::new("data/identity")).expect("the file exists");
+        assert_eq!(after, data, "a rejected directory should be left unchanged");
         return;
     };
     let id = directory.server_id().unwrap_or_else(|| "me".into());
-    directory.bind_id(&id).expect("it is ours");
+    directory.bind_id(&id).expect("the id matches");
     drop(directory);
-    assert_eq!(open().expect("it is ours").server_id(), Some(id));
+    assert_eq!(open().expect("a valid directory").server_id(), Some(id));
 }
 
-/// Notes the commands that it applies, which are its state, and answers with how many there were.
+/// Concatenates the commands that it applies, and responds with their total length.
 #[derive(Clone, Debug, Default)]
 pub struct Notes(Arc<Mutex<Vec<u8>>>);
 
 impl Notes {
-    fn taken(&self) -> Vec<u8> {
+    fn contents(&self) -> Vec<u8> {
         self.0.lock().expect("not poisoned").clone()
     }
 }
@@ -500,15 +502,15 @@ impl Notes {
 impl StateMachine for Notes {
     fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
         let mut notes = self.0.lock().expect("not poisoned");
-        let answers = commands.iter().map(|command| {
+        let responses = commands.iter().map(|command| {
             notes.extend_from_slice(&command.data);
             Bytes::from(notes.len().to_string())
         });
-        answers.collect()
+        responses.collect()
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        let notes = self.taken();
+        let notes = self.contents();
         Box::new(move |out| out.write_all(&notes))
     }
 
@@ -520,32 +522,32 @@ impl StateMachine for Notes {
     }
 }
 
-/// What a state machine writes as its snapshot.
+/// Returns the serialized snapshot of a state machine.
 pub fn snapshot_of(machine: &impl StateMachine) -> Vec<u8> {
     let mut bytes = Vec::new();
-    machine.snapshot()(&mut bytes).expect("memory");
+    machine.snapshot()(&mut bytes).expect("in-memory I/O");
     bytes
 }
 
 /// A directory of server `a`, alone in its cluster, with a few commands in its log.
-fn lonely_server() -> (MemoryFileSystem, DataDirectory) {
+fn single_server() -> (MemoryFileSystem, DataDirectory) {
     let fs = MemoryFileSystem::new();
     let mut directory = DataDirectory::open_on(Arc::new(fs.clone()), "data").expect("a new disk");
-    directory.bind_id(&"a".into()).expect("the first");
-    let mut log = directory.log(LogOptions::default()).expect("made");
+    directory.bind_id(&"a".into()).expect("an unbound directory");
+    let mut log = directory.log(LogOptions::default()).expect("a new log");
     log.recover().expect("a new log");
     let members = raft::Configuration::new(vec![Server::voter("a", "a:1")]);
     let first = Entry::new(EntryId::new(1, 1), EntryKind::Configuration(members), Bytes::new());
     let entries = [vec![first], entries(1, 2..=4)].concat();
-    log.write(&[Write { entries, ..Write::default() }]).expect("it fits");
+    log.write(&[Write { entries, ..Write::default() }]).expect("a valid write");
     (fs, directory)
 }
 
-/// Any bytes as the `peers.json` of a server that is to be recovered: what is refused changes nothing, what is accepted is in
-/// force, and the same servers written in the longer form are the same cluster.
+/// Arbitrary bytes as the `peers.json` of a server to recover. A rejected file changes nothing, an accepted one takes
+/// effect, and the same servers in the object format yield the same cluster.
 pub fn peers_json(data: &[u8]) {
     let file = format!("data/{PEERS_FILE}");
-    let (fs, mut directory) = lonely_server();
+    let (fs, mut directory) = single_server();
     let recover = |directory: &mut DataDirectory| {
         recover_from_file(directory, &"a".into(), LogOptions::default(), 2, &mut Notes::default())
     };
@@ -554,26 +556,26 @@ pub fn peers_json(data: &[u8]) {
         Ok(recovery) => recovery.expect("there is a file"),
         Err(error) => {
             assert!(matches!(error, RecoverError::Peers(_) | RecoverError::NotNamed { .. }), "{error}");
-            assert_eq!(fs.content(Path::new(&file)).expect("it stays"), data);
-            let mut log = directory.log(LogOptions::default()).expect("there");
-            assert_eq!(log.recover().expect("not touched").entries.len(), 4);
+            assert_eq!(fs.content(Path::new(&file)).expect("a rejected file is kept"), data);
+            let mut log = directory.log(LogOptions::default()).expect("the log exists");
+            assert_eq!(log.recover().expect("the log is intact").entries.len(), 4);
             return;
         }
     };
-    assert!(fs.content(Path::new(&file)).is_err(), "it was applied");
+    assert!(fs.content(Path::new(&file)).is_err(), "an applied file should be removed");
     let forced = &recovery.snapshot.configuration;
-    forced.validate().expect("nothing else is put in force");
+    forced.validate().expect("the forced configuration is valid");
     let peers = forced.servers().iter().map(|server| {
         let (id, address) = (server.id.as_str(), server.address.as_str());
         serde_json::json!({"id": id, "address": address, "non_voter": server.suffrage == Suffrage::Nonvoter})
     });
     put(&fs, &file, serde_json::Value::from_iter(peers).to_string().as_bytes());
-    let again = recover(&mut directory).expect("own text").expect("there is a file");
-    assert!(again.repeated, "the same servers: {again:?}");
+    let second = recover(&mut directory).expect("a valid file").expect("there is a file");
+    assert!(second.repeated, "expected a repeated recovery: {second:?}");
 }
 
-/// Any bytes beside a command, where sessions keep what they need: it is applied once or not at all if it is one of a session,
-/// and else each time.
+/// Arbitrary bytes as a command's extensions. With a session header the command is applied at most once, and
+/// without one every time.
 pub fn session_command(data: &[u8]) {
     let notes = Notes::default();
     let mut machine = SessionStateMachine::new(notes.clone());
@@ -581,41 +583,41 @@ pub fn session_command(data: &[u8]) {
         extensions: Bytes::copy_from_slice(extensions),
         ..Entry::new(EntryId::new(1, index), EntryKind::Command, Bytes::from_static(b"x"))
     };
-    // The session that the seeds speak of.
+    // Open the session that the corpus refers to.
     machine.apply(&[command(1, &session_header(0, 0, 0))]);
     let first = machine.apply(&[command(2, data)]);
-    let applied = notes.taken().len();
-    // Together with one that has nothing to do with it.
+    let applied = notes.contents().len();
+    // Repeat it in a batch with an unrelated command.
     let later = machine.apply(&[command(3, data), command(4, b"")]);
-    let again = notes.taken().len() - applied - 1;
+    let reapplied = notes.contents().len() - applied - 1;
     if data.starts_with(SESSION_MAGIC) {
-        assert_eq!(again, 0, "it is not applied again");
-        // Unless it opens a session, which is another one each time.
+        assert_eq!(reapplied, 0, "a duplicate should not be applied");
+        // The responses are equal, unless the command opens a session: each gets a new id.
         assert!(first[0] == later[0] || first[0][0] == 1, "{first:?}, then {later:?}");
     } else {
-        assert_eq!((applied, again), (1, 1), "it is none of a session");
+        assert_eq!((applied, reapplied), (1, 1), "a command without a session is applied every time");
     }
     session_snapshot(&snapshot_of(&machine));
 }
 
 const SESSION_MAGIC: &[u8] = b"RSx1";
 
-/// What stands beside a command of a session, as `raft/src/sessions.rs` describes it.
+/// Encodes a session header, as `raft/src/sessions.rs` describes it.
 pub fn session_header(kind: u8, session: u64, number: u64) -> Vec<u8> {
-    let drawn = 7_u64;
-    [SESSION_MAGIC, &[kind], &session.to_le_bytes(), &drawn.to_le_bytes(), &number.to_le_bytes()].concat()
+    let nonce = 7_u64;
+    [SESSION_MAGIC, &[kind], &session.to_le_bytes(), &nonce.to_le_bytes(), &number.to_le_bytes()].concat()
 }
 
-/// Any bytes as the snapshot of a state machine with sessions: one that is accepted is written as it was read, and servers that
-/// have it go on alike.
+/// Arbitrary bytes as the snapshot of a session state machine. An accepted one round-trips, and servers that restore
+/// it stay identical.
 pub fn session_snapshot(data: &[u8]) {
     let restore = |mut data: &[u8]| {
         let mut machine = SessionStateMachine::new(Notes::default());
         machine.restore(&mut data).map(|()| machine)
     };
     let Ok(mut machine) = restore(data) else { return };
-    let mut other = restore(&snapshot_of(&machine)).expect("own bytes");
-    // An index that no log reaches, so that it comes after all that a snapshot may speak of.
+    let mut other = restore(&snapshot_of(&machine)).expect("a valid encoding");
+    // Use indexes that no log reaches, so that they are higher than those in the snapshot.
     for (index, header) in (1 << 63..).zip([session_header(1, 1, 1), session_header(0, 0, 0)]) {
         let entry = Entry {
             extensions: header.into(),
@@ -626,11 +628,11 @@ pub fn session_snapshot(data: &[u8]) {
     assert_eq!(machine.sessions_count(), other.sessions_count());
     let written = snapshot_of(&machine);
     assert_eq!(snapshot_of(&other), written);
-    assert_eq!(snapshot_of(&restore(&written).expect("own bytes")), written);
+    assert_eq!(snapshot_of(&restore(&written).expect("a valid encoding")), written);
 }
 
-/// Any bytes as the snapshot of a stream of commands: one that is accepted is written as it was read and gives the same messages,
-/// of one that is refused nothing is seen.
+/// Arbitrary bytes as the snapshot of a command stream. An accepted one round-trips and yields the same messages. A
+/// rejected one has no effect.
 pub fn stream_snapshot(data: &[u8]) {
     let restore = |mut data: &[u8]| {
         let (mut machine, mut stream) = stream::channel(1);
@@ -643,10 +645,10 @@ pub fn stream_snapshot(data: &[u8]) {
         assert_eq!(written, snapshot_of(&stream::channel(1).0));
         return;
     }
-    assert!(data.starts_with(&written), "what is read is written");
-    let (restored, again, _) = restore(&written);
-    restored.expect("own bytes");
-    assert_eq!(again, messages);
+    assert!(data.starts_with(&written), "the snapshot should round-trip");
+    let (restored, second, _) = restore(&written);
+    restored.expect("a valid encoding");
+    assert_eq!(second, messages);
 }
 
 /// The messages that can be read without waiting.

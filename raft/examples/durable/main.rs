@@ -11,10 +11,10 @@ use raft::sessions::{Session, SessionStateMachine};
 
 #[tokio::main]
 async fn main() -> Result<(), server::Error> {
-    let folder = PathBuf::from(std::env::args_os().nth(1).ok_or("usage: durable DIRECTORY")?);
-    std::fs::create_dir_all(&folder)?;
-    let store = store::Store::open(&folder.join("state.redb"))?;
-    let raft = server::start(&folder, SessionStateMachine::new(store)).await?;
+    let dir = PathBuf::from(std::env::args_os().nth(1).ok_or("usage: durable DIRECTORY")?);
+    std::fs::create_dir_all(&dir)?;
+    let store = store::Store::open(&dir.join("state.redb"))?;
+    let raft = server::start(&dir, SessionStateMachine::new(store)).await?;
 
     let mut session = Session::open(&raft).await?;
     let applied = session.request("runs=x").send(&raft).await?;

@@ -10,8 +10,8 @@ use raft::{Config, Configuration, Raft, Server, StateMachine};
 pub(crate) type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// Starts the server and waits until it leads and has applied its log.
-pub(crate) async fn start(folder: &Path, machine: impl StateMachine) -> Result<Raft, Error> {
-    let mut directory = DataDirectory::open(folder.join("raft"))?;
+pub(crate) async fn start(dir: &Path, machine: impl StateMachine) -> Result<Raft, Error> {
+    let mut directory = DataDirectory::open(dir.join("raft"))?;
     let (heartbeat_interval, election_timeout) = (Duration::from_millis(5), Duration::from_millis(20));
     let raft = Raft::builder("n1", machine)
         .config(Config { heartbeat_interval, election_timeout, ..Config::default() })
