@@ -10,15 +10,15 @@ use rand::RngExt;
 
 use super::*;
 
-mod applying;
-mod clocks;
-mod clusters;
+mod apply_stall;
+mod clock_rewind;
+mod cluster_id;
 mod compaction;
-mod joining;
-mod lagging;
-mod leaving;
-mod promises;
-mod transfers;
+mod leases;
+mod promotion;
+mod replication;
+mod rollback;
+mod transfer;
 
 struct Cluster {
     now: Time,

@@ -74,8 +74,8 @@ fn l06_clock_rewind_does_not_shorten_lease_promise() {
     cluster.isolated.push("a".into());
     rewind_clock(&mut cluster, "b", Duration::from_millis(100));
     while cluster.now < until {
-        assert!(!promises::granted(&mut cluster, "b", "c", request.clone()), "at {}", cluster.now);
+        assert!(!leases::granted(&mut cluster, "b", "c", request.clone()), "at {}", cluster.now);
         cluster.now = cluster.now + Duration::from_millis(10);
     }
-    assert!(promises::granted(&mut cluster, "b", "c", request));
+    assert!(leases::granted(&mut cluster, "b", "c", request));
 }

@@ -59,7 +59,7 @@ fn promotion_tolerates_limited_snapshot_failures() {
         let mut cluster = Cluster::new(&["a"], &["n"]);
         cluster.advance(100);
         cluster.cores.get_mut(&"a".into()).expect("a server").config.trailing_logs = 0;
-        lagging::snapshot(&mut cluster);
+        replication::snapshot(&mut cluster);
         cluster.hold_snapshots = true;
         let request = add_voter(&mut cluster, "n");
         for _ in 0..failures {
