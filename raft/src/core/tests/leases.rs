@@ -1,4 +1,4 @@
-//! Leader leases, and the promises of followers that they depend on.
+//! Quorum reads, leader leases, and the promises of followers that leases depend on.
 
 use super::*;
 
@@ -101,4 +101,71 @@ fn restore_waits_for_previous_leaders_lease() {
         cluster.advance(400);
         assert!(matches!(cluster.outcomes[&begun], Outcome::RestoreBegun { .. }));
     }
+}
+
+#[test]
+fn reads_wait_for_quorum() {
+    let mut cluster = Cluster::new(&["a", "b", "c"], &[]);
+    cluster.advance(200);
+    let served = cluster.request("a", |request| Input::Read { request });
+    assert_eq!(cluster.outcomes[&served], Outcome::Read { index: cluster.core("a").commit_index() });
+    cluster.isolated.extend(["b".into(), "c".into()]);
+    let waiting = cluster.request("a", |request| Input::Read { request });
+    assert!(!cluster.outcomes.contains_key(&waiting));
+    cluster.advance(1000);
+    assert_eq!(cluster.outcomes[&waiting], Outcome::Refused(Refusal::NotLeader { leader: None }));
+}
+
+#[test]
+fn lease_expires_before_another_leader_is_elected() {
+    let mut cluster = with_leases();
+    let Some(Outcome::LeaseRead { until, .. }) = lease(&mut cluster, "a") else {
+        panic!("expected a lease read")
+    };
+    assert!(until < cluster.now + Config::default().election_timeout);
+    cluster.isolated.push("a".into());
+    let term = cluster.core("a").term();
+    loop {
+        cluster.advance(10);
+        let others_lead =
+            cluster.cores.values().any(|core| core.role() == Role::Leader && core.term() > term);
+        let held = matches!(lease(&mut cluster, "a"), Some(Outcome::LeaseRead { .. }));
+        assert!(!(others_lead && held), "the old leader holds a lease while another server leads");
+        if others_lead {
+            break;
+        }
+    }
+}
+
+#[test]
+fn sending_timeout_now_revokes_lease_for_term() {
+    let mut cluster = with_leases();
+    assert!(matches!(lease(&mut cluster, "a"), Some(Outcome::LeaseRead { .. })));
+    cluster.isolated.push("b".into());
+    let request = cluster.request("a", |request| Input::Transfer { request, to: Some("b".into()) });
+    assert_eq!(cluster.outcomes[&request], Outcome::Refused(Refusal::TransferFailed));
+    cluster.advance(100);
+    assert!(matches!(lease(&mut cluster, "a"), Some(Outcome::Read { .. })), "expected a quorum read");
+}
+
+#[test]
+fn restarted_server_withholds_votes_for_lease_duration() {
+    let config = Config { lease_reads: true, ..Config::default() };
+    let hard_state = HardState { term: Term(1), ..HardState::default() };
+    let voters = Configuration::new(["b", "c"].map(|id| Server::voter(id, format!("{id}:1"))).to_vec());
+    let first = Entry::new(EntryId::new(1, 1), EntryKind::Configuration(voters), Bytes::new());
+    let persisted = Persisted { hard_state, entries: vec![first], ..Persisted::default() };
+    let me = Peer::new("b", "b:1");
+    let mut core = RaftCore::restore(me, &config, 1, Time::ZERO, persisted, &mut Vec::new())
+        .expect("valid persisted state");
+    let mut grants_vote = |now: Time, transfer| {
+        let request = Request::Vote { term: Term(2), last: EntryId::new(1, 1), transfer };
+        let mut effects = Vec::new();
+        let input =
+            Input::Request { from: Peer::new("c", "c:1"), request, reply: ReplyToken(1), regard: None };
+        core.step(now, input, &mut effects);
+        core.hard_state().voted_for.is_some()
+    };
+    assert!(!grants_vote(Time::from_millis(399), false));
+    assert!(grants_vote(Time::from_millis(399), true));
 }

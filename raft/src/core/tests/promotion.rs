@@ -59,7 +59,7 @@ fn promotion_tolerates_limited_snapshot_failures() {
         let mut cluster = Cluster::new(&["a"], &["n"]);
         cluster.advance(100);
         cluster.cores.get_mut(&"a".into()).expect("a server").config.trailing_logs = 0;
-        replication::snapshot(&mut cluster);
+        take_snapshot(&mut cluster);
         cluster.hold_snapshots = true;
         let request = add_voter(&mut cluster, "n");
         for _ in 0..failures {
@@ -73,4 +73,105 @@ fn promotion_tolerates_limited_snapshot_failures() {
         let promoted = matches!(cluster.outcomes[&request], Outcome::Changed { .. });
         assert_eq!(promoted, failures == 1, "{:?}", cluster.outcomes[&request]);
     }
+}
+
+fn add_voter(cluster: &mut Cluster, id: &str) -> RequestId {
+    let leader = cluster.leader();
+    cluster.request(&leader, |request| Input::AddVoter {
+        request,
+        id: id.into(),
+        address: format!("{id}:1").into(),
+        expected: None,
+    })
+}
+
+#[test]
+fn new_server_is_promoted_after_catching_up() {
+    let mut cluster = Cluster::new(&["a"], &["b"]);
+    cluster.advance(100);
+    for _ in 0..50 {
+        cluster.propose("a");
+    }
+    let request = add_voter(&mut cluster, "b");
+    let index = cluster.core("a").configuration_index();
+    assert_eq!(cluster.outcomes.get(&request), Some(&Outcome::Changed { index }));
+    assert!(cluster.core("a").configuration().is_voter(&"b".into()));
+    let (_, before) = cluster.core("a").configuration_at(index.previous());
+    assert_eq!(before.server(&"b".into()).map(|s| s.suffrage), Some(raft_types::Suffrage::Nonvoter));
+    assert!(cluster.core("b").last().index >= index);
+}
+
+#[test]
+fn m06_unresponsive_server_is_not_promoted_and_blocks_nothing() {
+    let mut cluster = Cluster::new(&["a", "b"], &["n"]);
+    cluster.advance(200);
+    cluster.isolated.push("n".into());
+    let request = add_voter(&mut cluster, "n");
+    let other = add_voter(&mut cluster, "n");
+    assert!(
+        matches!(cluster.outcomes[&other], Outcome::Refused(Refusal::ChangeInProgress { .. })),
+        "only one promotion may be pending"
+    );
+    for _ in 0..20 {
+        cluster.advance(100);
+        let before = cluster.core("a").commit_index();
+        cluster.propose("a");
+        assert!(cluster.core("a").commit_index() > before, "commits should continue");
+    }
+    let meanwhile =
+        cluster.change("a", ConfigurationChange::AddNonvoter { id: "x".into(), address: "x:1".into() });
+    assert!(matches!(cluster.outcomes[&meanwhile], Outcome::Changed { .. }), "other changes should succeed");
+    assert_eq!(cluster.outcomes.get(&request), None);
+    cluster.advance(3000);
+    let Outcome::Refused(Refusal::NotCaughtUp { server, behind }) = &cluster.outcomes[&request] else {
+        panic!("{:?}", cluster.outcomes[&request]);
+    };
+    assert_eq!((server.as_str(), *behind), ("n", cluster.core("a").last().index.0));
+    assert!(!cluster.core("a").configuration().is_voter(&"n".into()));
+    assert_eq!((cluster.leader(), cluster.core("a").term()), ("a".to_owned(), Term(2)));
+}
+
+#[test]
+fn slow_server_is_not_promoted_after_ten_rounds() {
+    let mut cluster = Cluster::new(&["a"], &["b"]);
+    let one_at_a_time = Config { append_entries_max: 1, inflight_max: 1, ..Config::default() };
+    cluster.cores.get_mut(&"a".into()).expect("a server").reload(&one_at_a_time);
+    cluster.advance(100);
+    for _ in 0..10 {
+        cluster.propose("a");
+    }
+    cluster.disk_stalled.push("b".into());
+    let request = add_voter(&mut cluster, "b");
+    let mut rounds = 0;
+    while !cluster.outcomes.contains_key(&request) {
+        // It persists entries only as fast as they arrive, so its backlog of a second never shrinks.
+        let writes = std::mem::take(&mut cluster.writes);
+        cluster.propose("a");
+        cluster.advance(100);
+        for (id, through) in writes {
+            cluster.queue.push_back((id, Input::Persisted { through }));
+        }
+        cluster.run();
+        rounds += 1;
+        assert!(rounds < 600, "the promotion should have failed by now");
+    }
+    assert!(
+        matches!(&cluster.outcomes[&request], Outcome::Refused(Refusal::NotCaughtUp { .. })),
+        "{rounds} rounds"
+    );
+    assert!(rounds >= 100, "{rounds} rounds");
+}
+
+#[test]
+fn catch_up_ends_on_removal_or_leadership_loss() {
+    let mut cluster = Cluster::new(&["a", "b", "c"], &["n"]);
+    cluster.advance(200);
+    cluster.isolated.push("n".into());
+    let request = add_voter(&mut cluster, "n");
+    cluster.change("a", ConfigurationChange::RemoveServer { id: "n".into() });
+    assert!(matches!(cluster.outcomes[&request], Outcome::Refused(Refusal::ConfigurationMoved { .. })));
+    let request = add_voter(&mut cluster, "n");
+    cluster.isolated.push("a".into());
+    cluster.advance(2000);
+    assert_eq!(cluster.outcomes[&request], Outcome::Refused(Refusal::LeadershipLost));
 }

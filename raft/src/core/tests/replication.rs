@@ -2,119 +2,172 @@
 
 use super::*;
 
-pub(super) fn snapshot(cluster: &mut Cluster) -> LogIndex {
-    let (index, configuration) = cluster.core("a").configuration_at(cluster.core("a").commit_index());
-    let meta = SnapshotMeta {
-        last: EntryId { term: cluster.core("a").term(), index: cluster.core("a").commit_index() },
-        configuration: configuration.clone(),
-        configuration_index: index,
-        size: 0,
-    };
-    cluster.queue.push_back(("a".into(), Input::SnapshotTaken { meta: meta.clone() }));
-    cluster.run();
-    meta.last.index
-}
-
-/// Compaction must not overtake a follower that is slowly catching up after its snapshot.
 #[test]
-fn log_is_retained_for_slow_follower() {
-    for (reachable, limit) in [(true, usize::MAX), (true, 300), (false, usize::MAX)] {
-        let mut cluster = Cluster::new(&["a"], &["n"]);
-        cluster.advance(100);
-        for core in cluster.cores.values_mut() {
-            core.config.trailing_logs = 0;
-            core.config.inflight_max = 1;
-            core.config.append_entries_max = 2;
-        }
-        cluster.change("a", ConfigurationChange::AddNonvoter { id: "n".into(), address: "n:1".into() });
-        let matched = cluster.core("a").follower(&"n".into()).expect("a leader").matched.index;
-        // Its disk is slow: it responds to heartbeats but acknowledges no entries.
-        cluster.disk_stalled.push("n".into());
-        if !reachable {
-            cluster.isolated.push("n".into());
-            cluster.advance(1000);
-        }
-        for _ in 0..5 {
-            cluster.propose("a");
-        }
-        cluster.cores.get_mut(&"a".into()).expect("a server").config.log_bytes_max = limit;
-        let end = snapshot(&mut cluster);
-        assert!(end > matched.next());
-        let kept = cluster.core("a").term_at(matched.next()).is_some();
-        assert_eq!(kept, reachable && limit == usize::MAX, "{reachable} {limit}");
-        assert_eq!(cluster.core("a").bytes_since_snapshot(), 0);
+fn single_voter_commits_only_synced_entries() {
+    let mut cluster = Cluster::new(&["a"], &[]);
+    cluster.advance(100);
+    cluster.disk_stalled.push("a".into());
+    cluster.propose("a");
+    let core = cluster.core("a");
+    assert_eq!(core.commit_index(), core.last().index.previous());
+    for (id, through) in std::mem::take(&mut cluster.writes) {
+        cluster.queue.push_back((id, Input::Persisted { through }));
     }
+    cluster.run();
+    assert_eq!(cluster.core("a").commit_index(), cluster.core("a").last().index);
 }
 
-/// Otherwise a backlog would trigger one snapshot after another, which would keep it from shrinking.
 #[test]
-fn unapplied_entries_do_not_trigger_snapshot() {
+fn leader_counts_itself_only_after_sync() {
+    let mut cluster = Cluster::new(&["a", "b", "c"], &[]);
+    cluster.advance(200);
+    cluster.disk_stalled.push("a".into());
+    cluster.isolated.push("c".into());
+    cluster.propose("a");
+    let core = cluster.core("a");
+    assert_eq!(core.follower(&"b".into()).expect("a leader").matched, core.last());
+    assert_eq!(core.commit_index(), core.last().index.previous());
+}
+
+#[test]
+fn follower_acknowledges_only_synced_entries() {
     let mut cluster = Cluster::new(&["a", "b"], &[]);
     cluster.advance(200);
-    snapshot(&mut cluster);
-    cluster.isolated.push("b".into());
-    for _ in 0..5 {
-        cluster.propose("a");
-    }
-    assert_eq!(cluster.core("a").bytes_since_snapshot(), 0);
-    cluster.isolated.clear();
+    cluster.disk_stalled.push("b".into());
+    cluster.propose("a");
     cluster.advance(100);
-    let entry = Entry::new(EntryId::default(), EntryKind::Command, Bytes::from_static(b"x"));
-    assert_eq!(cluster.core("a").bytes_since_snapshot(), 5 * entry.size());
-    snapshot(&mut cluster);
-    assert_eq!(cluster.core("a").bytes_since_snapshot(), 0);
+    assert_eq!(cluster.core("b").last(), cluster.core("a").last());
+    assert_eq!(cluster.core("a").commit_index(), cluster.core("a").last().index.previous());
 }
 
-/// The follower was offline when the term began, and lacks a few entries. A hashicorp/raft follower would replace
-/// its state with the older snapshot, and never match the log again.
 #[test]
-fn briefly_offline_follower_gets_entries_not_snapshot() {
+fn restarted_follower_learns_commit_index_from_idle_leader() {
+    let mut cluster = Cluster::new(&["a", "b"], &[]);
+    cluster.advance(200);
+    cluster.propose("a");
+    let old = cluster.core("b");
+    let persisted = Persisted {
+        hard_state: old.hard_state().clone(),
+        entries: old.entries(LogIndex(1), old.last().index, usize::MAX),
+        ..Persisted::default()
+    };
+    let me = old.me().clone();
+    let core = RaftCore::restore(me, &Config::default(), 9, cluster.now, persisted, &mut Vec::new());
+    cluster.cores.insert("b".into(), core.expect("a complete log"));
+    assert_eq!(cluster.core("b").commit_index(), LogIndex(0));
+    cluster.advance(100);
+    assert_eq!(cluster.core("b").commit_index(), cluster.core("a").commit_index());
+}
+
+#[test]
+fn staleness_grows_without_leader_contact() {
     let mut cluster = Cluster::new(&["a", "b", "c"], &[]);
-    cluster.advance(200);
-    for core in cluster.cores.values_mut() {
-        core.config.trailing_logs = 0;
+    let age = |cluster: &Cluster, id| cluster.core(id).fresh_as_of().map(|at| cluster.now.since(at));
+    assert_eq!(age(&cluster, "c"), None);
+    cluster.advance(300);
+    let fresh = |age: Option<Duration>| age.is_some_and(|age| age <= Duration::from_millis(100));
+    for id in ["a", "b", "c"] {
+        assert!(fresh(age(&cluster, id)), "{id} in an idle cluster: {:?}", age(&cluster, id));
     }
-    cluster.propose("a");
-    snapshot(&mut cluster);
-    cluster.propose("a");
-    cluster.isolated.push("c".into());
-    cluster.advance(10);
-    // Start a new term, in which `c` has not responded to the leader yet.
-    cluster.request("a", |request| Input::Transfer { request, to: Some("b".into()) });
-    cluster.request("b", |request| Input::Transfer { request, to: Some("a".into()) });
-    cluster.advance(200);
-    assert_eq!(cluster.leader(), "a");
-    cluster.hold_snapshots = true;
+    // Isolate the leader too, which then steps down.
+    let leader = cluster.leader();
+    cluster.isolated = vec![leader.as_str().into(), "c".into()];
+    cluster.advance(2000);
+    assert!(
+        age(&cluster, &leader).is_some_and(|age| age >= Duration::from_millis(1900)),
+        "{:?}",
+        age(&cluster, &leader)
+    );
+    assert!(
+        age(&cluster, "c").is_some_and(|age| age >= Duration::from_millis(1900)),
+        "{:?}",
+        age(&cluster, "c")
+    );
     cluster.isolated.clear();
-    cluster.advance(200);
-    assert!(cluster.held_requests.is_empty(), "no snapshot is sent");
-    assert_eq!(cluster.core("c").last(), cluster.core("a").last());
+    cluster.advance(2000);
+    assert!(["a", "b", "c"].into_iter().all(|id| fresh(age(&cluster, id))));
 }
 
-/// Under this load the follower always lags by more entries than fit in one request.
 #[test]
-fn wiped_voter_is_readmitted_under_load() {
+fn follower_with_full_log_rejects_new_entries() {
+    let mut cluster = Cluster::new(&["a", "b"], &[]);
+    cluster.advance(200);
+    cluster.propose("a");
+    cluster.advance(10);
+    let full = cluster.core("b").log_bytes();
+    let config = Config { log_bytes_max: full, snapshot_threshold_bytes: full / 2, ..Config::default() };
+    let b = ServerId::from("b");
+    cluster.cores.get_mut(&b).expect("a server").reload(&config);
+    let last = cluster.core("b").last();
+    cluster.propose("a");
+    cluster.advance(500);
+    assert_eq!((cluster.core("b").last(), cluster.core("b").log_bytes()), (last, full));
+    assert_eq!(cluster.core("b").commit_index(), last.index, "stored entries should still commit");
+    let larger = Config { log_bytes_max: 2 * full, ..config };
+    cluster.cores.get_mut(&b).expect("a server").reload(&larger);
+    cluster.advance(200);
+    assert_eq!(cluster.core("b").last(), cluster.core("a").last());
+    assert_eq!(cluster.core("a").commit_index(), cluster.core("a").last().index);
+}
+
+#[test]
+fn uncommitted_entries_do_not_count_towards_log_limit() {
+    let mut cluster = Cluster::new(&["a", "b"], &[]);
+    cluster.advance(200);
+    let b = ServerId::from("b");
+    let limit = cluster.core("b").log_bytes() + 1;
+    let config = Config { log_bytes_max: limit, snapshot_threshold_bytes: limit, ..Config::default() };
+    cluster.cores.get_mut(&b).expect("a server").reload(&config);
+    cluster.disk_stalled.push("b".into());
+    cluster.propose("a");
+    assert!(
+        cluster.core("b").log_bytes() > limit
+            && cluster.core("b").commit_index() < cluster.core("b").last().index
+    );
+    cluster.propose("a");
+    assert_eq!(cluster.core("b").last(), cluster.core("a").last());
+}
+
+#[test]
+fn status_reports_requests_in_flight() {
     let mut cluster = Cluster::new(&["a", "b", "c"], &[]);
     cluster.advance(200);
-    cluster.cores.get_mut(&"a".into()).expect("a server").config.append_entries_max = 2;
-    let (me, empty) = (Peer::new("c", "c:1"), Persisted::default());
-    let blank = RaftCore::restore(me, &Config::default(), 9, cluster.now, empty, &mut Vec::new());
-    cluster.cores.insert("c".into(), blank.expect("an empty disk"));
-    cluster.disk_stalled.push("c".into());
-    for _ in 0..100 {
-        let writes = std::mem::take(&mut cluster.writes);
-        for _ in 0..5 {
-            cluster.propose("a");
+    let idle = cluster.core("a").status();
+    assert_eq!((idle.role, idle.hard_state.voted_for), (Role::Leader, Some("a".into())));
+    assert_eq!((idle.last.index, idle.commit, idle.applied), (LogIndex(2), LogIndex(2), LogIndex(2)));
+    let b = idle.followers[&ServerId::from("b")];
+    assert!(b.replicating && b.heard && b.matched == idle.last && b.next == idle.last.index.next());
+    assert_eq!((b.requests_in_flight, b.bytes_in_flight), (0, 0));
+    cluster.disk_stalled.push("b".into());
+    cluster.propose("a");
+    let busy = cluster.core("a").status().followers[&ServerId::from("b")];
+    assert!(busy.requests_in_flight >= 1 && busy.bytes_in_flight > 0, "{busy:?}");
+    assert!(cluster.core("b").status().followers.is_empty());
+}
+
+#[test]
+fn inflight_requests_are_limited_by_count_and_bytes() {
+    for (count, bytes, requests) in [(3, usize::MAX, 3), (100, 100, 2)] {
+        let mut cluster = Cluster::new(&["a", "b"], &[]);
+        cluster.advance(200);
+        let config = Config { inflight_max: count, inflight_bytes_max: bytes, ..Config::default() };
+        cluster.cores.get_mut(&ServerId::from("a")).expect("a server").reload(&config);
+        cluster.disk_stalled.push("b".into());
+        for _ in 0..10 {
+            // 51 bytes each.
+            let commands = vec![(Bytes::from_static(b"abc"), Bytes::new())];
+            cluster.request("a", |request| Input::Propose { request, commands });
         }
-        cluster.advance(10);
-        for (id, through) in writes {
-            cluster.queue.push_back((id, Input::Persisted { through }));
+        let view = cluster.core("a").status().followers[&ServerId::from("b")];
+        assert_eq!(view.requests_in_flight, requests, "{view:?}");
+        for _ in 0..20 {
+            for (id, through) in std::mem::take(&mut cluster.writes) {
+                cluster.queue.push_back((id, Input::Persisted { through }));
+            }
+            cluster.run();
         }
-        cluster.run();
+        assert_eq!(cluster.core("a").commit_index(), cluster.core("a").last().index);
     }
-    let incarnation = cluster.core("c").incarnation();
-    assert!(!incarnation.is_bootstrap(), "c should have a new incarnation");
-    assert!(cluster.core("a").configuration().is_voter_as(&"c".into(), incarnation));
 }
 
 /// A server of another implementation restarts without its log under the same leader. Its responses carry no

@@ -71,3 +71,66 @@ fn transfer_to_outgoing_voter_is_rejected() {
     let request = transfer(&mut cluster, "b");
     assert_eq!(cluster.outcomes[&request], Outcome::Refused(Refusal::InvalidTarget));
 }
+
+#[test]
+fn transfer_is_immediate_and_rejects_nonvoters() {
+    let mut cluster = Cluster::new(&["a", "b", "c"], &["n"]);
+    cluster.advance(200);
+    cluster.change("a", ConfigurationChange::AddNonvoter { id: "n".into(), address: "n:1".into() });
+    let refused = cluster.request("a", |request| Input::Transfer { request, to: Some("n".into()) });
+    assert_eq!(cluster.outcomes[&refused], Outcome::Refused(Refusal::InvalidTarget));
+    let request = cluster.request("a", |request| Input::Transfer { request, to: Some("b".into()) });
+    assert_eq!(cluster.outcomes[&request], Outcome::Transferred);
+    assert_eq!(cluster.leader(), "b");
+}
+
+#[test]
+fn writes_resume_after_failed_transfer() {
+    let mut cluster = Cluster::new(&["a", "b", "c"], &[]);
+    cluster.advance(200);
+    cluster.isolated.push("b".into());
+    cluster.propose("a");
+    let request = cluster.request("a", |request| Input::Transfer { request, to: Some("b".into()) });
+    let write = cluster.propose("a");
+    assert_eq!(cluster.outcomes[&write], Outcome::Refused(Refusal::TransferInProgress));
+    cluster.advance(1000);
+    assert_eq!(cluster.outcomes[&request], Outcome::Refused(Refusal::TransferFailed));
+    let write = cluster.propose("a");
+    assert!(matches!(cluster.outcomes[&write], Outcome::Proposed { .. }));
+}
+
+#[test]
+fn timeout_now_is_not_sent_after_deadline() {
+    let mut cluster = Cluster::new(&["a", "b", "c"], &[]);
+    cluster.advance(200);
+    cluster.disk_stalled.push("b".into());
+    cluster.propose("a");
+    let request = cluster.request("a", |request| Input::Transfer { request, to: Some("b".into()) });
+    let limit = Config::default().election_timeout;
+    cluster.advance(u64::try_from(limit.as_millis()).unwrap() - 10);
+    assert!(!cluster.outcomes.contains_key(&request));
+    cluster.now = cluster.now + Duration::from_millis(10);
+    cluster.disk_stalled.clear();
+    for (id, through) in std::mem::take(&mut cluster.writes) {
+        cluster.queue.push_back((id, Input::Persisted { through }));
+    }
+    cluster.run();
+    assert_eq!(cluster.outcomes[&request], Outcome::Refused(Refusal::TransferFailed));
+    assert_eq!((cluster.leader().as_str(), cluster.core("a").term()), ("a", cluster.core("b").term()));
+}
+
+#[test]
+fn forged_timeout_now_is_ignored() {
+    let mut cluster = Cluster::new(&["a", "b", "c"], &[]);
+    cluster.advance(200);
+    let term = cluster.core("a").term();
+    for (from, term) in [("c", None), ("a", Some(Term(0)))] {
+        let reply = ReplyToken(u64::MAX);
+        cluster.replies.insert(reply, ("c".into(), Sequence(u64::MAX), "b".into()));
+        let from = Peer::new(from, "x:1");
+        let request = Request::TimeoutNow { term };
+        cluster.queue.push_back(("b".into(), Input::Request { from, request, reply, regard: None }));
+        cluster.run();
+    }
+    assert_eq!((cluster.leader().as_str(), cluster.core("b").term()), ("a", term));
+}

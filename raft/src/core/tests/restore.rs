@@ -1,0 +1,310 @@
+//! Restoring the cluster from an external snapshot.
+
+use super::*;
+
+fn restore(cluster: &mut Cluster, above: u64) -> (SnapshotMeta, RequestId) {
+    let leader = cluster.leader();
+    let begun = cluster.request(&leader, |request| Input::BeginRestore { request, above: LogIndex(above) });
+    let Outcome::RestoreBegun { meta } = cluster.outcomes[&begun].clone() else {
+        panic!("{:?}", cluster.outcomes[&begun]);
+    };
+    let last = meta.last;
+    let request = cluster.request(&leader, |request| Input::RestoreStored { request, last, size: Some(7) });
+    (meta, request)
+}
+
+#[test]
+fn d15_p06_restore_reaches_all_servers_and_keeps_configuration() {
+    let mut cluster = Cluster::new(&["a", "b", "c"], &["n"]);
+    cluster.advance(200);
+    cluster.change("a", ConfigurationChange::AddNonvoter { id: "n".into(), address: "n:1".into() });
+    for above in [0, 5_000] {
+        let (before, configuration) = (cluster.core("a").last(), cluster.core("a").configuration_index());
+        let (meta, request) = restore(&mut cluster, above);
+        assert_eq!(meta.last.index, LogIndex(before.index.0.max(above) + 1));
+        assert_eq!(cluster.outcomes[&request], Outcome::Restored { last: meta.last });
+        cluster.propose("a");
+        cluster.advance(200);
+        for core in cluster.cores.values() {
+            assert_eq!(core.snapshot().map(|s| s.last), Some(meta.last));
+            assert_eq!(core.last().index, LogIndex(meta.last.index.0 + 2), "no gap");
+            assert_eq!(core.commit_index(), core.last().index);
+            assert_eq!(core.configuration_index(), configuration);
+            assert_eq!(core.configuration().servers().len(), 4);
+        }
+    }
+}
+
+#[test]
+fn restore_blocks_writes_reads_and_changes() {
+    let mut cluster = Cluster::new(&["a", "b", "c"], &[]);
+    cluster.advance(200);
+    let last = cluster.core("a").last();
+    let begun = cluster.request("a", |request| Input::BeginRestore { request, above: LogIndex(0) });
+    let Outcome::RestoreBegun { meta } = cluster.outcomes[&begun].clone() else { panic!() };
+    let refused = Outcome::Refused(Refusal::RestoreInProgress);
+    let proposal = cluster.propose("a");
+    let change = cluster.change("a", voter("x"));
+    let transfer = cluster.request("a", |request| Input::Transfer { request, to: None });
+    let again = cluster.request("a", |request| Input::BeginRestore { request, above: LogIndex(0) });
+    for request in [proposal, change, transfer, again] {
+        assert_eq!(cluster.outcomes[&request], refused);
+    }
+    let first = meta.last;
+    let failed = cluster.request("a", |request| Input::RestoreStored { request, last: first, size: None });
+    assert_eq!(cluster.outcomes[&failed], Outcome::Refused(Refusal::RestoreFailed));
+    assert_eq!(cluster.core("a").last(), last, "a failed restore should not change the log");
+    cluster.propose("a");
+
+    let begun = cluster.request("a", |request| Input::BeginRestore { request, above: LogIndex(0) });
+    let Outcome::RestoreBegun { meta: second } = cluster.outcomes[&begun].clone() else { panic!() };
+    assert!(second.last > meta.last);
+    cluster.hold_snapshots = true;
+    let late = cluster.request("a", |request| Input::RestoreStored { request, last: first, size: Some(7) });
+    assert_eq!(
+        cluster.outcomes[&late],
+        Outcome::Refused(Refusal::RestoreFailed),
+        "the first restore already failed"
+    );
+    let last = second.last;
+    let taken = cluster.request("a", |request| Input::RestoreStored { request, last, size: Some(7) });
+    let read = cluster.request("a", |request| Input::Read { request });
+    assert_eq!(
+        (cluster.outcomes.get(&taken), cluster.outcomes.get(&read)),
+        (None, None),
+        "no quorum has the snapshot yet"
+    );
+    assert!(!cluster.core("a").is_ready());
+}
+
+/// The leader restores an external snapshot and is isolated before replicating it. The others elect a new leader.
+#[test]
+fn diverged_server_acknowledges_nothing_until_snapshot() {
+    let mut cluster = Cluster::new(&["a", "b", "c"], &[]);
+    cluster.advance(200);
+    cluster.isolated.push("a".into());
+    let (meta, request) = restore(&mut cluster, 20);
+    cluster.advance(3000);
+    assert_eq!(cluster.outcomes[&request], Outcome::Refused(Refusal::LeadershipLost));
+    let leader = cluster.leader();
+    assert_ne!(leader, "a");
+    cluster.isolated.clear();
+    for _ in 0..3 {
+        cluster.propose(&leader);
+        cluster.advance(100);
+        assert_eq!(cluster.core(&leader).follower(&"a".into()).expect("a leader").matched.index, LogIndex(0));
+    }
+    assert_eq!((cluster.leader(), cluster.core("a").last().term), (leader.clone(), meta.last.term));
+    assert!(cluster.core(&leader).wants_snapshot() && cluster.core(&leader).last().index < meta.last.index);
+    let core = cluster.core(&leader);
+    let snapshot = SnapshotMeta {
+        last: core.last(),
+        configuration: core.configuration().clone(),
+        configuration_index: core.configuration_index(),
+        size: 0,
+    };
+    cluster.queue.push_back((leader.as_str().into(), Input::SnapshotTaken { meta: snapshot.clone() }));
+    cluster.run();
+    cluster.advance(1000);
+    cluster.propose(&leader);
+    cluster.advance(10);
+    let (a, core) = (cluster.core("a"), cluster.core(&leader));
+    assert_eq!(
+        (a.snapshot(), a.last(), a.commit_index()),
+        (Some(&snapshot), core.last(), core.commit_index())
+    );
+    assert_eq!(core.follower(&"a".into()).expect("a leader").matched, core.last());
+}
+
+/// Restores, proposals, snapshots and partitions in random order. A server whose state comes from a restore that
+/// no majority has may diverge, but acknowledges nothing. All others agree on the committed entries, and a
+/// completed restore is never lost.
+#[test]
+#[ignore = "slow"]
+fn random_restores_and_partitions_lose_no_commits() {
+    let (mut restored, mut diverged) = (0, 0);
+    for seed in 0..100 {
+        let (seed_restored, seed_diverged) = run_random_restores(seed);
+        restored += seed_restored;
+        diverged += seed_diverged;
+    }
+    assert!(restored > 60 && diverged > 5, "{restored} restored, {diverged} diverged");
+}
+
+/// Isolates a server, heals the network, restores an external snapshot, takes a snapshot, or proposes.
+fn random_action(
+    cluster: &mut Cluster,
+    at: &ServerId,
+    rng: &mut Xoshiro256PlusPlus,
+    restores: &mut Vec<(RequestId, EntryId)>,
+) {
+    match rng.random_range(0..10) {
+        0 => cluster.isolated = vec![["a", "b", "c"][rng.random_range(0..3)].into()],
+        1 => cluster.isolated.clear(),
+        2 => {
+            let above = LogIndex(rng.random_range(0..60));
+            let begun = cluster.request(at.as_str(), |request| Input::BeginRestore { request, above });
+            if let Outcome::RestoreBegun { meta } = cluster.outcomes[&begun].clone() {
+                let last = meta.last;
+                let size = rng.random_bool(0.9).then_some(1);
+                let request =
+                    cluster.request(at.as_str(), |request| Input::RestoreStored { request, last, size });
+                restores.push((request, last));
+            }
+        }
+        3 => {
+            let core = &cluster.cores[at];
+            let index = core.applied_index();
+            let (configuration_index, configuration) = core.configuration_at(index);
+            let last = core.term_at(index).map(|term| EntryId { term, index });
+            let configuration = configuration.clone();
+            if let Some(last) = last.filter(|_| index > LogIndex::ZERO) {
+                let meta = SnapshotMeta { last, configuration, configuration_index, size: 1 };
+                cluster.queue.push_back((at.clone(), Input::SnapshotTaken { meta }));
+                cluster.run();
+            }
+        }
+        _ => drop(cluster.propose(at.as_str())),
+    }
+}
+
+fn run_random_restores(seed: u64) -> (usize, usize) {
+    let ids = ["a", "b", "c"];
+    let mut rng = Xoshiro256PlusPlus::seed_from_u64(seed);
+    let mut cluster = Cluster::new(&ids, &[]);
+    let config = Config { trailing_logs: 3, ..Config::default() };
+    cluster.cores.values_mut().for_each(|core| core.reload(&config));
+    let mut committed: BTreeMap<LogIndex, Term> = BTreeMap::new();
+    let mut restores: Vec<(RequestId, EntryId)> = Vec::new();
+    let (mut restored_index, mut diverged) = (LogIndex::ZERO, 0);
+    for step in 0..120 {
+        let leaders: Vec<ServerId> = cluster
+            .cores
+            .values()
+            .filter(|core| core.role() == Role::Leader)
+            .map(|core| core.me().id.clone())
+            .collect();
+        let at =
+            leaders.get(rng.random_range(0..leaders.len().max(1))).cloned().unwrap_or_else(|| "a".into());
+        random_action(&mut cluster, &at, &mut rng, &mut restores);
+        cluster.advance(rng.random_range(0..60) * 10);
+        for (request, last) in &restores {
+            if matches!(cluster.outcomes.get(request), Some(Outcome::Restored { .. })) {
+                restored_index = restored_index.max(last.index);
+            }
+        }
+        let holders = |id: EntryId| {
+            cluster.cores.values().filter(|core| core.snapshot().is_some_and(|meta| meta.last == id)).count()
+        };
+        for core in cluster.cores.values() {
+            let snapshot = core.snapshot().map_or_else(EntryId::default, |meta| meta.last);
+            let is_diverged = restores.iter().any(|(request, last)| {
+                let lost = matches!(cluster.outcomes.get(request), Some(Outcome::Refused(_)) | None);
+                *last == snapshot && lost && holders(snapshot) < 2
+            });
+            if is_diverged {
+                diverged += 1;
+                continue;
+            }
+            for index in core.first_index().0.saturating_sub(1)..=core.commit_index().0 {
+                let Some(term) = core.term_at(LogIndex(index)) else { continue };
+                let known = *committed.entry(LogIndex(index)).or_insert(term);
+                assert_eq!(known, term, "seed {seed}, step {step}: {} at {index}", core.me().id);
+            }
+        }
+        if let Some(leader) =
+            cluster.cores.values().filter(|core| core.is_ready()).max_by_key(|core| core.term())
+        {
+            assert!(leader.commit_index() >= restored_index, "seed {seed}, step {step}: a restore was lost");
+        }
+    }
+    (usize::from(restored_index > LogIndex::ZERO), usize::from(diverged > 0))
+}
+
+/// A restart could load a snapshot that was stored after leadership was lost, and would then discard the log.
+#[test]
+fn server_acknowledges_nothing_until_late_restore_is_deleted() {
+    let mut cluster = Cluster::new(&["a", "b", "c"], &[]);
+    cluster.advance(200);
+    let begun = cluster.request("a", |request| Input::BeginRestore { request, above: LogIndex(0) });
+    let Outcome::RestoreBegun { meta } = cluster.outcomes[&begun].clone() else { panic!() };
+    let last = cluster.core("a").last();
+    cluster.isolated.push("a".into());
+    cluster.advance(3000);
+    cluster.isolated.clear();
+    let leader = cluster.leader();
+    assert_ne!(leader, "a");
+    let assert_fenced = |cluster: &mut Cluster| {
+        for _ in 0..10 {
+            cluster.propose(&leader);
+            cluster.advance(500);
+            assert_eq!(
+                cluster.core(&leader).follower(&"a".into()).expect("a leader").matched.index,
+                LogIndex(0)
+            );
+            assert_eq!((cluster.core("a").last(), cluster.core("a").role()), (last, Role::Follower));
+        }
+    };
+    assert_fenced(&mut cluster);
+    let late =
+        cluster.request("a", |request| Input::RestoreStored { request, last: meta.last, size: Some(7) });
+    assert!(matches!(cluster.outcomes[&late], Outcome::Refused(Refusal::NotLeader { leader: Some(_) })));
+    assert_fenced(&mut cluster);
+    cluster
+        .queue
+        .push_back(("a".into(), Input::RestoreStored { request: late, last: meta.last, size: None }));
+    cluster.run();
+    cluster.advance(1000);
+    assert_eq!(
+        cluster.core("a").last(),
+        cluster.core(&leader).last(),
+        "replication should resume once the snapshot is deleted"
+    );
+}
+
+#[test]
+fn restore_waits_for_lease_reads_to_expire() {
+    let entry = Entry::new(
+        EntryId::new(1, 1),
+        EntryKind::Configuration(Configuration::new(vec![Server::voter("a", "a:1")])),
+        Bytes::new(),
+    );
+    let hard_state = HardState { term: Term(1), ..HardState::default() };
+    let persisted = Persisted { hard_state, entries: vec![entry], ..Persisted::default() };
+    let config = Config { lease_reads: true, ..Config::default() };
+    let mut effects = Vec::new();
+    let mut core = RaftCore::restore(Peer::new("a", "a:1"), &config, 1, Time::ZERO, persisted, &mut effects)
+        .expect("valid persisted state");
+    let mut step = |now: Time, input: Input| -> Vec<Outcome> {
+        let mut effects = Vec::new();
+        core.step(now, input, &mut effects);
+        let mut outcomes = Vec::new();
+        while let Some(effect) = (!effects.is_empty()).then(|| effects.remove(0)) {
+            match effect {
+                Effect::Persist(write) => {
+                    core.step(now, Input::Persisted { through: write.id }, &mut effects);
+                }
+                Effect::Resolve { outcome, .. } => outcomes.push(outcome),
+                _ => {}
+            }
+        }
+        outcomes
+    };
+    let mut now = Time::ZERO;
+    while now < Time::from_millis(5000) {
+        now = now + Duration::from_millis(10);
+        step(now, Input::Tick);
+    }
+    let [Outcome::LeaseRead { until, .. }] = step(now, Input::LeaseRead { request: RequestId(1) })[..] else {
+        panic!("the only voter should hold a lease");
+    };
+    assert!(until > now);
+    assert_eq!(step(now, Input::BeginRestore { request: RequestId(2), above: LogIndex(0) }), []);
+    let read = step(now, Input::LeaseRead { request: RequestId(3) });
+    assert!(matches!(read[..], [Outcome::Read { .. }]), "no new lease: {read:?}");
+    let refused = step(now, Input::Barrier { request: RequestId(4) });
+    assert_eq!(refused, [Outcome::Refused(Refusal::RestoreInProgress)]);
+    assert_eq!(step(until - Duration::from_nanos(1), Input::Tick), []);
+    let begun = step(until, Input::Tick);
+    assert!(matches!(begun[..], [Outcome::RestoreBegun { .. }]), "{begun:?}");
+}
