@@ -1,9 +1,9 @@
-//! More servers vote than is good for writes.
+//! The note about a voter count that slows down writes.
 
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_eighth_voter_is_told_of_and_keeps_its_vote() {
+async fn eighth_voter_is_reported_but_not_demoted() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut agents: Vec<Agent> = Vec::new();
     for name in ["a", "b", "c", "d", "e", "f", "g", "h"] {
@@ -11,14 +11,14 @@ async fn an_eighth_voter_is_told_of_and_keeps_its_vote() {
         let agent = start(dir.path(), name, 8, &first).await;
         agents.push(agent);
     }
-    let notes = |answer: &Answer| answer.json()["Notes"][0]["Code"] == "many-voters";
-    let health = until(&agents[0], "/v1/operator/autopilot/health", |answer| {
-        answer.status == StatusCode::OK && notes(answer)
+    let has_note = |response: &Response| response.json()["Notes"][0]["Code"] == "many-voters";
+    let health = wait_for(&agents[0], "/v1/operator/autopilot/health", |response| {
+        response.status == StatusCode::OK && has_note(response)
     });
-    let text = health.await.json()["Notes"][0]["Text"].as_str().expect("text").to_owned();
+    let text = health.await.json()["Notes"][0]["Text"].as_str().expect("a JSON string").to_owned();
     assert!(text.starts_with("the cluster has 8 voters"), "{text}");
     let state = get(&agents[0], "/v1/operator/autopilot/state").await;
-    assert!(notes(&state), "{}", state.text());
+    assert!(has_note(&state), "{}", state.text());
     assert_eq!(state.json()["Voters"].as_array().map(Vec::len), Some(8));
     for agent in agents {
         agent.stop().await;

@@ -26,17 +26,17 @@ use crate::config::AgentConfig;
 use crate::{Agent, StartError};
 
 /// Ends a test that hangs; nothing is expected to take that long.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) fn config(dir: &Path, name: &str, expect: u32, join: &[&Agent]) -> AgentConfig {
-    let free = "127.0.0.1:0".parse().expect("address");
+    let any_port = "127.0.0.1:0".parse().expect("address");
     let mut config = AgentConfig {
         node_name: name.to_owned(),
         node_id: Some(format!("id-{name}")),
         data_dir: dir.join(name),
-        raft_addr: free,
-        http_addr: free,
-        gossip_addr: free,
+        raft_addr: any_port,
+        http_addr: any_port,
+        gossip_addr: any_port,
         bootstrap_expect: expect,
         join: join.iter().map(|agent| agent.addresses().gossip.to_string()).collect(),
         zone: "z1".to_owned(),
@@ -52,50 +52,50 @@ pub(crate) fn config(dir: &Path, name: &str, expect: u32, join: &[&Agent]) -> Ag
 }
 
 pub(crate) async fn start(dir: &Path, name: &str, expect: u32, join: &[&Agent]) -> Agent {
-    Agent::start(config(dir, name, expect, join)).await.expect("start")
+    Agent::start(config(dir, name, expect, join)).await.expect("the agent starts")
 }
 
-/// Makes a cluster of servers that have no data at once, as the first of them would after it has looked around.
-pub(crate) async fn form(agents: &[Agent]) {
+/// Bootstraps empty servers immediately, without waiting for them to discover each other.
+pub(crate) async fn bootstrap(agents: &[Agent]) {
     let server = |agent: &Agent| Server::voter(agent.id().clone(), agent.addresses().raft.to_string());
     let configuration = Configuration::new(agents.iter().map(server).collect());
-    agents[0].raft().bootstrap(configuration).await.expect("it has no data");
+    agents[0].raft().bootstrap(configuration).await.expect("the server has no state");
 }
 
-/// Three servers that are a cluster, or are again.
-pub(crate) async fn three(dir: &Path) -> [Agent; 3] {
+/// Starts or restarts a cluster of three servers.
+pub(crate) async fn start_three(dir: &Path) -> [Agent; 3] {
     let a = start(dir, "a", 3, &[]).await;
     let b = start(dir, "b", 3, &[&a]).await;
     let c = start(dir, "c", 3, &[&a]).await;
     let agents = [a, b, c];
     if !agents[0].raft().has_state() {
-        form(&agents).await;
+        bootstrap(&agents).await;
     }
     agents
 }
 
-/// A leader that nobody joins, so it need not be patient.
-async fn alone(dir: &Path) -> Agent {
+/// Starts or restarts a single-server cluster. Without peers, the default election timeout is safe.
+async fn start_single(dir: &Path) -> Agent {
     let mut config = config(dir, "a", 1, &[]);
     config.raft.election_timeout = raft::Config::default().election_timeout;
-    let agent = [Agent::start(config).await.expect("start")];
+    let agent = [Agent::start(config).await.expect("the agent starts")];
     if !agent[0].raft().has_state() {
-        form(&agent).await;
+        bootstrap(&agent).await;
     }
     let [agent] = agent;
-    healthy(&agent, 1).await;
+    wait_for_healthy(&agent, 1).await;
     agent
 }
 
-pub(crate) struct Answer {
+pub(crate) struct Response {
     pub(crate) status: StatusCode,
     headers: HeaderMap,
     body: Bytes,
 }
 
-impl Answer {
+impl Response {
     pub(crate) fn text(&self) -> &str {
-        std::str::from_utf8(&self.body).expect("text")
+        std::str::from_utf8(&self.body).expect("valid UTF-8")
     }
 
     pub(crate) fn json(&self) -> Value {
@@ -103,77 +103,79 @@ impl Answer {
     }
 
     fn index(&self) -> u64 {
-        self.headers["x-consul-index"].to_str().expect("text").parse().expect("a number")
+        self.headers["x-consul-index"].to_str().expect("valid UTF-8").parse().expect("a number")
     }
 }
 
-pub(crate) async fn call(agent: &Agent, method: &str, path: &str, body: impl Into<Bytes>) -> Answer {
+pub(crate) async fn call(agent: &Agent, method: &str, path: &str, body: impl Into<Bytes>) -> Response {
     let client: Client<HttpConnector, Full<Bytes>> = Client::builder(TokioExecutor::new()).build_http();
     let request = Request::builder()
         .method(method)
         .uri(format!("http://{}{path}", agent.addresses().http))
         .body(Full::new(body.into()))
         .expect("a valid request");
-    let response =
-        tokio::time::timeout(PATIENCE, client.request(request)).await.expect("in time").expect("an answer");
+    let response = tokio::time::timeout(TIMEOUT, client.request(request))
+        .await
+        .expect("a response in time")
+        .expect("send the request");
     let (parts, body) = response.into_parts();
-    let body = body.collect().await.expect("a whole answer").to_bytes();
-    Answer { status: parts.status, headers: parts.headers, body }
+    let body = body.collect().await.expect("read the body").to_bytes();
+    Response { status: parts.status, headers: parts.headers, body }
 }
 
-pub(crate) async fn get(agent: &Agent, path: &str) -> Answer {
+pub(crate) async fn get(agent: &Agent, path: &str) -> Response {
     call(agent, "GET", path, "").await
 }
 
-/// Asks until the answer fits; the limit only ends a failing test.
-pub(crate) async fn until(agent: &Agent, path: &str, fits: impl Fn(&Answer) -> bool) -> Answer {
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+/// Polls `path` until the response satisfies `predicate`. The timeout only ends a failing test.
+pub(crate) async fn wait_for(agent: &Agent, path: &str, predicate: impl Fn(&Response) -> bool) -> Response {
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
     loop {
-        let answer = get(agent, path).await;
-        if fits(&answer) {
-            return answer;
+        let response = get(agent, path).await;
+        if predicate(&response) {
+            return response;
         }
-        assert!(tokio::time::Instant::now() < deadline, "{path}: {} {}", answer.status, answer.text());
+        assert!(tokio::time::Instant::now() < deadline, "{path}: {} {}", response.status, response.text());
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
-/// Waits until everyone agrees on a leader and tells which of them it is.
-pub(crate) async fn leader_of(agents: &[Agent]) -> usize {
-    let leader = until(&agents[0], "/v1/status/leader", |answer| answer.text() != "\"\"").await;
+/// Waits until all servers agree on a leader, and returns its position in `agents`.
+pub(crate) async fn wait_for_leader(agents: &[Agent]) -> usize {
+    let leader = wait_for(&agents[0], "/v1/status/leader", |response| response.text() != "\"\"").await;
     let address = leader.json().as_str().expect("an address").to_owned();
     for agent in agents {
-        until(agent, "/v1/status/leader", |answer| answer.json() == address.as_str()).await;
+        wait_for(agent, "/v1/status/leader", |response| response.json() == address.as_str()).await;
     }
     let found = agents.iter().position(|agent| agent.addresses().raft.to_string() == address);
-    found.expect("the leader is one of them")
+    found.expect("the leader is one of the agents")
 }
 
-pub(crate) async fn healthy(agent: &Agent, servers: usize) -> Answer {
-    until(agent, "/v1/operator/autopilot/health", |answer| {
-        answer.status == StatusCode::OK
-            && answer.json()["Servers"].as_array().is_some_and(|s| s.len() == servers)
+pub(crate) async fn wait_for_healthy(agent: &Agent, servers: usize) -> Response {
+    wait_for(agent, "/v1/operator/autopilot/health", |response| {
+        response.status == StatusCode::OK
+            && response.json()["Servers"].as_array().is_some_and(|s| s.len() == servers)
     })
     .await
 }
 
-/// How many servers vote, by `operator/raft/configuration`.
-fn voters(answer: &Answer) -> usize {
-    let answer = answer.json();
-    let servers = answer["Servers"].as_array().into_iter().flatten();
+/// Counts the voters in a response of `operator/raft/configuration`.
+fn voters(response: &Response) -> usize {
+    let body = response.json();
+    let servers = body["Servers"].as_array().into_iter().flatten();
     servers.filter(|server| server["Voter"] == true).count()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_servers_form_a_cluster_and_any_of_them_answers() {
+async fn three_servers_form_a_cluster_and_serve_requests() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let agents = three(dir.path()).await;
-    let leader = leader_of(&agents).await;
+    let agents = start_three(dir.path()).await;
+    let leader = wait_for_leader(&agents).await;
     let follower = (leader + 1) % 3;
     assert_eq!(call(&agents[follower], "PUT", "/v1/kv/a/b?flags=7", "hello").await.text(), "true");
     for agent in &agents {
         assert_eq!(get(agent, "/v1/kv/a/b?raw").await.text(), "hello", "on {}", agent.id());
-        healthy(agent, 3).await;
+        wait_for_healthy(agent, 3).await;
     }
 
     let entry = get(&agents[follower], "/v1/kv/a/b").await;
@@ -187,20 +189,20 @@ async fn three_servers_form_a_cluster_and_any_of_them_answers() {
     assert_eq!(call(&agents[leader], "PUT", &cas(index), "yes").await.text(), "true");
     assert_eq!(get(&agents[follower], "/v1/kv/a/b?raw&consistent").await.text(), "yes");
 
-    reads_say_what_they_rest_on(&agents[leader], &agents[follower]).await;
-    a_value_is_guarded_against_browsers(&agents).await;
-    transactions_are_done_whole(&agents[follower]).await;
+    check_read_consistency_headers(&agents[leader], &agents[follower]).await;
+    check_raw_value_security_headers(&agents).await;
+    check_transactions_are_atomic(&agents[follower]).await;
     for agent in &agents {
-        every_endpoint_answers(agent).await;
+        check_all_endpoints(agent).await;
     }
     for agent in agents {
         agent.stop().await;
     }
 }
 
-/// Also where another server hands the request on to the leader.
-async fn reads_say_what_they_rest_on(leader: &Agent, follower: &Agent) {
-    for (asked, query, consistency, by) in [
+/// Checks the consistency headers of reads, including those that a follower forwards to the leader.
+async fn check_read_consistency_headers(leader: &Agent, follower: &Agent) {
+    for (agent, query, consistency, read_by) in [
         (leader, "", "leader", "lease"),
         (follower, "", "leader", "lease"),
         (follower, "?recurse", "leader", "lease"),
@@ -209,23 +211,24 @@ async fn reads_say_what_they_rest_on(leader: &Agent, follower: &Agent) {
         (follower, "?consistent", "consistent", "read-index"),
         (follower, "?stale", "stale", "local"),
     ] {
-        // The first term's lease begins with its first answered heartbeat, and a pause of this machine ends it.
+        // The first term's lease begins with its first acknowledged heartbeat, and a pause of this machine ends it.
         let path = format!("/v1/kv/a/b{query}");
-        let answer = until(asked, &path, |answer| answer.headers["x-autopilot-read-by"] == by).await;
-        assert_eq!(answer.headers["x-consul-effective-consistency"], consistency, "{path}");
+        let response =
+            wait_for(agent, &path, |response| response.headers["x-autopilot-read-by"] == read_by).await;
+        assert_eq!(response.headers["x-consul-effective-consistency"], consistency, "{path}");
     }
 }
 
-async fn a_value_is_guarded_against_browsers(agents: &[Agent]) {
+async fn check_raw_value_security_headers(agents: &[Agent]) {
     for agent in agents {
-        let answer = get(agent, "/v1/kv/a/b?raw").await;
-        assert_eq!(answer.headers["x-content-type-options"], "nosniff", "{}", agent.id());
-        assert_eq!(answer.headers["content-security-policy"], "sandbox", "{}", agent.id());
+        let response = get(agent, "/v1/kv/a/b?raw").await;
+        assert_eq!(response.headers["x-content-type-options"], "nosniff", "{}", agent.id());
+        assert_eq!(response.headers["content-security-policy"], "sandbox", "{}", agent.id());
     }
 }
 
-/// Leaves nothing behind.
-async fn transactions_are_done_whole(agent: &Agent) {
+/// Deletes the key that it writes.
+async fn check_transactions_are_atomic(agent: &Agent) {
     let run = async |body: &str| call(agent, "PUT", "/v1/txn", body.to_owned()).await;
     let done = run(r#"[{"KV": {"Verb": "set", "Key": "t", "Value": "aGVsbG8=", "Flags": 7}},
             {"KV": {"Verb": "get", "Key": "t"}},
@@ -243,32 +246,37 @@ async fn transactions_are_done_whole(agent: &Agent) {
     assert_eq!(done["Results"][2]["KV"]["Value"], Value::Null);
     assert_eq!(done["Errors"], Value::Null);
 
-    let undone = run(r#"[{"KV": {"Verb": "delete", "Key": "t"}},
+    let rolled_back = run(r#"[{"KV": {"Verb": "delete", "Key": "t"}},
             {"KV": {"Verb": "get", "Key": "t"}},
             {"KV": {"Verb": "check-not-exists", "Key": "a/b"}}]"#)
     .await;
-    assert_eq!(undone.status, StatusCode::CONFLICT, "{}", undone.text());
-    let undone = undone.json();
-    assert_eq!(undone["Results"], Value::Null);
-    let failed: Vec<_> =
-        undone["Errors"].as_array().expect("a list").iter().map(|e| e["OpIndex"].clone()).collect();
+    assert_eq!(rolled_back.status, StatusCode::CONFLICT, "{}", rolled_back.text());
+    let rolled_back = rolled_back.json();
+    assert_eq!(rolled_back["Results"], Value::Null);
+    let failed: Vec<_> = rolled_back["Errors"]
+        .as_array()
+        .expect("a JSON array")
+        .iter()
+        .map(|e| e["OpIndex"].clone())
+        .collect();
     assert_eq!(failed, [1, 2]);
     assert!(
-        undone["Errors"][0]["What"].as_str().is_some_and(|text| text.contains("doesn't exist")),
-        "{undone}"
+        rolled_back["Errors"][0]["What"].as_str().is_some_and(|text| text.contains("doesn't exist")),
+        "{rolled_back}"
     );
 
-    assert_eq!(get(agent, "/v1/kv/t").await.json()[0], entry, "still there");
-    let gone = run(&format!(r#"[{{"KV": {{"Verb": "delete-cas", "Key": "t", "Index": {index}}}}}]"#)).await;
-    assert_eq!((gone.status, &gone.json()["Results"]), (StatusCode::OK, &serde_json::json!([])));
+    assert_eq!(get(agent, "/v1/kv/t").await.json()[0], entry, "the deletion was rolled back");
+    let deleted =
+        run(&format!(r#"[{{"KV": {{"Verb": "delete-cas", "Key": "t", "Index": {index}}}}}]"#)).await;
+    assert_eq!((deleted.status, &deleted.json()["Results"]), (StatusCode::OK, &serde_json::json!([])));
 }
 
-async fn every_endpoint_answers(agent: &Agent) {
-    let ok = |answer: Answer| {
-        assert_eq!(answer.status, StatusCode::OK, "{}", answer.text());
-        answer
+async fn check_all_endpoints(agent: &Agent) {
+    let ok = |response: Response| {
+        assert_eq!(response.status, StatusCode::OK, "{}", response.text());
+        response
     };
-    let text = |value: &Value| value.as_str().expect("text").to_owned();
+    let text = |value: &Value| value.as_str().expect("a JSON string").to_owned();
     assert_eq!(ok(get(agent, "/v1/status/peers").await).json().as_array().map(Vec::len), Some(3));
     let state = ok(get(agent, "/v1/operator/autopilot/state?pretty").await).json();
     assert_eq!(state["Voters"].as_array().map(Vec::len), Some(3));
@@ -283,14 +291,18 @@ async fn every_endpoint_answers(agent: &Agent) {
     assert!(raft["Servers"][0]["LastIndex"].as_u64().is_some_and(|index| index > 0), "{raft}");
     ok(get(agent, "/v1/operator/raft/configuration?stale").await);
     let members = ok(get(agent, "/v1/agent/members").await).json();
-    let names: Vec<_> = members.as_array().expect("a list").iter().map(|m| text(&m["Name"])).collect();
+    let names: Vec<_> = members.as_array().expect("a JSON array").iter().map(|m| text(&m["Name"])).collect();
     assert_eq!(names, ["a", "b", "c"]);
     assert!(
-        members.as_array().expect("a list").iter().all(|m| m["Status"] == 1 && m["Tags"]["role"] == "consul")
+        members
+            .as_array()
+            .expect("a JSON array")
+            .iter()
+            .all(|m| m["Status"] == 1 && m["Tags"]["role"] == "consul")
     );
-    let this = ok(get(agent, "/v1/agent/self").await).json();
-    assert_eq!(this["Config"]["NodeID"], agent.id().as_str());
-    assert!(this["Stats"]["raft"]["commit_index"].as_str().is_some_and(|index| index != "0"));
+    let info = ok(get(agent, "/v1/agent/self").await).json();
+    assert_eq!(info["Config"]["NodeID"], agent.id().as_str());
+    assert!(info["Stats"]["raft"]["commit_index"].as_str().is_some_and(|index| index != "0"));
     ok(get(agent, "/v1/agent/autopilot/events").await);
     assert_eq!(ok(get(agent, "/v1/kv/?keys").await).json(), serde_json::json!(["a/b"]));
     assert_eq!(ok(get(agent, "/v1/kv/a?recurse").await).json()[0]["Key"], "a/b");
@@ -300,41 +312,46 @@ async fn every_endpoint_answers(agent: &Agent) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_leases_the_default_asks_a_quorum() {
+async fn default_read_uses_read_index_without_leases() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut config = config(dir.path(), "a", 1, &[]);
     config.raft.lease_reads = false;
-    let agent = Agent::start(config).await.expect("start");
-    healthy(&agent, 1).await;
-    let answer = get(&agent, "/v1/kv/a").await;
-    assert_eq!(answer.headers["x-consul-effective-consistency"], "leader");
-    assert_eq!(answer.headers["x-autopilot-read-by"], "read-index");
+    let agent = Agent::start(config).await.expect("the agent starts");
+    wait_for_healthy(&agent, 1).await;
+    let response = get(&agent, "/v1/kv/a").await;
+    assert_eq!(response.headers["x-consul-effective-consistency"], "leader");
+    assert_eq!(response.headers["x-autopilot-read-by"], "read-index");
     agent.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_joins_is_promoted_and_leaves() {
+async fn server_joins_is_promoted_and_leaves() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let agents = three(dir.path()).await;
-    leader_of(&agents).await;
+    let agents = start_three(dir.path()).await;
+    wait_for_leader(&agents).await;
     let joined = start(dir.path(), "d", 0, &[]).await;
     let path = format!("/v1/agent/join/{}", agents[1].addresses().gossip);
     assert_eq!(call(&joined, "PUT", &path, "").await.status, StatusCode::OK);
-    let voter = |answer: &Answer| answer.json()["Servers"]["id-d"]["Status"] == "voter";
-    until(&agents[0], "/v1/operator/autopilot/state", voter).await;
+    let voter = |response: &Response| response.json()["Servers"]["id-d"]["Status"] == "voter";
+    wait_for(&agents[0], "/v1/operator/autopilot/state", voter).await;
     let promoted = |event: &Value| event["Kind"] == "promoted" && event["Server"] == "id-d";
-    until(&agents[0], "/v1/agent/autopilot/events", |answer| {
-        answer.status == StatusCode::OK && answer.json().as_array().expect("a list").iter().any(promoted)
+    wait_for(&agents[0], "/v1/agent/autopilot/events", |response| {
+        response.status == StatusCode::OK
+            && response.json().as_array().expect("a JSON array").iter().any(promoted)
     })
     .await;
 
     assert_eq!(call(&joined, "PUT", "/v1/agent/leave", "").await.status, StatusCode::OK);
     joined.leave_requested().await;
     joined.leave().await;
-    // Gone from the configuration, as soon as this server knows it.
-    until(&agents[0], "/v1/status/peers", |answer| answer.json().as_array().map(Vec::len) == Some(3)).await;
-    until(&agents[2], "/v1/agent/members", |answer| {
-        answer.json().as_array().is_some_and(|list| list.iter().any(|m| m["Name"] == "d" && m["Status"] == 3))
+    // This server may learn of the removal slightly later.
+    wait_for(&agents[0], "/v1/status/peers", |response| response.json().as_array().map(Vec::len) == Some(3))
+        .await;
+    wait_for(&agents[2], "/v1/agent/members", |response| {
+        response
+            .json()
+            .as_array()
+            .is_some_and(|list| list.iter().any(|m| m["Name"] == "d" && m["Status"] == 3))
     })
     .await;
     for agent in agents {
@@ -343,67 +360,69 @@ async fn a_server_joins_is_promoted_and_leaves() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_leader_leaves_and_the_others_go_on() {
+async fn cluster_continues_after_the_leader_leaves() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let mut agents = Vec::from(three(dir.path()).await);
-    let leader = leader_of(&agents).await;
-    healthy(&agents[0], 3).await;
+    let mut agents = Vec::from(start_three(dir.path()).await);
+    let leader = wait_for_leader(&agents).await;
+    wait_for_healthy(&agents[0], 3).await;
     assert_eq!(call(&agents[leader], "PUT", "/v1/kv/k", "v").await.text(), "true");
     let leaver = agents.remove(leader);
     let id = leaver.id().to_string();
     leaver.leave().await;
-    leader_of(&agents).await;
+    wait_for_leader(&agents).await;
     let removal = |event: &&Value| event["Kind"] == "removed" && event["Server"] == id.as_str();
-    let events = until(&agents[0], "/v1/agent/autopilot/events?audit", |answer| {
-        answer.status == StatusCode::OK
-            && answer.json().as_array().expect("a list").iter().any(|event| removal(&event))
+    let events = wait_for(&agents[0], "/v1/agent/autopilot/events?audit", |response| {
+        response.status == StatusCode::OK
+            && response.json().as_array().expect("a JSON array").iter().any(|event| removal(&event))
     })
     .await
     .json();
-    let removal = events.as_array().and_then(|list| list.iter().find(removal)).expect("just seen");
-    assert_eq!(removal["By"], id.trim_start_matches("id-"), "it was its own wish");
+    let removal = events.as_array().and_then(|list| list.iter().find(removal)).expect("the removal event");
+    assert_eq!(removal["By"], id.trim_start_matches("id-"), "the server requested its own removal");
     assert!(removal["DecidedOn"].is_u64() && removal["Inputs"].is_string(), "{removal}");
     for agent in &agents {
         assert_eq!(get(agent, "/v1/kv/k?raw").await.text(), "v");
-        until(agent, "/v1/status/peers", |answer| answer.json().as_array().map(Vec::len) == Some(2)).await;
+        wait_for(agent, "/v1/status/peers", |response| response.json().as_array().map(Vec::len) == Some(2))
+            .await;
     }
     for agent in agents {
         agent.stop().await;
     }
 }
 
-/// Two witnesses are asked for, and there is one besides the leader.
+/// Two witnesses are required, but only one server remains besides the leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_silent_server_is_removed_once_enough_others_do_not_hear_from_it_either() {
+async fn removal_waits_for_enough_witnesses() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut agents = Vec::new();
     for name in ["a", "b", "c"] {
         let mut config = config(dir.path(), name, 3, &agents.iter().collect::<Vec<_>>());
         config.autopilot.health.witnesses = 2;
         config.autopilot.min_quorum = 2;
-        agents.push(Agent::start(config).await.expect("start"));
+        agents.push(Agent::start(config).await.expect("the agent starts"));
     }
-    let leader = leader_of(&agents).await;
-    healthy(&agents[0], 3).await;
+    let leader = wait_for_leader(&agents).await;
+    wait_for_healthy(&agents[0], 3).await;
     let failed = agents.remove((leader + 1) % 3);
-    let hears = format!("/v1/agent/autopilot/hears/{}", failed.id());
-    assert_eq!(get(&agents[0], &hears).await.text(), "true");
+    let witness_path = format!("/v1/agent/autopilot/hears/{}", failed.id());
+    assert_eq!(get(&agents[0], &witness_path).await.text(), "true");
     let id = failed.id().to_string();
     failed.stop().await;
-    until(&agents[0], "/v1/operator/autopilot/state", |answer| {
-        let decisions = answer.json()["Decisions"].as_array().cloned().unwrap_or_default();
+    wait_for(&agents[0], "/v1/operator/autopilot/state", |response| {
+        let decisions = response.json()["Decisions"].as_array().cloned().unwrap_or_default();
         decisions.iter().any(|d| d["Server"] == id.as_str() && d["Reason"]["Code"] == "not-corroborated")
     })
     .await;
-    assert_eq!(get(&agents[0], &hears).await.text(), "false");
+    assert_eq!(get(&agents[0], &witness_path).await.text(), "false");
     assert_eq!(get(&agents[0], "/v1/agent/autopilot/hears/nobody").await.status, StatusCode::NOT_FOUND);
 
-    let mut wanted = get(&agents[0], "/v1/operator/autopilot/configuration").await.json();
-    wanted["Health"]["Witnesses"] = 1.into();
-    let answer = call(&agents[0], "PUT", "/v1/operator/autopilot/configuration", wanted.to_string()).await;
-    assert_eq!(answer.text(), "true");
-    until(&agents[0], "/v1/operator/raft/configuration", |answer| {
-        answer.json()["Servers"].as_array().is_some_and(|servers| servers.len() == 2)
+    let mut settings = get(&agents[0], "/v1/operator/autopilot/configuration").await.json();
+    settings["Health"]["Witnesses"] = 1.into();
+    let response =
+        call(&agents[0], "PUT", "/v1/operator/autopilot/configuration", settings.to_string()).await;
+    assert_eq!(response.text(), "true");
+    wait_for(&agents[0], "/v1/operator/raft/configuration", |response| {
+        response.json()["Servers"].as_array().is_some_and(|servers| servers.len() == 2)
     })
     .await;
     for agent in agents {
@@ -412,133 +431,136 @@ async fn a_silent_server_is_removed_once_enough_others_do_not_hear_from_it_eithe
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_failed_server_is_removed_and_comes_back_with_its_data() {
+async fn failed_server_is_removed_and_rejoins_with_data() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let mut agents = Vec::from(three(dir.path()).await);
+    let mut agents = Vec::from(start_three(dir.path()).await);
     agents.push(start(dir.path(), "d", 3, &[&agents[0]]).await);
-    let leader = leader_of(&agents).await;
-    until(&agents[0], "/v1/operator/raft/configuration", |answer| voters(answer) == 4).await;
+    let leader = wait_for_leader(&agents).await;
+    wait_for(&agents[0], "/v1/operator/raft/configuration", |response| voters(response) == 4).await;
     let failed = agents.remove((leader + 1) % 4);
     let name = failed.id().as_str().trim_start_matches("id-").to_owned();
     failed.stop().await;
-    // Removed by autopilot, not by us.
-    until(&agents[0], "/v1/operator/raft/configuration", |answer| {
-        answer.json()["Servers"].as_array().is_some_and(|servers| servers.len() == 3)
+    // Autopilot removes it without a request.
+    wait_for(&agents[0], "/v1/operator/raft/configuration", |response| {
+        response.json()["Servers"].as_array().is_some_and(|servers| servers.len() == 3)
     })
     .await;
     assert_eq!(call(&agents[0], "PUT", "/v1/kv/k", "while away").await.text(), "true");
-    let back = start(dir.path(), &name, 3, &[&agents[0]]).await;
-    let id = back.id().to_string();
-    until(&agents[0], "/v1/operator/autopilot/state", |answer| {
-        answer.json()["Servers"][&id]["Status"] == "voter"
+    let restarted = start(dir.path(), &name, 3, &[&agents[0]]).await;
+    let id = restarted.id().to_string();
+    wait_for(&agents[0], "/v1/operator/autopilot/state", |response| {
+        response.json()["Servers"][&id]["Status"] == "voter"
     })
     .await;
-    assert_eq!(get(&back, "/v1/kv/k?raw").await.text(), "while away");
-    agents.push(back);
+    assert_eq!(get(&restarted, "/v1/kv/k?raw").await.text(), "while away");
+    agents.push(restarted);
     for agent in agents {
         agent.stop().await;
     }
 }
 
-/// Whoever comes too many is taken in by the others.
+/// The surplus servers join the cluster that the others bootstrap.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn five_servers_that_expect_three_form_one_cluster() {
+async fn five_servers_expecting_three_form_one_cluster() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut agents = vec![start(dir.path(), "c", 3, &[]).await];
     for name in ["e", "a", "d", "b"] {
         let agent = start(dir.path(), name, 3, &[&agents[0]]).await;
         agents.push(agent);
     }
-    let first = until(&agents[0], "/v1/operator/raft/configuration", |answer| {
-        answer.status == StatusCode::OK && answer.json()["Servers"].as_array().is_some_and(|s| s.len() == 5)
+    let first = wait_for(&agents[0], "/v1/operator/raft/configuration", |response| {
+        response.status == StatusCode::OK
+            && response.json()["Servers"].as_array().is_some_and(|s| s.len() == 5)
     })
     .await;
-    let ids: Vec<_> =
-        first.json()["Servers"].as_array().expect("a list")[..3].iter().map(|s| s["ID"].clone()).collect();
-    assert_eq!(ids, ["id-a", "id-b", "id-c"], "the first ones founded it");
+    let ids: Vec<_> = first.json()["Servers"].as_array().expect("a JSON array")[..3]
+        .iter()
+        .map(|s| s["ID"].clone())
+        .collect();
+    assert_eq!(ids, ["id-a", "id-b", "id-c"], "the lowest ids are the initial voters");
     for agent in &agents {
-        healthy(agent, 5).await;
+        wait_for_healthy(agent, 5).await;
     }
     for agent in agents {
         agent.stop().await;
     }
 }
 
-/// Gossip alone stops to call on a server once another one is there.
+/// Gossip alone stops retrying a join address once it knows any other server.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn servers_that_each_join_another_one_form_one_cluster() {
+async fn servers_with_different_join_addresses_form_one_cluster() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let process = std::process::id();
     let gossip = |number: u32| format!("127.{}.{}.{number}:8301", 20 + process % 200, process / 200 % 250);
     let mut agents = Vec::new();
-    // Two pairs find each other first, and then nobody else.
+    // Two separate pairs form first, and gossip alone would never connect them.
     for (number, join) in [(2, 3), (4, 1), (1, 2), (3, 4)] {
         let mut config = config(dir.path(), &format!("n{number}"), 4, &[]);
         config.gossip_addr = gossip(number).parse().expect("an address");
         config.join = vec![gossip(join)];
-        agents.push(Agent::start(config).await.expect("start"));
+        agents.push(Agent::start(config).await.expect("the agent starts"));
     }
-    healthy(&agents[0], 4).await;
+    wait_for_healthy(&agents[0], 4).await;
     for agent in agents {
         agent.stop().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_server_says_what_keeps_it_from_being_part_of_a_cluster() {
+async fn servers_report_why_bootstrap_is_blocked() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let a = start(dir.path(), "a", 3, &[]).await;
     let b = start(dir.path(), "b", 0, &[&a]).await;
     let missing = "; b was started without it: restart 1 of them with --bootstrap-expect 3, and 1 more";
-    let says = async |agent: &Agent| {
-        let refused = until(agent, "/v1/kv/k", |answer| answer.text().ends_with(missing)).await;
+    let expect_reason = async |agent: &Agent| {
+        let refused = wait_for(agent, "/v1/kv/k", |response| response.text().ends_with(missing)).await;
         assert!(refused.text().starts_with("No cluster leader: "), "{}", refused.text());
         assert_eq!(refused.status, StatusCode::INTERNAL_SERVER_ERROR);
     };
-    tokio::join!(says(&a), says(&b));
+    tokio::join!(expect_reason(&a), expect_reason(&b));
     b.stop().await;
     a.stop().await;
 }
 
-/// Waits until the configuration names every server's present address.
-async fn follows(agents: &[Agent]) {
-    let wanted: BTreeMap<String, String> =
+/// Waits until every server is a voter at its current address.
+async fn wait_for_current_addresses(agents: &[Agent]) {
+    let expected: BTreeMap<String, String> =
         agents.iter().map(|a| (a.id().to_string(), a.addresses().raft.to_string())).collect();
-    until(&agents[0], "/v1/operator/raft/configuration", |answer| {
-        if answer.status != StatusCode::OK {
+    wait_for(&agents[0], "/v1/operator/raft/configuration", |response| {
+        if response.status != StatusCode::OK {
             return false;
         }
-        let servers = answer.json()["Servers"].as_array().cloned().unwrap_or_default();
+        let servers = response.json()["Servers"].as_array().cloned().unwrap_or_default();
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        servers.iter().map(|s| (text(&s["ID"]), text(&s["Address"]))).collect::<BTreeMap<_, _>>() == wanted
+        servers.iter().map(|s| (text(&s["ID"]), text(&s["Address"]))).collect::<BTreeMap<_, _>>() == expected
             && servers.iter().all(|server| server["Voter"] == true)
     })
     .await;
 }
 
-/// Every start takes other ports.
+/// Every start binds new ports.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn servers_that_all_come_back_at_other_addresses_are_the_same_cluster() {
+async fn cluster_survives_restart_at_new_addresses() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let agents = three(dir.path()).await;
-    leader_of(&agents).await;
+    let agents = start_three(dir.path()).await;
+    wait_for_leader(&agents).await;
     assert_eq!(call(&agents[0], "PUT", "/v1/kv/k", "v").await.text(), "true");
     for agent in agents {
         agent.stop().await;
     }
-    let agents = three(dir.path()).await;
-    until(&agents[0], "/v1/kv/k?raw", |answer| answer.text() == "v").await;
-    follows(&agents).await;
+    let agents = start_three(dir.path()).await;
+    wait_for(&agents[0], "/v1/kv/k?raw", |response| response.text() == "v").await;
+    wait_for_current_addresses(&agents).await;
     for agent in agents {
         agent.stop().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_servers_that_swap_addresses_stay_members() {
+async fn servers_that_swap_addresses_stay_members() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let agents = three(dir.path()).await;
-    let leader = leader_of(&agents).await;
+    let agents = start_three(dir.path()).await;
+    let leader = wait_for_leader(&agents).await;
     assert_eq!(call(&agents[0], "PUT", "/v1/kv/k", "v").await.text(), "true");
     let (mut agents, mut swapped) = (Vec::from(agents), Vec::new());
     let other = agents.remove((leader + 1) % 3);
@@ -549,22 +571,22 @@ async fn two_servers_that_swap_addresses_stay_members() {
     other.stop().await;
     for (name, raft_addr) in names.iter().zip(addresses) {
         let config = AgentConfig { raft_addr, ..config(dir.path(), name, 3, &[&agents[0]]) };
-        swapped.push(Agent::start(config).await.expect("start"));
+        swapped.push(Agent::start(config).await.expect("the agent starts"));
     }
     agents.extend(swapped);
-    until(&agents[0], "/v1/kv/k?raw", |answer| answer.text() == "v").await;
-    follows(&agents).await;
+    wait_for(&agents[0], "/v1/kv/k?raw", |response| response.text() == "v").await;
+    wait_for_current_addresses(&agents).await;
     for agent in agents {
         agent.stop().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_removed_by_hand_stays_out_until_it_starts_again() {
+async fn operator_removal_lasts_until_the_server_restarts() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let mut agents = Vec::from(three(dir.path()).await);
-    let leader = leader_of(&agents).await;
-    healthy(&agents[0], 3).await;
+    let mut agents = Vec::from(start_three(dir.path()).await);
+    let leader = wait_for_leader(&agents).await;
+    wait_for_healthy(&agents[0], 3).await;
     let removed = agents.remove((leader + 1) % 3);
     let id = removed.id().to_string();
     let name = id.trim_start_matches("id-").to_owned();
@@ -572,63 +594,65 @@ async fn a_server_removed_by_hand_stays_out_until_it_starts_again() {
     assert_eq!(call(&agents[0], "DELETE", &path, "").await.status, StatusCode::OK);
     let explained = get(&agents[0], &format!("/v1/operator/autopilot/explain?server={id}")).await.json();
     assert_eq!(explained[0]["Facts"][0]["Code"], "requested", "{explained}");
-    // Another leader does not know of the removal from its own memory.
-    let moved = call(&agents[0], "POST", "/v1/operator/raft/transfer-leader", "").await;
-    assert_eq!(moved.text(), "{\"Success\":true}");
-    let members = |answer: &Answer| answer.json()["Servers"].as_array().map_or(0, |servers| servers.len());
-    until(&agents[0], "/v1/agent/autopilot/events", |answer| answer.status == StatusCode::OK).await;
+    // The next leader knows of the removal only from the replicated state.
+    let transfer = call(&agents[0], "POST", "/v1/operator/raft/transfer-leader", "").await;
+    assert_eq!(transfer.text(), "{\"Success\":true}");
+    let members =
+        |response: &Response| response.json()["Servers"].as_array().map_or(0, |servers| servers.len());
+    wait_for(&agents[0], "/v1/agent/autopilot/events", |response| response.status == StatusCode::OK).await;
     for _ in 0..20 {
         tokio::time::sleep(Duration::from_millis(100)).await;
         assert_eq!(members(&get(&agents[0], "/v1/operator/raft/configuration").await), 2);
     }
     assert_eq!(call(&agents[0], "PUT", "/v1/kv/k", "v").await.text(), "true");
-    assert_eq!(
-        get(&removed, "/v1/kv/k?raw").await.text(),
-        "v",
-        "a server outside the cluster asks one inside"
-    );
+    assert_eq!(get(&removed, "/v1/kv/k?raw").await.text(), "v", "a removed server forwards to a member");
     removed.stop().await;
-    let back = start(dir.path(), &name, 0, &[&agents[0]]).await;
-    until(&agents[0], "/v1/operator/raft/configuration", |answer| members(answer) == 3).await;
-    agents.push(back);
+    let restarted = start(dir.path(), &name, 0, &[&agents[0]]).await;
+    wait_for(&agents[0], "/v1/operator/raft/configuration", |response| members(response) == 3).await;
+    agents.push(restarted);
     for agent in agents {
         agent.stop().await;
     }
 }
 
-/// Where the cluster is told of somebody that somebody sent away, autopilot's rules hold.
+/// The removal after `force-leave` follows autopilot's rules.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn a_server_that_was_sent_away_is_removed_by_autopilot_and_not_while_it_is_paused() {
+async fn force_left_server_is_not_removed_while_paused() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let agents = three(dir.path()).await;
-    leader_of(&agents).await;
+    let agents = start_three(dir.path()).await;
+    wait_for_leader(&agents).await;
     let joined = start(dir.path(), "d", 0, &[&agents[0]]).await;
-    healthy(&agents[0], 4).await;
+    wait_for_healthy(&agents[0], 4).await;
     let paused = call(&agents[0], "PUT", "/v1/operator/autopilot/pause?why=work", "").await;
     assert_eq!(paused.status, StatusCode::OK, "{}", paused.text());
     joined.stop().await;
-    let status = |answer: &Answer| {
-        let members = answer.json();
-        let members = members.as_array().expect("a list").iter();
+    let status = |response: &Response| {
+        let members = response.json();
+        let members = members.as_array().expect("a JSON array").iter();
         members.filter(|member| member["Name"] == "d").find_map(|member| member["Status"].as_u64())
     };
-    until(&agents[0], "/v1/agent/members", |answer| status(answer) == Some(4)).await;
+    wait_for(&agents[0], "/v1/agent/members", |response| status(response) == Some(4)).await;
     assert_eq!(call(&agents[0], "PUT", "/v1/agent/force-leave/d", "").await.status, StatusCode::OK);
     for agent in &agents {
-        until(agent, "/v1/agent/members", |answer| status(answer) == Some(3)).await;
+        wait_for(agent, "/v1/agent/members", |response| status(response) == Some(3)).await;
     }
-    let members = |answer: &Answer| answer.json()["Servers"].as_array().map_or(0, |servers| servers.len());
+    let members =
+        |response: &Response| response.json()["Servers"].as_array().map_or(0, |servers| servers.len());
     for _ in 0..30 {
         tokio::time::sleep(Duration::from_millis(100)).await;
-        assert_eq!(members(&get(&agents[0], "/v1/operator/raft/configuration").await), 4, "it is paused");
+        assert_eq!(
+            members(&get(&agents[0], "/v1/operator/raft/configuration").await),
+            4,
+            "autopilot is paused"
+        );
     }
     assert_eq!(call(&agents[0], "DELETE", "/v1/operator/autopilot/pause", "").await.status, StatusCode::OK);
-    until(&agents[0], "/v1/operator/raft/configuration", |answer| members(answer) == 3).await;
+    wait_for(&agents[0], "/v1/operator/raft/configuration", |response| members(response) == 3).await;
     let pruned = call(&agents[1], "PUT", "/v1/agent/force-leave/d?prune", "").await;
     assert_eq!(pruned.status, StatusCode::OK, "{}", pruned.text());
     for agent in &agents {
-        until(agent, "/v1/agent/members", |answer| status(answer).is_none()).await;
+        wait_for(agent, "/v1/agent/members", |response| status(response).is_none()).await;
     }
     for agent in agents {
         agent.stop().await;
@@ -636,19 +660,19 @@ async fn a_server_that_was_sent_away_is_removed_by_autopilot_and_not_while_it_is
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn orders_name_one_server_or_nobody() {
+async fn ambiguous_server_name_is_rejected() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let a = start(dir.path(), "a", 1, &[]).await;
-    form(std::slice::from_ref(&a)).await;
-    healthy(&a, 1).await;
+    bootstrap(std::slice::from_ref(&a)).await;
+    wait_for_healthy(&a, 1).await;
     let mut twins = Vec::new();
     for id in ["twin-1", "twin-2"] {
         let mut config = config(dir.path(), id, 0, &[&a]);
         (config.node_id, config.node_name) = (Some(id.to_owned()), "twin".to_owned());
-        twins.push(Agent::start(config).await.expect("start"));
+        twins.push(Agent::start(config).await.expect("the agent starts"));
     }
-    healthy(&a, 3).await;
-    for (method, verb) in [
+    wait_for_healthy(&a, 3).await;
+    for (method, endpoint) in [
         ("PUT", "operator/autopilot/cordon?server=twin"),
         ("PUT", "operator/autopilot/drain?server=twin"),
         ("PUT", "operator/autopilot/safe-to-stop?server=twin"),
@@ -656,9 +680,9 @@ async fn orders_name_one_server_or_nobody() {
         ("GET", "operator/autopilot/explain?server=twin"),
         ("PUT", "agent/force-leave/twin"),
     ] {
-        let refused = call(&a, method, &format!("/v1/{verb}"), "").await;
-        assert_eq!(refused.status, StatusCode::BAD_REQUEST, "{verb}: {}", refused.text());
-        assert!(refused.text().ends_with(": twin-1, twin-2"), "{verb}: {}", refused.text());
+        let refused = call(&a, method, &format!("/v1/{endpoint}"), "").await;
+        assert_eq!(refused.status, StatusCode::BAD_REQUEST, "{endpoint}: {}", refused.text());
+        assert!(refused.text().ends_with(": twin-1, twin-2"), "{endpoint}: {}", refused.text());
     }
     let one = get(&a, "/v1/operator/autopilot/explain?server=twin-2").await.json();
     assert_eq!((one.as_array().map(Vec::len), &one[0]["ID"]), (Some(1), &"twin-2".into()));
@@ -669,20 +693,20 @@ async fn orders_name_one_server_or_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_removed_by_hand_is_remembered_and_stays_out() {
+async fn leader_removed_by_operator_stays_removed() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let mut agents = Vec::from(three(dir.path()).await);
-    let leader = leader_of(&agents).await;
-    healthy(&agents[0], 3).await;
+    let mut agents = Vec::from(start_three(dir.path()).await);
+    let leader = wait_for_leader(&agents).await;
+    wait_for_healthy(&agents[0], 3).await;
     let removed = agents.remove(leader);
     let path = format!("/v1/operator/raft/peer?id={}&by=night", removed.id());
-    let answer = call(&removed, "DELETE", &path, "").await;
-    assert_eq!(answer.status, StatusCode::OK, "{}", answer.text());
-    let stones = until(&agents[0], "/v1/operator/autopilot/tombstones", |answer| {
-        answer.status == StatusCode::OK && answer.json()[0]["ID"] == removed.id().as_str()
+    let response = call(&removed, "DELETE", &path, "").await;
+    assert_eq!(response.status, StatusCode::OK, "{}", response.text());
+    let tombstones = wait_for(&agents[0], "/v1/operator/autopilot/tombstones", |response| {
+        response.status == StatusCode::OK && response.json()[0]["ID"] == removed.id().as_str()
     })
     .await;
-    assert_eq!(stones.json()[0]["By"], "night");
+    assert_eq!(tombstones.json()[0]["By"], "night");
     for _ in 0..20 {
         tokio::time::sleep(Duration::from_millis(100)).await;
         let members = get(&agents[0], "/v1/operator/raft/configuration").await.json();
@@ -695,66 +719,72 @@ async fn a_leader_removed_by_hand_is_remembered_and_stays_out() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cordon_is_told_to_those_who_wait_and_keeps_leadership_away() {
+async fn cordon_wakes_event_queries_and_blocks_leadership() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let agents = three(dir.path()).await;
-    healthy(&agents[0], 3).await;
-    let leader = leader_of(&agents).await;
-    an_order_is_told_to_those_who_wait_and_is_no_key(&agents, leader).await;
+    let agents = start_three(dir.path()).await;
+    wait_for_healthy(&agents[0], 3).await;
+    let leader = wait_for_leader(&agents).await;
+    cordon_follower_and_check_event(&agents, leader).await;
     let (cordoned, other) = (&agents[(leader + 1) % 3], &agents[(leader + 2) % 3]);
     let path = format!("/v1/operator/raft/transfer-leader?id={}", cordoned.id());
     let refused = call(&agents[0], "POST", &path, "").await;
     assert_eq!(refused.status, StatusCode::CONFLICT, "{}", refused.text());
     assert!(refused.text().contains("night"), "{}", refused.text());
-    let moved = call(&agents[0], "POST", "/v1/operator/raft/transfer-leader", "").await;
-    assert_eq!(moved.status, StatusCode::OK, "{}", moved.text());
-    let leads = format!("\"{}\"", other.addresses().raft);
-    until(&agents[0], "/v1/status/leader", |answer| answer.text() == leads).await;
+    let transfer = call(&agents[0], "POST", "/v1/operator/raft/transfer-leader", "").await;
+    assert_eq!(transfer.status, StatusCode::OK, "{}", transfer.text());
+    let expected_leader = format!("\"{}\"", other.addresses().raft);
+    wait_for(&agents[0], "/v1/status/leader", |response| response.text() == expected_leader).await;
     for agent in agents {
         agent.stop().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_server_keeps_its_data_over_a_restart() {
+async fn single_server_keeps_data_across_restart() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let agent = alone(dir.path()).await;
+    let agent = start_single(dir.path()).await;
     assert_eq!(call(&agent, "PUT", "/v1/kv/k", "v").await.text(), "true");
     let body = r#"{"MinQuorum": 3, "LastContactThreshold": "1s", "ServerStabilizationTime": 5000000000}"#;
     assert_eq!(call(&agent, "PUT", "/v1/operator/autopilot/configuration", body).await.text(), "true");
 
-    let second = Agent::start(config(dir.path(), "a", 1, &[])).await.expect_err("in use").to_string();
+    let second = Agent::start(config(dir.path(), "a", 1, &[]))
+        .await
+        .expect_err("the data directory is in use")
+        .to_string();
     assert!(second.contains("in use") && second.contains("data_dir"), "{second}");
     let mut other = config(dir.path(), "b", 1, &[]);
     other.http_addr = agent.addresses().http;
-    let taken = Agent::start(other.clone()).await.expect_err("taken");
-    assert!(matches!(taken, StartError::Port { key: "http_addr", .. }), "{taken}");
+    let error = Agent::start(other.clone()).await.expect_err("the port is in use");
+    assert!(matches!(error, StartError::Port { key: "http_addr", .. }), "{error}");
     other.raft_addr = agent.addresses().raft;
-    let taken = Agent::start(other).await.expect_err("taken").to_string();
-    assert!(taken.contains("raft_addr"), "{taken}");
+    let error = Agent::start(other).await.expect_err("the port is in use").to_string();
+    assert!(error.contains("raft_addr"), "{error}");
     agent.stop().await;
 
-    let agent = alone(dir.path()).await;
-    until(&agent, "/v1/kv/k?raw", |answer| answer.text() == "v").await;
+    let agent = start_single(dir.path()).await;
+    wait_for(&agent, "/v1/kv/k?raw", |response| response.text() == "v").await;
     let stored = get(&agent, "/v1/operator/autopilot/configuration").await.json();
     assert_eq!((&stored["MinQuorum"], &stored["ServerStabilizationTime"]), (&3.into(), &"5s".into()));
-    assert_eq!(stored["MaxTrailingLogs"], 250, "left out, so the default");
+    assert_eq!(stored["MaxTrailingLogs"], 250, "an omitted key gets its default");
     agent.stop().await;
 
     std::fs::create_dir(dir.path().join("foreign")).expect("create");
     std::fs::write(dir.path().join("foreign/notes.txt"), "mine").expect("write");
-    let foreign = Agent::start(config(dir.path(), "foreign", 1, &[])).await.expect_err("foreign").to_string();
+    let foreign = Agent::start(config(dir.path(), "foreign", 1, &[]))
+        .await
+        .expect_err("the directory holds other files")
+        .to_string();
     assert!(foreign.contains("notes.txt") && foreign.contains("data_dir"), "{foreign}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bad_requests_get_their_status_and_a_reason() {
+async fn bad_requests_return_status_and_reason() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let agent = alone(dir.path()).await;
-    let check = async |method: &str, path: &str, body: Bytes, status: u16, said: &str| {
-        let answer = call(&agent, method, path, body).await;
-        assert_eq!(answer.status.as_u16(), status, "{method} {path}: {}", answer.text());
-        assert!(answer.text().contains(said), "{method} {path}: {}", answer.text());
+    let agent = start_single(dir.path()).await;
+    let check = async |method: &str, path: &str, body: Bytes, status: u16, expected: &str| {
+        let response = call(&agent, method, path, body).await;
+        assert_eq!(response.status.as_u16(), status, "{method} {path}: {}", response.text());
+        assert!(response.text().contains(expected), "{method} {path}: {}", response.text());
     };
     let none = Bytes::new;
     let large = |size: usize| Bytes::from(vec![b'x'; size]);
@@ -804,21 +834,25 @@ async fn bad_requests_get_their_status_and_a_reason() {
     check("PUT", "/v1/agent/join/a,b", none(), 400, "one server").await;
     check("GET", "/v1/nothing", none(), 404, "/v1/nothing").await;
     for path in ["/v1/status/leader", "/v1/kv/a", "/"] {
-        let asked = call(&agent, "OPTIONS", path, "").await;
-        assert_eq!(asked.status, StatusCode::OK, "{path}");
-        assert!(asked.headers["allow"].to_str().expect("text").contains("GET"), "{:?}", asked.headers);
+        let response = call(&agent, "OPTIONS", path, "").await;
+        assert_eq!(response.status, StatusCode::OK, "{path}");
+        assert!(
+            response.headers["allow"].to_str().expect("valid UTF-8").contains("GET"),
+            "{:?}",
+            response.headers
+        );
     }
     let wrong = call(&agent, "POST", "/v1/status/leader", "").await;
     assert_eq!(wrong.status, StatusCode::METHOD_NOT_ALLOWED);
-    assert!(wrong.headers["allow"].to_str().expect("text").contains("GET"), "{:?}", wrong.headers);
+    assert!(wrong.headers["allow"].to_str().expect("valid UTF-8").contains("GET"), "{:?}", wrong.headers);
     assert_eq!(get(&agent, "/v1/kv/full?raw").await.body.len(), 512 * 1024, "nothing was lost");
     agent.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_blocking_query_returns_on_a_change_or_after_its_wait() {
+async fn blocking_query_returns_on_change_or_timeout() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let agent = alone(dir.path()).await;
+    let agent = start_single(dir.path()).await;
     call(&agent, "PUT", "/v1/kv/k", "1").await;
     let index = get(&agent, "/v1/kv/k").await.index();
     let waited = get(&agent, &format!("/v1/kv/k?index={index}&wait=50ms")).await;
@@ -838,16 +872,16 @@ async fn a_blocking_query_returns_on_a_change_or_after_its_wait() {
     let index = get(&agent, "/v1/kv/a/?recurse").await.index();
     let path = format!("/v1/kv/a/?recurse&index={index}&wait=300ms");
     let (waited, _) = tokio::join!(get(&agent, &path), call(&agent, "PUT", "/v1/kv/b/k", "1"));
-    assert_eq!(waited.index(), index, "a write elsewhere is no news");
+    assert_eq!(waited.index(), index, "a write to another prefix does not wake the query");
     agent.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_query_that_waits_at_a_leader_goes_on_at_the_next_one() {
+async fn blocking_query_survives_leader_failover() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let mut agents = Vec::from(three(dir.path()).await);
-    let leader = leader_of(&agents).await;
-    healthy(&agents[0], 3).await;
+    let mut agents = Vec::from(start_three(dir.path()).await);
+    let leader = wait_for_leader(&agents).await;
+    wait_for_healthy(&agents[0], 3).await;
     assert_eq!(call(&agents[leader], "PUT", "/v1/kv/k", "1").await.text(), "true");
     let leader = agents.remove(leader);
     let index = get(&agents[0], "/v1/kv/k").await.index();
@@ -859,7 +893,7 @@ async fn a_query_that_waits_at_a_leader_goes_on_at_the_next_one() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         leader.stop().await;
-        until(&agents[1], "/v1/kv/k", |answer| answer.status == StatusCode::OK).await;
+        wait_for(&agents[1], "/v1/kv/k", |response| response.status == StatusCode::OK).await;
         assert_eq!(call(&agents[1], "PUT", "/v1/kv/k", "2").await.text(), "true");
     });
     assert_eq!(woken.text(), "2");
@@ -870,19 +904,19 @@ async fn a_query_that_waits_at_a_leader_goes_on_at_the_next_one() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn without_a_quorum_a_request_says_so_and_stale_reads_go_on() {
+async fn quorum_loss_fails_requests_but_allows_stale_reads() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let [a, b, c] = three(dir.path()).await;
-    until(&a, "/v1/status/leader", |answer| answer.text() != "\"\"").await;
+    let [a, b, c] = start_three(dir.path()).await;
+    wait_for(&a, "/v1/status/leader", |response| response.text() != "\"\"").await;
     assert_eq!(call(&a, "PUT", "/v1/kv/k", "v").await.text(), "true");
-    until(&a, "/v1/kv/k?raw&stale", |answer| answer.text() == "v").await;
+    wait_for(&a, "/v1/kv/k?raw&stale", |response| response.text() == "v").await;
     b.stop().await;
     c.stop().await;
-    // Each request looks for a leader for seconds, and the reason is that both are silent.
-    until(&a, "/v1/agent/members", |answer| answer.text().matches(r#""Status":4"#).count() == 2).await;
-    let refused = until(&a, "/v1/kv/k", |answer| answer.text().contains("No cluster leader: ")).await;
+    // Wait until both have failed: each request waits seconds for a leader, and the expected error names that cause.
+    wait_for(&a, "/v1/agent/members", |response| response.text().matches(r#""Status":4"#).count() == 2).await;
+    let refused = wait_for(&a, "/v1/kv/k", |response| response.text().contains("No cluster leader: ")).await;
     assert!(refused.text().contains("autopilot operator raft recover"), "{}", refused.text());
-    let old = until(&a, "/v1/kv/k?raw&stale", |answer| contact(answer) >= 1000).await;
+    let old = wait_for(&a, "/v1/kv/k?raw&stale", |response| last_contact_ms(response) >= 1000).await;
     assert_eq!(old.text(), "v");
     assert_eq!(get(&a, "/v1/kv/k?raw&stale&max_stale=1h").await.text(), "v");
     let too_old = get(&a, "/v1/kv/k?raw&stale&max_stale=10ms").await;
@@ -892,45 +926,45 @@ async fn without_a_quorum_a_request_says_so_and_stale_reads_go_on() {
     a.stop().await;
 }
 
-/// How old an answer says it may be, in milliseconds.
-fn contact(answer: &Answer) -> u64 {
-    answer.headers["x-consul-lastcontact"].to_str().expect("text").parse().expect("a number")
+/// Returns the staleness that a response reports, in milliseconds.
+fn last_contact_ms(response: &Response) -> u64 {
+    response.headers["x-consul-lastcontact"].to_str().expect("valid UTF-8").parse().expect("a number")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_a_leader_says_that_its_answer_is_fresh() {
+async fn leader_reports_zero_staleness() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let leader = alone(dir.path()).await;
-    assert_eq!(contact(&get(&leader, "/v1/kv/?keys&stale").await), 0);
+    let leader = start_single(dir.path()).await;
+    assert_eq!(last_contact_ms(&get(&leader, "/v1/kv/?keys&stale").await), 0);
     leader.stop().await;
 }
 
-/// It cannot know how long it was away.
+/// The server cannot know how long it was down.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_that_starts_without_a_leader_does_not_take_its_state_for_fresh() {
+async fn server_restarted_without_leader_reports_stale_state() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let [a, b, c] = three(dir.path()).await;
-    until(&a, "/v1/status/leader", |answer| answer.text() != "\"\"").await;
+    let [a, b, c] = start_three(dir.path()).await;
+    wait_for(&a, "/v1/status/leader", |response| response.text() != "\"\"").await;
     assert_eq!(call(&a, "PUT", "/v1/kv/k", "v").await.text(), "true");
-    until(&a, "/v1/kv/k?raw&stale&max_stale=1h", |answer| answer.text() == "v").await;
+    wait_for(&a, "/v1/kv/k?raw&stale&max_stale=1h", |response| response.text() == "v").await;
     for agent in [b, c, a] {
         agent.stop().await;
     }
     let a = start(dir.path(), "a", 0, &[]).await;
     let hundred_years = 100 * 365 * 86_400_000;
-    assert!(contact(&get(&a, "/v1/kv/k?stale").await) > hundred_years);
+    assert!(last_contact_ms(&get(&a, "/v1/kv/k?stale").await) > hundred_years);
     let refused = get(&a, "/v1/kv/k?stale&max_stale=1h").await;
     assert_eq!(refused.status, StatusCode::INTERNAL_SERVER_ERROR, "{}", refused.text());
     a.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_survivor_with_a_peers_file_leads_on_with_all_data() {
+async fn survivor_recovers_all_data_with_peers_file() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let [a, b, c] = three(dir.path()).await;
-    until(&a, "/v1/status/leader", |answer| answer.text() != "\"\"").await;
+    let [a, b, c] = start_three(dir.path()).await;
+    wait_for(&a, "/v1/status/leader", |response| response.text() != "\"\"").await;
     assert_eq!(call(&a, "PUT", "/v1/kv/k", "v").await.text(), "true");
-    until(&a, "/v1/kv/k?raw&stale", |answer| answer.text() == "v").await;
+    wait_for(&a, "/v1/kv/k?raw&stale", |response| response.text() == "v").await;
     let raft_addr = a.addresses().raft;
     b.stop().await;
     c.stop().await;
@@ -939,47 +973,47 @@ async fn one_survivor_with_a_peers_file_leads_on_with_all_data() {
     let survivor = || AgentConfig { raft_addr, ..config(dir.path(), "a", 0, &[]) };
     let file = dir.path().join("a").join(raft::recovery::PEERS_FILE);
     std::fs::write(&file, r#"[{"id": "id-b", "address": "127.0.0.1:1"}]"#).expect("a file");
-    let refused = Agent::start(survivor()).await.expect_err("the file is about another server");
+    let refused = Agent::start(survivor()).await.expect_err("the file does not name this server");
     assert!(refused.to_string().contains("does not name this server, id-a"), "{refused}");
     let peers = format!(r#"[{{"id": "id-a", "address": "{raft_addr}"}}]"#);
     std::fs::write(&file, peers).expect("a file");
-    let a = Agent::start(survivor()).await.expect("it recovers");
+    let a = Agent::start(survivor()).await.expect("recover");
     assert!(!file.exists(), "the file is consumed");
-    until(&a, "/v1/kv/k?raw", |answer| answer.text() == "v").await;
+    wait_for(&a, "/v1/kv/k?raw", |response| response.text() == "v").await;
     assert_eq!(call(&a, "PUT", "/v1/kv/k", "w").await.text(), "true");
     let servers = get(&a, "/v1/operator/raft/configuration").await.json();
     assert_eq!(servers["Servers"].as_array().map(Vec::len), Some(1), "{servers}");
 
-    // A server with nothing of its own joins what was recovered.
+    // An empty server joins the recovered cluster.
     let d = start(dir.path(), "d", 0, &[&a]).await;
-    until(&d, "/v1/kv/k?raw&stale", |answer| answer.text() == "w").await;
+    wait_for(&d, "/v1/kv/k?raw&stale", |response| response.text() == "w").await;
     d.stop().await;
     a.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_that_leaves_without_a_quorum_still_hears_that_it_is_to_stop() {
+async fn leave_without_quorum_observes_the_stop_signal() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let [a, b, c] = three(dir.path()).await;
-    healthy(&a, 3).await;
+    let [a, b, c] = start_three(dir.path()).await;
+    wait_for_healthy(&a, 3).await;
     b.stop().await;
     c.stop().await;
-    let (stop, told) = tokio::sync::oneshot::channel::<()>();
-    let heard = std::sync::atomic::AtomicBool::new(false);
-    let hurry = async {
-        let _ = told.await;
-        heard.store(true, std::sync::atomic::Ordering::Relaxed);
+    let (stop, stop_signal) = tokio::sync::oneshot::channel::<()>();
+    let observed = std::sync::atomic::AtomicBool::new(false);
+    let shutdown = async {
+        let _ = stop_signal.await;
+        observed.store(true, std::sync::atomic::Ordering::Relaxed);
     };
-    tokio::join!(a.node().leave_until(hurry), async {
+    tokio::join!(a.node().leave_until(shutdown), async {
         while !a.node().is_leaving() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        stop.send(()).expect("it listens");
+        stop.send(()).expect("the receiver is alive");
     });
-    assert!(heard.into_inner());
+    assert!(observed.into_inner());
 }
 
-async fn an_order_is_told_to_those_who_wait_and_is_no_key(agents: &[Agent], leader: usize) {
+async fn cordon_follower_and_check_event(agents: &[Agent], leader: usize) {
     let follower = &agents[(leader + 1) % 3];
     let id = follower.id().to_string();
     let before = get(follower, "/v1/agent/autopilot/events").await.json();
@@ -987,15 +1021,16 @@ async fn an_order_is_told_to_those_who_wait_and_is_no_key(agents: &[Agent], lead
         before.as_array().and_then(|events| events.last()).map_or(0, |e| e["Index"].as_u64().unwrap_or(0));
     let path = format!("/v1/agent/autopilot/events?audit&wait=60s&index={last}");
     let cordon = format!("/v1/operator/autopilot/cordon?server={id}&why=noisy&by=night");
-    // Both through a follower, which hands them on.
-    let (told, ordered) = tokio::join!(get(follower, &path), call(follower, "PUT", &cordon, ""));
-    assert_eq!(ordered.json()["Cordoned"][0]["Server"], id, "{}", ordered.text());
-    let event = told.json()[0].clone();
+    // Both requests go through a follower, which forwards them.
+    let (events_response, cordon_response) =
+        tokio::join!(get(follower, &path), call(follower, "PUT", &cordon, ""));
+    assert_eq!(cordon_response.json()["Cordoned"][0]["Server"], id, "{}", cordon_response.text());
+    let event = events_response.json()[0].clone();
     assert_eq!(
         (&event["Kind"], &event["By"], &event["Server"]),
         (&"cordoned".into(), &"night".into(), &id.into())
     );
-    assert_eq!(get(follower, "/v1/kv/?keys").await.text(), "[]", "an order is no key");
+    assert_eq!(get(follower, "/v1/kv/?keys").await.text(), "[]", "an override creates no key");
 }
 
 /// A struct expression for a non-exhaustive type of another crate.

@@ -1,4 +1,4 @@
-//! The policy of a cluster, changed while it runs.
+//! Changes to the policy of a running cluster.
 
 use serde_json::json;
 
@@ -8,35 +8,35 @@ use crate::gossip::{IDENTITY_BYTES_MAX, Identity, Profile};
 const CONFIGURATION: &str = "/v1/operator/autopilot/configuration";
 const STATE: &str = "/v1/operator/autopilot/state";
 
-/// Sets some keys and keeps the others.
-async fn set(agent: &Agent, keys: Value) -> Answer {
-    let mut wanted = get(agent, CONFIGURATION).await.json();
-    wanted.as_object_mut().expect("an object").extend(keys.as_object().expect("an object").clone());
-    call(agent, "PUT", CONFIGURATION, wanted.to_string()).await
+/// Updates the given configuration keys and keeps the others.
+async fn update_config(agent: &Agent, keys: Value) -> Response {
+    let mut settings = get(agent, CONFIGURATION).await.json();
+    settings.as_object_mut().expect("a JSON object").extend(keys.as_object().expect("a JSON object").clone());
+    call(agent, "PUT", CONFIGURATION, settings.to_string()).await
 }
 
-fn codes(answer: &Answer) -> Vec<String> {
-    let notes = answer.json()["Notes"].as_array().cloned().unwrap_or_default();
+fn note_codes(response: &Response) -> Vec<String> {
+    let notes = response.json()["Notes"].as_array().cloned().unwrap_or_default();
     notes.iter().filter_map(|note| note["Code"].as_str()).map(str::to_owned).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_standby_takes_over_for_its_zone_for_as_long_as_there_are_zones() {
+async fn standby_replaces_zone_voter_while_zones_are_enabled() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut agents: Vec<Agent> = Vec::new();
     for (name, zone) in [("a", "east"), ("b", "west"), ("c", "north"), ("d", "north")] {
         let mut config = config(dir.path(), name, 4, &agents.iter().collect::<Vec<_>>());
         config.zone = zone.to_owned();
-        agents.push(Agent::start(config).await.expect("start"));
+        agents.push(Agent::start(config).await.expect("the agent starts"));
     }
-    until(&agents[0], "/v1/operator/raft/configuration", |answer| voters(answer) == 4).await;
+    wait_for(&agents[0], "/v1/operator/raft/configuration", |response| voters(response) == 4).await;
     assert_eq!(get(&agents[0], STATE).await.json()["Promoter"], "stable");
 
-    assert_eq!(set(&agents[0], json!({"RedundancyZoneTag": "zone"})).await.text(), "true");
-    let north = |answer: &Answer| answer.json()["RedundancyZones"]["north"]["Voters"].clone();
-    let settled = until(&agents[0], STATE, |answer| {
-        north(answer).as_array().is_some_and(|voters| voters.len() == 1)
-            && answer.json()["Voters"].as_array().is_some_and(|voters| voters.len() == 3)
+    assert_eq!(update_config(&agents[0], json!({"RedundancyZoneTag": "zone"})).await.text(), "true");
+    let north = |response: &Response| response.json()["RedundancyZones"]["north"]["Voters"].clone();
+    let settled = wait_for(&agents[0], STATE, |response| {
+        north(response).as_array().is_some_and(|voters| voters.len() == 1)
+            && response.json()["Voters"].as_array().is_some_and(|voters| voters.len() == 3)
     })
     .await;
     let voter = north(&settled)[0].as_str().expect("an id").to_owned();
@@ -46,22 +46,23 @@ async fn a_standby_takes_over_for_its_zone_for_as_long_as_there_are_zones() {
     let explained = get(&agents[0], &path).await;
     assert!(explained.text().contains(&format!("Standby for {voter}")), "{}", explained.text());
 
-    let dead =
-        agents.remove(agents.iter().position(|agent| agent.id().as_str() == voter).expect("one of them"));
+    let dead = agents.remove(
+        agents.iter().position(|agent| agent.id().as_str() == voter).expect("the voter is one of the agents"),
+    );
     dead.stop().await;
-    until(&agents[0], STATE, |answer| north(answer) == json!([standby])).await;
+    wait_for(&agents[0], STATE, |response| north(response) == json!([standby])).await;
     let name = voter.trim_start_matches("id-");
-    let mut back = config(dir.path(), name, 4, &[&agents[0]]);
-    back.zone = "north".to_owned();
-    agents.push(Agent::start(back).await.expect("start"));
-    until(&agents[0], STATE, |answer| {
-        let server = answer.json()["Servers"][&voter].clone();
+    let mut restarted = config(dir.path(), name, 4, &[&agents[0]]);
+    restarted.zone = "north".to_owned();
+    agents.push(Agent::start(restarted).await.expect("the agent starts"));
+    wait_for(&agents[0], STATE, |response| {
+        let server = response.json()["Servers"][&voter].clone();
         server["Healthy"] == true && server["NodeType"] == "zone-standby"
     })
     .await;
 
-    assert_eq!(set(&agents[0], json!({"RedundancyZoneTag": ""})).await.text(), "true");
-    until(&agents[0], "/v1/operator/raft/configuration", |answer| voters(answer) == 4).await;
+    assert_eq!(update_config(&agents[0], json!({"RedundancyZoneTag": ""})).await.text(), "true");
+    wait_for(&agents[0], "/v1/operator/raft/configuration", |response| voters(response) == 4).await;
     let state = get(&agents[0], STATE).await.json();
     assert_eq!((&state["Promoter"], &state["RedundancyZones"]), (&"stable".into(), &Value::Null));
     for agent in agents {
@@ -70,42 +71,43 @@ async fn a_standby_takes_over_for_its_zone_for_as_long_as_there_are_zones() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn wishes_that_make_no_sense_are_accepted_and_told() {
+async fn unsatisfiable_policy_is_accepted_with_notes() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let agent = alone(dir.path()).await;
+    let agent = start_single(dir.path()).await;
     assert_eq!(get(&agent, CONFIGURATION).await.json().get("Policy"), None, "nothing is set");
     let policy = json!({
         "Target": 9, "Spread": ["planet"], "Upgrade": {"Mode": "rolling"},
         "Leader": {"Preferred": ["a", "zone=z9"], "Avoided": ["a"]},
     });
-    let answer = set(&agent, json!({"RedundancyZoneTag": "planet", "Policy": policy})).await;
-    assert_eq!(answer.text(), "true");
+    let response = update_config(&agent, json!({"RedundancyZoneTag": "planet", "Policy": policy})).await;
+    assert_eq!(response.text(), "true");
     let stored = get(&agent, CONFIGURATION).await.json();
     assert_eq!(
         (&stored["Policy"]["Target"], &stored["Policy"]["Leader"]["Settle"]),
         (&9.into(), &"10m0s".into())
     );
-    let told = codes(&until(&agent, STATE, |answer| answer.json()["Promoter"] == "policies").await);
+    let codes =
+        note_codes(&wait_for(&agent, STATE, |response| response.json()["Promoter"] == "policies").await);
     for code in ["target-above-servers", "zone-unknown", "spread-unknown", "leader-contradiction"] {
-        assert!(told.iter().any(|found| found == code), "{code}: {told:?}");
+        assert!(codes.iter().any(|found| found == code), "{code}: {codes:?}");
     }
-    let refused = set(&agent, json!({"Policy": {"Target": "three"}})).await;
+    let refused = update_config(&agent, json!({"Policy": {"Target": "three"}})).await;
     assert_eq!(refused.status, StatusCode::BAD_REQUEST);
     assert!(refused.text().contains("Policy.Target: invalid type"), "{}", refused.text());
-    let refused = set(&agent, json!({"Policy": {"Spread": ["x".repeat(17_000)]}})).await;
+    let refused = update_config(&agent, json!({"Policy": {"Spread": ["x".repeat(17_000)]}})).await;
     assert!(refused.text().contains("the limit is 16384"), "{}", refused.text());
     let id = agent.id().clone();
     agent.stop().await;
 
-    // It is all there after a restart, from the log.
-    let agent = alone(dir.path()).await;
+    // After a restart the policy is restored from the log.
+    let agent = start_single(dir.path()).await;
     assert_eq!(get(&agent, CONFIGURATION).await.json()["Policy"], stored["Policy"]);
     assert_eq!(get(&agent, STATE).await.json()["Voters"], json!([id.as_str()]));
     agent.stop().await;
 }
 
-/// Who has no room in gossip to say of which cluster it is looks like a server of an earlier version.
-fn silent(dir: &Path, name: &str, join: &[&Agent]) -> AgentConfig {
+/// Configures a server whose gossip identity is too full for the cluster id, so that it looks like an earlier version.
+fn old_version_config(dir: &Path, name: &str, join: &[&Agent]) -> AgentConfig {
     let mut config = config(dir, name, 0, join);
     config.node_name = name.repeat(64);
     config.node_id = Some(name.repeat(64));
@@ -132,28 +134,32 @@ fn silent(dir: &Path, name: &str, join: &[&Agent]) -> AgentConfig {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_that_cannot_read_a_policy_and_one_that_is_set_keep_each_other_out() {
+async fn old_server_and_policy_exclude_each_other() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let agent = alone(dir.path()).await;
-    let old = Agent::start(silent(dir.path(), "o", &[&agent])).await.expect("start");
-    healthy(&agent, 2).await;
+    let agent = start_single(dir.path()).await;
+    let old = Agent::start(old_version_config(dir.path(), "o", &[&agent])).await.expect("the agent starts");
+    wait_for_healthy(&agent, 2).await;
     let policy = json!({"Policy": {"Target": 3}});
-    let refused = set(&agent, policy.clone()).await;
+    let refused = update_config(&agent, policy.clone()).await;
     assert_eq!(refused.status, StatusCode::CONFLICT, "{}", refused.text());
     assert!(refused.text().contains(&format!("upgrade {} first", "o".repeat(64))), "{}", refused.text());
     assert_eq!(get(&agent, CONFIGURATION).await.json().get("Policy"), None);
-    assert_eq!(set(&agent, json!({"MinQuorum": 1})).await.text(), "true", "that is nothing new");
+    assert_eq!(
+        update_config(&agent, json!({"MinQuorum": 1})).await.text(),
+        "true",
+        "earlier versions know this setting"
+    );
 
     assert_eq!(call(&old, "PUT", "/v1/agent/leave", "").await.status, StatusCode::OK);
     old.leave_requested().await;
     old.leave().await;
-    healthy(&agent, 1).await;
-    assert_eq!(set(&agent, policy).await.text(), "true");
-    // Also once it is switched off: it stands in the log.
-    assert_eq!(set(&agent, json!({"Policy": null})).await.text(), "true");
-    let old = Agent::start(silent(dir.path(), "p", &[&agent])).await.expect("start");
+    wait_for_healthy(&agent, 1).await;
+    assert_eq!(update_config(&agent, policy).await.text(), "true");
+    // The server is excluded even after the policy is unset, because the policy remains in the log.
+    assert_eq!(update_config(&agent, json!({"Policy": null})).await.text(), "true");
+    let old = Agent::start(old_version_config(dir.path(), "p", &[&agent])).await.expect("the agent starts");
     let health =
-        until(&agent, "/v1/operator/autopilot/health", |answer| answer.json()["LockedOut"].is_array());
+        wait_for(&agent, "/v1/operator/autopilot/health", |response| response.json()["LockedOut"].is_array());
     let health = health.await.json();
     let reason = health["LockedOut"][0]["Reason"].as_str().expect("a reason");
     assert!(reason.contains("cannot read this cluster's policy"), "{reason}");
@@ -164,33 +170,33 @@ async fn a_server_that_cannot_read_a_policy_and_one_that_is_set_keep_each_other_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn a_failed_canary_halts_the_upgrade_also_after_its_removal_and_under_the_next_leader() {
+async fn canary_halt_survives_removal_and_failover() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut agents: Vec<Agent> = Vec::new();
     for (name, version, expect) in [("a", "1", 3), ("b", "1", 3), ("c", "1", 3), ("d", "2", 0)] {
         if name == "d" {
-            healthy(&agents[0], 3).await;
-            until(&agents[0], CONFIGURATION, |answer| answer.status == StatusCode::OK).await;
+            wait_for_healthy(&agents[0], 3).await;
+            wait_for(&agents[0], CONFIGURATION, |response| response.status == StatusCode::OK).await;
             let keys = json!({"UpgradeVersionTag": "ver", "Policy": {"Upgrade": {"Canary": "1h"}}});
-            assert_eq!(set(&agents[0], keys).await.text(), "true");
+            assert_eq!(update_config(&agents[0], keys).await.text(), "true");
         }
         let mut config = config(dir.path(), name, expect, &agents.iter().collect::<Vec<_>>());
         config.meta.insert("ver".to_owned(), version.to_owned());
-        agents.push(Agent::start(config).await.expect("start"));
+        agents.push(Agent::start(config).await.expect("the agent starts"));
     }
-    until(&agents[0], "/v1/operator/raft/configuration", |answer| voters(answer) == 4).await;
+    wait_for(&agents[0], "/v1/operator/raft/configuration", |response| voters(response) == 4).await;
     agents.remove(3).stop().await;
-    healthy(&agents[0], 3).await;
+    wait_for_healthy(&agents[0], 3).await;
 
     let leader = get(&agents[0], STATE).await.json()["Leader"].clone();
     let at = agents.iter().position(|agent| leader == agent.id().as_str()).expect("a leader");
     agents.remove(at).stop().await;
-    let state = until(&agents[0], STATE, |answer| {
-        answer.status == StatusCode::OK && answer.json()["Leader"] != leader
+    let state = wait_for(&agents[0], STATE, |response| {
+        response.status == StatusCode::OK && response.json()["Leader"] != leader
     })
     .await;
     assert_eq!(state.json()["Upgrade"]["Status"], "halted");
-    assert!(codes(&state).contains(&"upgrade-halted".to_owned()));
+    assert!(note_codes(&state).contains(&"upgrade-halted".to_owned()));
     for agent in agents {
         agent.stop().await;
     }
