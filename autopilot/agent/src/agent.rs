@@ -147,8 +147,8 @@ pub async fn run_with_reloads(
         std::future::pending().await
     };
     tokio::select! {
-        ended = run_with(config.into(), shutdown, forwarded) => ended,
-        ended = forward => ended,
+        result = run_with(config.into(), shutdown, forwarded) => result,
+        result = forward => result,
     }
 }
 

@@ -7,10 +7,10 @@ use autopilot_node::Setup;
 use clap::Args;
 use serde::Deserialize;
 
-use super::render::{clean, json};
-use crate::cli::args::AskArgs;
+use super::render::{json, sanitize};
+use crate::cli::args::CommonArgs;
 use crate::cli::client::{Client, Method, Request};
-use crate::cli::outcome::{Format, Outcome, VerbError};
+use crate::cli::outcome::{CommandError, Format, Outcome};
 
 /// Runs `version`.
 pub(crate) fn version() -> Outcome {
@@ -25,21 +25,21 @@ struct Figures {
 }
 
 /// Runs `info`.
-pub(crate) fn info(ask: &AskArgs) -> Result<Outcome, VerbError> {
-    info_from(&ask.client()?, ask.format())
+pub(crate) fn info(common: &CommonArgs) -> Result<Outcome, CommandError> {
+    info_from(&common.client()?, common.format())
 }
 
-fn info_from(client: &Client, format: Format) -> Result<Outcome, VerbError> {
+fn info_from(client: &Client, format: Format) -> Result<Outcome, CommandError> {
     let request = Request::new(Method::Get, "/agent/self");
-    let body = client.expect(&request)?;
-    let figures: Figures = client.read(&request, &body)?;
+    let body = client.fetch(&request)?;
+    let response: Figures = client.decode(&request, &body)?;
     if format == Format::Json {
-        return Ok(Outcome::text(json(&serde_json::to_vec(&figures.stats).expect("text is always JSON"))));
+        return Ok(Outcome::text(json(&serde_json::to_vec(&response.stats).expect("text is always JSON"))));
     }
     let mut out = String::new();
-    for (group, figures) in figures.stats {
-        out += &format!("{}:\n", clean(&group));
-        out.extend(figures.iter().map(|(name, value)| format!("\t{} = {}\n", clean(name), clean(value))));
+    for (group, stats) in response.stats {
+        out += &format!("{}:\n", sanitize(&group));
+        out.extend(stats.iter().map(|(name, value)| format!("\t{} = {}\n", sanitize(name), sanitize(value))));
     }
     Ok(Outcome::text(out))
 }
@@ -56,7 +56,7 @@ pub(crate) struct ValidateArgs {
 }
 
 /// Runs `validate`: performs every check that startup does before it opens a port or a directory.
-pub(crate) fn validate(args: &ValidateArgs) -> Result<Outcome, VerbError> {
+pub(crate) fn validate(args: &ValidateArgs) -> Result<Outcome, CommandError> {
     let note = (!Setup::from_file(&args.file)?.check_security()?).then_some(
         "Note: a certificate is valid for one server only; set node_id, or pass --node-id at startup",
     );
@@ -71,70 +71,71 @@ mod tests {
     use raft::storage::DataDirectory;
     use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 
-    use super::super::fake::Fake;
+    use super::super::fake::FakeServer;
     use super::*;
     use autopilot_node::security::ca::{make, write};
 
     #[test]
-    fn figures_stand_in_their_groups() {
-        let fake =
-            Fake::start(|_| (200, r#"{"Stats":{"raft":{"term":"2","state":"Leader"},"disk":{}}}"#.into()));
-        let shown = info_from(&fake.client(), Format::Pretty).expect("an answer");
-        assert_eq!(shown, Outcome::text("disk:\nraft:\n\tstate = Leader\n\tterm = 2\n"));
+    fn info_groups_statistics() {
+        let fake = FakeServer::start(|_| {
+            (200, r#"{"Stats":{"raft":{"term":"2","state":"Leader"},"disk":{}}}"#.into())
+        });
+        let outcome = info_from(&fake.client(), Format::Pretty).expect("a response");
+        assert_eq!(outcome, Outcome::text("disk:\nraft:\n\tstate = Leader\n\tterm = 2\n"));
         assert_eq!(fake.requests(), ["GET /v1/agent/self"]);
     }
 
     #[test]
-    fn a_file_is_checked_without_starting_anything() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let file = folder.path().join("agent.toml");
-        let data = folder.path().join("data");
+    fn validate_checks_config_without_starting() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let file = dir.path().join("agent.toml");
+        let data = dir.path().join("data");
         let check = |text: String| {
-            std::fs::write(&file, text).expect("written");
+            std::fs::write(&file, text).expect("write succeeds");
             validate(&ValidateArgs { file: file.clone(), quiet: false })
         };
-        let good = check(format!("data_dir = {data:?}\nbootstrap_expect = 3"));
-        assert_eq!(good.expect("valid"), Outcome::line("Configuration is valid!"));
+        let valid = check(format!("data_dir = {data:?}\nbootstrap_expect = 3"));
+        assert_eq!(valid.expect("valid input"), Outcome::line("Configuration is valid!"));
         assert!(!data.exists());
-        let error = check("bootstrap_expects = 3".to_owned()).expect_err("a typing error").to_string();
+        let error = check("bootstrap_expects = 3".to_owned()).expect_err("misspelled key").to_string();
         assert!(error.contains("bootstrap_expects"), "{error}");
         assert!(check("raft = { election_timeout = \"0s\" }".to_owned()).is_err());
     }
 
     #[test]
-    fn certificates_are_read_as_a_start_reads_them() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let path = |name: &str| folder.path().join(name);
-        let servers = ["n1", "n2"].map(|id| id.parse().expect("a server"));
-        make(folder.path(), &servers, &[], 30).expect("certificates");
+    fn validate_checks_certificates_like_startup() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let path = |name: &str| dir.path().join(name);
+        let servers = ["n1", "n2"].map(|id| id.parse().expect("a valid server id"));
+        make(dir.path(), &servers, &[], 30).expect("create certificates");
         let key = KeyPair::generate().expect("a key");
         let mut old = CertificateParams::new(["n1".to_owned()]).expect("a name");
         old.not_after = date_time_ymd(2020, 2, 3);
-        write(&path("old.pem"), &old.self_signed(&key).expect("signed").pem()).expect("written");
-        write(&path("old-key.pem"), &key.serialize_pem()).expect("written");
+        write(&path("old.pem"), &old.self_signed(&key).expect("signed").pem()).expect("write succeeds");
+        write(&path("old-key.pem"), &key.serialize_pem()).expect("write succeeds");
         let check = |text: String| {
-            std::fs::write(path("agent.toml"), text).expect("written");
-            let checked = validate(&ValidateArgs { file: path("agent.toml"), quiet: false });
-            checked.map(|outcome| outcome.complaint).map_err(|error| error.to_string())
+            std::fs::write(path("agent.toml"), text).expect("write succeeds");
+            let result = validate(&ValidateArgs { file: path("agent.toml"), quiet: false });
+            result.map(|outcome| outcome.stderr).map_err(|error| error.to_string())
         };
         for (section, prefix) in [("tls", ""), ("raft", "tls_")] {
-            let of = |cert: &str, key: &str| {
+            let check_pair = |cert: &str, key: &str| {
                 let [cert, key, ca] = [cert, key, "ca.pem"].map(path);
                 check(format!(
                     "data_dir = {:?}\n[{section}]\n{prefix}cert = {cert:?}\n{prefix}key = {key:?}\n{prefix}ca = {ca:?}",
                     path("data")
                 ))
             };
-            let note = of("n1.pem", "n1-key.pem").expect("valid");
+            let note = check_pair("n1.pem", "n1-key.pem").expect("valid input");
             assert_eq!(note.is_some_and(|note| note.contains("node_id")), section == "tls");
-            for (cert, key, why) in [
+            for (cert, key, expected) in [
                 ("n3.pem", "n1-key.pem", "n3.pem"),
                 ("n1.pem", "n3-key.pem", "n3-key.pem"),
                 ("n1.pem", "n2-key.pem", "n2-key.pem does not match the certificate in"),
                 ("old.pem", "old-key.pem", "old.pem expired on 2020-02-03"),
             ] {
-                let error = of(cert, key).expect_err(why);
-                assert!(error.starts_with(section) && error.contains(why), "{error}");
+                let error = check_pair(cert, key).expect_err(expected);
+                assert!(error.starts_with(section) && error.contains(expected), "{error}");
             }
         }
 
@@ -145,11 +146,15 @@ mod tests {
             path("ca.pem")
         );
         assert_eq!(check(format!("node_id = 'n1'\n{tls}")), Ok(None));
-        let other = check(format!("node_id = 'n2'\n{tls}")).expect_err("not the one of n2");
-        assert!(other.contains("was issued for n1, but this server has the id n2"), "{other}");
-        let mut data = DataDirectory::open(path("data")).expect("new");
-        data.bind_id(&"n2".into()).expect("written");
-        let used = check(format!("data_dir = {:?}\n{tls}", path("data")));
-        assert_eq!(used, check(format!("node_id = 'n2'\n{tls}")), "also while a server uses the folder");
+        let error = check(format!("node_id = 'n2'\n{tls}")).expect_err("certificate of another server");
+        assert!(error.contains("was issued for n1, but this server has the id n2"), "{error}");
+        let mut data = DataDirectory::open(path("data")).expect("open data directory");
+        data.bind_id(&"n2".into()).expect("write succeeds");
+        let result = check(format!("data_dir = {:?}\n{tls}", path("data")));
+        assert_eq!(
+            result,
+            check(format!("node_id = 'n2'\n{tls}")),
+            "the id is read from a data directory that is in use"
+        );
     }
 }

@@ -47,11 +47,11 @@ pub(crate) struct Access {
 }
 
 /// The value of `AUTOPILOT_…`, else of `CONSUL_…`.
-pub(super) fn variable(name: &str) -> Option<String> {
-    let of = |program: &str| std::env::var(format!("{program}_{name}")).ok();
+pub(super) fn env_var(name: &str) -> Option<String> {
+    let lookup = |program: &str| std::env::var(format!("{program}_{name}")).ok();
     ["AUTOPILOT", "CONSUL"]
         .into_iter()
-        .filter_map(of)
+        .filter_map(lookup)
         .map(|value| plain(&value).to_owned())
         .find(|value| !value.is_empty())
 }
@@ -62,34 +62,36 @@ impl AccessArgs {
     /// # Errors
     /// A file is unusable. Nothing was sent.
     pub(crate) fn access(&self) -> Result<Access, FileError> {
-        let file = |flag: &Option<PathBuf>, name| flag.clone().or_else(|| variable(name).map(PathBuf::from));
+        let file = |flag: &Option<PathBuf>, name| flag.clone().or_else(|| env_var(name).map(PathBuf::from));
         let token = match (&self.token, &self.token_file) {
             (Some(token), _) => Some(token.clone()),
-            (None, Some(file)) => Some(token_in(file)?),
-            (None, None) => match (variable("HTTP_TOKEN"), variable("HTTP_TOKEN_FILE")) {
+            (None, Some(file)) => Some(read_token(file)?),
+            (None, None) => match (env_var("HTTP_TOKEN"), env_var("HTTP_TOKEN_FILE")) {
                 (Some(token), _) => Some(Secret::new(token)),
-                (None, file) => file.map(|file| token_in(Path::new(&file))).transpose()?,
+                (None, file) => file.map(|file| read_token(Path::new(&file))).transpose()?,
             },
         };
-        let authority = file(&self.ca_file, "CACERT");
-        let own = match (file(&self.client_cert, "CLIENT_CERT"), file(&self.client_key, "CLIENT_KEY")) {
-            (Some(certificate), Some(key)) => Some(own(&certificate, &key)?),
+        let ca_file = file(&self.ca_file, "CACERT");
+        let client_cert = match (file(&self.client_cert, "CLIENT_CERT"), file(&self.client_key, "CLIENT_KEY"))
+        {
+            (Some(certificate), Some(key)) => Some(load_client_cert(&certificate, &key)?),
             (None, None) => None,
             (Some(file), None) | (None, Some(file)) => {
                 return Err(unusable(&file, "--client-cert and --client-key must be used together"));
             }
         };
-        let tls =
-            authority.map(|file| Ok::<_, FileError>(trusting(&certificates(&file)?, own))).transpose()?;
-        let server_name = self.tls_server_name.clone().or_else(|| variable("TLS_SERVER_NAME"));
+        let tls = ca_file
+            .map(|file| Ok::<_, FileError>(tls_config(&certificates(&file)?, client_cert)))
+            .transpose()?;
+        let server_name = self.tls_server_name.clone().or_else(|| env_var("TLS_SERVER_NAME"));
         Ok(Access { token, tls, server_name })
     }
 }
 
-fn trusting(authorities: &[Certificate<'static>], own: Option<ClientCert>) -> TlsConfig {
+fn tls_config(roots: &[Certificate<'static>], client_cert: Option<ClientCert>) -> TlsConfig {
     TlsConfig::builder()
-        .root_certs(RootCerts::new_with_certs(authorities))
-        .client_cert(own)
+        .root_certs(RootCerts::new_with_certs(roots))
+        .client_cert(client_cert)
         .unversioned_rustls_crypto_provider(crypto_provider())
         .build()
 }
@@ -110,7 +112,7 @@ fn read(file: &Path) -> Result<String, FileError> {
     read_text(file).map_err(|error| unusable(file, &error.to_string()))
 }
 
-fn token_in(file: &Path) -> Result<Secret, FileError> {
+fn read_token(file: &Path) -> Result<Secret, FileError> {
     let text = read(file)?;
     match plain(&text) {
         "" => Err(unusable(file, "it is empty")),
@@ -129,7 +131,7 @@ fn certificates(file: &Path) -> Result<Vec<Certificate<'static>>, FileError> {
     if found.is_empty() { Err(unusable(file, "it contains no PEM certificate")) } else { Ok(found) }
 }
 
-fn own(certificate: &Path, key: &Path) -> Result<ClientCert, FileError> {
+fn load_client_cert(certificate: &Path, key: &Path) -> Result<ClientCert, FileError> {
     let secret = PrivateKey::from_pem(read(key)?.as_bytes())
         .map_err(|_| unusable(key, "it contains no PEM private key"))?;
     Ok(ClientCert::new_with_certs(&certificates(certificate)?, secret))

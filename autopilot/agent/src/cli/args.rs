@@ -5,20 +5,20 @@ use std::time::Duration;
 use autopilot_operator::duration;
 use clap::Args;
 
-use super::access::{AccessArgs, variable};
+use super::access::{AccessArgs, env_var};
 use super::client::{Client, RequestError};
 use super::outcome::Format;
 
 /// Flags of a subcommand that sends requests to a server.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct AskArgs {
+pub(crate) struct CommonArgs {
     #[command(flatten)]
     format: FormatArgs,
     #[command(flatten)]
     client: ClientArgs,
 }
 
-impl AskArgs {
+impl CommonArgs {
     pub(crate) const fn format(&self) -> Format {
         self.format.format
     }
@@ -75,10 +75,10 @@ pub(crate) fn http_client(
     access: &AccessArgs,
 ) -> Result<Client, RequestError> {
     for name in ["NAMESPACE", "PARTITION"] {
-        if let Some(value) = variable(name).filter(|value| value != "default") {
+        if let Some(value) = env_var(name).filter(|value| value != "default") {
             return Err(RequestError::Scope { name, value });
         }
     }
-    let address = address.map(str::to_owned).or_else(|| variable("HTTP_ADDR"));
+    let address = address.map(str::to_owned).or_else(|| env_var("HTTP_ADDR"));
     Client::with_access(address.as_deref().unwrap_or("127.0.0.1:8500"), timeout, access.access()?)
 }

@@ -13,16 +13,16 @@ use ureq::unversioned::resolver::{DefaultResolver, ResolvedSocketAddrs, Resolver
 use ureq::unversioned::transport::{DefaultConnector, NextTimeout};
 
 use super::access::{Access, FileError};
-use super::render::{clean, cut};
+use super::render::{sanitize, truncate};
 
 /// Response size limit. Fits a listing of the whole store, but keeps a faulty server from exhausting memory.
-const ANSWER_BYTES_MAX: u64 = 256 << 20;
+const RESPONSE_BYTES_MAX: u64 = 256 << 20;
 
 /// Connect timeout. A reachable host accepts almost immediately.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Most characters of an error body shown on one line.
-const SHOWN_BODY_MAX: usize = 300;
+const ERROR_BODY_CHARS_MAX: usize = 300;
 
 /// Why a request failed.
 ///
@@ -94,13 +94,13 @@ pub(crate) enum RequestError {
     /// The cluster has no leader. Nothing changed; retry.
     #[error(
         "{base} has no cluster leader; {}",
-        .why.as_deref().unwrap_or("retry shortly, or use --stale to read its local state")
+        .detail.as_deref().unwrap_or("retry shortly, or use --stale to read its local state")
     )]
     NoLeader {
         /// The server's base URL.
         base: String,
         /// The server's explanation, if any.
-        why: Option<String>,
+        detail: Option<String>,
     },
     /// The server refused. Codes below 500 mean that nothing changed.
     #[error("{base} refused {what}: {status} {body}")]
@@ -116,7 +116,7 @@ pub(crate) enum RequestError {
     },
     /// The response does not match the API. A write may have been applied.
     #[error("unexpected response from {base} to {what} ({problem}); is this an autopilot server?")]
-    Form {
+    Malformed {
         /// The server's base URL.
         base: String,
         /// Method and path.
@@ -166,8 +166,8 @@ impl Request {
     }
 
     /// Adds a parameter without a value.
-    pub(crate) fn flag(mut self, name: &'static str, given: bool) -> Self {
-        if given {
+    pub(crate) fn flag(mut self, name: &'static str, enabled: bool) -> Self {
+        if enabled {
             self.query.push((name, None));
         }
         self
@@ -207,7 +207,7 @@ impl Request {
 
 /// An HTTP response.
 #[derive(Debug, Clone)]
-pub(crate) struct Answer {
+pub(crate) struct Response {
     /// The HTTP status.
     pub(crate) status: u16,
     /// The response body.
@@ -260,7 +260,7 @@ impl Client {
             Some(tls) => ureq::Agent::with_parts(
                 config.tls_config(tls.clone()).build(),
                 DefaultConnector::default(),
-                Named { base: base.clone(), usual: DefaultResolver::default() },
+                FixedResolver { base: base.clone(), inner: DefaultResolver::default() },
             ),
             None => config.build().into(),
         };
@@ -272,7 +272,7 @@ impl Client {
     /// # Errors
     ///
     /// As [`Client::new`].
-    pub(crate) fn elsewhere(&self, address: &str) -> Result<Self, RequestError> {
+    pub(crate) fn with_address(&self, address: &str) -> Result<Self, RequestError> {
         Self::with_access(address, self.timeout, self.access.clone())
     }
 
@@ -303,30 +303,31 @@ impl Client {
     /// # Errors
     ///
     /// Fails only if there is no response.
-    pub(crate) fn send(&self, request: &Request) -> Result<Answer, RequestError> {
+    pub(crate) fn send(&self, request: &Request) -> Result<Response, RequestError> {
         let mut request = request.clone();
         if self.stale && request.method == Method::Get {
             request = request.flag("stale", true);
         }
-        let mut sent = ureq::http::Request::builder().method(request.method.name()).uri(self.url(&request));
+        let mut builder =
+            ureq::http::Request::builder().method(request.method.name()).uri(self.url(&request));
         if let Some(token) = &self.access.token {
-            sent = sent.header(TOKEN, token.reveal());
+            builder = builder.header(TOKEN, token.reveal());
         }
         let malformed = |error: ureq::http::Error| self.failure(error.into());
-        let sent = match request.method {
-            Method::Get | Method::Delete => self.agent.run(sent.body(()).map_err(malformed)?),
+        let result = match request.method {
+            Method::Get | Method::Delete => self.agent.run(builder.body(()).map_err(malformed)?),
             Method::Put | Method::Post => {
-                self.agent.run(sent.body(request.body.as_slice()).map_err(malformed)?)
+                self.agent.run(builder.body(request.body.as_slice()).map_err(malformed)?)
             }
         };
-        let mut response = sent.map_err(|error| self.failure(error))?;
+        let mut response = result.map_err(|error| self.failure(error))?;
         let body = response
             .body_mut()
             .with_config()
-            .limit(ANSWER_BYTES_MAX)
+            .limit(RESPONSE_BYTES_MAX)
             .read_to_vec()
             .map_err(|error| self.failure(error))?;
-        Ok(Answer { status: response.status().as_u16(), body })
+        Ok(Response { status: response.status().as_u16(), body })
     }
 
     /// Sends a request with streamed request and response bodies, and returns the response body on success. Only
@@ -342,7 +343,7 @@ impl Client {
     ) -> Result<impl Read + use<>, RequestError> {
         let url = self.url(request);
         let token = self.access.token.as_ref().map(|token| token.reveal());
-        let sent = match body {
+        let result = match body {
             None => {
                 let get = self.agent.get(url).config().timeout_global(None).build();
                 token.into_iter().fold(get, |get, token| get.header(TOKEN, token)).call()
@@ -353,18 +354,18 @@ impl Client {
                 put.header("Content-Length", size).send(ureq::SendBody::from_owned_reader(body))
             }
         };
-        let mut response = sent.map_err(|error| self.failure(error))?;
+        let mut response = result.map_err(|error| self.failure(error))?;
         let status = response.status().as_u16();
         if status == 200 {
             return Ok(response.into_body().into_reader());
         }
-        let body = response.body_mut().with_config().limit(ANSWER_BYTES_MAX).read_to_vec();
+        let body = response.body_mut().with_config().limit(RESPONSE_BYTES_MAX).read_to_vec();
         let body = body.map_err(|error| self.failure(error))?;
-        Err(self.refused(request, &Answer { status, body }))
+        Err(self.refused(request, &Response { status, body }))
     }
 
     /// Builds the error for a stalled transfer.
-    pub(crate) fn silent(&self, after: Duration) -> RequestError {
+    pub(crate) fn timed_out(&self, after: Duration) -> RequestError {
         RequestError::TimedOut { base: self.base.clone(), after }
     }
 
@@ -378,27 +379,27 @@ impl Client {
     /// # Errors
     ///
     /// Fails if there is no response or the status is not 200.
-    pub(crate) fn expect(&self, request: &Request) -> Result<Vec<u8>, RequestError> {
-        let answer = self.send(request)?;
-        if answer.status == 200 { Ok(answer.body) } else { Err(self.refused(request, &answer)) }
+    pub(crate) fn fetch(&self, request: &Request) -> Result<Vec<u8>, RequestError> {
+        let response = self.send(request)?;
+        if response.status == 200 { Ok(response.body) } else { Err(self.refused(request, &response)) }
     }
 
     /// Sends a request and decodes the response as JSON.
     ///
     /// # Errors
     ///
-    /// Like [`Client::expect`], and also if the response cannot be decoded.
+    /// Like [`Client::fetch`], and also if the response cannot be decoded.
     pub(crate) fn json<T: DeserializeOwned>(&self, request: &Request) -> Result<T, RequestError> {
-        let body = self.expect(request)?;
-        self.read(request, &body)
+        let body = self.fetch(request)?;
+        self.decode(request, &body)
     }
 
     /// Decodes a response body as JSON.
     ///
     /// # Errors
     ///
-    /// [`RequestError::Form`] if decoding fails.
-    pub(crate) fn read<T: DeserializeOwned>(
+    /// [`RequestError::Malformed`] if decoding fails.
+    pub(crate) fn decode<T: DeserializeOwned>(
         &self,
         request: &Request,
         body: &[u8],
@@ -408,23 +409,23 @@ impl Client {
 
     /// Builds the error for a malformed response.
     pub(crate) fn malformed(&self, request: &Request, problem: &str) -> RequestError {
-        RequestError::Form { base: self.base.clone(), what: request.what(), problem: problem.to_owned() }
+        RequestError::Malformed { base: self.base.clone(), what: request.what(), problem: problem.to_owned() }
     }
 
     /// Builds the error for an unsuccessful status.
-    pub(crate) fn refused(&self, request: &Request, answer: &Answer) -> RequestError {
-        let text = String::from_utf8_lossy(&answer.body);
-        let text = clean(text.trim());
+    pub(crate) fn refused(&self, request: &Request, response: &Response) -> RequestError {
+        let text = String::from_utf8_lossy(&response.body);
+        let text = sanitize(text.trim());
         const NO_LEADER: &str = "no cluster leader";
-        if let Some(at) = text.to_ascii_lowercase().find(NO_LEADER).filter(|_| answer.status >= 500) {
-            let why = text[at + NO_LEADER.len()..].strip_prefix(": ").map(str::to_owned);
-            return RequestError::NoLeader { base: self.base.clone(), why };
+        if let Some(at) = text.to_ascii_lowercase().find(NO_LEADER).filter(|_| response.status >= 500) {
+            let detail = text[at + NO_LEADER.len()..].strip_prefix(": ").map(str::to_owned);
+            return RequestError::NoLeader { base: self.base.clone(), detail };
         }
         RequestError::Refused {
             base: self.base.clone(),
             what: request.what(),
-            status: answer.status,
-            body: cut(&text, SHOWN_BODY_MAX),
+            status: response.status,
+            body: truncate(&text, ERROR_BODY_CHARS_MAX),
         }
     }
 
@@ -450,14 +451,14 @@ impl Client {
             {
                 RequestError::Unreachable { base, reason: error.to_string() }
             }
-            ureq::Error::Io(error) if is_of_tls(&error) => untrusted(base, &error),
+            ureq::Error::Io(error) if is_tls_error(&error) => untrusted(base, &error),
             other => RequestError::Broken { base, reason: other.to_string() },
         }
     }
 }
 
 /// Whether the TLS handshake failed, so that no request was sent.
-fn is_of_tls(error: &io::Error) -> bool {
+fn is_tls_error(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>())
 }
 
@@ -480,12 +481,12 @@ fn untrusted(base: String, error: &io::Error) -> RequestError {
 
 /// Resolves the server's real address, regardless of the TLS server name in the URL.
 #[derive(Debug)]
-struct Named {
+struct FixedResolver {
     base: String,
-    usual: DefaultResolver,
+    inner: DefaultResolver,
 }
 
-impl Resolver for Named {
+impl Resolver for FixedResolver {
     fn resolve(
         &self,
         _: &ureq::http::Uri,
@@ -493,44 +494,44 @@ impl Resolver for Named {
         timeout: NextTimeout,
     ) -> Result<ResolvedSocketAddrs, ureq::Error> {
         let address = self.base.parse().map_err(ureq::http::Error::from)?;
-        self.usual.resolve(&address, config, timeout)
+        self.inner.resolve(&address, config, timeout)
     }
 }
 
 /// Normalizes an address to `SCHEME://HOST:PORT`. The scheme defaults to https if TLS is configured.
 fn base(text: &str, tls: bool) -> Result<String, RequestError> {
-    let wrong = |problem: String| RequestError::Address { address: text.to_owned(), problem };
+    let invalid = |problem: String| RequestError::Address { address: text.to_owned(), problem };
     // Go programs, including Consul, treat an address without a host as localhost.
     let port = plain(text).strip_prefix(':').and_then(|port| port.parse::<u16>().ok());
-    let here = port.map(|port| format!("127.0.0.1:{port}"));
-    let address = Address::parse(here.as_deref().unwrap_or(text), HTTP_PORT);
-    let address = address.map_err(|error| wrong(error.to_string()))?;
-    let (scheme, usual) = match address.scheme.as_deref() {
+    let localhost = port.map(|port| format!("127.0.0.1:{port}"));
+    let address = Address::parse(localhost.as_deref().unwrap_or(text), HTTP_PORT);
+    let address = address.map_err(|error| invalid(error.to_string()))?;
+    let (scheme, default_port) = match address.scheme.as_deref() {
         None if tls => ("https", HTTP_PORT),
         None => ("http", HTTP_PORT),
         // A URL without a port uses the scheme's default port, where a proxy may listen.
         Some("http") => ("http", 80),
         Some("https") if tls => ("https", 443),
         Some("https") => {
-            return Err(wrong("https requires a CA certificate: set --ca-file".to_owned()));
+            return Err(invalid("https requires a CA certificate: set --ca-file".to_owned()));
         }
-        Some(_) => return Err(wrong("the scheme is neither http nor https".to_owned())),
+        Some(_) => return Err(invalid("the scheme is neither http nor https".to_owned())),
     };
-    let url = format!("{scheme}://{}", address.with_port(usual));
+    let url = format!("{scheme}://{}", address.with_port(default_port));
     if url.parse::<ureq::http::Uri>().is_err() {
-        return Err(wrong("the host is malformed".to_owned()));
+        return Err(invalid("the host is malformed".to_owned()));
     }
     Ok(url)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::fake::Fake;
+    use super::super::fake::FakeServer;
     use super::*;
 
     #[test]
-    fn addresses_are_completed_or_refused() {
-        for (given, expected) in [
+    fn addresses_are_normalized_or_rejected() {
+        for (input, expected) in [
             ("127.0.0.1:8500", "http://127.0.0.1:8500"),
             ("http://localhost:8500/", "http://localhost:8500"),
             ("http://[::1]:8500", "http://[::1]:8500"),
@@ -541,7 +542,7 @@ mod tests {
             (":8501", "http://127.0.0.1:8501"),
             ("\"127.0.0.1:8500\"\r", "http://127.0.0.1:8500"),
         ] {
-            assert_eq!(base(given, false).expect("a good address"), expected);
+            assert_eq!(base(input, false).expect("a valid address"), expected);
         }
         for bad in [
             "",
@@ -569,51 +570,53 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_is_not_there_is_named() {
-        let free = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-        let address = free.local_addr().expect("an address").to_string();
-        drop(free);
+    fn unreachable_error_names_the_address() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+        let address = listener.local_addr().expect("an address").to_string();
+        drop(listener);
         let client = Client::new(&address, Duration::from_secs(5)).expect("a client");
-        let error = client.send(&Request::new(Method::Get, "/status/leader")).expect_err("nobody listens");
+        let error = client.send(&Request::new(Method::Get, "/status/leader")).expect_err("port is closed");
         assert!(matches!(error, RequestError::Unreachable { .. }), "{error:?}");
         assert!(error.to_string().contains(&address) && error.to_string().contains("--http-addr"), "{error}");
     }
 
     #[test]
-    fn a_silent_server_is_given_up() {
+    fn unresponsive_server_times_out() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = listener.local_addr().expect("an address").to_string();
         let client = Client::new(&address, Duration::from_millis(50)).expect("a client");
-        let error = client.send(&Request::new(Method::Get, "/status/leader")).expect_err("nobody answers");
+        let error =
+            client.send(&Request::new(Method::Get, "/status/leader")).expect_err("server never responds");
         assert!(matches!(error, RequestError::TimedOut { .. }), "{error:?}");
     }
 
     #[test]
-    fn an_address_that_answers_nothing_was_sent_no_change() {
+    fn connect_timeout_is_reported_as_unreachable() {
         let client = Client::new("10.0.0.1:8500", Duration::from_secs(5)).expect("a client");
         for phase in [ureq::Timeout::Resolve, ureq::Timeout::Connect] {
             let error = client.failure(ureq::Error::Timeout(phase));
             assert!(matches!(error, RequestError::Unreachable { .. }), "{error:?}");
         }
-        let sent = client.failure(ureq::Error::Timeout(ureq::Timeout::Global));
-        assert!(matches!(sent, RequestError::TimedOut { .. }), "{sent:?}");
+        let after_send = client.failure(ureq::Error::Timeout(ureq::Timeout::Global));
+        assert!(matches!(after_send, RequestError::TimedOut { .. }), "{after_send:?}");
         let connect = client.agent.config().timeouts().connect;
         assert!(connect.is_some_and(|connect| connect < client.timeout), "{connect:?}");
     }
 
     #[test]
-    fn refusals_carry_the_servers_words() {
-        let fake = Fake::start(|request| match request.target.as_str() {
+    fn errors_include_the_server_message() {
+        let fake = FakeServer::start(|request| match request.target.as_str() {
             "/v1/a" => (500, "No cluster leader".into()),
             "/v1/why" => (500, "No cluster leader: start n2".into()),
             _ => (400, "Invalid wait time\u{1b}".into()),
         });
         let client = fake.client();
-        let no_leader = client.expect(&Request::new(Method::Get, "/a")).expect_err("500");
+        let no_leader = client.fetch(&Request::new(Method::Get, "/a")).expect_err("status 500");
         assert!(matches!(no_leader, RequestError::NoLeader { .. }), "{no_leader:?}");
-        let told = client.expect(&Request::new(Method::Get, "/why")).expect_err("500").to_string();
-        assert!(told.ends_with("; start n2"), "{told}");
-        let refused = client.expect(&Request::new(Method::Get, "/b")).expect_err("400").to_string();
+        let with_detail =
+            client.fetch(&Request::new(Method::Get, "/why")).expect_err("status 500").to_string();
+        assert!(with_detail.ends_with("; start n2"), "{with_detail}");
+        let refused = client.fetch(&Request::new(Method::Get, "/b")).expect_err("status 400").to_string();
         assert!(refused.ends_with("refused GET /v1/b: 400 Invalid wait time\u{fffd}"), "{refused}");
     }
 }

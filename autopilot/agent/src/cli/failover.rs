@@ -7,7 +7,7 @@ use autopilot_operator::api::Member;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
-use super::client::{Answer, Client, Method, Request, RequestError};
+use super::client::{Client, Method, Request, RequestError, Response};
 
 /// Clones share one list of servers, and the choice among them.
 #[derive(Clone)]
@@ -26,12 +26,12 @@ impl Failover {
     pub(super) fn new(client: Client) -> Self {
         let servers = Servers { clients: vec![client], current: 0, addresses: BTreeMap::new() };
         let failover = Self(Arc::new(Mutex::new(servers)));
-        failover.learn();
+        failover.refresh();
         failover
     }
 
     /// Updates the addresses. After a failure the known ones stay.
-    pub(super) fn learn(&self) {
+    pub(super) fn refresh(&self) {
         let Ok(mut members) = self.json::<Vec<Member>>(&Request::new(Method::Get, "/agent/members")) else {
             return;
         };
@@ -42,7 +42,7 @@ impl Failover {
         let addresses: Vec<_> = members.iter().filter_map(address).collect();
         let servers = &mut *self.0.lock();
         let (first, in_use) = (servers.clients[0].clone(), servers.clients[servers.current].clone());
-        let others = addresses.iter().filter_map(|(_, address)| first.elsewhere(address).ok());
+        let others = addresses.iter().filter_map(|(_, address)| first.with_address(address).ok());
         // A server that has just started with an empty disk knows no others yet.
         if addresses.len() > 1 || servers.addresses.len() <= 1 {
             let others = others.filter(|other| other.base() != first.base());
@@ -68,12 +68,16 @@ impl Failover {
         servers.clients[servers.current].clone()
     }
 
-    /// Sends a request once, and returns a response with status 200 or `also`. After a failure that another server
-    /// might not have, the next request goes to the next server.
-    pub(super) fn send(&self, request: &Request, also: Option<u16>) -> Result<Answer, RequestError> {
+    /// Sends a request once, and returns a response with status 200 or `accepted_status`. After a failure that
+    /// another server might not have, the next request goes to the next server.
+    pub(super) fn send(
+        &self,
+        request: &Request,
+        accepted_status: Option<u16>,
+    ) -> Result<Response, RequestError> {
         let client = self.client();
         let response = client.send(request).and_then(|response| match response.status {
-            status if status == 200 || Some(status) == also => Ok(response),
+            status if status == 200 || Some(status) == accepted_status => Ok(response),
             _ => Err(client.refused(request, &response)),
         });
         let servers = &mut *self.0.lock();
@@ -88,15 +92,15 @@ impl Failover {
 
     pub(super) fn json<T: DeserializeOwned>(&self, request: &Request) -> Result<T, RequestError> {
         let response = self.send(request, None)?;
-        self.read(request, &response)
+        self.decode(request, &response)
     }
 
-    pub(super) fn read<T: DeserializeOwned>(
+    pub(super) fn decode<T: DeserializeOwned>(
         &self,
         request: &Request,
-        response: &Answer,
+        response: &Response,
     ) -> Result<T, RequestError> {
-        self.client().read(request, &response.body)
+        self.client().decode(request, &response.body)
     }
 }
 
@@ -106,7 +110,7 @@ pub(super) fn is_final(error: &RequestError) -> bool {
         RequestError::Refused { status: 408 | 429, .. } => false,
         // Consul's status for this mistake is 500.
         RequestError::Refused { body, .. } if body.starts_with("Invalid Session TTL") => true,
-        RequestError::Refused { status: 400..=499 | 501, .. } | RequestError::Form { .. } => true,
+        RequestError::Refused { status: 400..=499 | 501, .. } | RequestError::Malformed { .. } => true,
         _ => false,
     }
 }

@@ -7,38 +7,38 @@ use std::time::Duration;
 
 use super::client::Client;
 
-/// A request as the fake server saw it.
+/// A request that the fake server received.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Seen {
+pub(crate) struct ReceivedRequest {
     pub(crate) method: String,
     /// Path and query as sent.
     pub(crate) target: String,
     pub(crate) body: Vec<u8>,
 }
 
-/// The fake server; it lives as long as the test's process.
-pub(crate) struct Fake {
+/// The fake server. It runs until the test process exits.
+pub(crate) struct FakeServer {
     address: SocketAddr,
-    seen: Arc<Mutex<Vec<Seen>>>,
+    received: Arc<Mutex<Vec<ReceivedRequest>>>,
 }
 
-impl Fake {
-    /// Listens on a free port and answers with status and body.
-    pub(crate) fn start(answer: impl Fn(&Seen) -> (u16, String) + Send + 'static) -> Self {
+impl FakeServer {
+    /// Listens on a free port, and responds with the status and body that `handler` returns.
+    pub(crate) fn start(handler: impl Fn(&ReceivedRequest) -> (u16, String) + Send + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port on loopback");
         let address = listener.local_addr().expect("the port just bound");
-        let seen = Arc::new(Mutex::new(Vec::new()));
-        let log = Arc::clone(&seen);
+        let received = Arc::new(Mutex::new(Vec::new()));
+        let log = Arc::clone(&received);
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                if let Some(request) = read(&stream) {
-                    log.lock().expect("no test panics while holding it").push(request.clone());
-                    let (status, body) = answer(&request);
-                    write(&stream, status, &body);
+                if let Some(request) = read_request(&stream) {
+                    log.lock().expect("the mutex is not poisoned").push(request.clone());
+                    let (status, body) = handler(&request);
+                    write_response(&stream, status, &body);
                 }
             }
         });
-        Self { address, seen }
+        Self { address, received }
     }
 
     pub(crate) fn address(&self) -> String {
@@ -46,22 +46,22 @@ impl Fake {
     }
 
     pub(crate) fn client(&self) -> Client {
-        Client::new(&self.address(), Duration::from_secs(10)).expect("a loopback address is good")
+        Client::new(&self.address(), Duration::from_secs(10)).expect("a valid loopback address")
     }
 
     /// All requests so far, as `METHOD target`.
     pub(crate) fn requests(&self) -> Vec<String> {
-        let seen = self.seen.lock().expect("no test panics while holding it");
-        seen.iter().map(|request| format!("{} {}", request.method, request.target)).collect()
+        let received = self.received.lock().expect("the mutex is not poisoned");
+        received.iter().map(|request| format!("{} {}", request.method, request.target)).collect()
     }
 
     /// The body of the last request.
     pub(crate) fn last_body(&self) -> Vec<u8> {
-        self.seen.lock().expect("no test panics while holding it").last().expect("a request").body.clone()
+        self.received.lock().expect("the mutex is not poisoned").last().expect("a request").body.clone()
     }
 }
 
-fn read(stream: &TcpStream) -> Option<Seen> {
+fn read_request(stream: &TcpStream) -> Option<ReceivedRequest> {
     let mut reader = BufReader::new(stream);
     let mut line = String::new();
     reader.read_line(&mut line).ok()?;
@@ -78,10 +78,10 @@ fn read(stream: &TcpStream) -> Option<Seen> {
     }
     let mut body = vec![0; length];
     reader.read_exact(&mut body).ok()?;
-    Some(Seen { method, target, body })
+    Some(ReceivedRequest { method, target, body })
 }
 
-fn write(mut stream: &TcpStream, status: u16, body: &str) {
+fn write_response(mut stream: &TcpStream, status: u16, body: &str) {
     let head = format!("HTTP/1.1 {status} X\r\nContent-Length: {}\r\nConnection: close\r\n\r\n", body.len());
     // Some tests disconnect on purpose.
     let _ = stream.write_all(head.as_bytes()).and_then(|()| stream.write_all(body.as_bytes()));

@@ -1,10 +1,10 @@
 //! `keygen`: generates a gossip key.
 
-use super::outcome::{Outcome, VerbError};
+use super::outcome::{CommandError, Outcome};
 
 /// Runs `keygen`.
-pub(crate) fn run() -> Result<Outcome, VerbError> {
-    autopilot_node::gossip::generate_key().map(Outcome::line).ok_or(VerbError::NoRandom)
+pub(crate) fn run() -> Result<Outcome, CommandError> {
+    autopilot_node::gossip::generate_key().map(Outcome::line).ok_or(CommandError::NoRandom)
 }
 
 #[cfg(test)]
@@ -12,10 +12,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_key_is_new_and_can_be_read() {
-        let [one, other] = [(); 2].map(|()| String::from_utf8(run().expect("a key").out).expect("text"));
-        autopilot_node::Setup::from_settings(&serde_json::json!({ "gossip": { "keys": [one.trim()] } }))
+    fn generated_keys_are_valid_and_distinct() {
+        let [first, second] =
+            [(); 2].map(|()| String::from_utf8(run().expect("a key").out).expect("valid UTF-8"));
+        autopilot_node::Setup::from_settings(&serde_json::json!({ "gossip": { "keys": [first.trim()] } }))
             .expect("a key");
-        assert_ne!(one, other);
+        assert_ne!(first, second);
     }
 }

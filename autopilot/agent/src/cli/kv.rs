@@ -8,10 +8,10 @@ use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
 
 use super::kv_json::{self, ExportArgs, ImportArgs};
-use super::render::{clean, json};
-use crate::cli::args::{AskArgs, ClientArgs};
+use super::render::{json, sanitize};
+use crate::cli::args::{ClientArgs, CommonArgs};
 use crate::cli::client::{Client, Method, Request};
-use crate::cli::outcome::{Format, Outcome, VerbError};
+use crate::cli::outcome::{CommandError, Format, Outcome};
 use crate::http::entry::KvEntry;
 
 /// Limit for a value read from a file or standard input. Servers reject values above 512 KiB, so reading much more
@@ -20,7 +20,7 @@ const VALUE_BYTES_MAX: u64 = 8 << 20;
 
 /// `kv`.
 #[derive(Debug, Clone, Subcommand)]
-pub(crate) enum KvVerb {
+pub(crate) enum KvCommand {
     /// Read a key, or all keys with a prefix
     Get(GetArgs),
     /// Write a value
@@ -55,7 +55,7 @@ pub(crate) struct GetArgs {
     #[arg(long, conflicts_with = "keys")]
     base64: bool,
     #[command(flatten)]
-    ask: AskArgs,
+    common: CommonArgs,
 }
 
 /// Arguments of `kv put`.
@@ -113,16 +113,16 @@ pub(crate) struct CompareArgs {
 }
 
 /// Runs a `kv` subcommand.
-pub(crate) fn run(verb: &KvVerb) -> Result<Outcome, VerbError> {
-    match verb {
-        KvVerb::Get(args) => get(&args.ask.client()?, args, io::stdout().is_terminal()),
-        KvVerb::Put(args) => {
+pub(crate) fn run(command: &KvCommand) -> Result<Outcome, CommandError> {
+    match command {
+        KvCommand::Get(args) => get(&args.common.client()?, args, io::stdout().is_terminal()),
+        KvCommand::Put(args) => {
             let value = value(args, &mut io::stdin().lock())?;
             put(&args.client.client()?, args, value)
         }
-        KvVerb::Delete(args) => delete(&args.client.client()?, args),
-        KvVerb::Export(args) => kv_json::export(args),
-        KvVerb::Import(args) => kv_json::import(args),
+        KvCommand::Delete(args) => delete(&args.client.client()?, args),
+        KvCommand::Export(args) => kv_json::export(args),
+        KvCommand::Import(args) => kv_json::import(args),
     }
 }
 
@@ -132,32 +132,32 @@ pub(super) fn path(key: &str) -> String {
 }
 
 /// Control characters in keys are replaced only on a terminal.
-fn get(client: &Client, args: &GetArgs, terminal: bool) -> Result<Outcome, VerbError> {
-    let name = |key: &str| if terminal { clean(key) } else { key.to_owned() };
-    let cut = args.keys && !args.recurse && !args.separator.is_empty();
-    let separator = cut.then_some(args.separator.as_str());
+fn get(client: &Client, args: &GetArgs, terminal: bool) -> Result<Outcome, CommandError> {
+    let name = |key: &str| if terminal { sanitize(key) } else { key.to_owned() };
+    let use_separator = args.keys && !args.recurse && !args.separator.is_empty();
+    let separator = use_separator.then_some(args.separator.as_str());
     let request = Request::new(Method::Get, path(&args.key))
         .flag("recurse", args.recurse && !args.keys)
         .flag("keys", args.keys)
         .parameter("separator", separator);
-    let answer = client.send(&request)?;
-    match answer.status {
+    let response = client.send(&request)?;
+    match response.status {
         200 => {}
         // An empty listing is a success; a missing single key is an error.
-        404 if (args.recurse || args.keys) && answer.body.is_empty() => {
-            return Ok(Outcome::text(if args.ask.format() == Format::Json { "[]\n" } else { "" }));
+        404 if (args.recurse || args.keys) && response.body.is_empty() => {
+            return Ok(Outcome::text(if args.common.format() == Format::Json { "[]\n" } else { "" }));
         }
-        404 if answer.body.is_empty() => return Err(VerbError::NoKey(args.key.clone())),
-        _ => return Err(client.refused(&request, &answer).into()),
+        404 if response.body.is_empty() => return Err(CommandError::NoKey(args.key.clone())),
+        _ => return Err(client.refused(&request, &response).into()),
     }
-    if args.ask.format() == Format::Json {
-        return Ok(Outcome::text(json(&answer.body)));
+    if args.common.format() == Format::Json {
+        return Ok(Outcome::text(json(&response.body)));
     }
     if args.keys {
-        let keys: Vec<String> = client.read(&request, &answer.body)?;
+        let keys: Vec<String> = client.decode(&request, &response.body)?;
         return Ok(Outcome::text(keys.iter().map(|key| name(key) + "\n").collect::<String>()));
     }
-    let entries: Vec<KvEntry> = client.read(&request, &answer.body)?;
+    let entries: Vec<KvEntry> = client.decode(&request, &response.body)?;
     let mut out = Vec::new();
     for (position, entry) in entries.iter().enumerate() {
         if args.detailed {
@@ -169,7 +169,7 @@ fn get(client: &Client, args: &GetArgs, terminal: bool) -> Result<Outcome, VerbE
             if args.recurse {
                 write!(out, "{}:", name(&entry.key)).expect("writing to memory cannot fail");
             }
-            out.extend(shown(entry, args.base64)?);
+            out.extend(value_bytes(entry, args.base64)?);
             out.push(b'\n');
         }
     }
@@ -177,25 +177,25 @@ fn get(client: &Client, args: &GetArgs, terminal: bool) -> Result<Outcome, VerbE
 }
 
 /// Returns the decoded value, or its base64 form.
-fn shown(entry: &KvEntry, base64: bool) -> Result<Vec<u8>, VerbError> {
+fn value_bytes(entry: &KvEntry, base64: bool) -> Result<Vec<u8>, CommandError> {
     let encoded = entry.value.as_deref().unwrap_or("");
     if base64 {
         return Ok(encoded.as_bytes().to_vec());
     }
-    STANDARD.decode(encoded).map_err(|error| VerbError::Base64 {
+    STANDARD.decode(encoded).map_err(|error| CommandError::Base64 {
         what: format!("the value that the server sent for {:?}", entry.key),
         problem: error.to_string(),
     })
 }
 
 /// Formats a key with its metadata. The value comes last because it may contain any bytes.
-fn detailed(entry: &KvEntry, base64: bool) -> Result<Vec<u8>, VerbError> {
+fn detailed(entry: &KvEntry, base64: bool) -> Result<Vec<u8>, CommandError> {
     let session = if entry.session.is_empty() { "-" } else { &entry.session };
     let mut out = Vec::new();
     for (name, text) in [
         ("CreateIndex", entry.create_index.to_string().as_str()),
         ("Flags", &entry.flags.to_string()),
-        ("Key", &clean(&entry.key)),
+        ("Key", &sanitize(&entry.key)),
         ("LockIndex", &entry.lock_index.to_string()),
         ("ModifyIndex", &entry.modify_index.to_string()),
         ("Session", session),
@@ -204,29 +204,29 @@ fn detailed(entry: &KvEntry, base64: bool) -> Result<Vec<u8>, VerbError> {
         let end = if name == "Value" { "" } else { "\n" };
         write!(out, "{name:<17}{text}{end}").expect("writing to memory cannot fail");
     }
-    out.extend(shown(entry, base64)?);
+    out.extend(value_bytes(entry, base64)?);
     out.push(b'\n');
     Ok(out)
 }
 
-fn value(args: &PutArgs, stdin: &mut dyn Read) -> Result<Vec<u8>, VerbError> {
+fn value(args: &PutArgs, stdin: &mut dyn Read) -> Result<Vec<u8>, CommandError> {
     let (what, value) = if args.value == "-" {
-        ("standard input".to_owned(), limited(stdin))
+        ("standard input".to_owned(), read_limited(stdin))
     } else if let Some(file) = args.value.strip_prefix('@') {
-        (file.to_owned(), std::fs::File::open(file).and_then(|mut file| limited(&mut file)))
+        (file.to_owned(), std::fs::File::open(file).and_then(|mut file| read_limited(&mut file)))
     } else {
         ("the value".to_owned(), Ok(args.value.clone().into_bytes()))
     };
-    let value = value.map_err(|error| VerbError::Input { what: what.clone(), error })?;
+    let value = value.map_err(|error| CommandError::Input { what: what.clone(), error })?;
     if !args.base64 {
         return Ok(value);
     }
     STANDARD
         .decode(value.trim_ascii())
-        .map_err(|error| VerbError::Base64 { what, problem: error.to_string() })
+        .map_err(|error| CommandError::Base64 { what, problem: error.to_string() })
 }
 
-fn limited(source: &mut dyn Read) -> io::Result<Vec<u8>> {
+fn read_limited(source: &mut dyn Read) -> io::Result<Vec<u8>> {
     let mut value = Vec::new();
     source.take(VALUE_BYTES_MAX + 1).read_to_end(&mut value)?;
     if value.len() as u64 > VALUE_BYTES_MAX {
@@ -235,37 +235,37 @@ fn limited(source: &mut dyn Read) -> io::Result<Vec<u8>> {
     Ok(value)
 }
 
-fn put(client: &Client, args: &PutArgs, value: Vec<u8>) -> Result<Outcome, VerbError> {
+fn put(client: &Client, args: &PutArgs, value: Vec<u8>) -> Result<Outcome, CommandError> {
     let request = Request::new(Method::Put, path(&args.key))
         .parameter("flags", args.flags)
         .parameter("cas", args.compare.modify_index)
         .parameter(if args.acquire { "acquire" } else { "release" }, args.session.as_ref())
         .body(value);
-    let key = clean(&args.key);
+    let key = sanitize(&args.key);
     match client.json(&request)? {
         true if args.acquire => Ok(Outcome::line(format!("Success! Lock acquired on: {key}"))),
         true if args.release => Ok(Outcome::line(format!("Success! Lock released on: {key}"))),
-        false if args.acquire => Err(VerbError::Stopped(format!(
+        false if args.acquire => Err(CommandError::Stopped(format!(
             "did not acquire {key:?}: another session holds it, or its lock delay has not passed"
         ))),
         false if args.release => {
-            Err(VerbError::Stopped(format!("did not release {key:?}: the session does not hold it")))
+            Err(CommandError::Stopped(format!("did not release {key:?}: the session does not hold it")))
         }
-        true => Ok(Outcome::line(format!("Success! Data written to: {}", clean(&args.key)))),
-        false => Err(VerbError::KeyChanged { verb: "write", key: args.key.clone() }),
+        true => Ok(Outcome::line(format!("Success! Data written to: {}", sanitize(&args.key)))),
+        false => Err(CommandError::KeyChanged { verb: "write", key: args.key.clone() }),
     }
 }
 
-fn delete(client: &Client, args: &DeleteArgs) -> Result<Outcome, VerbError> {
+fn delete(client: &Client, args: &DeleteArgs) -> Result<Outcome, CommandError> {
     let request = Request::new(Method::Delete, path(&args.key))
         .flag("recurse", args.recurse)
         .parameter("cas", args.compare.modify_index);
     match client.json(&request)? {
         true if args.recurse => {
-            Ok(Outcome::line(format!("Success! Deleted keys with prefix: {}", clean(&args.key))))
+            Ok(Outcome::line(format!("Success! Deleted keys with prefix: {}", sanitize(&args.key))))
         }
-        true => Ok(Outcome::line(format!("Success! Deleted key: {}", clean(&args.key)))),
-        false => Err(VerbError::KeyChanged { verb: "delete", key: args.key.clone() }),
+        true => Ok(Outcome::line(format!("Success! Deleted key: {}", sanitize(&args.key)))),
+        false => Err(CommandError::KeyChanged { verb: "delete", key: args.key.clone() }),
     }
 }
 

@@ -12,10 +12,10 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::render::{clean, cut};
+use super::render::{sanitize, truncate};
 use crate::cli::args::ClientArgs;
 use crate::cli::client::{Client, Method, Request, RequestError};
-use crate::cli::outcome::{Outcome, VerbError};
+use crate::cli::outcome::{CommandError, Outcome};
 use crate::http::entry::KvEntry;
 use crate::kv::command::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
@@ -79,18 +79,18 @@ struct Imported {
 }
 
 /// Runs `kv export`.
-pub(crate) fn export(args: &ExportArgs) -> Result<Outcome, VerbError> {
+pub(crate) fn export(args: &ExportArgs) -> Result<Outcome, CommandError> {
     export_from(&args.client.client()?, &args.prefix)
 }
 
-fn export_from(client: &Client, prefix: &str) -> Result<Outcome, VerbError> {
+fn export_from(client: &Client, prefix: &str) -> Result<Outcome, CommandError> {
     let path = format!("/kv/{}", encode(prefix.trim_start_matches('/'), "/"));
     let request = Request::new(Method::Get, path).flag("recurse", true);
-    let answer = client.send(&request)?;
-    let entries: Vec<KvEntry> = match answer.status {
-        200 => client.read(&request, &answer.body)?,
-        404 if answer.body.is_empty() => Vec::new(),
-        _ => return Err(client.refused(&request, &answer).into()),
+    let response = client.send(&request)?;
+    let entries: Vec<KvEntry> = match response.status {
+        200 => client.decode(&request, &response.body)?,
+        404 if response.body.is_empty() => Vec::new(),
+        _ => return Err(client.refused(&request, &response).into()),
     };
     let exported = |entry: KvEntry| Exported {
         key: entry.key,
@@ -107,15 +107,15 @@ fn export_from(client: &Client, prefix: &str) -> Result<Outcome, VerbError> {
 }
 
 /// Runs `kv import`.
-pub(crate) fn import(args: &ImportArgs) -> Result<Outcome, VerbError> {
+pub(crate) fn import(args: &ImportArgs) -> Result<Outcome, CommandError> {
     let (what, data) = match args.data.strip_prefix('@') {
         Some(file) => (file, autopilot_operator::typed::read_text(file)),
         None if args.data == "-" => ("standard input", io::read_to_string(io::stdin().lock().by_ref())),
         None => ("the data", Ok(args.data.clone())),
     };
-    let data = data.map_err(|error| VerbError::Input { what: what.to_owned(), error })?;
+    let data = data.map_err(|error| CommandError::Input { what: what.to_owned(), error })?;
     let entries = parse(&data, &args.prefix)
-        .map_err(|error| VerbError::Input { what: what.to_owned(), error: io::Error::other(error) })?;
+        .map_err(|error| CommandError::Input { what: what.to_owned(), error: io::Error::other(error) })?;
     Ok(import_into(&args.client.client()?, &entries))
 }
 
@@ -127,25 +127,25 @@ fn parse(data: &str, prefix: &str) -> Result<Vec<Exported>, String> {
     let prefix = prefix.trim_matches('/');
     let check = |(at, entry): (usize, Imported)| {
         let Imported { key, flags, value, namespace, partition, .. } = entry;
-        let wrong = |problem: String| {
-            format!("entry {} ({:?}) {problem}; nothing was imported", at + 1, cut(&key, 80))
+        let invalid = |problem: String| {
+            format!("entry {} ({:?}) {problem}; nothing was imported", at + 1, truncate(&key, 80))
         };
         if let Some(scope) =
             [namespace, partition].iter().find(|scope| !["", "default"].contains(&scope.as_str()))
         {
-            return Err(wrong(format!(
+            return Err(invalid(format!(
                 "is in namespace or partition {scope:?}, but these are not supported"
             )));
         }
         let joined =
             if prefix.is_empty() { key.clone() } else { format!("{prefix}/{}", key.trim_start_matches('/')) };
         if key.is_empty() || joined.len() > KEY_BYTES_MAX {
-            return Err(wrong(format!("needs a key of 1 to {KEY_BYTES_MAX} bytes")));
+            return Err(invalid(format!("needs a key of 1 to {KEY_BYTES_MAX} bytes")));
         }
         let bytes = BASE64_STANDARD.decode(value.as_deref().unwrap_or_default());
-        match bytes.map_err(|error| wrong(format!("has a value that is not base64: {error}")))?.len() {
+        match bytes.map_err(|error| invalid(format!("has a value that is not base64: {error}")))?.len() {
             size if size > VALUE_BYTES_MAX => {
-                Err(wrong(format!("has {size} bytes, the limit is {VALUE_BYTES_MAX}")))
+                Err(invalid(format!("has {size} bytes, the limit is {VALUE_BYTES_MAX}")))
             }
             _ => Ok(Exported { key: joined, flags, value }),
         }
@@ -182,10 +182,10 @@ fn import_into(client: &Client, entries: &[Exported]) -> Outcome {
     let mut rest = entries;
     while !rest.is_empty() {
         let (count, body) = batch(rest);
-        if let Err(error) = client.expect(&Request::new(Method::Put, "/txn").body(body)) {
+        if let Err(error) = client.fetch(&Request::new(Method::Put, "/txn").body(body)) {
             let done = entries.len() - rest.len();
             let (first, last) = (&rest[0].key, &rest[count - 1].key);
-            let unknown = match &error {
+            let outcome_unknown = match &error {
                 RequestError::TimedOut { .. } | RequestError::Broken { .. } => true,
                 // 502 and 504 come from a proxy, which does not know the outcome.
                 RequestError::Refused { status, body, .. } => {
@@ -193,15 +193,16 @@ fn import_into(client: &Client, entries: &[Exported]) -> Outcome {
                 }
                 _ => false,
             };
-            let doubt = if unknown { "may have been written (all or none)" } else { "were not written" };
-            let complaint = format!(
-                "Error: {error}\n{done} of {} keys imported; {first:?} to {last:?} {doubt}, and no later key was sent; \
+            let status_text =
+                if outcome_unknown { "may have been written (all or none)" } else { "were not written" };
+            let stderr = format!(
+                "Error: {error}\n{done} of {} keys imported; {first:?} to {last:?} {status_text}, and no later key was sent; \
                  it is safe to run the command again",
                 entries.len()
             );
-            return Outcome::text(out).with_note(Some(complaint)).with_code(1);
+            return Outcome::text(out).with_note(Some(stderr)).with_code(1);
         }
-        out.extend(rest[..count].iter().map(|entry| format!("Imported: {}\n", clean(&entry.key))));
+        out.extend(rest[..count].iter().map(|entry| format!("Imported: {}\n", sanitize(&entry.key))));
         rest = &rest[count..];
     }
     Outcome::text(out)
@@ -209,56 +210,56 @@ fn import_into(client: &Client, entries: &[Exported]) -> Outcome {
 
 #[cfg(test)]
 mod tests {
-    use super::super::fake::Fake;
+    use super::super::fake::FakeServer;
     use super::*;
 
     fn entries(count: usize, bytes: usize) -> Vec<Exported> {
         let value = Some("A".repeat(bytes));
-        let one = |at| Exported { key: format!("k{at:03}"), flags: 7, value: value.clone() };
-        (0..count).map(one).collect()
+        let entry_at = |at| Exported { key: format!("k{at:03}"), flags: 7, value: value.clone() };
+        (0..count).map(entry_at).collect()
     }
 
     #[test]
-    fn keys_are_printed_as_consul_does_and_read_again() {
-        let fake = Fake::start(|request| match request.target.as_str() {
+    fn export_matches_consul_and_round_trips() {
+        let fake = FakeServer::start(|request| match request.target.as_str() {
             "/v1/kv/a%20b/?recurse" => {
                 (200, r#"[{"Key":"a b/c","Value":"MQ==","Flags":7},{"Key":"a b/d","Value":null}]"#.into())
             }
             _ => (404, String::new()),
         });
-        let outcome = export_from(&fake.client(), "/a b/").expect("an answer");
-        let text = String::from_utf8(outcome.out).expect("text");
+        let outcome = export_from(&fake.client(), "/a b/").expect("a response");
+        let text = String::from_utf8(outcome.out).expect("valid UTF-8");
         assert!(
             text.starts_with(
                 "[\n\t{\n\t\t\"key\": \"a b/c\",\n\t\t\"flags\": 7,\n\t\t\"value\": \"MQ==\"\n\t},"
             ),
             "{text}"
         );
-        let read = parse(&text, "x/").expect("its own words");
-        assert_eq!(read.iter().map(|entry| entry.key.as_str()).collect::<Vec<_>>(), ["x/a b/c", "x/a b/d"]);
-        assert_eq!(export_from(&fake.client(), "none").expect("an answer").out, b"[]\n");
+        let parsed = parse(&text, "x/").expect("exported JSON parses");
+        assert_eq!(parsed.iter().map(|entry| entry.key.as_str()).collect::<Vec<_>>(), ["x/a b/c", "x/a b/d"]);
+        assert_eq!(export_from(&fake.client(), "none").expect("a response").out, b"[]\n");
     }
 
     #[test]
-    fn what_cannot_be_read_is_refused_as_a_whole() {
+    fn one_invalid_entry_rejects_the_import() {
         assert!(parse(r#"[{"key":"a"},{"value":"x"}]"#, "").is_err());
         assert!(parse(r#"[{"key":"a","namespace":"team"}]"#, "").is_err_and(|error| error.contains("team")));
         assert!(parse(r#"[{"key":"a","namespace":"default","value":null}]"#, "").is_ok());
         let large =
             format!(r#""key":"b","value":"{}""#, BASE64_STANDARD.encode(vec![0; VALUE_BYTES_MAX + 1]));
-        for (entry, why) in [
+        for (entry, expected) in [
             (r#""key":"b","val":"MQ==""#, "unknown field `val`"),
             (r#""key":"b","value":"plain text""#, "entry 2 (\"b\") has a value that is not base64"),
             (r#""key":"""#, "needs a key"),
             (&large, "the limit is"),
         ] {
-            let error = parse(&format!(r#"[{{"key":"a"}},{{{entry}}}]"#), "").expect_err(why);
-            assert!(error.contains(why), "{error}");
+            let error = parse(&format!(r#"[{{"key":"a"}},{{{entry}}}]"#), "").expect_err(expected);
+            assert!(error.contains(expected), "{error}");
         }
     }
 
     #[test]
-    fn the_output_of_the_http_api_is_imported_below_a_prefix() {
+    fn http_api_output_imports_under_prefix() {
         let data = "\u{feff}[{\"Key\":\"a/\",\"Value\":\"MQ==\",\"Flags\":7,\"ModifyIndex\":3}]";
         let expected = Exported { key: "x/a/".to_owned(), flags: 7, value: Some("MQ==".to_owned()) };
         for prefix in ["x", "x/", "/x", "/x/"] {
@@ -267,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_keep_within_what_servers_take() {
+    fn batches_respect_server_limits() {
         assert_eq!(batch(&entries(300, 1)).0, BATCH_MAX);
         let (count, body) = batch(&entries(9, 300_000));
         assert!(count == 3 && body.len() < BATCH_BYTES_MAX, "{count} keys in {} bytes", body.len());
@@ -275,18 +276,19 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_says_what_is_written() {
-        let fake = Fake::start(|request| match request.body.windows(6).any(|part| part == b"\"k128\"") {
-            true => (400, "the key is too long".into()),
-            false => (200, "{}".into()),
-        });
+    fn failed_import_reports_written_keys() {
+        let fake =
+            FakeServer::start(|request| match request.body.windows(6).any(|part| part == b"\"k128\"") {
+                true => (400, "the key is too long".into()),
+                false => (200, "{}".into()),
+            });
         let outcome = import_into(&fake.client(), &entries(300, 1));
         assert_eq!(outcome.code, 1);
-        assert_eq!(String::from_utf8(outcome.out).expect("text").lines().count(), 128);
-        let complaint = outcome.complaint.expect("a complaint");
+        assert_eq!(String::from_utf8(outcome.out).expect("valid UTF-8").lines().count(), 128);
+        let stderr = outcome.stderr.expect("an error message");
         assert!(
-            complaint.contains("128 of 300 keys imported; \"k128\" to \"k255\" were not written"),
-            "{complaint}"
+            stderr.contains("128 of 300 keys imported; \"k128\" to \"k255\" were not written"),
+            "{stderr}"
         );
         assert_eq!(fake.requests(), ["PUT /v1/txn", "PUT /v1/txn"]);
     }

@@ -2,42 +2,50 @@
 
 use clap::Parser;
 
-use super::super::fake::Fake;
+use super::super::fake::FakeServer;
 use super::*;
 
 #[derive(Debug, Parser)]
-struct Line {
+struct TestCli {
     #[command(subcommand)]
-    verb: KvVerb,
+    command: KvCommand,
 }
 
 /// Runs a command line against a server with a fixed response, and also returns the requests it received.
-fn check(line: &[&str], status: u16, body: &'static str) -> (Result<Outcome, VerbError>, Vec<String>, Fake) {
-    let fake = Fake::start(move |_| (status, body.into()));
-    let Line { verb } = Line::try_parse_from([&["kv"], line].concat()).expect("a good command line");
+fn check(
+    line: &[&str],
+    status: u16,
+    body: &'static str,
+) -> (Result<Outcome, CommandError>, Vec<String>, FakeServer) {
+    let fake = FakeServer::start(move |_| (status, body.into()));
+    let TestCli { command } =
+        TestCli::try_parse_from([&["kv"], line].concat()).expect("a valid command line");
     let client = fake.client();
-    let outcome = match &verb {
-        KvVerb::Get(args) => get(&client, args, false),
-        KvVerb::Put(args) => value(args, &mut &b"from stdin"[..]).and_then(|value| put(&client, args, value)),
-        KvVerb::Delete(args) => delete(&client, args),
-        KvVerb::Export(_) | KvVerb::Import(_) => unreachable!("tested where they are"),
+    let outcome = match &command {
+        KvCommand::Get(args) => get(&client, args, false),
+        KvCommand::Put(args) => {
+            value(args, &mut &b"from stdin"[..]).and_then(|value| put(&client, args, value))
+        }
+        KvCommand::Delete(args) => delete(&client, args),
+        KvCommand::Export(_) | KvCommand::Import(_) => unreachable!("covered by the tests in kv_json"),
     };
     let requests = fake.requests();
     (outcome, requests, fake)
 }
 
 fn text(line: &[&str], body: &'static str) -> String {
-    String::from_utf8(check(line, 200, body).0.expect("an answer").out).expect("text")
+    String::from_utf8(check(line, 200, body).0.expect("a response").out).expect("valid UTF-8")
 }
 
-const ONE: &str = r#"[{"LockIndex":0,"Key":"a","Flags":7,"Value":"eHl6","CreateIndex":3,"ModifyIndex":5}]"#;
-const TWO: &str = r#"[{"Key":"a","Value":"eHl6"},{"Key":"a/b","Value":null}]"#;
+const ONE_ENTRY: &str =
+    r#"[{"LockIndex":0,"Key":"a","Flags":7,"Value":"eHl6","CreateIndex":3,"ModifyIndex":5}]"#;
+const TWO_ENTRIES: &str = r#"[{"Key":"a","Value":"eHl6"},{"Key":"a/b","Value":null}]"#;
 
 #[test]
 fn get_prints_the_value() {
-    assert_eq!(text(&["get", "a"], ONE), "xyz\n");
-    assert_eq!(text(&["get", "a", "--base64"], ONE), "eHl6\n");
-    let (_, requests, _) = check(&["get", "/a b/c"], 200, ONE);
+    assert_eq!(text(&["get", "a"], ONE_ENTRY), "xyz\n");
+    assert_eq!(text(&["get", "a", "--base64"], ONE_ENTRY), "eHl6\n");
+    let (_, requests, _) = check(&["get", "/a b/c"], 200, ONE_ENTRY);
     assert_eq!(requests, ["GET /v1/kv/a%20b/c"]);
 }
 
@@ -52,12 +60,12 @@ ModifyIndex      5
 Session          -
 Value            xyz
 ";
-    assert_eq!(text(&["get", "--detailed", "a"], ONE), expected);
+    assert_eq!(text(&["get", "--detailed", "a"], ONE_ENTRY), expected);
 }
 
 #[test]
-fn get_below_a_prefix() {
-    assert_eq!(text(&["get", "--recurse", "a"], TWO), "a:xyz\na/b:\n");
+fn get_lists_keys_by_prefix() {
+    assert_eq!(text(&["get", "--recurse", "a"], TWO_ENTRIES), "a:xyz\na/b:\n");
     assert_eq!(text(&["get", "--keys", "a"], r#"["a","a/"]"#), "a\na/\n");
     assert_eq!(check(&["get", "--keys"], 200, "[]").1, ["GET /v1/kv/?keys&separator=%2F"]);
     assert_eq!(check(&["get", "--keys", "--separator="], 200, "[]").1, ["GET /v1/kv/?keys"]);
@@ -65,30 +73,32 @@ fn get_below_a_prefix() {
 }
 
 #[test]
-fn keys_cannot_move_the_cursor_and_are_whole_everywhere_else() {
+fn control_characters_are_replaced_only_on_terminals() {
     let key = "a\u{1b}[2J";
     for (line, body) in [
         (["kv", "get", "--keys"], r#"["a\u001b[2J"]"#),
         (["kv", "get", "--recurse"], r#"[{"Key":"a\u001b[2J"}]"#),
     ] {
-        let Line { verb: KvVerb::Get(args) } = Line::try_parse_from(line).expect("a good command line")
+        let TestCli { command: KvCommand::Get(args) } =
+            TestCli::try_parse_from(line).expect("a valid command line")
         else {
-            panic!("another verb")
+            panic!("expected kv get")
         };
-        let fake = Fake::start(move |_| (200, body.into()));
-        let shown = |terminal| {
-            String::from_utf8(get(&fake.client(), &args, terminal).expect("an answer").out).expect("text")
+        let fake = FakeServer::start(move |_| (200, body.into()));
+        let output = |terminal| {
+            String::from_utf8(get(&fake.client(), &args, terminal).expect("a response").out)
+                .expect("valid UTF-8")
         };
-        assert!(shown(false).starts_with(key), "{:?}", shown(false));
-        assert!(shown(true).starts_with("a\u{fffd}[2J"), "{:?}", shown(true));
+        assert!(output(false).starts_with(key), "{:?}", output(false));
+        assert!(output(true).starts_with("a\u{fffd}[2J"), "{:?}", output(true));
     }
 }
 
 #[test]
-fn a_missing_key_is_an_error_and_an_empty_listing_is_not() {
+fn missing_key_fails_but_empty_listing_succeeds() {
     let error = check(&["get", "a"], 404, "").0.expect_err("no such key");
-    assert!(matches!(&error, VerbError::NoKey(key) if key == "a"), "{error:?}");
-    assert_eq!(check(&["get", "--recurse", "a"], 404, "").0.expect("nothing"), Outcome::default());
+    assert!(matches!(&error, CommandError::NoKey(key) if key == "a"), "{error:?}");
+    assert_eq!(check(&["get", "--recurse", "a"], 404, "").0.expect("empty listing"), Outcome::default());
     assert_eq!(
         check(&["get", "--keys", "a", "--format=json"], 404, "").0.expect("[]"),
         Outcome::text("[]\n")
@@ -96,16 +106,16 @@ fn a_missing_key_is_an_error_and_an_empty_listing_is_not() {
 }
 
 #[test]
-fn a_value_that_is_not_base64_is_an_error() {
+fn get_rejects_invalid_base64_value() {
     let error =
         check(&["get", "a"], 200, r#"[{"Key":"a","Value":"?"}]"#).0.expect_err("not base64").to_string();
     assert!(error.contains("the value that the server sent for \"a\" is not base64"), "{error}");
 }
 
 #[test]
-fn put_takes_the_value_from_argument_file_or_stdin() {
+fn put_reads_argument_file_or_stdin() {
     let file = tempfile::NamedTempFile::new().expect("a file");
-    std::fs::write(file.path(), b"from file\xff").expect("written");
+    std::fs::write(file.path(), b"from file\xff").expect("write succeeds");
     let at_file = format!("@{}", file.path().display());
     for (line, expected) in [
         (vec!["put", "a", "v"], &b"v"[..]),
@@ -118,25 +128,25 @@ fn put_takes_the_value_from_argument_file_or_stdin() {
         (vec!["put", "--flags=1", "a", "-----BEGIN KEY-----\nA=="], b"-----BEGIN KEY-----\nA=="),
     ] {
         let (outcome, _, fake) = check(&line, 200, "true");
-        assert_eq!(outcome.expect("written"), Outcome::line("Success! Data written to: a"));
+        assert_eq!(outcome.expect("write succeeds"), Outcome::line("Success! Data written to: a"));
         assert_eq!(fake.last_body(), expected, "{line:?}");
     }
 }
 
 #[test]
-fn put_compares_when_asked() {
+fn put_supports_check_and_set() {
     let line = ["put", "a", "v", "--cas", "--modify-index=5", "--flags=9"];
     let (outcome, requests, _) = check(&line, 200, "false");
     assert_eq!(requests, ["PUT /v1/kv/a?flags=9&cas=5"]);
-    let error = outcome.expect_err("changed since").to_string();
+    let error = outcome.expect_err("stale modify index").to_string();
     assert!(error.starts_with("did not write \"a\""), "{error}");
-    for half in [["put", "a", "v", "--cas"], ["put", "a", "v", "--modify-index=5"]] {
-        assert!(Line::try_parse_from([&["kv"], &half[..]].concat()).is_err(), "{half:?}");
+    for incomplete in [["put", "a", "v", "--cas"], ["put", "a", "v", "--modify-index=5"]] {
+        assert!(TestCli::try_parse_from([&["kv"], &incomplete[..]].concat()).is_err(), "{incomplete:?}");
     }
 }
 
 #[test]
-fn put_refuses_what_cannot_be_read_before_sending() {
+fn put_rejects_unreadable_value_before_sending() {
     let (outcome, requests, _) = check(&["put", "a", "@/no/such/file"], 200, "true");
     let error = outcome.expect_err("no such file").to_string();
     assert!(error.starts_with("cannot read /no/such/file"), "{error}");
@@ -146,7 +156,7 @@ fn put_refuses_what_cannot_be_read_before_sending() {
 }
 
 #[test]
-fn delete_one_or_all() {
+fn delete_removes_key_or_prefix() {
     let (outcome, requests, _) = check(&["delete", "a"], 200, "true");
     assert_eq!(outcome.expect("deleted"), Outcome::line("Success! Deleted key: a"));
     assert_eq!(requests, ["DELETE /v1/kv/a"]);
@@ -154,12 +164,12 @@ fn delete_one_or_all() {
     assert_eq!(outcome.expect("deleted"), Outcome::line("Success! Deleted keys with prefix: a/"));
     assert_eq!(requests, ["DELETE /v1/kv/a/?recurse"]);
     let (outcome, requests, _) = check(&["delete", "a", "--cas", "--modify-index=5"], 200, "false");
-    assert!(matches!(outcome, Err(VerbError::KeyChanged { verb: "delete", .. })));
+    assert!(matches!(outcome, Err(CommandError::KeyChanged { verb: "delete", .. })));
     assert_eq!(requests, ["DELETE /v1/kv/a?cas=5"]);
 }
 
 #[test]
-fn refusals_of_the_server_are_shown() {
-    let error = check(&["put", "a", "v"], 413, "Value too large").0.expect_err("413").to_string();
+fn server_errors_are_shown() {
+    let error = check(&["put", "a", "v"], 413, "Value too large").0.expect_err("status 413").to_string();
     assert!(error.ends_with("refused PUT /v1/kv/a: 413 Value too large"), "{error}");
 }

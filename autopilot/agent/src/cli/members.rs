@@ -6,9 +6,9 @@ use autopilot_operator::api::Member;
 use clap::Args;
 
 use super::render::{Cell, Palette, Style, Table, json};
-use crate::cli::args::AskArgs;
+use crate::cli::args::CommonArgs;
 use crate::cli::client::{Client, Method, Request};
-use crate::cli::outcome::{Format, Outcome, VerbError};
+use crate::cli::outcome::{CommandError, Format, Outcome};
 
 /// Arguments of `members`.
 #[derive(Debug, Clone, Args)]
@@ -20,7 +20,7 @@ pub(crate) struct MembersArgs {
     #[arg(long, value_name = "STATES", value_parser = states)]
     status: Option<States>,
     #[command(flatten)]
-    ask: AskArgs,
+    common: CommonArgs,
 }
 
 /// A set of gossip states.
@@ -42,33 +42,35 @@ fn states(text: &str) -> Result<States, String> {
 }
 
 /// Runs `members`.
-pub(crate) fn run(args: &MembersArgs, palette: Palette) -> Result<Outcome, VerbError> {
-    list(&args.ask.client()?, args, palette)
+pub(crate) fn run(args: &MembersArgs, palette: Palette) -> Result<Outcome, CommandError> {
+    list(&args.common.client()?, args, palette)
 }
 
-fn list(client: &Client, args: &MembersArgs, palette: Palette) -> Result<Outcome, VerbError> {
+fn list(client: &Client, args: &MembersArgs, palette: Palette) -> Result<Outcome, CommandError> {
     let request = Request::new(Method::Get, "/agent/members");
-    let body = client.expect(&request)?;
-    let mut members: Vec<Member> = client.read(&request, &body)?;
-    let note = alone(&members);
-    if let Some(States(wanted)) = &args.status {
-        members.retain(|member| wanted.iter().any(|name| name == member.status_name()));
+    let body = client.fetch(&request)?;
+    let mut members: Vec<Member> = client.decode(&request, &body)?;
+    let note = single_server_note(&members);
+    if let Some(States(states)) = &args.status {
+        members.retain(|member| states.iter().any(|name| name == member.status_name()));
     }
     if members.is_empty() {
-        let complaint = Some("no server matches".to_owned());
-        return Ok(Outcome { complaint, ..Outcome::default() }.with_code(2));
+        let stderr = Some("no server matches".to_owned());
+        return Ok(Outcome { stderr, ..Outcome::default() }.with_code(2));
     }
     members.sort_by_cached_key(|member| (Reverse(kind(member) == "server"), member.name.clone()));
-    Ok(match args.ask.format() {
+    Ok(match args.common.format() {
         // The filter also applies to JSON output, so remove the same members from the raw response.
         Format::Json => Outcome::text(json(&filtered(&body, args.status.as_ref(), &members))),
-        Format::Pretty if args.detailed => Outcome::text(detailed(&members).text(palette)).with_note(note),
-        Format::Pretty => Outcome::text(usual(&members).text(palette)).with_note(note),
+        Format::Pretty if args.detailed => {
+            Outcome::text(detailed_table(&members).text(palette)).with_note(note)
+        }
+        Format::Pretty => Outcome::text(default_table(&members).text(palette)).with_note(note),
     })
 }
 
 /// Returns a hint if the server bootstrapped a single-server cluster, which may be a mistake.
-pub(super) fn alone(members: &[Member]) -> Option<String> {
+pub(super) fn single_server_note(members: &[Member]) -> Option<String> {
     let [member] = members else { return None };
     let is_one = |name| member.tags.get(name).is_some_and(|value| value == "1");
     (is_one("expect") && is_one("bootstrap")).then(|| {
@@ -91,7 +93,7 @@ fn filtered(body: &[u8], status: Option<&States>, members: &[Member]) -> Vec<u8>
     serde_json::Value::Array(all).to_string().into_bytes()
 }
 
-fn usual(members: &[Member]) -> Table {
+fn default_table(members: &[Member]) -> Table {
     let mut table =
         Table::new(&["Node", "Address", "Status", "Type", "Build", "Protocol", "DC", "Partition", "Segment"]);
     for member in members {
@@ -112,7 +114,7 @@ fn usual(members: &[Member]) -> Table {
     table
 }
 
-fn detailed(members: &[Member]) -> Table {
+fn detailed_table(members: &[Member]) -> Table {
     let mut table = Table::new(&["Node", "Address", "Status", "Tags"]);
     for member in members {
         let tags: Vec<String> = member.tags.iter().map(|(name, value)| format!("{name}={value}")).collect();
@@ -152,12 +154,12 @@ fn or<'a>(text: &'a str, otherwise: &'a str) -> &'a str {
 
 #[cfg(test)]
 mod tests {
-    use super::super::fake::Fake;
+    use super::super::fake::FakeServer;
     use super::*;
     use clap::Parser;
 
     #[derive(Debug, Parser)]
-    struct Line {
+    struct TestCli {
         #[command(flatten)]
         args: MembersArgs,
     }
@@ -167,15 +169,16 @@ mod tests {
         {"Name":"n1","Addr":"::1","Port":8301,"Status":1,"Tags":{"role":"consul","dc":"dc1","build":"0.1.0","vsn":"2"}}]"#;
 
     fn check(line: &[&str]) -> Outcome {
-        let fake = Fake::start(|_| (200, BODY.into()));
-        let Line { args } = Line::try_parse_from([&["members"], line].concat()).expect("a good command line");
-        list(&fake.client(), &args, Palette::PLAIN).expect("an answer")
+        let fake = FakeServer::start(|_| (200, BODY.into()));
+        let TestCli { args } =
+            TestCli::try_parse_from([&["members"], line].concat()).expect("a valid command line");
+        list(&fake.client(), &args, Palette::PLAIN).expect("a response")
     }
 
     #[test]
     fn table_has_consuls_columns() {
         assert_eq!(
-            String::from_utf8(check(&[]).out).expect("text"),
+            String::from_utf8(check(&[]).out).expect("valid UTF-8"),
             "\
 Node  Address         Status  Type    Build  Protocol  DC   Partition  Segment
 n1    [::1]:8301      alive   server  0.1.0  2         dc1  default    <all>
@@ -186,7 +189,7 @@ n2    127.0.0.1:8302  failed  server  0.1.0  2         dc1  default    <all>
 
     #[test]
     fn detailed_shows_tags() {
-        let text = String::from_utf8(check(&["--detailed"]).out).expect("text");
+        let text = String::from_utf8(check(&["--detailed"]).out).expect("valid UTF-8");
         assert!(
             text.contains("n1    [::1]:8301      alive   build=0.1.0,dc=dc1,role=consul,vsn=2\n"),
             "{text}"
@@ -194,36 +197,36 @@ n2    127.0.0.1:8302  failed  server  0.1.0  2         dc1  default    <all>
     }
 
     #[test]
-    fn states_filter_table_and_json() {
-        let text = String::from_utf8(check(&["--status", "^failed$"]).out).expect("text");
+    fn status_filters_table_and_json() {
+        let text = String::from_utf8(check(&["--status", "^failed$"]).out).expect("valid UTF-8");
         assert!(text.contains("n2 ") && !text.contains("n1 "), "{text}");
         let json = check(&["--status", "failed", "--format", "json"]).out;
-        let json: Vec<Member> = serde_json::from_slice(&json).expect("JSON");
+        let json: Vec<Member> = serde_json::from_slice(&json).expect("valid JSON");
         assert_eq!(json.iter().map(|member| member.name.as_str()).collect::<Vec<_>>(), ["n2"]);
     }
 
     #[test]
-    fn a_server_that_formed_a_cluster_alone_is_pointed_out() {
+    fn single_server_cluster_gets_a_note() {
         let body = r#"[{"Name":"n1","Addr":"10.0.0.1","Port":8301,"Status":1,"Tags":{"role":"consul","expect":"1","bootstrap":"1"}}]"#;
-        let members: Vec<Member> = serde_json::from_str(body).expect("JSON");
-        let note = alone(&members).expect("it may be a mistake");
+        let members: Vec<Member> = serde_json::from_str(body).expect("valid JSON");
+        let note = single_server_note(&members).expect("a note");
         assert!(
             note.starts_with("Note: n1 is a single-server cluster") && note.ends_with("--join 10.0.0.1:8301"),
             "{note}"
         );
-        assert_eq!(alone(&[members[0].clone(), members[0].clone()]), None);
-        assert_eq!(check(&[]).complaint, None);
+        assert_eq!(single_server_note(&[members[0].clone(), members[0].clone()]), None);
+        assert_eq!(check(&[]).stderr, None);
     }
 
     #[test]
-    fn nothing_matching_is_exit_2() {
+    fn no_match_exits_with_2() {
         let outcome = check(&["--status", "left"]);
-        assert_eq!((outcome.code, outcome.complaint.as_deref()), (2, Some("no server matches")));
+        assert_eq!((outcome.code, outcome.stderr.as_deref()), (2, Some("no server matches")));
     }
 
     #[test]
     fn unknown_states_are_usage_errors() {
-        let error = Line::try_parse_from(["members", "--status", "dead"]).expect_err("not a state");
+        let error = TestCli::try_parse_from(["members", "--status", "dead"]).expect_err("not a state");
         assert!(error.to_string().contains("\"dead\" is not a state"), "{error}");
     }
 }

@@ -46,31 +46,31 @@ use render::Palette;
 #[command(name = "autopilot", version, propagate_version = true)]
 struct CommandLine {
     #[command(subcommand)]
-    verb: Verb,
+    command: Command,
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum Command {
     /// Run a server
     Agent(Box<process::Args>),
     /// Run a local demo cluster, or a scripted scenario with --story
     Dev(dev::DevArgs),
     /// Monitor and manage an external cluster (etcd)
     #[command(subcommand)]
-    Watch(watch::WatchVerb),
+    Watch(watch::WatchCommand),
     /// List the gossip members
     Members(members::MembersArgs),
     /// Inspect and manage autopilot and Raft
     #[command(subcommand)]
-    Operator(operator::OperatorVerb),
+    Operator(operator::OperatorCommand),
     /// Read and write the replicated key-value store
     #[command(subcommand)]
-    Kv(kv::KvVerb),
+    Kv(kv::KvCommand),
     /// Run a command while holding a lock, and stop it if the lock is lost
     Lock(lock::LockArgs),
     /// Save, restore and inspect backups
     #[command(subcommand)]
-    Snapshot(snapshot::SnapshotVerb),
+    Snapshot(snapshot::SnapshotCommand),
     /// Join a server to a cluster
     Join(cluster::JoinArgs),
     /// Gracefully leave the cluster and shut down
@@ -78,9 +78,9 @@ enum Verb {
     /// Mark a failed server as permanently left
     ForceLeave(cluster::ForceLeaveArgs),
     /// Reload a server's configuration
-    Reload(args::AskArgs),
+    Reload(args::CommonArgs),
     /// Show server statistics
-    Info(args::AskArgs),
+    Info(args::CommonArgs),
     /// Validate a configuration file
     Validate(about::ValidateArgs),
     /// Print the version
@@ -89,10 +89,10 @@ enum Verb {
     Keygen,
     /// Create TLS certificates
     #[command(subcommand)]
-    Tls(security::TlsVerb),
+    Tls(security::TlsCommand),
     /// Create ACL tokens
     #[command(subcommand)]
-    Token(security::TokenVerb),
+    Token(security::TokenCommand),
     /// Generate a shell completion script
     Completions {
         /// Shell to generate the script for
@@ -109,26 +109,27 @@ pub fn command_line() -> ExitCode {
     let matches =
         CommandLine::command().mut_subcommand("agent", process::with_environment).get_matches_from(args);
     let palette = Palette::for_stdout();
-    let outcome = match &CommandLine::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).verb {
-        Verb::Agent(args) => return crate::agent::builder().run(args),
-        Verb::Dev(args) => return dev::run(args),
-        Verb::Watch(verb) => return watch::run(verb),
-        Verb::Members(args) => members::run(args, palette),
-        Verb::Operator(verb) => operator::run(verb, palette),
-        Verb::Kv(verb) => kv::run(verb),
-        Verb::Lock(args) => lock::run(args),
-        Verb::Snapshot(verb) => snapshot::run(verb),
-        Verb::Join(args) => cluster::join(args),
-        Verb::Leave(args) => cluster::leave(args),
-        Verb::ForceLeave(args) => cluster::force_leave(args),
-        Verb::Reload(ask) => cluster::reload(ask),
-        Verb::Info(ask) => about::info(ask),
-        Verb::Validate(args) => about::validate(args),
-        Verb::Version => Ok(about::version()),
-        Verb::Keygen => keygen::run(),
-        Verb::Tls(verb) => security::tls(verb),
-        Verb::Token(verb) => security::token(verb),
-        Verb::Completions { shell } => Ok(completions(*shell)),
+    let outcome = match &CommandLine::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command
+    {
+        Command::Agent(args) => return crate::agent::builder().run(args),
+        Command::Dev(args) => return dev::run(args),
+        Command::Watch(command) => return watch::run(command),
+        Command::Members(args) => members::run(args, palette),
+        Command::Operator(command) => operator::run(command, palette),
+        Command::Kv(command) => kv::run(command),
+        Command::Lock(args) => lock::run(args),
+        Command::Snapshot(command) => snapshot::run(command),
+        Command::Join(args) => cluster::join(args),
+        Command::Leave(args) => cluster::leave(args),
+        Command::ForceLeave(args) => cluster::force_leave(args),
+        Command::Reload(common) => cluster::reload(common),
+        Command::Info(common) => about::info(common),
+        Command::Validate(args) => about::validate(args),
+        Command::Version => Ok(about::version()),
+        Command::Keygen => keygen::run(),
+        Command::Tls(command) => security::tls(command),
+        Command::Token(command) => security::token(command),
+        Command::Completions { shell } => Ok(completions(*shell)),
     };
     match outcome {
         Ok(outcome) => finish(&outcome),
@@ -146,8 +147,8 @@ fn completions(shell: clap_complete::Shell) -> Outcome {
 }
 
 fn finish(outcome: &Outcome) -> ExitCode {
-    if let Some(complaint) = &outcome.complaint {
-        eprintln!("{complaint}");
+    if let Some(stderr) = &outcome.stderr {
+        eprintln!("{stderr}");
     }
     let mut stdout = io::stdout().lock();
     match stdout.write_all(&outcome.out).and_then(|()| stdout.flush()) {
@@ -166,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_consistent() {
+    fn command_line_definition_is_valid() {
         CommandLine::command().debug_assert();
     }
 }

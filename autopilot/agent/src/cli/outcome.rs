@@ -27,7 +27,7 @@ pub(crate) struct Outcome {
     /// Written unchanged to standard output.
     pub(crate) out: Vec<u8>,
     /// One line for standard error.
-    pub(crate) complaint: Option<String>,
+    pub(crate) stderr: Option<String>,
     /// The exit code.
     pub(crate) code: u8,
 }
@@ -42,7 +42,7 @@ impl Outcome {
     }
 
     /// Returns the response body for JSON output, and `line` otherwise.
-    pub(crate) fn answer(format: Format, body: &[u8], line: impl Into<String>) -> Self {
+    pub(crate) fn from_response(format: Format, body: &[u8], line: impl Into<String>) -> Self {
         match format {
             Format::Pretty => Self::line(line),
             // An empty body means success.
@@ -53,7 +53,7 @@ impl Outcome {
 
     /// Adds a note for standard error.
     pub(crate) fn with_note(mut self, note: Option<String>) -> Self {
-        self.complaint = note;
+        self.stderr = note;
         self
     }
 
@@ -65,7 +65,7 @@ impl Outcome {
 
 /// Why a subcommand failed. Every error exits with code 1.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum VerbError {
+pub(crate) enum CommandError {
     /// The request failed; see [`RequestError`] for whether a retry is safe.
     #[error(transparent)]
     Request(#[from] RequestError),
@@ -84,7 +84,7 @@ pub(crate) enum VerbError {
     #[error(
         "did not update the configuration: another client changed it concurrently; run the command again"
     )]
-    LostRace,
+    ConfigConflict,
     /// The drain timed out. The override stays in effect, and autopilot keeps draining.
     #[error(
         "{server} is not drained after {after:?}: {waiting}; the drain continues, \

@@ -36,9 +36,9 @@ impl Palette {
 
     /// Colours when standard output is a terminal and `NO_COLOR` is unset or empty (no-color.org).
     pub(crate) fn for_stdout() -> Self {
-        let refused = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
+        let disabled = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         let dumb = std::env::var_os("TERM").is_some_and(|value| value == "dumb");
-        Self { colours: !refused && !dumb && std::io::stdout().is_terminal() }
+        Self { colours: !disabled && !dumb && std::io::stdout().is_terminal() }
     }
 
     /// The text in its style.
@@ -65,7 +65,7 @@ pub(crate) struct Cell {
 impl Cell {
     /// A cell with a style.
     pub(crate) fn styled(text: impl AsRef<str>, style: Style) -> Self {
-        Self { text: clean(text.as_ref()), style }
+        Self { text: sanitize(text.as_ref()), style }
     }
 
     /// `true` in green or `false` in red.
@@ -81,7 +81,7 @@ impl<T: AsRef<str>> From<T> for Cell {
 }
 
 /// Replaces control characters.
-pub(crate) fn clean(text: &str) -> String {
+pub(crate) fn sanitize(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
 }
 
@@ -125,22 +125,22 @@ impl Table {
 fn line(row: &[Cell], widths: &[usize], palette: Palette, width: usize) -> String {
     let last = row.iter().rposition(|cell| !cell.text.is_empty()).unwrap_or(0);
     let mut out = String::new();
-    let mut left = width;
+    let mut remaining = width;
     for (column, cell) in row.iter().enumerate().take(last + 1) {
-        let text = cut(&cell.text, left);
+        let text = truncate(&cell.text, remaining);
         out.push_str(&palette.paint(&text, cell.style));
-        left -= length(&text);
+        remaining -= length(&text);
         if column < last {
-            let padding = (widths[column] + 2).saturating_sub(length(&text)).min(left);
+            let padding = (widths[column] + 2).saturating_sub(length(&text)).min(remaining);
             out.extend(std::iter::repeat_n(' ', padding));
-            left -= padding;
+            remaining -= padding;
         }
     }
     out
 }
 
 /// At most `width` characters of a text, the last one `…` when something was cut off.
-pub(crate) fn cut(text: &str, width: usize) -> String {
+pub(crate) fn truncate(text: &str, width: usize) -> String {
     if length(text) <= width {
         return text.to_owned();
     }
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn narrow_lines_are_cut() {
+    fn narrow_lines_are_truncated() {
         assert_eq!(sample().lines(Palette::PLAIN, 9), ["Node   V…", "first  t…", "n2     f…"]);
         assert_eq!(sample().lines(Palette::PLAIN, 3), ["No…", "fi…", "n2 "]);
         assert_eq!(sample().lines(Palette::PLAIN, 0), ["", "", ""]);
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn control_characters_do_not_reach_the_terminal() {
+    fn control_characters_are_replaced() {
         assert_eq!(Cell::from("a\u{1b}[2Jb\n").text, "a\u{fffd}[2Jb\u{fffd}");
     }
 

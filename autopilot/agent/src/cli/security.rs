@@ -7,19 +7,19 @@ use autopilot_node::security::{ANONYMOUS, Secret};
 use clap::{Args, Subcommand};
 use rand::RngExt;
 
-use super::outcome::{Outcome, VerbError};
-use super::render::clean;
+use super::outcome::{CommandError, Outcome};
+use super::render::sanitize;
 
 /// `tls`.
 #[derive(Debug, Subcommand)]
-pub(crate) enum TlsVerb {
+pub(crate) enum TlsCommand {
     /// Create a CA and a certificate for each server; reuses an existing CA
     Init(InitArgs),
 }
 
 /// `token`.
 #[derive(Debug, Subcommand)]
-pub(crate) enum TokenVerb {
+pub(crate) enum TokenCommand {
     /// Create a token: writes NAME.token and prints the entry for the server configuration
     New(NewArgs),
 }
@@ -77,35 +77,37 @@ fn name(text: &str) -> Result<String, String> {
 }
 
 /// Joins the paths for display.
-fn shown(paths: &[&Path]) -> String {
-    paths.iter().map(|path| clean(&path.display().to_string())).collect::<Vec<_>>().join(" ")
+fn display_paths(paths: &[&Path]) -> String {
+    paths.iter().map(|path| sanitize(&path.display().to_string())).collect::<Vec<_>>().join(" ")
 }
 
-pub(crate) fn tls(verb: &TlsVerb) -> Result<Outcome, VerbError> {
-    let TlsVerb::Init(InitArgs { servers, clients, dir, days }) = verb;
-    let made = make(dir, servers, clients, *days)?;
-    let (authority, key) = (made.authority.as_path(), made.authority_key.as_path());
-    let mut text = if made.known {
-        format!("Signed by the existing CA in {}\n", shown(&[authority]))
+pub(crate) fn tls(command: &TlsCommand) -> Result<Outcome, CommandError> {
+    let TlsCommand::Init(InitArgs { servers, clients, dir, days }) = command;
+    let issued = make(dir, servers, clients, *days)?;
+    let (ca, key) = (issued.authority.as_path(), issued.authority_key.as_path());
+    let mut text = if issued.known {
+        format!("Signed by the existing CA in {}\n", display_paths(&[ca]))
     } else {
-        format!("Created a CA: {}\n", shown(&[authority, key]))
+        format!("Created a CA: {}\n", display_paths(&[ca, key]))
     };
     text += "Copy each set of files to its owner only:\n";
-    for (bearer, [certificate, own_key]) in servers.iter().chain(clients).zip(&made.files) {
-        text += &format!("   {}: {}\n", clean(&bearer.id), shown(&[authority, certificate, own_key]));
+    for (subject, [certificate, private_key]) in servers.iter().chain(clients).zip(&issued.files) {
+        text +=
+            &format!("   {}: {}\n", sanitize(&subject.id), display_paths(&[ca, certificate, private_key]));
     }
     if !servers.is_empty() {
         text += "Pass them to a server with --tls-ca, --tls-cert and --tls-key, or in [tls] of its configuration.\n";
     }
-    text += &format!("Keep {} off the servers: this key can impersonate any of them.\n", shown(&[key]));
+    text +=
+        &format!("Keep {} off the servers: this key can impersonate any of them.\n", display_paths(&[key]));
     Ok(Outcome::text(text))
 }
 
-pub(crate) fn token(verb: &TokenVerb) -> Result<Outcome, VerbError> {
-    let TokenVerb::New(args) = verb;
+pub(crate) fn token(command: &TokenCommand) -> Result<Outcome, CommandError> {
+    let TokenCommand::New(args) = command;
     let secret = Secret::from_random(rand::rng().random());
     std::fs::create_dir_all(&args.dir)
-        .map_err(|error| VerbError::Output { what: args.dir.display().to_string(), error })?;
+        .map_err(|error| CommandError::Output { what: args.dir.display().to_string(), error })?;
     let file = args.dir.join(format!("{}.token", args.name));
     write(&file, &format!("{}\n", secret.reveal()))?;
     let text = |text: &str| serde_json::Value::from(text).to_string();
@@ -118,7 +120,7 @@ pub(crate) fn token(verb: &TokenVerb) -> Result<Outcome, VerbError> {
     let entry = if args.servers {
         format!(
             "# Copy {} to each server, readable by its owner only.\n[[token]]\nname = \"{}\"\nfile = {}\n",
-            clean(&path),
+            sanitize(&path),
             args.name,
             text(&path)
         )
@@ -126,7 +128,7 @@ pub(crate) fn token(verb: &TokenVerb) -> Result<Outcome, VerbError> {
         let operate = if args.operate { "operate = true\n" } else { "" };
         format!(
             "# The token itself is in {}: send it with --token-file.\n[[token]]\nname = \"{}\"\nhash = \"{}\"\n{}{}{operate}",
-            clean(&path),
+            sanitize(&path),
             args.name,
             secret.hash(),
             list("read", &args.read),

@@ -31,8 +31,8 @@ impl Directory {
     /// # Errors
     ///
     /// [`DirectoryError`] if it cannot be created or is not empty.
-    pub(crate) fn make(named: Option<&Path>, keep: bool) -> Result<Self, DirectoryError> {
-        let path = match named {
+    pub(crate) fn create(requested: Option<&Path>, keep: bool) -> Result<Self, DirectoryError> {
+        let path = match requested {
             Some(path) => path.to_owned(),
             None => std::env::temp_dir().join(format!("autopilot-dev-{:016x}", rand::random::<u64>())),
         };
@@ -77,22 +77,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_goes_with_its_owner_unless_kept() {
+    fn directory_is_removed_on_drop_unless_kept() {
         let parent = tempfile::tempdir().expect("a directory");
         let path = parent.path().join("data");
-        let directory = Directory::make(Some(&path), false).expect("made");
-        std::fs::write(directory.path().join("file"), "x").expect("written");
+        let directory = Directory::create(Some(&path), false).expect("create the directory");
+        std::fs::write(directory.path().join("file"), "x").expect("write succeeds");
         drop(directory);
         assert!(!path.exists());
-        drop(Directory::make(Some(&path), true).expect("made"));
+        drop(Directory::create(Some(&path), true).expect("create the directory"));
         assert!(path.exists());
     }
 
     #[test]
-    fn what_is_there_already_is_not_touched() {
+    fn non_empty_directory_is_rejected_untouched() {
         let parent = tempfile::tempdir().expect("a directory");
-        std::fs::write(parent.path().join("precious"), "x").expect("written");
-        let error = Directory::make(Some(parent.path()), false).expect_err("not empty");
+        std::fs::write(parent.path().join("precious"), "x").expect("write succeeds");
+        let error = Directory::create(Some(parent.path()), false).expect_err("not empty");
         assert!(matches!(error, DirectoryError::NotEmpty(_)), "{error}");
         assert!(parent.path().join("precious").exists());
     }

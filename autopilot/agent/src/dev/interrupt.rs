@@ -30,7 +30,7 @@ impl Interrupt {
         let mut terminations = signal(SignalKind::terminate())?;
         let mut hangups = (!ignores_hangups()).then(|| signal(SignalKind::hangup())).transpose()?;
         drop(guard);
-        let told = interrupt.clone();
+        let listener = interrupt.clone();
         std::thread::Builder::new().name("signals".to_owned()).spawn(move || {
             runtime.block_on(async move {
                 loop {
@@ -39,7 +39,7 @@ impl Interrupt {
                         _ = terminations.recv() => {}
                         Some(()) = async { hangups.as_mut()?.recv().await } => {}
                     }
-                    if told.raise() > 2 {
+                    if listener.raise() > 2 {
                         std::process::exit(130);
                     }
                 }
@@ -50,22 +50,22 @@ impl Interrupt {
 
     /// Records a signal and returns the count so far.
     fn raise(&self) -> u32 {
-        let mut times = self.state.0.lock().expect("nobody panics while holding it");
-        *times = times.saturating_add(1);
+        let mut count = self.state.0.lock().expect("the mutex is not poisoned");
+        *count = count.saturating_add(1);
         self.state.1.notify_all();
-        *times
+        *count
     }
 
     /// Whether a second signal has arrived.
-    pub(crate) fn insists(&self) -> bool {
-        *self.state.0.lock().expect("nobody panics while holding it") > 1
+    pub(crate) fn is_repeated(&self) -> bool {
+        *self.state.0.lock().expect("the mutex is not poisoned") > 1
     }
 
-    /// Waits for a signal for up to `at_most`, and returns whether one has arrived.
-    pub(crate) fn wait(&self, at_most: Duration) -> bool {
-        let held = self.state.0.lock().expect("nobody panics while holding it");
-        let waited = self.state.1.wait_timeout_while(held, at_most, |times| *times == 0);
-        *waited.expect("nobody panics while holding it").0 > 0
+    /// Waits for a signal for up to `timeout`, and returns whether one has arrived.
+    pub(crate) fn wait(&self, timeout: Duration) -> bool {
+        let guard = self.state.0.lock().expect("the mutex is not poisoned");
+        let result = self.state.1.wait_timeout_while(guard, timeout, |count| *count == 0);
+        *result.expect("the mutex is not poisoned").0 > 0
     }
 }
 
@@ -82,15 +82,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waiting_ends_with_the_interrupt() {
+    fn wait_returns_on_interrupt() {
         let interrupt = Interrupt::default();
         assert!(!interrupt.wait(Duration::from_millis(1)));
         let other = interrupt.clone();
         let raising = std::thread::spawn(move || other.raise());
         assert!(interrupt.wait(Duration::from_secs(60)));
-        raising.join().expect("raised");
-        assert!(!interrupt.insists());
+        raising.join().expect("the thread does not panic");
+        assert!(!interrupt.is_repeated());
         interrupt.raise();
-        assert!(interrupt.insists());
+        assert!(interrupt.is_repeated());
     }
 }

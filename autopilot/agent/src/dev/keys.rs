@@ -16,10 +16,10 @@ use crate::http::entry::KvEntry;
 const PREFIX: &str = "story/";
 
 /// Delay between writes: the writer is a probe, not a load test.
-const REST: Duration = Duration::from_millis(5);
+const WRITE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// How long one write or read may take.
-const PATIENCE: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Keys and values that the cluster acknowledged.
 pub(crate) type Acknowledged = BTreeMap<String, String>;
@@ -33,7 +33,7 @@ pub(crate) fn write(http: &str, name: &str) -> Result<(String, String), RequestE
     let key = format!("{PREFIX}{name}");
     let value = format!("value of {name}");
     let request = Request::new(Method::Put, format!("/kv/{key}")).body(value.clone());
-    let client = Client::new(http, PATIENCE)?;
+    let client = Client::new(http, REQUEST_TIMEOUT)?;
     if client.json(&request)? {
         Ok((key, value))
     } else {
@@ -74,12 +74,12 @@ pub(crate) fn lost(
         .flag("recurse", true)
         .flag("consistent", consistency == Consistency::Linearizable)
         .flag("stale", consistency == Consistency::Stale);
-    let client = Client::new(http, PATIENCE)?;
-    let answer = client.send(&request)?;
-    let found: Vec<KvEntry> = match answer.status {
-        200 => client.read(&request, &answer.body)?,
+    let client = Client::new(http, REQUEST_TIMEOUT)?;
+    let response = client.send(&request)?;
+    let found: Vec<KvEntry> = match response.status {
+        200 => client.decode(&request, &response.body)?,
         404 => Vec::new(),
-        _ => return Err(client.refused(&request, &answer)),
+        _ => return Err(client.refused(&request, &response)),
     };
     Ok(missing(expected, &found))
 }
@@ -102,7 +102,7 @@ struct Progress {
     servers: Vec<String>,
     acknowledged: Acknowledged,
     killed: Option<Instant>,
-    first_after: Option<Duration>,
+    failover_time: Option<Duration>,
 }
 
 /// Keeps writing through several servers in turn, on a thread of its own.
@@ -126,12 +126,12 @@ impl Writer {
                     let servers = &lock(&shared).servers;
                     servers.get(turn % servers.len().max(1)).cloned().unwrap_or_default()
                 };
-                let begun = Instant::now();
+                let started = Instant::now();
                 if let Ok((key, value)) = write(&http, &format!("{name}/{written:06}")) {
                     written += 1;
-                    acknowledge(&mut lock(&shared), begun, key, value);
+                    acknowledge(&mut lock(&shared), started, key, value);
                 }
-                if stopped.recv_timeout(REST) != Err(RecvTimeoutError::Timeout) {
+                if stopped.recv_timeout(WRITE_INTERVAL) != Err(RecvTimeoutError::Timeout) {
                     return;
                 }
             }
@@ -140,7 +140,7 @@ impl Writer {
     }
 
     /// Writes through these servers from now on.
-    pub(crate) fn through(&self, servers: Vec<String>) {
+    pub(crate) fn set_servers(&self, servers: Vec<String>) {
         lock(&self.progress).servers = servers;
     }
 
@@ -155,8 +155,8 @@ impl Writer {
     }
 
     /// How long after the kill the first write was acknowledged.
-    pub(crate) fn first_after(&self) -> Option<Duration> {
-        lock(&self.progress).first_after
+    pub(crate) fn failover_time(&self) -> Option<Duration> {
+        lock(&self.progress).failover_time
     }
 
     /// Stops the writer and returns the acknowledged keys.
@@ -169,23 +169,23 @@ impl Writer {
 
 /// Only a write that *began* after the kill proves that the cluster commits again: a response may have been in flight
 /// when the leader died.
-fn acknowledge(progress: &mut Progress, begun: Instant, key: String, value: String) {
+fn acknowledge(progress: &mut Progress, started: Instant, key: String, value: String) {
     progress.acknowledged.insert(key, value);
     if let Some(killed) = progress.killed
-        && begun >= killed
+        && started >= killed
     {
-        progress.first_after.get_or_insert_with(|| killed.elapsed());
+        progress.failover_time.get_or_insert_with(|| killed.elapsed());
     }
 }
 
 fn lock(progress: &Mutex<Progress>) -> MutexGuard<'_, Progress> {
-    progress.lock().expect("nobody panics while holding it")
+    progress.lock().expect("the mutex is not poisoned")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::fake::Fake;
+    use crate::cli::fake::FakeServer;
 
     fn entry(key: &str, value: &str) -> KvEntry {
         KvEntry { key: key.to_owned(), value: Some(STANDARD.encode(value)), ..KvEntry::default() }
@@ -196,18 +196,18 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_or_changed_key_is_found() {
+    fn missing_or_changed_keys_are_detected() {
         let expected = acknowledged(&[("a", "1"), ("b", "2"), ("c", "3")]);
-        let whole = [entry("a", "1"), entry("b", "2"), entry("c", "3"), entry("extra", "x")];
-        assert_eq!(missing(&expected, &whole), Vec::<String>::new());
+        let complete = [entry("a", "1"), entry("b", "2"), entry("c", "3"), entry("extra", "x")];
+        assert_eq!(missing(&expected, &complete), Vec::<String>::new());
         assert_eq!(missing(&expected, &[entry("a", "1"), entry("b", "other")]), ["b", "c"]);
         let broken = KvEntry { key: "a".into(), value: Some("?".into()), ..KvEntry::default() };
         assert_eq!(missing(&acknowledged(&[("a", "1")]), &[broken]), ["a"]);
     }
 
     #[test]
-    fn reading_asks_for_the_wanted_consistency() {
-        let fake = Fake::start(|request| {
+    fn reads_use_the_requested_consistency() {
+        let fake = FakeServer::start(|request| {
             if request.target.contains("stale") {
                 (404, String::new())
             } else {
@@ -215,7 +215,7 @@ mod tests {
             }
         });
         let expected = acknowledged(&[("a", "1")]);
-        let lost = |consistency| lost(&fake.address(), consistency, &expected).expect("an answer");
+        let lost = |consistency| lost(&fake.address(), consistency, &expected).expect("a response");
         assert_eq!(lost(Consistency::Linearizable), Vec::<String>::new());
         assert_eq!(lost(Consistency::Stale), ["a"]);
         assert_eq!(
@@ -225,23 +225,23 @@ mod tests {
     }
 
     #[test]
-    fn only_a_write_begun_after_the_kill_counts() {
+    fn failover_ignores_writes_started_before_the_kill() {
         let mut progress = Progress::default();
         let before = Instant::now();
         let killed = before + Duration::from_millis(1);
         progress.killed = Some(killed);
         acknowledge(&mut progress, before, "a".into(), "1".into());
-        assert_eq!(progress.first_after, None);
+        assert_eq!(progress.failover_time, None);
         acknowledge(&mut progress, killed, "b".into(), "2".into());
-        assert!(progress.first_after.is_some());
+        assert!(progress.failover_time.is_some());
         assert_eq!(progress.acknowledged, acknowledged(&[("a", "1"), ("b", "2")]));
     }
 
     #[test]
-    fn the_writer_keeps_what_was_acknowledged() {
-        let (seen, begun) = sync_channel(1);
-        let fake = Fake::start(move |request| {
-            let _ = seen.try_send(());
+    fn writer_records_only_acknowledged_keys() {
+        let (notify, first_request) = sync_channel(1);
+        let fake = FakeServer::start(move |request| {
+            let _ = notify.try_send(());
             if request.target.ends_with("000003") {
                 (500, "No cluster leader".into())
             } else {
@@ -249,13 +249,13 @@ mod tests {
             }
         });
         let writer = Writer::start("during", vec![fake.address()]);
-        begun.recv().expect("a first write");
+        first_request.recv().expect("a first write");
         while fake.requests().len() < 6 {
             std::thread::yield_now();
         }
-        let kept = writer.stop();
-        let keys: Vec<&str> = kept.keys().map(String::as_str).collect();
+        let written = writer.stop();
+        let keys: Vec<&str> = written.keys().map(String::as_str).collect();
         assert_eq!(keys, ["story/during/000000", "story/during/000001", "story/during/000002"]);
-        assert_eq!(kept["story/during/000002"], "value of during/000002");
+        assert_eq!(written["story/during/000002"], "value of during/000002");
     }
 }

@@ -24,22 +24,22 @@ use directory::{Directory, DirectoryError};
 use interrupt::Interrupt;
 use process::StartError;
 use screen::Screen;
-use session::{FOUNDERS, INTERRUPTED, Interrupted, JOINERS, Session};
-use story::Plot;
-use view::Voice;
+use session::{ADDED_SERVERS, INITIAL_VOTERS, INTERRUPTED, Interrupted, Session};
+use story::ScenarioKind;
+use view::Origin;
 
 /// Refresh interval of the table.
-const REFRESH: Duration = Duration::from_millis(250);
+const REFRESH_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Shutdown timeout after Ctrl-C.
-const STOP_BOUND: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Arguments of `dev`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct DevArgs {
     /// Run a scenario on real servers, verify every key, print the phase durations, and exit with 0 or 1
     #[arg(long, value_name = "NAME", num_args = 0..=1, default_missing_value = "leader")]
-    story: Option<Plot>,
+    story: Option<ScenarioKind>,
     /// Write the durations of the phases to this file as JSON
     #[arg(long, value_name = "FILE", requires = "story")]
     json: Option<PathBuf>,
@@ -70,27 +70,26 @@ enum DevError {
 
 /// Runs `dev` and returns the exit code.
 pub(crate) fn run(args: &DevArgs) -> ExitCode {
-    let begun = begin(args);
-    let ended = begun.and_then(|session| match args.story {
-        Some(plot) => Ok(story::run(session, plot, args.json.as_deref())),
+    let result = create_session(args).and_then(|session| match args.story {
+        Some(kind) => Ok(story::run(session, kind, args.json.as_deref())),
         None => watch(session),
     });
-    ended.unwrap_or_else(|error| {
+    result.unwrap_or_else(|error| {
         eprintln!("Error: {error}");
         ExitCode::FAILURE
     })
 }
 
-fn begin(args: &DevArgs) -> Result<Session, DevError> {
+fn create_session(args: &DevArgs) -> Result<Session, DevError> {
     let program = std::env::current_exe().map_err(DevError::Program)?;
     let interrupt = Interrupt::listen().map_err(DevError::Signals)?;
-    let directory = Directory::make(args.data_dir.as_deref(), args.keep)?;
-    let title = args.story.map_or("autopilot dev", Plot::title);
+    let directory = Directory::create(args.data_dir.as_deref(), args.keep)?;
+    let title = args.story.map_or("autopilot dev", ScenarioKind::title);
     Ok(Session::new(directory, program, Screen::new(title), interrupt))
 }
 
 fn watch(mut session: Session) -> Result<ExitCode, DevError> {
-    for _ in 0..FOUNDERS {
+    for _ in 0..INITIAL_VOTERS {
         session.start(None)?;
     }
     let first = session.sources().first().map(|source| source.http.clone()).unwrap_or_default();
@@ -105,38 +104,38 @@ fn watch(mut session: Session) -> Result<ExitCode, DevError> {
     let mut joined = false;
     let mut printed = false;
     loop {
-        match session.tick(REFRESH) {
+        match session.tick(REFRESH_INTERVAL) {
             Err(Interrupted) => break,
-            Ok((seen, _)) => {
-                let members = seen.state.as_ref().map_or(0, |state| state.servers.len());
-                let voters = seen
+            Ok((observation, _)) => {
+                let members = observation.state.as_ref().map_or(0, |state| state.servers.len());
+                let voters = observation
                     .state
                     .as_ref()
                     .map_or(0, |state| state.servers.values().filter(|s| s.is_voter()).count());
-                if !joined && voters >= FOUNDERS {
+                if !joined && voters >= INITIAL_VOTERS {
                     joined = true;
-                    for _ in 0..JOINERS {
+                    for _ in 0..ADDED_SERVERS {
                         session.start(None)?;
                     }
                 }
-                if !printed && members > FOUNDERS && voters == members {
+                if !printed && members > INITIAL_VOTERS && voters == members {
                     printed = true;
                     session.print_table();
                 }
             }
         }
     }
-    session.screen.note(Voice::Dev, "stopping all servers");
-    for failure in session.stop(|_| true, Instant::now() + STOP_BOUND) {
-        session.screen.note(Voice::Dev, failure);
+    session.screen.note(Origin::Dev, "stopping all servers");
+    for failure in session.stop(|_| true, Instant::now() + STOP_TIMEOUT) {
+        session.screen.note(Origin::Dev, failure);
     }
-    let facts = session.facts();
-    session.screen.draw(&facts);
+    let server_infos = session.server_infos();
+    session.screen.draw(&server_infos);
     if let Some(path) = session.kept_data() {
         session.screen.print(&format!("Data and logs are in {path}\n"));
     }
     // Dropping the session kills any remaining servers before it removes their data.
-    Ok(if session.interrupt.insists() { ExitCode::from(INTERRUPTED) } else { ExitCode::SUCCESS })
+    Ok(if session.interrupt.is_repeated() { ExitCode::from(INTERRUPTED) } else { ExitCode::SUCCESS })
 }
 
 #[cfg(test)]
@@ -152,17 +151,17 @@ mod tests {
     }
 
     #[test]
-    fn a_story_needs_no_name() {
-        for (given, story) in [
+    fn story_flag_defaults_to_leader() {
+        for (line, expected) in [
             ("dev", None),
-            ("dev --story", Some(Plot::Leader)),
-            ("dev --story --json file", Some(Plot::Leader)),
-            ("dev --json file --story", Some(Plot::Leader)),
-            ("dev --story zones --keep", Some(Plot::Zones)),
-            ("dev --story=upgrade", Some(Plot::Upgrade)),
+            ("dev --story", Some(ScenarioKind::Leader)),
+            ("dev --story --json file", Some(ScenarioKind::Leader)),
+            ("dev --json file --story", Some(ScenarioKind::Leader)),
+            ("dev --story zones --keep", Some(ScenarioKind::Zones)),
+            ("dev --story=upgrade", Some(ScenarioKind::Upgrade)),
         ] {
-            let read = Program::try_parse_from(given.split(' ')).expect("a good command line");
-            assert_eq!(read.dev.story, story, "{given}");
+            let parsed = Program::try_parse_from(line.split(' ')).expect("a valid command line");
+            assert_eq!(parsed.dev.story, expected, "{line}");
         }
     }
 }

@@ -11,10 +11,10 @@ use autopilot_operator::duration;
 use crate::cli::client::{Client, Method, Request, RequestError};
 
 /// Request timeout. A paused server must not freeze the table for longer.
-const PATIENCE: Duration = Duration::from_millis(600);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(600);
 
 /// Maximum number of servers queried per poll.
-const ASKED_MAX: usize = 2;
+const QUERIES_MAX: usize = 2;
 
 /// A server that can be queried.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,13 +46,13 @@ pub(crate) struct Observer {
     /// The server that responded last, which is tried first.
     preferred: Option<String>,
     /// The last event seen of each server that was asked for events.
-    seen: BTreeMap<String, u64>,
+    last_event: BTreeMap<String, u64>,
     /// When the plan was last fetched.
-    planned: Option<Instant>,
+    plan_fetched_at: Option<Instant>,
 }
 
 /// Minimum interval between plan requests: the leader queries every server to compute a plan.
-const PLAN_PAUSE: Duration = Duration::from_secs(1);
+const PLAN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The reason code for a server that the policy keeps as a non-voter. `explain` reports why.
 pub(crate) const NOT_WANTED: &str = "not-wanted";
@@ -62,11 +62,11 @@ const STEPS_MAX: usize = 3;
 
 impl Observer {
     /// Fetches the state, and the leader's events. Takes a few seconds at most.
-    pub(crate) fn look(&mut self, sources: &[Source]) -> Observation {
+    pub(crate) fn poll(&mut self, sources: &[Source]) -> Observation {
         let mut order: Vec<&Source> = sources.iter().collect();
         order.sort_by_key(|source| Some(&source.id) != self.preferred.as_ref());
         let mut problem = None;
-        for source in order.into_iter().take(ASKED_MAX) {
+        for source in order.into_iter().take(QUERIES_MAX) {
             match state(&source.http) {
                 Ok(state) if state.servers.is_empty() => {
                     problem = Some("the new leader has not checked the servers yet".to_owned());
@@ -80,7 +80,7 @@ impl Observer {
                     return Observation { state: Some(state), problem: None, events, plan };
                 }
                 Err(error) => {
-                    problem.get_or_insert_with(|| why_not(&source.name, &error));
+                    problem.get_or_insert_with(|| describe_error(&source.name, &error));
                 }
             }
         }
@@ -93,26 +93,27 @@ impl Observer {
         Observation { state: None, problem, events: Vec::new(), plan: None }
     }
 
-    /// The next steps with names in place of ids, at most every [`PLAN_PAUSE`].
+    /// The next steps with names in place of ids, at most every [`PLAN_INTERVAL`].
     fn plan(&mut self, leader: &Source, state: &AutopilotState) -> Option<Vec<String>> {
-        if self.planned.is_some_and(|at| at.elapsed() < PLAN_PAUSE) {
+        if self.plan_fetched_at.is_some_and(|at| at.elapsed() < PLAN_INTERVAL) {
             return None;
         }
-        self.planned = Some(Instant::now());
+        self.plan_fetched_at = Some(Instant::now());
         let request = Request::new(Method::Get, "/operator/autopilot/plan");
-        let plan: DryRunPlan = Client::new(&leader.http, PATIENCE).ok()?.json(&request).ok()?;
+        let plan: DryRunPlan = Client::new(&leader.http, REQUEST_TIMEOUT).ok()?.json(&request).ok()?;
         Some(steps(&plan, state))
     }
 
     fn events(&mut self, leader: &Source) -> Vec<Event> {
-        let seen = self.seen.entry(leader.id.clone()).or_insert(0);
-        let request = Request::new(Method::Get, "/agent/autopilot/events").parameter("index", Some(*seen));
-        let answer =
-            Client::new(&leader.http, PATIENCE).and_then(|client| client.json::<Vec<Event>>(&request));
+        let last_event = self.last_event.entry(leader.id.clone()).or_insert(0);
+        let request =
+            Request::new(Method::Get, "/agent/autopilot/events").parameter("index", Some(*last_event));
+        let response =
+            Client::new(&leader.http, REQUEST_TIMEOUT).and_then(|client| client.json::<Vec<Event>>(&request));
         // Events are best effort: the table does not depend on them.
-        let mut events = answer.unwrap_or_default();
-        events.retain(|event| event.index > *seen);
-        *seen = events.iter().map(|event| event.index).max().unwrap_or(*seen);
+        let mut events = response.unwrap_or_default();
+        events.retain(|event| event.index > *last_event);
+        *last_event = events.iter().map(|event| event.index).max().unwrap_or(*last_event);
         events.sort_by_key(|event| event.index);
         events
     }
@@ -125,7 +126,7 @@ fn steps(plan: &DryRunPlan, state: &AutopilotState) -> Vec<String> {
             Duration::ZERO => "now".to_owned(),
             wait => format!("in {}", duration::short(wait)),
         };
-        lines.push(named(&format!("{} {when}: {}", step.planned.step, step.planned.reason), state));
+        lines.push(with_names(&format!("{} {when}: {}", step.planned.step, step.planned.reason), state));
     }
     if plan.steps.len() > STEPS_MAX {
         lines.push(format!("and {} more", plan.steps.len() - STEPS_MAX));
@@ -134,7 +135,7 @@ fn steps(plan: &DryRunPlan, state: &AutopilotState) -> Vec<String> {
 }
 
 /// A text with the names of servers in place of their ids.
-pub(crate) fn named(text: &str, state: &AutopilotState) -> String {
+pub(crate) fn with_names(text: &str, state: &AutopilotState) -> String {
     let named = state.servers.iter().filter(|(_, server)| !server.name.is_empty());
     named.fold(text.to_owned(), |text, (id, server)| text.replace(id.as_str(), &server.name))
 }
@@ -144,11 +145,11 @@ fn upgrade(state: &AutopilotState) -> Option<String> {
     let upgrade =
         state.upgrade.as_ref().filter(|upgrade| !["idle", "disabled"].contains(&&*upgrade.status))?;
     let needs = upgrade.needs.as_ref().map_or_else(String::new, |needs| format!(" ({needs})"));
-    Some(named(&format!("upgrade to {}: {}{needs}", upgrade.target_version, upgrade.status), state))
+    Some(with_names(&format!("upgrade to {}: {}{needs}", upgrade.target_version, upgrade.status), state))
 }
 
 /// Summarizes a request error for the headline.
-fn why_not(name: &str, error: &RequestError) -> String {
+fn describe_error(name: &str, error: &RequestError) -> String {
     match error {
         RequestError::NoLeader { .. } => format!("{name} has no leader"),
         // A server without a leader waits for one before it responds.
@@ -159,7 +160,7 @@ fn why_not(name: &str, error: &RequestError) -> String {
 }
 
 fn state(http: &str) -> Result<AutopilotState, RequestError> {
-    Client::new(http, PATIENCE)?.json(&Request::new(Method::Get, "/operator/autopilot/state"))
+    Client::new(http, REQUEST_TIMEOUT)?.json(&Request::new(Method::Get, "/operator/autopilot/state"))
 }
 
 /// Fetches the leader's Raft configuration.
@@ -168,7 +169,7 @@ fn state(http: &str) -> Result<AutopilotState, RequestError> {
 ///
 /// [`RequestError`] if the request fails.
 pub(crate) fn members(http: &str) -> Result<RaftConfiguration, RequestError> {
-    Client::new(http, PATIENCE)?.json(&Request::new(Method::Get, "/operator/raft/configuration"))
+    Client::new(http, REQUEST_TIMEOUT)?.json(&Request::new(Method::Get, "/operator/raft/configuration"))
 }
 
 /// Fetches autopilot's explanation of a server's removal; `None` until it considers the server dead.
@@ -176,7 +177,7 @@ pub(crate) fn members(http: &str) -> Result<RaftConfiguration, RequestError> {
 /// # Errors
 ///
 /// [`RequestError`] if the request fails or the server is not a member.
-pub(crate) fn about_removal(http: &str, id: &str) -> Result<Option<String>, RequestError> {
+pub(crate) fn removal_explanation(http: &str, id: &str) -> Result<Option<String>, RequestError> {
     explained(http, id, |fact| fact.topic == "removal" && fact.code != "not-dead")
 }
 
@@ -184,15 +185,19 @@ pub(crate) fn about_removal(http: &str, id: &str) -> Result<Option<String>, Requ
 ///
 /// # Errors
 ///
-/// As [`about_removal`].
-pub(crate) fn about_vote(http: &str, id: &str) -> Result<Option<String>, RequestError> {
+/// As [`removal_explanation`].
+pub(crate) fn nonvoter_explanation(http: &str, id: &str) -> Result<Option<String>, RequestError> {
     explained(http, id, |fact| fact.code == "no-vote")
 }
 
-fn explained(http: &str, id: &str, wanted: impl Fn(&Fact) -> bool) -> Result<Option<String>, RequestError> {
+fn explained(
+    http: &str,
+    id: &str,
+    predicate: impl Fn(&Fact) -> bool,
+) -> Result<Option<String>, RequestError> {
     let request = Request::new(Method::Get, "/operator/autopilot/explain").parameter("server", Some(id));
-    let explained: Vec<Explained> = Client::new(http, PATIENCE)?.json(&request)?;
-    let fact = explained.into_iter().flat_map(|server| server.facts).find(wanted);
+    let explained: Vec<Explained> = Client::new(http, REQUEST_TIMEOUT)?.json(&request)?;
+    let fact = explained.into_iter().flat_map(|server| server.facts).find(predicate);
     Ok(fact.map(|fact| fact.text))
 }
 
@@ -201,8 +206,8 @@ fn explained(http: &str, id: &str, wanted: impl Fn(&Fact) -> bool) -> Result<Opt
 /// # Errors
 ///
 /// [`RequestError`] if the request fails.
-pub(crate) fn followed(http: &str) -> Result<String, RequestError> {
-    Client::new(http, PATIENCE)?.json(&Request::new(Method::Get, "/status/leader"))
+pub(crate) fn followed_leader(http: &str) -> Result<String, RequestError> {
+    Client::new(http, REQUEST_TIMEOUT)?.json(&Request::new(Method::Get, "/status/leader"))
 }
 
 /// A state change to show in the timeline.
@@ -218,7 +223,7 @@ pub(crate) struct Change {
 
 impl Change {
     /// Whether one of these events already reports this change, with its reason.
-    pub(crate) fn is_told_by(&self, events: &[Event]) -> bool {
+    pub(crate) fn is_covered_by(&self, events: &[Event]) -> bool {
         events.iter().any(|event| Some(event.kind.as_str()) == self.kind && event.server == self.server)
     }
 }
@@ -228,23 +233,23 @@ pub(crate) fn changes(before: Option<&AutopilotState>, now: &AutopilotState) -> 
     let empty = AutopilotState::default();
     let before = before.unwrap_or(&empty);
     let mut out = Vec::new();
-    let mut tell = |kind, server: &str, text| out.push(Change { kind, server: server.to_owned(), text });
+    let mut record = |kind, server: &str, text| out.push(Change { kind, server: server.to_owned(), text });
     if now.leader != before.leader {
         let text = now.servers.get(&now.leader);
         let text = text.map_or_else(
             || "there is no leader".to_owned(),
             |leader| format!("{} is the leader", leader.name),
         );
-        tell(None, &now.leader, text);
+        record(None, &now.leader, text);
     }
     for (id, server) in &now.servers {
         let name = &server.name;
         let earlier = before.servers.get(id);
         match (earlier.map(ServerState::is_voter), server.is_voter()) {
-            (None, true) => tell(None, id, format!("{name} is a voter")),
-            (None, false) => tell(Some("added"), id, format!("{name} joined as a non-voter")),
-            (Some(false), true) => tell(Some("promoted"), id, format!("{name} was promoted to voter")),
-            (Some(true), false) => tell(Some("demoted"), id, format!("{name} was demoted to non-voter")),
+            (None, true) => record(None, id, format!("{name} is a voter")),
+            (None, false) => record(Some("added"), id, format!("{name} joined as a non-voter")),
+            (Some(false), true) => record(Some("promoted"), id, format!("{name} was promoted to voter")),
+            (Some(true), false) => record(Some("demoted"), id, format!("{name} was demoted to non-voter")),
             _ => {}
         }
         let was_blocked = earlier.and_then(|server| server.blocked_by.as_ref());
@@ -252,16 +257,16 @@ pub(crate) fn changes(before: Option<&AutopilotState>, now: &AutopilotState) -> 
             && blocked.code != NOT_WANTED
             && was_blocked.is_none_or(|was| was.code != blocked.code)
         {
-            tell(None, id, format!("{name} is not promoted yet: {}", blocked.sentence()));
+            record(None, id, format!("{name} is not promoted yet: {}", blocked.sentence()));
         }
     }
     for (id, server) in &before.servers {
         if !now.servers.contains_key(id) {
-            tell(Some("removed"), id, format!("{} is no longer a member", server.name));
+            record(Some("removed"), id, format!("{} is no longer a member", server.name));
         }
     }
     if let Some(text) = upgrade(now).filter(|text| upgrade(before).as_ref() != Some(text)) {
-        tell(None, "", text);
+        record(None, "", text);
     }
     out
 }
@@ -269,7 +274,7 @@ pub(crate) fn changes(before: Option<&AutopilotState>, now: &AutopilotState) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::fake::Fake;
+    use crate::cli::fake::FakeServer;
     use crate::tests::filled;
     use autopilot_operator::api::Reason;
     use autopilot_operator::api::autopilot::Upgrade;
@@ -295,12 +300,12 @@ mod tests {
         now: [&ServerState; N],
         expected: &[&str],
     ) {
-        let told = changes(Some(&cluster(&before)), &cluster(&now));
-        assert_eq!(told.iter().map(|change| change.text.as_str()).collect::<Vec<_>>(), expected);
+        let observed = changes(Some(&cluster(&before)), &cluster(&now));
+        assert_eq!(observed.iter().map(|change| change.text.as_str()).collect::<Vec<_>>(), expected);
     }
 
     #[test]
-    fn changes_are_told_once() {
+    fn changes_are_reported_once() {
         let (leader, voter) = (server("n1", "leader"), server("n2", "voter"));
         let mut waiting = server("n3", "non-voter");
         waiting.blocked_by =
@@ -326,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn an_upgrade_is_told_when_it_goes_on() {
+    fn upgrade_progress_is_reported_on_change() {
         let at = |status: &str, needs: Option<&str>| {
             let (status, needs) = (status.to_owned(), needs.map(str::to_owned));
             let upgrade = filled!(Upgrade { status, needs, target_version: "2.0".to_owned() });
@@ -334,26 +339,26 @@ mod tests {
         };
         let (idle, promoting) = (at("idle", None), at("promoting", None));
         let waiting = at("await-new-servers", Some("id-n1 may restart"));
-        for (before, now, told) in [
+        for (before, now, expected) in [
             (&idle, &promoting, Some("upgrade to 2.0: promoting")),
             (&promoting, &promoting, None),
             (&promoting, &waiting, Some("upgrade to 2.0: await-new-servers (n1 may restart)")),
             (&waiting, &idle, None),
         ] {
             let changes = changes(Some(before), now);
-            assert_eq!(changes.first().map(|change| change.text.as_str()), told);
+            assert_eq!(changes.first().map(|change| change.text.as_str()), expected);
         }
     }
 
     #[test]
-    fn autopilots_own_words_replace_the_same_change() {
+    fn autopilot_event_supersedes_matching_change() {
         let (waiting, voter) = (server("n1", "non-voter"), server("n1", "voter"));
-        let told = changes(Some(&cluster(&[&waiting])), &cluster(&[&voter]));
+        let observed = changes(Some(&cluster(&[&waiting])), &cluster(&[&voter]));
         let event = |kind: &str, server: &str| filled!(Event { kind: kind.into(), server: server.into() });
-        assert!(told[0].is_told_by(&[event("removed", "id-n1"), event("promoted", "id-n1")]));
-        assert!(!told[0].is_told_by(&[event("promoted", "id-n2"), event("removed", "id-n1")]));
-        let leads = changes(None, &cluster(&[&server("n1", "leader")]));
-        assert!(leads.iter().all(|change| !change.is_told_by(&[event("", "id-n1")])));
+        assert!(observed[0].is_covered_by(&[event("removed", "id-n1"), event("promoted", "id-n1")]));
+        assert!(!observed[0].is_covered_by(&[event("promoted", "id-n2"), event("removed", "id-n1")]));
+        let elected = changes(None, &cluster(&[&server("n1", "leader")]));
+        assert!(elected.iter().all(|change| !change.is_covered_by(&[event("", "id-n1")])));
     }
 
     fn source(name: &str, http: String) -> Source {
@@ -361,11 +366,11 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_server_is_passed_over_and_events_come_once() {
+    fn poll_skips_dead_server_and_deduplicates_events() {
         let dead = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-        let gone = source("n0", dead.local_addr().expect("an address").to_string());
+        let unreachable = source("n0", dead.local_addr().expect("an address").to_string());
         drop(dead);
-        let fake = Fake::start(|request| match request.target.as_str() {
+        let fake = FakeServer::start(|request| match request.target.as_str() {
             "/v1/operator/autopilot/state" => {
                 (200, r#"{"Leader":"id-n1","Servers":{"id-n1":{"ID":"id-n1","Name":"n1"}}}"#.into())
             }
@@ -375,17 +380,17 @@ mod tests {
                     .into(),
             ),
         });
-        let sources = [gone, source("n1", fake.address())];
+        let sources = [unreachable, source("n1", fake.address())];
         let mut observer = Observer::default();
-        let first = observer.look(&sources);
-        assert_eq!(first.state.expect("the second server answers").leader, "id-n1");
+        let first = observer.poll(&sources);
+        assert_eq!(first.state.expect("the second server responds").leader, "id-n1");
         assert_eq!(first.events.iter().map(|event| event.index).collect::<Vec<_>>(), [1, 2]);
-        assert_eq!(observer.look(&sources).events, []);
+        assert_eq!(observer.poll(&sources).events, []);
         assert_eq!(observer.preferred.as_deref(), Some("id-n1"));
     }
 
     #[test]
-    fn the_plan_names_servers_and_says_when() {
+    fn plan_shows_server_names_and_delays() {
         let situation = autopilot::testing::Situation::new("id-n1").voter("id-n2").voter("id-n3");
         let mut inputs = situation.failed("id-n3").inputs;
         inputs.config = Some(autopilot::Config::reference());
@@ -397,12 +402,12 @@ mod tests {
     }
 
     #[test]
-    fn when_nobody_answers_the_reason_is_given() {
-        let fake = Fake::start(|_| (500, "No cluster leader".into()));
+    fn failed_poll_reports_the_reason() {
+        let fake = FakeServer::start(|_| (500, "No cluster leader".into()));
         let sources = [source("n1", fake.address())];
-        let look = Observer::default().look(&sources);
-        assert_eq!(look.state, None);
-        assert_eq!(look.problem.as_deref(), Some("n1 has no leader"));
-        assert_eq!(Observer::default().look(&[]), Observation::default());
+        let observation = Observer::default().poll(&sources);
+        assert_eq!(observation.state, None);
+        assert_eq!(observation.problem.as_deref(), Some("n1 has no leader"));
+        assert_eq!(Observer::default().poll(&[]), Observation::default());
     }
 }

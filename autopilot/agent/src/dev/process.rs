@@ -12,7 +12,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::{Duration, Instant};
 
 /// How long a server may take to open its ports.
-const READY_BOUND: Duration = Duration::from_secs(20);
+const READY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Number of log lines shown after a failed start.
 const START_LOG_LINES: usize = 12;
@@ -33,7 +33,7 @@ pub(crate) enum StartError {
     },
     /// It exited before it was ready.
     #[error("{name} exited before it was ready ({status}); last log lines:\n{log}")]
-    Ended {
+    Exited {
         /// The server.
         name: String,
         /// The exit status.
@@ -42,7 +42,7 @@ pub(crate) enum StartError {
         log: String,
     },
     /// It did not print the ready line in time.
-    #[error("{name} was not ready within {READY_BOUND:?}; last log lines:\n{log}")]
+    #[error("{name} was not ready within {READY_TIMEOUT:?}; last log lines:\n{log}")]
     NotReady {
         /// The server.
         name: String,
@@ -51,7 +51,7 @@ pub(crate) enum StartError {
     },
     /// Its first line was not a valid ready line.
     #[error("{name} printed an unexpected ready line: {line:?}")]
-    Form {
+    BadReadyLine {
         /// The server.
         name: String,
         /// That line.
@@ -111,7 +111,7 @@ pub(crate) struct ServerProcess {
     pub(crate) log: PathBuf,
     child: Child,
     stdin: Option<ChildStdin>,
-    ended: Option<ExitStatus>,
+    exit_status: Option<ExitStatus>,
 }
 
 impl ServerProcess {
@@ -119,7 +119,7 @@ impl ServerProcess {
     ///
     /// # Errors
     ///
-    /// [`StartError`]; the process is gone then.
+    /// [`StartError`]; the process has then exited.
     pub(crate) fn start(spec: &Spec<'_>) -> Result<Self, StartError> {
         let name = spec.name.to_owned();
         let log = spec.directory.join(format!("{name}.log"));
@@ -127,20 +127,20 @@ impl ServerProcess {
             .and_then(|mut command| command.spawn())
             .map_err(|error| StartError::System { name: name.clone(), error })?;
         let stdin = child.stdin.take();
-        let stdout = child.stdout.take().expect("standard output was asked to be a pipe");
+        let stdout = child.stdout.take().expect("standard output is piped");
         let ready = first_line(stdout, log.clone());
         // From here on, dropping the value kills the process.
         let unknown = Addresses { http: String::new(), raft: String::new(), gossip: String::new() };
         let mut server =
-            Self { name, id: spec.id.to_owned(), addresses: unknown, log, child, stdin, ended: None };
+            Self { name, id: spec.id.to_owned(), addresses: unknown, log, child, stdin, exit_status: None };
         server.addresses = server.wait_ready(&ready)?;
         Ok(server)
     }
 
     fn wait_ready(&mut self, ready: &Receiver<String>) -> Result<Addresses, StartError> {
         let name = self.name.clone();
-        match ready.recv_timeout(READY_BOUND) {
-            Ok(line) => addresses(&line).ok_or(StartError::Form { name, line }),
+        match ready.recv_timeout(READY_TIMEOUT) {
+            Ok(line) => addresses(&line).ok_or(StartError::BadReadyLine { name, line }),
             Err(RecvTimeoutError::Timeout) => {
                 Err(StartError::NotReady { name, log: self.log_tail(START_LOG_LINES).join("\n") })
             }
@@ -148,7 +148,7 @@ impl ServerProcess {
             Err(RecvTimeoutError::Disconnected) => {
                 let status =
                     self.child.wait().map_or_else(|error| error.to_string(), |status| status.to_string());
-                Err(StartError::Ended { name, status, log: self.log_tail(START_LOG_LINES).join("\n") })
+                Err(StartError::Exited { name, status, log: self.log_tail(START_LOG_LINES).join("\n") })
             }
         }
     }
@@ -159,37 +159,37 @@ impl ServerProcess {
     }
 
     /// Returns the exit status, if the process has exited.
-    pub(crate) fn ended(&mut self) -> Option<ExitStatus> {
-        if self.ended.is_none() {
+    pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
+        if self.exit_status.is_none() {
             // An error means that the child was already reaped, so it is not running either way.
-            self.ended = self.child.try_wait().ok().flatten();
+            self.exit_status = self.child.try_wait().ok().flatten();
         }
-        self.ended
+        self.exit_status
     }
 
     /// Kills the process with SIGKILL and waits until it has exited.
     pub(crate) fn kill(&mut self) {
         // Killing fails only for a process that ended already.
         let _ = self.child.kill();
-        self.ended = self.ended.or(self.child.wait().ok());
+        self.exit_status = self.exit_status.or(self.child.wait().ok());
     }
 
     /// Asks the server to stop, without waiting.
-    pub(crate) fn ask_to_stop(&mut self) {
+    pub(crate) fn request_stop(&mut self) {
         self.stdin = None;
     }
 
-    /// Waits for the process to exit. Returns `None` if it is still running at the deadline or once `had_enough` is
+    /// Waits for the process to exit. Returns `None` if it is still running at the deadline or once `cancelled` is
     /// true.
     pub(crate) fn wait_until(
         &mut self,
         deadline: Instant,
-        had_enough: impl Fn() -> bool,
+        cancelled: impl Fn() -> bool,
     ) -> Option<ExitStatus> {
         loop {
-            let ended = self.ended();
-            if ended.is_some() || Instant::now() >= deadline || had_enough() {
-                return ended;
+            let status = self.exit_status();
+            if status.is_some() || Instant::now() >= deadline || cancelled() {
+                return status;
             }
             // The standard library cannot wait for a child with a timeout, so poll.
             std::thread::sleep(Duration::from_millis(10));
@@ -204,7 +204,7 @@ impl ServerProcess {
 
 impl Drop for ServerProcess {
     fn drop(&mut self) {
-        if self.ended().is_none() {
+        if self.exit_status().is_none() {
             self.kill();
         }
     }
@@ -288,17 +288,17 @@ mod tests {
     /// A program that stands in for the server.
     fn script(directory: &Path, body: &str) -> PathBuf {
         let path = directory.join("program");
-        std::fs::write(&path, format!("#!/bin/sh\n{body}\n")).expect("written");
+        std::fs::write(&path, format!("#!/bin/sh\n{body}\n")).expect("write succeeds");
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).expect("executable");
         path
     }
 
     /// A file cannot be executed while it is open for writing, and another test's child inherits that descriptor until
     /// it calls exec. So run one test at a time.
-    static ONE_AT_A_TIME: std::sync::Mutex<()> = std::sync::Mutex::new(());
+    static SPAWN_LOCK: std::sync::Mutex<()> = std::sync::Mutex::new(());
 
     fn start(body: &str) -> (tempfile::TempDir, Result<ServerProcess, StartError>) {
-        let _held = ONE_AT_A_TIME.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let _guard = SPAWN_LOCK.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let directory = tempfile::tempdir().expect("a directory");
         let program = script(directory.path(), body);
         let spec = Spec {
@@ -317,23 +317,23 @@ mod tests {
     const READY: &str = "echo 'agent ready: http=127.0.0.1:1 raft=127.0.0.1:2 gossip=127.0.0.1:3 id=id-1'";
 
     #[test]
-    fn the_ready_line_is_read() {
-        let read = addresses("agent ready: http=127.0.0.1:1 raft=127.0.0.1:2 gossip=127.0.0.1:3 id=a")
-            .expect("a good line");
-        assert_eq!(read.http, "127.0.0.1:1");
-        assert_eq!(read.raft, "127.0.0.1:2");
-        assert_eq!(read.gossip, "127.0.0.1:3");
+    fn ready_line_is_parsed() {
+        let parsed = addresses("agent ready: http=127.0.0.1:1 raft=127.0.0.1:2 gossip=127.0.0.1:3 id=a")
+            .expect("a valid ready line");
+        assert_eq!(parsed.http, "127.0.0.1:1");
+        assert_eq!(parsed.raft, "127.0.0.1:2");
+        assert_eq!(parsed.gossip, "127.0.0.1:3");
         assert_eq!(addresses("agent ready: http=127.0.0.1:1"), None);
         assert_eq!(addresses("listening"), None);
     }
 
     #[test]
-    fn a_server_gets_its_arguments_and_stops_when_asked() {
+    fn server_gets_arguments_and_stops_on_request() {
         let (directory, server) = start(&format!("{READY}; echo \"$@\" >&2; cat; exit 7"));
         let mut server = server.expect("ready");
         assert_eq!(server.addresses.http, "127.0.0.1:1");
-        assert_eq!(server.ended(), None);
-        server.ask_to_stop();
+        assert_eq!(server.exit_status(), None);
+        server.request_stop();
         let status = server.wait_until(Instant::now() + Duration::from_secs(20), || false);
         assert_eq!(status.and_then(|status| status.code()), Some(7));
         let expected = format!(
@@ -345,26 +345,29 @@ mod tests {
     }
 
     #[test]
-    fn a_killed_server_is_gone() {
+    fn kill_terminates_the_process() {
         let (_directory, server) = start(&format!("{READY}; cat"));
         let mut server = server.expect("ready");
         server.kill();
-        assert_eq!(server.ended().map(|status| status.to_string()), Some("signal: 9 (SIGKILL)".to_owned()));
+        assert_eq!(
+            server.exit_status().map(|status| status.to_string()),
+            Some("signal: 9 (SIGKILL)".to_owned())
+        );
     }
 
     #[test]
-    fn a_server_that_ends_early_is_reported() {
+    fn early_exit_is_reported() {
         let (_directory, server) = start("echo no port >&2; exit 3");
-        let error = server.expect_err("it ended").to_string();
+        let error = server.expect_err("early exit").to_string();
         assert_eq!(error, "n1 exited before it was ready (exit status: 3); last log lines:\nno port");
         let (_directory, server) = start("echo hello; cat");
-        assert!(matches!(server, Err(StartError::Form { .. })), "another first line");
+        assert!(matches!(server, Err(StartError::BadReadyLine { .. })), "invalid ready line");
     }
 
     #[test]
-    fn the_tail_of_a_log_is_its_last_lines() {
+    fn log_tail_returns_last_lines() {
         let file = tempfile::NamedTempFile::new().expect("a file");
-        std::fs::write(file.path(), "a\nb\nc\n").expect("written");
+        std::fs::write(file.path(), "a\nb\nc\n").expect("write succeeds");
         assert_eq!(tail(file.path(), 2), ["b", "c"]);
         assert_eq!(tail(file.path(), 9), ["a", "b", "c"]);
         assert!(tail(Path::new("/no/such/file"), 1)[0].starts_with("(cannot read"));

@@ -12,11 +12,11 @@ pub(crate) struct PhaseReport {
     /// What should happen.
     pub(crate) name: &'static str,
     /// How long it took.
-    pub(crate) took: Duration,
+    pub(crate) elapsed: Duration,
     /// Its timeout.
-    pub(crate) bound: Duration,
-    /// What was seen, or why it failed.
-    pub(crate) seen: String,
+    pub(crate) timeout: Duration,
+    /// The result, or why it failed.
+    pub(crate) summary: String,
     /// Whether it passed.
     pub(crate) ok: bool,
 }
@@ -24,7 +24,7 @@ pub(crate) struct PhaseReport {
 /// The report of a whole scenario.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Report {
-    /// The phases that were begun, in order.
+    /// The phases that were started, in order.
     pub(crate) phases: Vec<PhaseReport>,
     /// From the first start to the last stop.
     pub(crate) total: Duration,
@@ -37,14 +37,14 @@ impl Report {
     pub(crate) fn text(&self, palette: Palette) -> String {
         let mut table = Table::new(&["#", "Phase", "Took", "Bound", "Result", "Seen"]);
         for (number, phase) in self.phases.iter().enumerate() {
-            let seen = if phase.ok { phase.seen.as_str() } else { "see below" };
+            let summary = if phase.ok { phase.summary.as_str() } else { "see below" };
             table.row([
                 (number + 1).to_string().into(),
                 phase.name.into(),
-                seconds(phase.took).into(),
-                format!("{}s", phase.bound.as_secs()).into(),
+                seconds(phase.elapsed).into(),
+                format!("{}s", phase.timeout.as_secs()).into(),
                 if phase.ok { Cell::styled("ok", Style::Good) } else { Cell::styled("FAILED", Style::Bad) },
-                seen.into(),
+                summary.into(),
             ]);
         }
         let (last, style) = match &self.failure {
@@ -62,10 +62,10 @@ impl Report {
             .map(|phase| {
                 json!({
                     "Name": phase.name,
-                    "Seconds": phase.took.as_secs_f64(),
-                    "BoundSeconds": phase.bound.as_secs(),
+                    "Seconds": phase.elapsed.as_secs_f64(),
+                    "BoundSeconds": phase.timeout.as_secs(),
                     "Ok": phase.ok,
-                    "Seen": phase.seen,
+                    "Seen": phase.summary,
                 })
             })
             .collect();
@@ -88,11 +88,11 @@ mod tests {
     use super::*;
 
     fn sample() -> Report {
-        let phase = |name, took, ok, seen: &str| PhaseReport {
+        let phase = |name, elapsed, ok, summary: &str| PhaseReport {
             name,
-            took: Duration::from_millis(took),
-            bound: Duration::from_secs(30),
-            seen: seen.to_owned(),
+            elapsed: Duration::from_millis(elapsed),
+            timeout: Duration::from_secs(30),
+            summary: summary.to_owned(),
             ok,
         };
         Report {
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn people_see_a_table() {
+    fn text_report_is_a_table() {
         assert_eq!(
             sample().text(Palette::PLAIN),
             "\
@@ -120,8 +120,8 @@ The scenario was aborted after 31.25s.
     }
 
     #[test]
-    fn programs_see_json() {
-        let value: serde_json::Value = serde_json::from_str(&sample().json()).expect("JSON");
+    fn json_report_lists_phases() {
+        let value: serde_json::Value = serde_json::from_str(&sample().json()).expect("valid JSON");
         assert_eq!(value["Ok"], false);
         assert_eq!(value["Phases"][0]["Seconds"], 1.25);
         assert_eq!(value["Phases"][1]["Seen"], "not within 30s: x");

@@ -6,7 +6,7 @@ use std::time::Instant;
 use autopilot_operator::api::autopilot::AutopilotState;
 
 use super::observe::Observation;
-use super::view::{self, Facts, Moment, Picture, Voice};
+use super::view::{self, FrameInput, Origin, ServerInfo, TimelineEntry};
 use crate::cli::render::Palette;
 
 /// Maximum number of timeline entries kept.
@@ -22,12 +22,12 @@ pub(crate) struct Screen {
     started: Instant,
     terminal: bool,
     palette: Palette,
-    timeline: Vec<Moment>,
+    timeline: Vec<TimelineEntry>,
     hints: Vec<String>,
     state: Option<AutopilotState>,
     problem: Option<String>,
     plan: Option<Vec<String>>,
-    drawn: usize,
+    drawn_lines: usize,
 }
 
 impl Screen {
@@ -44,7 +44,7 @@ impl Screen {
             state: None,
             problem: None,
             plan: None,
-            drawn: 0,
+            drawn_lines: 0,
         }
     }
 
@@ -62,55 +62,55 @@ impl Screen {
     }
 
     /// Adds to the timeline.
-    pub(crate) fn note(&mut self, voice: Voice, text: impl Into<String>) {
-        let moment = Moment { at: self.started.elapsed(), voice, text: text.into() };
+    pub(crate) fn note(&mut self, origin: Origin, text: impl Into<String>) {
+        let entry = TimelineEntry { at: self.started.elapsed(), origin, text: text.into() };
         if !self.terminal {
-            write(&(moment.line(self.palette, usize::MAX) + "\n"));
+            write(&(entry.line(self.palette, usize::MAX) + "\n"));
         }
         if self.timeline.len() == TIMELINE_MAX {
             self.timeline.remove(0);
         }
-        self.timeline.push(moment);
+        self.timeline.push(entry);
     }
 
     /// Records an observation. The last state and plan are kept until newer ones arrive.
-    pub(crate) fn learn(&mut self, seen: &Observation) {
-        if seen.state.is_some() {
-            self.state.clone_from(&seen.state);
+    pub(crate) fn update(&mut self, observation: &Observation) {
+        if observation.state.is_some() {
+            self.state.clone_from(&observation.state);
         }
-        if seen.plan.is_some() {
-            self.plan.clone_from(&seen.plan);
+        if observation.plan.is_some() {
+            self.plan.clone_from(&observation.plan);
         }
-        self.problem.clone_from(&seen.problem);
+        self.problem.clone_from(&observation.problem);
     }
 
     /// Redraws the frame. Does nothing without a terminal.
-    pub(crate) fn draw(&mut self, facts: &[Facts]) {
+    pub(crate) fn draw(&mut self, server_infos: &[ServerInfo]) {
         if !self.terminal {
             return;
         }
         let (width, height) = terminal_size::terminal_size()
             .map_or(FALLBACK_SIZE, |(width, height)| (usize::from(width.0), usize::from(height.0)));
-        let picture = Picture {
+        let input = FrameInput {
             title: self.title,
             at: self.started.elapsed(),
-            facts,
+            server_infos,
             state: self.state.as_ref(),
             plan: self.plan.as_deref(),
             problem: self.problem.as_deref(),
             timeline: &self.timeline,
             hints: &self.hints,
         };
-        let lines = view::frame(&picture, self.palette, width, height);
-        write(&view::redraw(self.drawn.min(height.saturating_sub(1)), &lines));
-        self.drawn = lines.len();
+        let lines = view::frame(&input, self.palette, width, height);
+        write(&view::redraw(self.drawn_lines.min(height.saturating_sub(1)), &lines));
+        self.drawn_lines = lines.len();
     }
 
     /// Prints the table once. Does nothing on a terminal, where it is already visible.
-    pub(crate) fn print_table(&self, facts: &[Facts]) {
+    pub(crate) fn print_table(&self, server_infos: &[ServerInfo]) {
         if !self.terminal {
-            let table = view::table(facts, self.state.as_ref());
-            let remarks = view::remarks(facts, self.state.as_ref(), self.palette, view::WIDTH_MAX);
+            let table = view::table(server_infos, self.state.as_ref());
+            let remarks = view::remarks(server_infos, self.state.as_ref(), self.palette, view::WIDTH_MAX);
             let remarks: String = remarks.iter().map(|line| format!("{line}\n")).collect();
             write(&format!("\n{}{remarks}\n", table.text(self.palette)));
         }
@@ -118,7 +118,7 @@ impl Screen {
 
     /// Prints below the last frame, which stays on screen.
     pub(crate) fn print(&mut self, text: &str) {
-        self.drawn = 0;
+        self.drawn_lines = 0;
         write(text);
     }
 

@@ -8,10 +8,10 @@ use autopilot_operator::api::autopilot::Event;
 
 use super::directory::Directory;
 use super::interrupt::Interrupt;
-use super::observe::{Observation, Observer, Source, changes, followed};
+use super::observe::{Observation, Observer, Source, changes, followed_leader};
 use super::process::{ServerProcess, Spec, StartError};
 use super::screen::Screen;
-use super::view::{Facts, Fate, Label, Voice};
+use super::view::{Label, Origin, ProcessStatus, ServerInfo};
 
 /// The stabilization time: long enough to notice, short enough for a demo.
 const STABILIZATION: &str = "3s";
@@ -27,9 +27,9 @@ const SETTINGS: [&str; 6] = [
 ];
 
 /// How many servers bootstrap the cluster.
-pub(crate) const FOUNDERS: usize = 3;
+pub(crate) const INITIAL_VOTERS: usize = 3;
 /// How many join after it has formed.
-pub(crate) const JOINERS: usize = 2;
+pub(crate) const ADDED_SERVERS: usize = 2;
 
 /// Exit code when Ctrl-C aborts a scenario or the shutdown, by shell convention.
 pub(crate) const INTERRUPTED: u8 = 130;
@@ -47,18 +47,18 @@ struct Child {
     /// When it exited, if this process killed it.
     killed: Option<Instant>,
     /// Asked to stop by this process.
-    asked: bool,
+    stop_requested: bool,
     /// Its exit has been handled.
-    told: bool,
+    exit_handled: bool,
 }
 
 impl Child {
-    fn fate(&mut self) -> Fate {
-        match self.process.ended() {
-            None => Fate::Running,
-            Some(_) if self.killed.is_some() => Fate::Killed,
-            Some(status) if self.asked && status.success() => Fate::Stopped,
-            Some(status) => Fate::Ended(status.to_string()),
+    fn process_status(&mut self) -> ProcessStatus {
+        match self.process.exit_status() {
+            None => ProcessStatus::Running,
+            Some(_) if self.killed.is_some() => ProcessStatus::Killed,
+            Some(status) if self.stop_requested && status.success() => ProcessStatus::Stopped,
+            Some(status) => ProcessStatus::Exited(status.to_string()),
         }
     }
 }
@@ -81,7 +81,7 @@ impl Session {
         Self { children: Vec::new(), directory, program, observer: Observer::default(), screen, interrupt }
     }
 
-    /// Starts another server and returns its id. The first [`FOUNDERS`] bootstrap the cluster; later ones join it.
+    /// Starts another server and returns its id. The first [`INITIAL_VOTERS`] bootstrap the cluster; later ones join.
     ///
     /// # Errors
     ///
@@ -98,9 +98,9 @@ impl Session {
     /// # Errors
     ///
     /// As [`start`](Self::start).
-    pub(crate) fn start_again(&mut self, id: &str, label: Option<Label>) -> Result<(), StartError> {
+    pub(crate) fn restart(&mut self, id: &str, label: Option<Label>) -> Result<(), StartError> {
         let at = self.children.iter().position(|child| child.process.id == id);
-        let at = at.expect("only servers that were started come back");
+        let at = at.expect("only a known server is restarted");
         self.children[at] = self.launch(at, id, label.or(self.children[at].label))?;
         Ok(())
     }
@@ -116,7 +116,7 @@ impl Session {
             id,
             directory: self.directory.path(),
             join: join.as_deref(),
-            bootstrap_expect: (at < FOUNDERS).then_some(FOUNDERS),
+            bootstrap_expect: (at < INITIAL_VOTERS).then_some(INITIAL_VOTERS),
             settings: &settings,
         })?;
         let labelled = match label {
@@ -124,8 +124,8 @@ impl Session {
             Some(Label::Zone(zone)) => format!(" in zone {zone}"),
             Some(Label::Version(version)) => format!(" on version {version}"),
         };
-        self.screen.note(Voice::Dev, format!("{name} started{labelled}: http://{}", process.addresses.http));
-        Ok(Child { process, label, killed: None, asked: false, told: false })
+        self.screen.note(Origin::Dev, format!("{name} started{labelled}: http://{}", process.addresses.http));
+        Ok(Child { process, label, killed: None, stop_requested: false, exit_handled: false })
     }
 
     /// Runs a CLI command in a subprocess, against the first running server unless it names one.
@@ -134,9 +134,9 @@ impl Session {
     ///
     /// Returns the command's error output.
     pub(crate) fn command(&self, words: &[&str]) -> Result<(), String> {
-        let asked = self.running().next().map(|process| process.addresses.http.as_str());
+        let address = self.running().next().map(|process| process.addresses.http.as_str());
         let mut command = Command::new(&self.program);
-        command.args(words).env("AUTOPILOT_HTTP_ADDR", asked.unwrap_or_default()).stdin(Stdio::null());
+        command.args(words).env("AUTOPILOT_HTTP_ADDR", address.unwrap_or_default()).stdin(Stdio::null());
         let output = command.output().map_err(|error| error.to_string())?;
         if output.status.success() {
             return Ok(());
@@ -147,18 +147,18 @@ impl Session {
     /// Kills a server with SIGKILL and returns when it exited.
     pub(crate) fn kill(&mut self, id: &str) -> Instant {
         let child = self.children.iter_mut().find(|child| child.process.id == id);
-        let child = child.expect("only servers that were started are killed");
-        child.told = true;
+        let child = child.expect("only a known server is killed");
+        child.exit_handled = true;
         child.process.kill();
-        let gone = Instant::now();
-        child.killed = Some(gone);
-        self.screen.note(Voice::Dev, format!("{} killed with SIGKILL", child.process.name));
-        gone
+        let exited_at = Instant::now();
+        child.killed = Some(exited_at);
+        self.screen.note(Origin::Dev, format!("{} killed with SIGKILL", child.process.name));
+        exited_at
     }
 
     /// The servers that are not known to have exited.
     pub(crate) fn running(&self) -> impl Iterator<Item = &ServerProcess> {
-        self.children.iter().filter(|child| !child.told).map(|child| &child.process)
+        self.children.iter().filter(|child| !child.exit_handled).map(|child| &child.process)
     }
 
     /// The servers that were killed and not restarted, with their exit times.
@@ -185,16 +185,16 @@ impl Session {
     }
 
     /// What this process knows about every server it started.
-    pub(crate) fn facts(&mut self) -> Vec<Facts> {
-        let facts = self.children.iter_mut().map(|child| Facts {
-            fate: child.fate(),
+    pub(crate) fn server_infos(&mut self) -> Vec<ServerInfo> {
+        let server_infos = self.children.iter_mut().map(|child| ServerInfo {
+            process_status: child.process_status(),
             name: child.process.name.clone(),
             id: child.process.id.clone(),
             label: child.label,
             http: child.process.addresses.http.clone(),
             pid: child.process.pid(),
         });
-        facts.collect()
+        server_infos.collect()
     }
 
     /// The name of a server.
@@ -220,22 +220,22 @@ impl Session {
     ///
     /// [`Interrupted`] once a termination signal has arrived.
     pub(crate) fn tick(&mut self, pause: Duration) -> Result<(Observation, Vec<String>), Interrupted> {
-        let surprises = self.notice_ends();
-        let seen = self.observer.look(&self.sources());
-        if let Some(state) = &seen.state {
+        let unexpected_exits = self.collect_exits();
+        let observation = self.observer.poll(&self.sources());
+        if let Some(state) = &observation.state {
             for change in changes(self.screen.state(), state) {
-                if !change.is_told_by(&seen.events) {
-                    self.screen.note(Voice::Dev, change.text);
+                if !change.is_covered_by(&observation.events) {
+                    self.screen.note(Origin::Dev, change.text);
                 }
             }
         }
-        for event in &seen.events {
-            self.screen.note(Voice::Autopilot, event_text(self, event));
+        for event in &observation.events {
+            self.screen.note(Origin::Autopilot, event_text(self, event));
         }
-        self.screen.learn(&seen);
-        let facts = self.facts();
-        self.screen.draw(&facts);
-        if self.interrupt.wait(pause) { Err(Interrupted) } else { Ok((seen, surprises)) }
+        self.screen.update(&observation);
+        let server_infos = self.server_infos();
+        self.screen.draw(&server_infos);
+        if self.interrupt.wait(pause) { Err(Interrupted) } else { Ok((observation, unexpected_exits)) }
     }
 
     /// Redraws without polling, for when a poll would take longer than the interval being measured.
@@ -244,52 +244,52 @@ impl Session {
     ///
     /// [`Interrupted`] once a termination signal has arrived.
     pub(crate) fn refresh(&mut self, pause: Duration) -> Result<(), Interrupted> {
-        let facts = self.facts();
-        self.screen.draw(&facts);
+        let server_infos = self.server_infos();
+        self.screen.draw(&server_infos);
         if self.interrupt.wait(pause) { Err(Interrupted) } else { Ok(()) }
     }
 
     /// The name of the leader that any running server follows, if that leader runs too.
     pub(crate) fn new_leader(&self) -> Option<String> {
-        let followed = self.running().find_map(|process| {
-            let address = followed(&process.addresses.http).ok()?;
+        let current = self.running().find_map(|process| {
+            let address = followed_leader(&process.addresses.http).ok()?;
             self.running().find(|leader| leader.addresses.raft == address)
         });
-        followed.map(|leader| leader.name.clone())
+        current.map(|leader| leader.name.clone())
     }
 
-    fn notice_ends(&mut self) -> Vec<String> {
-        let mut surprises = Vec::new();
-        for child in self.children.iter_mut().filter(|child| !child.told) {
-            if let Some(status) = child.process.ended() {
-                child.told = true;
-                surprises.push(format!("{} exited unexpectedly ({status})", child.process.name));
+    fn collect_exits(&mut self) -> Vec<String> {
+        let mut unexpected_exits = Vec::new();
+        for child in self.children.iter_mut().filter(|child| !child.exit_handled) {
+            if let Some(status) = child.process.exit_status() {
+                child.exit_handled = true;
+                unexpected_exits.push(format!("{} exited unexpectedly ({status})", child.process.name));
             }
         }
-        for surprise in &surprises {
-            self.screen.note(Voice::Dev, surprise.clone());
+        for message in &unexpected_exits {
+            self.screen.note(Origin::Dev, message.clone());
         }
-        surprises
+        unexpected_exits
     }
 
     /// Prints the table if standard output is not a terminal.
     pub(crate) fn print_table(&mut self) {
-        let facts = self.facts();
-        self.screen.print_table(&facts);
+        let server_infos = self.server_infos();
+        self.screen.print_table(&server_infos);
     }
 
-    /// Stops the running servers selected by `wanted`, and waits until they exit, the deadline passes, or a second
+    /// Stops the running servers that match `filter`, and waits until they exit, the deadline passes, or a second
     /// signal arrives. Returns a message for each one that did not exit cleanly.
-    pub(crate) fn stop(&mut self, wanted: impl Fn(&str) -> bool, deadline: Instant) -> Vec<String> {
-        let running = |child: &&mut Child| !child.told && wanted(&child.process.id);
+    pub(crate) fn stop(&mut self, filter: impl Fn(&str) -> bool, deadline: Instant) -> Vec<String> {
+        let running = |child: &&mut Child| !child.exit_handled && filter(&child.process.id);
         let mut failures = Vec::new();
         for child in self.children.iter_mut().filter(running) {
-            child.asked = true;
-            child.process.ask_to_stop();
+            child.stop_requested = true;
+            child.process.request_stop();
         }
         for child in self.children.iter_mut().filter(running) {
-            child.told = true;
-            match child.process.wait_until(deadline, || self.interrupt.insists()) {
+            child.exit_handled = true;
+            match child.process.wait_until(deadline, || self.interrupt.is_repeated()) {
                 Some(status) if status.success() => {}
                 Some(status) => failures.push(format!("{} failed ({status})", child.process.name)),
                 None => failures.push(format!("{} is still running", child.process.name)),

@@ -15,7 +15,7 @@ use std::time::Instant;
 
 use clap::ValueEnum;
 
-use self::phase::{Phase, PhaseError, Story};
+use self::phase::{Phase, PhaseError, Scenario};
 use super::report::Report;
 use super::session::{INTERRUPTED, Session};
 
@@ -24,7 +24,7 @@ const LOG_LINES: usize = 15;
 
 /// The scenario to run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Plot {
+pub(crate) enum ScenarioKind {
     /// Failover: the leader is killed, another is elected, and a new server replaces the dead one (default)
     Leader,
     /// Redundancy zones: one voter in each of three zones. A voter is killed, then a whole zone, which returns
@@ -33,7 +33,7 @@ pub(crate) enum Plot {
     Upgrade,
 }
 
-impl Plot {
+impl ScenarioKind {
     /// The command that runs this scenario.
     pub(crate) const fn title(self) -> &'static str {
         match self {
@@ -53,14 +53,14 @@ impl Plot {
 }
 
 /// Runs the scenario and returns the exit code.
-pub(crate) fn run(session: Session, plot: Plot, json: Option<&Path>) -> ExitCode {
+pub(crate) fn run(session: Session, kind: ScenarioKind, json: Option<&Path>) -> ExitCode {
     let mut report = Report::default();
-    let begun = Instant::now();
-    let mut story = Story::new(session);
-    let result = story.tell(plot.phases(), &mut report);
-    let Story { mut session, failed, .. } = story;
+    let started = Instant::now();
+    let mut scenario = Scenario::new(session);
+    let result = scenario.run(kind.phases(), &mut report);
+    let Scenario { mut session, failed, .. } = scenario;
     let failed = failed.unwrap_or_default();
-    report.total = begun.elapsed();
+    report.total = started.elapsed();
     report.failure = result.as_ref().err().map(|error| format!("{failed}: {error}"));
     let mut code = match &result {
         Ok(()) => ExitCode::SUCCESS,
@@ -91,8 +91,8 @@ pub(crate) fn run(session: Session, plot: Plot, json: Option<&Path>) -> ExitCode
 }
 
 fn explain(session: &mut Session) {
-    let facts = session.facts();
-    let table = super::view::table(&facts, session.screen.state()).text(session.screen.palette());
+    let server_infos = session.server_infos();
+    let table = super::view::table(&server_infos, session.screen.state()).text(session.screen.palette());
     let logs = session.log_tails(LOG_LINES);
     let kept = session.keep_data();
     session.screen.print(&format!("\nLast known state:\n{table}\nLast log lines:\n{logs}"));

@@ -7,11 +7,11 @@ use autopilot_operator::api::autopilot::{AutopilotState, ServerState};
 use autopilot_operator::duration;
 
 use super::observe::NOT_WANTED;
-use crate::cli::render::{Cell, Palette, Style, Table, clean, cut};
+use crate::cli::render::{Cell, Palette, Style, Table, sanitize, truncate};
 
 /// The state of a server's process.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum ProcessStatus {
     /// It runs.
     Running,
     /// It was killed by this process.
@@ -19,16 +19,16 @@ pub(crate) enum Fate {
     /// It was asked to stop and did.
     Stopped,
     /// It exited in any other way, with this status.
-    Ended(String),
+    Exited(String),
 }
 
-impl Fate {
-    fn words(&self) -> &str {
+impl ProcessStatus {
+    fn description(&self) -> &str {
         match self {
             Self::Running => "running",
             Self::Killed => "killed",
             Self::Stopped => "stopped",
-            Self::Ended(status) => status,
+            Self::Exited(status) => status,
         }
     }
 }
@@ -44,7 +44,7 @@ pub(crate) enum Label {
 
 /// Local information about a child server, independent of the cluster state.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Facts {
+pub(crate) struct ServerInfo {
     /// The node name.
     pub(crate) name: String,
     /// The server id.
@@ -56,12 +56,12 @@ pub(crate) struct Facts {
     /// The process id.
     pub(crate) pid: u32,
     /// The state of the process.
-    pub(crate) fate: Fate,
+    pub(crate) process_status: ProcessStatus,
 }
 
 /// The source of a timeline entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Voice {
+pub(crate) enum Origin {
     /// Seen or done by this process.
     Dev,
     /// Reported by the autopilot of the leader.
@@ -70,37 +70,37 @@ pub(crate) enum Voice {
 
 /// One line of the timeline.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Moment {
+pub(crate) struct TimelineEntry {
     /// Since the start of this process.
     pub(crate) at: Duration,
     /// The source.
-    pub(crate) voice: Voice,
+    pub(crate) origin: Origin,
     /// What happened.
     pub(crate) text: String,
 }
 
-impl Moment {
+impl TimelineEntry {
     /// Formats the entry as one line.
     pub(crate) fn line(&self, palette: Palette, width: usize) -> String {
-        let voice = match self.voice {
-            Voice::Dev => "",
-            Voice::Autopilot => "autopilot: ",
+        let origin = match self.origin {
+            Origin::Dev => "",
+            Origin::Autopilot => "autopilot: ",
         };
-        let style = if self.voice == Voice::Autopilot { Style::Dim } else { Style::Plain };
-        let line = format!("{:>8.2}s  {voice}{}", self.at.as_secs_f64(), clean(&self.text));
-        palette.paint(&cut(&line, width), style)
+        let style = if self.origin == Origin::Autopilot { Style::Dim } else { Style::Plain };
+        let line = format!("{:>8.2}s  {origin}{}", self.at.as_secs_f64(), sanitize(&self.text));
+        palette.paint(&truncate(&line, width), style)
     }
 }
 
 /// The input of one frame.
 #[derive(Debug, Clone)]
-pub(crate) struct Picture<'a> {
+pub(crate) struct FrameInput<'a> {
     /// The title in the headline.
     pub(crate) title: &'a str,
     /// Since the start of this process.
     pub(crate) at: Duration,
     /// The servers that were started, in that order.
-    pub(crate) facts: &'a [Facts],
+    pub(crate) server_infos: &'a [ServerInfo],
     /// The last state that the cluster reported.
     pub(crate) state: Option<&'a AutopilotState>,
     /// The planned steps, one per line; `None` until first fetched.
@@ -108,7 +108,7 @@ pub(crate) struct Picture<'a> {
     /// Why there is no newer state.
     pub(crate) problem: Option<&'a str>,
     /// What happened, oldest first.
-    pub(crate) timeline: &'a [Moment],
+    pub(crate) timeline: &'a [TimelineEntry],
     /// Footer lines.
     pub(crate) hints: &'a [String],
 }
@@ -120,32 +120,32 @@ const TIMELINE_LINES_MIN: usize = 3;
 pub(crate) const WIDTH_MAX: usize = 80;
 
 /// Renders a frame that fits a terminal of the given size.
-pub(crate) fn frame(picture: &Picture<'_>, palette: Palette, width: usize, height: usize) -> Vec<String> {
-    let mut lines = vec![headline(picture, palette, width)];
+pub(crate) fn frame(input: &FrameInput<'_>, palette: Palette, width: usize, height: usize) -> Vec<String> {
+    let mut lines = vec![headline(input, palette, width)];
     lines.push(String::new());
-    lines.extend(table(picture.facts, picture.state).lines(palette, width));
-    let said = sentences(picture, palette, width.min(WIDTH_MAX));
-    lines.extend(said.into_iter().take(height.saturating_sub(lines.len() + TIMELINE_LINES_MIN + 2)));
+    lines.extend(table(input.server_infos, input.state).lines(palette, width));
+    let details = detail_lines(input, palette, width.min(WIDTH_MAX));
+    lines.extend(details.into_iter().take(height.saturating_sub(lines.len() + TIMELINE_LINES_MIN + 2)));
     lines.push(String::new());
     // One line stays free for the cursor. Hints are dropped before the timeline is.
-    let room = height.saturating_sub(lines.len() + 1);
-    let hints = if room > picture.hints.len() + TIMELINE_LINES_MIN { picture.hints } else { &[] };
-    let hints_room = if hints.is_empty() { 0 } else { hints.len() + 1 };
-    let shown = room.saturating_sub(hints_room).min(picture.timeline.len());
-    let newest = &picture.timeline[picture.timeline.len() - shown..];
-    lines.extend(newest.iter().map(|moment| moment.line(palette, width)));
+    let available = height.saturating_sub(lines.len() + 1);
+    let hints = if available > input.hints.len() + TIMELINE_LINES_MIN { input.hints } else { &[] };
+    let hint_lines = if hints.is_empty() { 0 } else { hints.len() + 1 };
+    let shown = available.saturating_sub(hint_lines).min(input.timeline.len());
+    let newest = &input.timeline[input.timeline.len() - shown..];
+    lines.extend(newest.iter().map(|entry| entry.line(palette, width)));
     if !hints.is_empty() {
         lines.push(String::new());
-        lines.extend(hints.iter().map(|hint| palette.paint(&cut(hint, width), Style::Dim)));
+        lines.extend(hints.iter().map(|hint| palette.paint(&truncate(hint, width), Style::Dim)));
     }
     // A frame taller than the terminal would scroll and could not be drawn over.
     lines.truncate(height.saturating_sub(1).max(1));
     lines
 }
 
-fn headline(picture: &Picture<'_>, palette: Palette, width: usize) -> String {
-    let (verdict, style) = match (picture.problem, picture.state) {
-        (Some(problem), _) => (format!("no leader reachable ({})", clean(problem)), Style::Bad),
+fn headline(input: &FrameInput<'_>, palette: Palette, width: usize) -> String {
+    let (verdict, style) = match (input.problem, input.state) {
+        (Some(problem), _) => (format!("no leader reachable ({})", sanitize(problem)), Style::Bad),
         (None, None) => ("no leader yet".to_owned(), Style::Waiting),
         (None, Some(state)) if !state.healthy => {
             (quorum_at_risk(state).unwrap_or_else(|| "unhealthy".to_owned()), Style::Bad)
@@ -154,10 +154,10 @@ fn headline(picture: &Picture<'_>, palette: Palette, width: usize) -> String {
             (format!("healthy, failure tolerance is {}", state.failure_tolerance), Style::Good)
         }
     };
-    let start = format!("{}  {:.1}s  ", picture.title, picture.at.as_secs_f64());
-    let start = cut(&start, width);
+    let start = format!("{}  {:.1}s  ", input.title, input.at.as_secs_f64());
+    let start = truncate(&start, width);
     let left = width - start.chars().count();
-    palette.paint(&start, Style::Strong) + &palette.paint(&cut(&verdict, left), style)
+    palette.paint(&start, Style::Strong) + &palette.paint(&truncate(&verdict, left), style)
 }
 
 /// Names the unhealthy voters if one more failure would lose the quorum.
@@ -169,23 +169,23 @@ pub(crate) fn quorum_at_risk(state: &AutopilotState) -> Option<String> {
         return None;
     }
     let names: Vec<String> =
-        failed.iter().map(|it| clean(if it.name.is_empty() { &it.id } else { &it.name })).collect();
+        failed.iter().map(|it| sanitize(if it.name.is_empty() { &it.id } else { &it.name })).collect();
     let verb = if names.len() == 1 { "is" } else { "are" };
     let condition = if failed.iter().any(|it| it.node_status == "alive") { "unhealthy" } else { "down" };
     Some(format!("Quorum at risk: {} {verb} {condition}, failure tolerance is 0", names.join(", ")))
 }
 
 /// Builds the server table. Labelled servers are not meant to be killed by hand, so the label replaces the PID column.
-pub(crate) fn table(facts: &[Facts], state: Option<&AutopilotState>) -> Table {
-    let mut table = Table::new(&match facts.first().and_then(|server| server.label) {
+pub(crate) fn table(server_infos: &[ServerInfo], state: Option<&AutopilotState>) -> Table {
+    let mut table = Table::new(&match server_infos.first().and_then(|server| server.label) {
         None => ["Server", "Role", "Voter", "Health", "Stable for", "HTTP", "PID"],
         Some(Label::Zone(_)) => ["Server", "Zone", "Role", "Voter", "Health", "Stable for", "HTTP"],
         Some(Label::Version(_)) => ["Server", "Version", "Role", "Voter", "Health", "Stable for", "HTTP"],
     });
-    for server in facts {
+    for server in server_infos {
         let member = state.and_then(|state| state.servers.get(&server.id));
-        let ended = server.fate != Fate::Running;
-        let name = Cell::styled(&server.name, if ended { Style::Dim } else { Style::Plain });
+        let has_exited = server.process_status != ProcessStatus::Running;
+        let name = Cell::styled(&server.name, if has_exited { Style::Dim } else { Style::Plain });
         let role = role(server, member);
         let voter = match member {
             Some(member) if member.is_voter() => Cell::styled("yes", Style::Good),
@@ -194,7 +194,8 @@ pub(crate) fn table(facts: &[Facts], state: Option<&AutopilotState>) -> Table {
         };
         let health = health(server, member);
         let stable = member.map_or_else(|| "-".to_owned(), stable_for).into();
-        let while_running = |text: String| if ended { Cell::styled("-", Style::Dim) } else { text.into() };
+        let while_running =
+            |text: String| if has_exited { Cell::styled("-", Style::Dim) } else { text.into() };
         let http = while_running(format!("http://{}", server.http));
         table.row(match server.label {
             None => [name, role, voter, health, stable, http, while_running(server.pid.to_string())],
@@ -206,20 +207,20 @@ pub(crate) fn table(facts: &[Facts], state: Option<&AutopilotState>) -> Table {
     table
 }
 
-fn role(server: &Facts, member: Option<&ServerState>) -> Cell {
+fn role(server: &ServerInfo, member: Option<&ServerState>) -> Cell {
     match member {
-        _ if server.fate == Fate::Stopped => Cell::styled("stopped", Style::Dim),
-        _ if server.fate != Fate::Running => Cell::styled("dead", Style::Bad),
+        _ if server.process_status == ProcessStatus::Stopped => Cell::styled("stopped", Style::Dim),
+        _ if server.process_status != ProcessStatus::Running => Cell::styled("dead", Style::Bad),
         Some(member) if member.status == "leader" => Cell::styled("leader", Style::Strong),
         Some(_) => "follower".into(),
         None => Cell::styled("-", Style::Dim),
     }
 }
 
-fn health(server: &Facts, member: Option<&ServerState>) -> Cell {
+fn health(server: &ServerInfo, member: Option<&ServerState>) -> Cell {
     match member {
         None => Cell::styled("-", Style::Dim),
-        Some(member) if member.healthy && server.fate == Fate::Running => {
+        Some(member) if member.healthy && server.process_status == ProcessStatus::Running => {
             Cell::styled("healthy", Style::Good)
         }
         // The last state predates the exit of the process.
@@ -233,9 +234,9 @@ fn stable_for(member: &ServerState) -> String {
 }
 
 /// Returns the text below the table: per-server explanations and the planned steps.
-fn sentences(picture: &Picture<'_>, palette: Palette, width: usize) -> Vec<String> {
-    let mut lines = remarks(picture.facts, picture.state, palette, width);
-    let steps = picture.plan.filter(|_| picture.state.is_some() && picture.problem.is_none());
+fn detail_lines(input: &FrameInput<'_>, palette: Palette, width: usize) -> Vec<String> {
+    let mut lines = remarks(input.server_infos, input.state, palette, width);
+    let steps = input.plan.filter(|_| input.state.is_some() && input.problem.is_none());
     match steps {
         None => {}
         Some([]) => lines.extend(wrapped("Next", "no changes planned", palette, Style::Dim, width)),
@@ -250,13 +251,13 @@ fn sentences(picture: &Picture<'_>, palette: Palette, width: usize) -> Vec<Strin
 
 /// Explains each server that is not a healthy voter.
 pub(crate) fn remarks(
-    facts: &[Facts],
+    server_infos: &[ServerInfo],
     state: Option<&AutopilotState>,
     palette: Palette,
     width: usize,
 ) -> Vec<String> {
     let mut lines = Vec::new();
-    for server in facts {
+    for server in server_infos {
         let member = state.and_then(|state| state.servers.get(&server.id));
         for (text, style) in remark(server, member, state.is_some()) {
             lines.extend(wrapped(&server.name, &text, palette, style, width));
@@ -265,13 +266,13 @@ pub(crate) fn remarks(
     lines
 }
 
-fn remark(server: &Facts, member: Option<&ServerState>, answered: bool) -> Vec<(String, Style)> {
-    let words = server.fate.words();
+fn remark(server: &ServerInfo, member: Option<&ServerState>, has_state: bool) -> Vec<(String, Style)> {
+    let description = server.process_status.description();
     let one = |text: String, style| vec![(text, style)];
-    match (&server.fate, member) {
-        (Fate::Stopped, _) => Vec::new(),
-        (Fate::Running, None) => one("not a member yet".to_owned(), Style::Waiting),
-        (Fate::Running, Some(member)) => {
+    match (&server.process_status, member) {
+        (ProcessStatus::Stopped, _) => Vec::new(),
+        (ProcessStatus::Running, None) => one("not a member yet".to_owned(), Style::Waiting),
+        (ProcessStatus::Running, Some(member)) => {
             let unhealthy = |reason: &Reason| (format!("unhealthy: {}", reason.sentence()), Style::Bad);
             let doubtful = |reason: &Reason| (format!("suspect: {}", reason.sentence()), Style::Waiting);
             let blocked = member.blocked_by.as_ref().filter(|_| !member.is_voter());
@@ -285,9 +286,9 @@ fn remark(server: &Facts, member: Option<&ServerState>, answered: bool) -> Vec<(
             let reasons = member.reasons.iter().filter(|_| !member.healthy).map(unhealthy);
             reasons.chain(member.doubts.iter().map(doubtful)).chain(blocked).collect()
         }
-        (_, Some(_)) => one(format!("{words}; autopilot has not removed it yet"), Style::Bad),
-        (_, None) if answered => one(format!("{words}; removed from the cluster"), Style::Dim),
-        (_, None) => one(words.to_owned(), Style::Bad),
+        (_, Some(_)) => one(format!("{description}; autopilot has not removed it yet"), Style::Bad),
+        (_, None) if has_state => one(format!("{description}; removed from the cluster"), Style::Dim),
+        (_, None) => one(description.to_owned(), Style::Bad),
     }
 }
 
@@ -296,23 +297,23 @@ const LABEL_WIDTH: usize = 8;
 
 /// Word-wraps `text` after `label`, with a hanging indent.
 fn wrapped(label: &str, text: &str, palette: Palette, style: Style, width: usize) -> Vec<String> {
-    let room = width.saturating_sub(LABEL_WIDTH).max(1);
+    let text_width = width.saturating_sub(LABEL_WIDTH).max(1);
     let mut parts = vec![String::new()];
-    for word in clean(text).split_whitespace() {
+    for word in sanitize(text).split_whitespace() {
         let last = parts.last_mut().expect("never empty");
         if last.is_empty() {
-            *last = cut(word, room);
-        } else if last.chars().count() + 1 + word.chars().count() <= room {
+            *last = truncate(word, text_width);
+        } else if last.chars().count() + 1 + word.chars().count() <= text_width {
             last.push(' ');
             last.push_str(word);
         } else {
-            parts.push(cut(word, room));
+            parts.push(truncate(word, text_width));
         }
     }
     let line = |(number, part): (usize, String)| {
         let label = if number == 0 { label } else { "" };
-        let label = cut(&format!("{:LABEL_WIDTH$}", clean(label)), width);
-        let part = cut(&part, width.saturating_sub(LABEL_WIDTH));
+        let label = truncate(&format!("{:LABEL_WIDTH$}", sanitize(label)), width);
+        let part = truncate(&part, width.saturating_sub(LABEL_WIDTH));
         label + &palette.paint(&part, style)
     };
     parts.into_iter().enumerate().map(line).collect()

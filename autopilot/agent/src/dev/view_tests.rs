@@ -5,14 +5,14 @@ use autopilot_operator::duration::GoDuration;
 use super::*;
 use crate::tests::filled;
 
-fn facts(name: &str, fate: Fate) -> Facts {
-    Facts {
+fn server_infos(name: &str, process_status: ProcessStatus) -> ServerInfo {
+    ServerInfo {
         name: name.to_owned(),
         id: format!("id-{name}"),
         label: None,
         http: format!("127.0.0.1:80{}", &name[1..]),
         pid: 42,
-        fate,
+        process_status,
     }
 }
 
@@ -30,34 +30,34 @@ fn member(name: &str, status: &str, stable_for: &str) -> ServerState {
     })
 }
 
-fn sample() -> (Vec<Facts>, AutopilotState) {
-    let facts = vec![
-        facts("n1", Fate::Killed),
-        facts("n2", Fate::Running),
-        facts("n3", Fate::Running),
-        facts("n4", Fate::Running),
-        facts("n5", Fate::Running),
-        facts("n6", Fate::Ended("exit status: 1".to_owned())),
+fn sample() -> (Vec<ServerInfo>, AutopilotState) {
+    let server_infos = vec![
+        server_infos("n1", ProcessStatus::Killed),
+        server_infos("n2", ProcessStatus::Running),
+        server_infos("n3", ProcessStatus::Running),
+        server_infos("n4", ProcessStatus::Running),
+        server_infos("n5", ProcessStatus::Running),
+        server_infos("n6", ProcessStatus::Exited("exit status: 1".to_owned())),
     ];
-    let mut sick = member("n3", "voter", "");
-    sick.healthy = false;
-    sick.reasons = vec![reason("last-contact", "silent for 3s")];
+    let mut unhealthy = member("n3", "voter", "");
+    unhealthy.healthy = false;
+    unhealthy.reasons = vec![reason("last-contact", "silent for 3s")];
     let mut waiting = member("n4", "non-voter", "1.234567s");
     waiting.blocked_by = Some(reason("probation", "probation, 1.8s left of 3s"));
-    let members = [member("n1", "voter", "1m2s"), member("n2", "leader", "61s"), sick, waiting];
+    let members = [member("n1", "voter", "1m2s"), member("n2", "leader", "61s"), unhealthy, waiting];
     let state = filled!(AutopilotState {
         healthy: true,
         failure_tolerance: 1,
         servers: members.into_iter().map(|member| (member.id.clone(), member)).collect()
     });
-    (facts, state)
+    (server_infos, state)
 }
 
 #[test]
-fn the_table_says_what_each_server_is_and_the_lines_below_why() {
-    let (facts, state) = sample();
+fn table_and_remarks_describe_each_server() {
+    let (server_infos, state) = sample();
     assert_eq!(
-        table(&facts, Some(&state)).text(Palette::PLAIN),
+        table(&server_infos, Some(&state)).text(Palette::PLAIN),
         "\
 Server  Role      Voter  Health     Stable for  HTTP                  PID
 n1      dead      yes    unknown    1m02s       -                     -
@@ -71,10 +71,10 @@ n6      dead      -      -          -           -                     -
     let plan =
         ["promote server n4 at 127.0.0.1:4 in 1.8s: healthy for 3.0s, as long as asked (promoter stable)"];
     let plan = plan.map(str::to_owned);
-    let mut picture = picture(&facts, &state, &[], &[]);
-    picture.plan = Some(&plan);
+    let mut frame_input = frame_input(&server_infos, &state, &[], &[]);
+    frame_input.plan = Some(&plan);
     assert_eq!(
-        sentences(&picture, Palette::PLAIN, 80),
+        detail_lines(&frame_input, Palette::PLAIN, 80),
         [
             "n1      killed; autopilot has not removed it yet",
             "n3      unhealthy: silent for 3s",
@@ -85,14 +85,14 @@ n6      dead      -      -          -           -                     -
             "        asked (promoter stable)",
         ]
     );
-    picture.plan = Some(&[]);
-    let lines = sentences(&picture, Palette::PLAIN, 80);
+    frame_input.plan = Some(&[]);
+    let lines = detail_lines(&frame_input, Palette::PLAIN, 80);
     assert_eq!(lines.last().map(String::as_str), Some("Next    no changes planned"));
 }
 
 #[test]
-fn the_table_fits_eighty_columns() {
-    let mut server = facts("n1", Fate::Running);
+fn table_fits_eighty_columns() {
+    let mut server = server_infos("n1", ProcessStatus::Running);
     (server.http, server.pid) = ("127.0.0.1:65535".to_owned(), 4_194_304);
     let mut member = member("n1", "voter", "59m59s");
     member.healthy = false;
@@ -102,13 +102,13 @@ fn the_table_fits_eighty_columns() {
 }
 
 #[test]
-fn labels_are_a_column_and_fit_too() {
-    let (mut facts, state) = sample();
-    facts.truncate(2);
-    facts.iter_mut().for_each(|server| server.label = Some(Label::Version("1.10.0")));
-    facts[1].http = "127.0.0.1:65535".to_owned();
+fn label_replaces_the_pid_column() {
+    let (mut server_infos, state) = sample();
+    server_infos.truncate(2);
+    server_infos.iter_mut().for_each(|server| server.label = Some(Label::Version("1.10.0")));
+    server_infos[1].http = "127.0.0.1:65535".to_owned();
     assert_eq!(
-        table(&facts, Some(&state)).text(Palette::PLAIN),
+        table(&server_infos, Some(&state)).text(Palette::PLAIN),
         "\
 Server  Version  Role    Voter  Health   Stable for  HTTP
 n1      1.10.0   dead    yes    unknown  1m02s       -
@@ -118,49 +118,55 @@ n2      1.10.0   leader  yes    healthy  1m01s       http://127.0.0.1:65535
 }
 
 #[test]
-fn a_standby_is_not_said_to_wait() {
+fn standby_is_not_shown_as_pending() {
     let mut standby = member("n2", "non-voter", "5s");
     standby.node_type = "zone-standby".into();
     standby.redundancy_zone = "b".into();
     standby.blocked_by = Some(filled!(Reason { code: NOT_WANTED.into(), text: "nobody asks for it".into() }));
-    let said = |member: &ServerState| remark(&facts("n2", Fate::Running), Some(member), true).remove(0).0;
-    assert_eq!(said(&standby), "standby for zone b");
+    let first_remark = |member: &ServerState| {
+        remark(&server_infos("n2", ProcessStatus::Running), Some(member), true).remove(0).0
+    };
+    assert_eq!(first_remark(&standby), "standby for zone b");
     standby.node_type = "voter".into();
-    assert_eq!(said(&standby), "non-voter by policy");
+    assert_eq!(first_remark(&standby), "non-voter by policy");
     standby.blocked_by = Some(filled!(Reason { code: "probation".into(), text: "2s left".into() }));
-    assert_eq!(said(&standby), "not promoted yet: 2s left");
+    assert_eq!(first_remark(&standby), "not promoted yet: 2s left");
 }
 
 #[test]
-fn a_server_that_was_asked_to_stop_is_not_called_dead() {
+fn stopped_server_is_not_shown_as_dead() {
     let (_, state) = sample();
-    let text = table(&[facts("n2", Fate::Stopped)], Some(&state)).text(Palette::PLAIN);
+    let text = table(&[server_infos("n2", ProcessStatus::Stopped)], Some(&state)).text(Palette::PLAIN);
     assert!(text.ends_with("n2      stopped  yes    unknown  1m01s       -     -\n"), "{text}");
 }
 
 #[test]
-fn without_a_state_the_remarks_say_what_is_known() {
-    let (facts, _) = sample();
-    let lines = remarks(&facts, None, Palette::PLAIN, 80);
+fn remarks_without_state_use_process_status() {
+    let (server_infos, _) = sample();
+    let lines = remarks(&server_infos, None, Palette::PLAIN, 80);
     assert_eq!(lines.last().map(String::as_str), Some("n6      exit status: 1"));
 }
 
-fn timeline(count: u64) -> Vec<Moment> {
+fn timeline(count: u64) -> Vec<TimelineEntry> {
     (1..=count)
-        .map(|at| Moment { at: Duration::from_secs(at), voice: Voice::Dev, text: format!("moment {at}") })
+        .map(|at| TimelineEntry {
+            at: Duration::from_secs(at),
+            origin: Origin::Dev,
+            text: format!("moment {at}"),
+        })
         .collect()
 }
 
-fn picture<'a>(
-    facts: &'a [Facts],
+fn frame_input<'a>(
+    server_infos: &'a [ServerInfo],
     state: &'a AutopilotState,
-    timeline: &'a [Moment],
+    timeline: &'a [TimelineEntry],
     hints: &'a [String],
-) -> Picture<'a> {
-    Picture {
+) -> FrameInput<'a> {
+    FrameInput {
         title: "autopilot dev",
         at: Duration::from_millis(12_345),
-        facts,
+        server_infos,
         state: Some(state),
         plan: None,
         problem: None,
@@ -170,14 +176,14 @@ fn picture<'a>(
 }
 
 #[test]
-fn a_frame_fits_its_terminal() {
-    let (facts, state) = sample();
+fn frame_fits_the_terminal() {
+    let (server_infos, state) = sample();
     let timeline = timeline(30);
     let hints = vec!["hint".to_owned()];
-    let picture = picture(&facts, &state, &timeline, &hints);
+    let frame_input = frame_input(&server_infos, &state, &timeline, &hints);
     for height in 0..40 {
         for width in [0, 1, 10, 80, 300] {
-            let lines = frame(&picture, Palette::PLAIN, width, height);
+            let lines = frame(&frame_input, Palette::PLAIN, width, height);
             assert!(lines.len() <= height.saturating_sub(1).max(1), "{width} x {height}");
             assert!(lines.iter().all(|line| line.chars().count() <= width), "{width} x {height}");
         }
@@ -185,33 +191,33 @@ fn a_frame_fits_its_terminal() {
 }
 
 #[test]
-fn a_frame_shows_the_newest_moments_and_the_hints() {
-    let (facts, state) = sample();
+fn frame_shows_newest_entries_and_hints() {
+    let (server_infos, state) = sample();
     let timeline = timeline(30);
     let hints = vec!["hint".to_owned()];
-    let lines = frame(&picture(&facts, &state, &timeline, &hints), Palette::PLAIN, 80, 24);
+    let lines = frame(&frame_input(&server_infos, &state, &timeline, &hints), Palette::PLAIN, 80, 24);
     assert_eq!(lines[0], "autopilot dev  12.3s  healthy, failure tolerance is 1");
     assert_eq!(lines[lines.len() - 3..], ["   30.00s  moment 30", "", "hint"]);
     assert_eq!(lines.len(), 23);
     assert!(lines.contains(&"n4      not promoted yet: probation, 1.8s left of 3s".to_owned()), "{lines:?}");
-    let low = frame(&picture(&facts, &state, &timeline, &hints), Palette::PLAIN, 80, 14);
-    assert_eq!(low.last().map(String::as_str), Some("   30.00s  moment 30"), "hints give way first");
+    let short = frame(&frame_input(&server_infos, &state, &timeline, &hints), Palette::PLAIN, 80, 14);
+    assert_eq!(short.last().map(String::as_str), Some("   30.00s  moment 30"), "hints are dropped first");
 }
 
 #[test]
-fn the_headline_says_when_nobody_answers() {
-    let (facts, state) = sample();
-    let mut picture = picture(&facts, &state, &[], &[]);
-    picture.problem = Some("n2: it is \u{1b}gone");
-    let lines = frame(&picture, Palette::PLAIN, 80, 40);
+fn headline_reports_missing_leader() {
+    let (server_infos, state) = sample();
+    let mut frame_input = frame_input(&server_infos, &state, &[], &[]);
+    frame_input.problem = Some("n2: it is \u{1b}gone");
+    let lines = frame(&frame_input, Palette::PLAIN, 80, 40);
     assert_eq!(lines[0], "autopilot dev  12.3s  no leader reachable (n2: it is \u{fffd}gone)");
-    picture.problem = None;
-    picture.state = None;
-    assert_eq!(frame(&picture, Palette::PLAIN, 80, 40)[0], "autopilot dev  12.3s  no leader yet");
+    frame_input.problem = None;
+    frame_input.state = None;
+    assert_eq!(frame(&frame_input, Palette::PLAIN, 80, 40)[0], "autopilot dev  12.3s  no leader yet");
 }
 
 #[test]
-fn the_headline_names_the_voters_that_put_the_quorum_at_risk() {
+fn quorum_warning_names_unhealthy_voters() {
     let (_, mut state) = sample();
     state.leader = "id-n2".to_owned();
     assert_eq!(quorum_at_risk(&state), None);
@@ -226,16 +232,19 @@ fn the_headline_names_the_voters_that_put_the_quorum_at_risk() {
 }
 
 #[test]
-fn redrawing_goes_up_and_clears_the_rest() {
+fn redraw_moves_up_and_clears_the_rest() {
     let lines = ["a".to_owned(), "b".to_owned()];
     assert_eq!(redraw(0, &lines), "\x1b[2Ka\r\n\x1b[2Kb\r\n\x1b[J");
     assert_eq!(redraw(3, &lines[..1]), "\x1b[3A\r\x1b[2Ka\r\n\x1b[J");
 }
 
 #[test]
-fn autopilots_own_words_are_marked() {
-    let moment =
-        Moment { at: Duration::from_millis(1_500), voice: Voice::Autopilot, text: "promoted n4".into() };
-    assert_eq!(moment.line(Palette::PLAIN, 80), "    1.50s  autopilot: promoted n4");
-    assert_eq!(moment.line(Palette::PLAIN, 10), "    1.50s…");
+fn autopilot_events_are_prefixed() {
+    let entry = TimelineEntry {
+        at: Duration::from_millis(1_500),
+        origin: Origin::Autopilot,
+        text: "promoted n4".into(),
+    };
+    assert_eq!(entry.line(Palette::PLAIN, 80), "    1.50s  autopilot: promoted n4");
+    assert_eq!(entry.line(Palette::PLAIN, 10), "    1.50s…");
 }

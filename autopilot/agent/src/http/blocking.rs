@@ -7,23 +7,23 @@ use tokio::sync::watch;
 
 use super::service::Service;
 
-/// `look` returns the response and its index. `index_of` returns only that index, and runs whenever `changed` fires.
+/// `query` returns the response and its index. `index_of` returns only that index, and runs whenever `changed` fires.
 pub(super) async fn read(
     service: &Service,
     call: &Call,
     mut changed: watch::Receiver<u64>,
-    look: impl Fn() -> Result<(Reply, u64), ApiError>,
+    query: impl Fn() -> Result<(Reply, u64), ApiError>,
     index_of: impl Fn() -> Result<u64, ApiError>,
 ) -> Result<Reply, ApiError> {
     let blocking = call.params.blocking()?;
-    let wanted = call.params.consistency()?;
+    let consistency = call.params.consistency()?;
     changed.borrow_and_update();
     let restores = service.store.restores();
-    let ((reply, index), by) = read::read(service.node.raft(), wanted, &look).await?;
+    let ((reply, index), read_by) = read::read(service.node.raft(), consistency, &query).await?;
     let Some(blocking) = blocking.filter(|blocking| index <= blocking.index) else {
-        return Ok(with_source(reply, wanted, by));
+        return Ok(with_source(reply, consistency, read_by));
     };
-    let _place = service.node.operator().blocking_queries().try_acquire().map_err(|_| {
+    let _permit = service.node.operator().blocking_queries().try_acquire().map_err(|_| {
         ApiError::Busy("too many blocking queries; retry later or use another server".to_owned())
     })?;
     // Jitter of up to 1/16, as documented, spreads out clients that started together.
@@ -35,13 +35,13 @@ pub(super) async fn read(
                 // Anything applied after a fresh read has a higher index than that read.
                 let restored = service.store.restores() != restores;
                 if change.is_err() || restored || index_of()? > blocking.index {
-                    let (reply, _) = look()?;
-                    return Ok(with_source(reply, wanted, by));
+                    let (reply, _) = query()?;
+                    return Ok(with_source(reply, consistency, read_by));
                 }
             }
             () = tokio::time::sleep_until(deadline) => {
-                let ((reply, _), by) = read::read(service.node.raft(), wanted, &look).await?;
-                return Ok(with_source(reply, wanted, by));
+                let ((reply, _), read_by) = read::read(service.node.raft(), consistency, &query).await?;
+                return Ok(with_source(reply, consistency, read_by));
             }
             () = service.node.stopping() => {
                 return Err(ApiError::Unavailable("this server is shutting down".to_owned()));

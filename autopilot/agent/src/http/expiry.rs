@@ -17,7 +17,7 @@ use crate::kv::session_command::{BATCH_MAX, SessionCommand};
 const TICK: Duration = Duration::from_millis(250);
 
 /// How long a server must not have responded to Raft to count as dead. A restart takes less.
-const SILENCE: Duration = Duration::from_secs(5);
+const NO_CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Locks the timers of this term, or of a later one.
 pub(super) fn timers(service: &Service, term: Term) -> MutexGuard<'_, Timers> {
@@ -30,21 +30,21 @@ pub(super) fn timers(service: &Service, term: Term) -> MutexGuard<'_, Timers> {
 pub(super) async fn run(service: Arc<Service>) {
     let (mut leadership, mut changed) = (service.node.leadership(), service.store.watch_sessions());
     let work = async {
-        let mut leads = None;
+        let mut leader_term = None;
         loop {
             changed.borrow_and_update();
-            let is_timing = match leads {
+            let has_timers = match leader_term {
                 Some(term) => expire(&service, term).await,
                 None => false,
             };
             tokio::select! {
                 next = leadership.next() => match next {
-                    Some(Leadership::Leader { term }) => leads = Some(term),
-                    Some(Leadership::Follower { .. }) => leads = None,
+                    Some(Leadership::Leader { term }) => leader_term = Some(term),
+                    Some(Leadership::Follower { .. }) => leader_term = None,
                     None => return,
                 },
-                Ok(()) = changed.changed(), if leads.is_some() && !is_timing => {}
-                () = tokio::time::sleep(TICK), if is_timing => {}
+                Ok(()) = changed.changed(), if leader_term.is_some() && !has_timers => {}
+                () = tokio::time::sleep(TICK), if has_timers => {}
             }
         }
     };
@@ -54,34 +54,34 @@ pub(super) async fn run(service: Arc<Service>) {
     }
 }
 
-/// Returns whether gossip and Raft agree that a server is gone. An unknown status is not a death.
+/// Returns whether gossip and Raft agree that a server is down. An unknown status does not count.
 fn is_dead(service: &Service, id: &str) -> bool {
     let Some(state) = service.node.autopilot().map(|autopilot| autopilot.state()) else { return false };
     let is_gossiping = service.node.members().member(id).is_some_and(|it| it.liveness == Liveness::Alive);
-    let is_gone = |server: &ServerState| {
+    let is_down = |server: &ServerState| {
         (!server.known || matches!(server.node_status, NodeStatus::Failed | NodeStatus::Left))
-            && server.stats.last_contact.is_none_or(|silence| silence >= SILENCE)
+            && server.stats.last_contact.is_none_or(|elapsed| elapsed >= NO_CONTACT_TIMEOUT)
     };
-    !state.is_empty() && !is_gossiping && state.server(&id.into()).is_none_or(is_gone)
+    !state.is_empty() && !is_gossiping && state.server(&id.into()).is_none_or(is_down)
 }
 
-/// Ends what is due. Returns whether anything can become due without a change of the sessions.
+/// Expires the sessions and lock delays that are due. Returns whether any can become due without a session change.
 async fn expire(service: &Service, term: Term) -> bool {
     let Due { sessions, delays } = {
-        let (mut timers, sessions, mut verdicts) =
+        let (mut timers, sessions, mut dead_cache) =
             (timers(service, term), service.store.sessions(), BTreeMap::new());
-        let due = timers.due(&sessions, Instant::now(), |server| match verdicts.get(server) {
-            Some(verdict) => *verdict,
-            None => *verdicts.entry(server.to_owned()).or_insert(is_dead(service, server)),
+        let due = timers.due(&sessions, Instant::now(), |server| match dead_cache.get(server) {
+            Some(cached) => *cached,
+            None => *dead_cache.entry(server.to_owned()).or_insert(is_dead(service, server)),
         });
         if timers.is_empty() && sessions.tied().next().is_none() {
             return false;
         }
         due
     };
-    let of_sessions = sessions.chunks(BATCH_MAX).map(|ids| (ids.to_vec(), Vec::new()));
-    let of_delays = delays.chunks(BATCH_MAX).map(|delays| (Vec::new(), delays.to_vec()));
-    let batches: Vec<_> = of_sessions.chain(of_delays).collect();
+    let session_batches = sessions.chunks(BATCH_MAX).map(|ids| (ids.to_vec(), Vec::new()));
+    let delay_batches = delays.chunks(BATCH_MAX).map(|delays| (Vec::new(), delays.to_vec()));
+    let batches: Vec<_> = session_batches.chain(delay_batches).collect();
     // One at a time, so that a mass expiry delays neither heartbeats nor other writes.
     for (sessions, delays) in batches {
         let count = sessions.len();

@@ -35,7 +35,7 @@ fn required_key(call: &Call) -> Result<String, ApiError> {
 }
 
 /// Returns the keys that a request accesses, for authorization.
-pub(super) fn touched(call: &Call) -> Result<Vec<Access>, ApiError> {
+pub(super) fn accessed_keys(call: &Call) -> Result<Vec<Access>, ApiError> {
     Ok(vec![Access::new(!call.is_read(), key_of(call)?)])
 }
 
@@ -45,7 +45,7 @@ pub(super) async fn read(service: Arc<Service>, call: Arc<Call>) -> Result<Reply
         &service,
         &call,
         service.store.watch(),
-        || look(&service, &call),
+        || query(&service, &call),
         || index_of(&service, &call),
     )
     .await
@@ -54,15 +54,15 @@ pub(super) async fn read(service: Arc<Service>, call: Arc<Call>) -> Result<Reply
 /// Returns the index for a blocking query.
 fn index_of(service: &Service, call: &Call) -> Result<u64, ApiError> {
     let key = key_of(call)?;
-    let many = call.params.flag("keys") || call.params.flag("recurse");
-    Ok(if many { service.store.index_below(&key) } else { service.store.get(&key).index })
+    let is_prefix = call.params.flag("keys") || call.params.flag("recurse");
+    Ok(if is_prefix { service.store.index_below(&key) } else { service.store.get(&key).index })
 }
 
 /// Returns the current result and its index for a blocking query.
-fn look(service: &Service, call: &Call) -> Result<(Reply, u64), ApiError> {
+fn query(service: &Service, call: &Call) -> Result<(Reply, u64), ApiError> {
     let params = &call.params;
     let (reply, index) = if params.flag("keys") || params.flag("recurse") {
-        look_at_many(service, call)?
+        query_prefix(service, call)?
     } else {
         let key = required_key(call)?;
         let (entry, lock) = service.store.get_with_lock(&key);
@@ -81,7 +81,7 @@ fn look(service: &Service, call: &Call) -> Result<(Reply, u64), ApiError> {
     Ok((with_freshness(service.node.raft(), reply.with_header("x-consul-index", index)), index))
 }
 
-fn look_at_many(service: &Service, call: &Call) -> Result<(Reply, u64), ApiError> {
+fn query_prefix(service: &Service, call: &Call) -> Result<(Reply, u64), ApiError> {
     let params = &call.params;
     let (prefix, names) = (key_of(call)?, params.flag("keys"));
     let Reading { value: view, index } = service.store.view(&prefix);

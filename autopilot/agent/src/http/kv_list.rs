@@ -21,19 +21,19 @@ const PART_BYTES: usize = PIECE_BYTES / 4 * 3;
 /// A key list that is being streamed.
 pub(super) struct KeyList {
     view: View,
-    what: What,
-    json: Json,
+    kind: ListKind,
+    json: JsonListWriter,
     /// The large value in progress.
-    long: Option<Long>,
+    large_value: Option<LargeValue>,
 }
 
-enum What {
+enum ListKind {
     Entries,
     Names { separator: Option<String> },
 }
 
 /// The unwritten rest of a large value, and the JSON that follows it.
-struct Long {
+struct LargeValue {
     value: Bytes,
     tail: Vec<u8>,
 }
@@ -41,46 +41,46 @@ struct Long {
 impl KeyList {
     /// Lists full entries.
     pub(super) const fn entries(view: View, pretty: bool) -> Self {
-        Self::new(view, What::Entries, pretty)
+        Self::new(view, ListKind::Entries, pretty)
     }
 
     /// Names only; see [`crate::kv::KvStore::keys`].
     pub(super) fn names(view: View, separator: Option<&str>, pretty: bool) -> Self {
-        Self::new(view, What::Names { separator: separator.map(str::to_owned) }, pretty)
+        Self::new(view, ListKind::Names { separator: separator.map(str::to_owned) }, pretty)
     }
 
-    const fn new(view: View, what: What, pretty: bool) -> Self {
-        Self { view, what, json: Json { pretty, begun: false }, long: None }
+    const fn new(view: View, kind: ListKind, pretty: bool) -> Self {
+        Self { view, kind, json: JsonListWriter { pretty, started: false }, large_value: None }
     }
 }
 
 impl Source for KeyList {
     fn write(&mut self, out: &mut Vec<u8>) -> io::Result<bool> {
-        let Self { view, what, json, long } = self;
-        if let Some(value) = long {
+        let Self { view, kind, json, large_value } = self;
+        if let Some(value) = large_value {
             if value.write(out) {
                 return Ok(true);
             }
-            *long = None;
+            *large_value = None;
         }
         let mut keys = 0;
-        let mut is_room = |out: &[u8]| {
+        let mut has_capacity = |out: &[u8]| {
             keys += 1;
             keys < KEYS_MAX && out.len() < PIECE_BYTES
         };
         let sessions = view.sessions.clone();
-        let more = match what {
-            What::Entries => view.entries(|key, entry| {
+        let more = match kind {
+            ListKind::Entries => view.entries(|key, entry| {
                 if entry.value.len() < PART_BYTES {
                     json.item(out, &KvEntry::new(key.to_owned(), entry, sessions.lock(key)));
                 } else {
-                    *long = Some(json.without_value(out, key, entry, sessions.lock(key)));
+                    *large_value = Some(json.without_value(out, key, entry, sessions.lock(key)));
                 }
-                long.is_none() && is_room(out)
+                large_value.is_none() && has_capacity(out)
             }),
-            What::Names { separator } => view.names(separator.as_deref(), |name| {
+            ListKind::Names { separator } => view.names(separator.as_deref(), |name| {
                 json.item(out, name);
-                is_room(out)
+                has_capacity(out)
             }),
         };
         if !more {
@@ -90,7 +90,7 @@ impl Source for KeyList {
     }
 }
 
-impl Long {
+impl LargeValue {
     /// Appends the next part. Returns `false` after the last part and the trailing JSON.
     fn write(&mut self, out: &mut Vec<u8>) -> bool {
         let part = self.value.split_to(self.value.len().min(PART_BYTES));
@@ -103,12 +103,12 @@ impl Long {
 }
 
 /// Writes a list incrementally, with the same output as `serde_json`.
-struct Json {
+struct JsonListWriter {
     pretty: bool,
-    begun: bool,
+    started: bool,
 }
 
-impl Json {
+impl JsonListWriter {
     fn item(&mut self, out: &mut Vec<u8>, item: &(impl Serialize + ?Sized)) {
         let start = out.len();
         // Serialize as a one-item list, then drop the closing bracket, and the opening one except for the first item.
@@ -119,7 +119,7 @@ impl Json {
         };
         written.expect("keys and values are always JSON");
         out.truncate(out.len() - self.closing().len());
-        if std::mem::replace(&mut self.begun, true) {
+        if std::mem::replace(&mut self.started, true) {
             out[start] = b',';
         }
     }
@@ -129,20 +129,20 @@ impl Json {
     }
 
     fn end(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(if self.begun { self.closing() } else { b"[]" });
+        out.extend_from_slice(if self.started { self.closing() } else { b"[]" });
     }
 
     /// Writes an entry up to the start of its value.
-    fn without_value(&mut self, out: &mut Vec<u8>, key: &str, entry: &Entry, lock: Lock) -> Long {
+    fn without_value(&mut self, out: &mut Vec<u8>, key: &str, entry: &Entry, lock: Lock) -> LargeValue {
         let start = out.len();
         let mut item = KvEntry::new(key.to_owned(), &Entry { value: Bytes::new(), ..entry.clone() }, lock);
         item.value = Some(String::new());
         self.item(out, &item);
         // Quotes in a key are escaped, so this pattern occurs only once.
-        let place: &[u8] = if self.pretty { br#""Value": ""# } else { br#""Value":""# };
-        let at = out[start..].windows(place.len()).position(|part| part == place);
-        let at = start + at.expect("every entry has a value") + place.len();
-        Long { value: entry.value.clone(), tail: out.split_off(at) }
+        let marker: &[u8] = if self.pretty { br#""Value": ""# } else { br#""Value":""# };
+        let at = out[start..].windows(marker.len()).position(|part| part == marker);
+        let at = start + at.expect("every entry has a value") + marker.len();
+        LargeValue { value: entry.value.clone(), tail: out.split_off(at) }
     }
 }
 
@@ -166,29 +166,29 @@ mod tests {
     }
 
     /// Returns the whole output and the size of the largest chunk.
-    fn written(mut list: KeyList) -> (String, usize) {
+    fn collect_chunks(mut list: KeyList) -> (String, usize) {
         let (mut all, mut largest) = (Vec::new(), 0);
         loop {
-            let mut piece = Vec::new();
-            let more = list.write(&mut piece).expect("memory does not fail");
-            largest = largest.max(piece.len());
-            all.extend(piece);
+            let mut chunk = Vec::new();
+            let more = list.write(&mut chunk).expect("writing to memory cannot fail");
+            largest = largest.max(chunk.len());
+            all.extend(chunk);
             if !more {
-                return (String::from_utf8(all).expect("JSON"), largest);
+                return (String::from_utf8(all).expect("valid JSON"), largest);
             }
         }
     }
 
     #[test]
-    fn the_pieces_are_what_serde_writes_at_once() {
-        let long = |size: usize| (0..size).map(|at| at as u8).collect::<Vec<_>>();
+    fn streamed_chunks_match_serde_output() {
+        let value_of_size = |size: usize| (0..size).map(|at| at as u8).collect::<Vec<_>>();
         let mut entries = vec![
-            ("a/\"Value\":\"\"", long(PART_BYTES + 1)),
+            ("a/\"Value\":\"\"", value_of_size(PART_BYTES + 1)),
             ("a/1", Vec::new()),
-            ("a/2", long(5)),
-            ("a/3/x", long(PART_BYTES)),
-            ("a/3/y", long(3 * PART_BYTES)),
-            ("b", long(512 * 1024)),
+            ("a/2", value_of_size(5)),
+            ("a/3/x", value_of_size(PART_BYTES)),
+            ("a/3/y", value_of_size(3 * PART_BYTES)),
+            ("b", value_of_size(512 * 1024)),
         ];
         let many: Vec<String> = (0..3 * KEYS_MAX).map(|number| format!("many/{number}")).collect();
         entries.extend(many.iter().map(|key| (key.as_str(), vec![7; 100])));
@@ -201,21 +201,22 @@ mod tests {
                     .into_iter()
                     .map(|(key, entry)| KvEntry::new(key, &entry, Lock::default()))
                     .collect();
-                let (text, largest) = written(KeyList::entries(store.view(prefix).value, pretty));
+                let (text, largest) = collect_chunks(KeyList::entries(store.view(prefix).value, pretty));
                 assert!(text == serde(&all, pretty), "{prefix:?}, {pretty}");
                 assert!(largest < 2 * PIECE_BYTES, "{largest} bytes at once");
                 for separator in [None, Some("/")] {
-                    let (text, _) = written(KeyList::names(store.view(prefix).value, separator, pretty));
+                    let (text, _) =
+                        collect_chunks(KeyList::names(store.view(prefix).value, separator, pretty));
                     assert_eq!(text, serde(&store.keys(prefix, separator).value, pretty));
                 }
             }
         }
-        let (text, _) = written(KeyList::names(store.view("none").value, None, true));
+        let (text, _) = collect_chunks(KeyList::names(store.view("none").value, None, true));
         assert_eq!(text, "[]");
     }
 
     fn serde<T: Serialize>(value: &T, pretty: bool) -> String {
         let text = if pretty { serde_json::to_string_pretty(value) } else { serde_json::to_string(value) };
-        text.expect("JSON")
+        text.expect("valid JSON")
     }
 }

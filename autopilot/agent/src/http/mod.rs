@@ -25,14 +25,14 @@ pub use autopilot_operator::duration;
 
 /// Returns the endpoints, and starts the task that expires sessions.
 pub(crate) fn endpoints(node: Node<Controlled<KvStore>>) -> Vec<Endpoint> {
-    let keys = Permission::Resources(kv::touched);
+    let keys = Permission::Resources(kv::accessed_keys);
     let service = Arc::new(Service { store: node.store(), node, timers: parking_lot::Mutex::default() });
     tokio::spawn(expiry::run(Arc::clone(&service)));
     let mut routes = Routes::new(service)
         .route(Method::PUT, "/v1/session/create", Place::Leader, Permission::View, session::create)
         .route(Method::PUT, "/v1/session/renew/{id}", Place::Leader, Permission::View, session::renew)
         .route(Method::PUT, "/v1/session/destroy/{id}", Place::Leader, Permission::View, session::destroy)
-        .route(Method::PUT, "/v1/txn", Place::Leader, Permission::Resources(txn::touched), txn::run)
+        .route(Method::PUT, "/v1/txn", Place::Leader, Permission::Resources(txn::accessed_keys), txn::run)
         .body_limit(Some(txn::BODY_BYTES_MAX));
     for path in ["/v1/kv", "/v1/kv/", "/v1/kv/{*key}"] {
         routes = routes

@@ -122,7 +122,7 @@ pub(super) async fn destroy(service: Arc<Service>, call: Arc<Call>) -> Result<Re
 /// Serves `info/:id`, `list` and `node/:name`.
 pub(super) async fn list(service: Arc<Service>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let path = call.path_after("/v1/session/")?;
-    let look = || {
+    let query = || {
         let sessions = service.store.sessions();
         let entries: Vec<_> = match path.split_once('/') {
             Some(("info", id)) => sessions
@@ -131,10 +131,10 @@ pub(super) async fn list(service: Arc<Service>, call: Arc<Call>) -> Result<Reply
                 .into_iter()
                 .collect(),
             node => {
-                let wanted = sessions
+                let matching = sessions
                     .all()
                     .filter(|(_, session, _)| node.is_none_or(|(_, name)| session.node == name));
-                wanted.map(|(id, session, index)| SessionEntry::new(id, session, index)).collect()
+                matching.map(|(id, session, index)| SessionEntry::new(id, session, index)).collect()
             }
         };
         let index = sessions.index.max(1);
@@ -146,7 +146,7 @@ pub(super) async fn list(service: Arc<Service>, call: Arc<Call>) -> Result<Reply
             index,
         ))
     };
-    blocking::read(&service, &call, service.store.watch_sessions(), look, || {
+    blocking::read(&service, &call, service.store.watch_sessions(), query, || {
         Ok(service.store.sessions().index)
     })
     .await

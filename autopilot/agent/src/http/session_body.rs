@@ -62,10 +62,10 @@ fn invalid(problem: impl std::fmt::Display) -> ApiError {
 
 /// Parses the body of `session/create` as Go does: keys in any case, null for absent, and unknown keys ignored.
 pub(super) fn parse(body: &[u8]) -> Result<Session, ApiError> {
-    let given: Option<Map<String, Value>> =
+    let fields: Option<Map<String, Value>> =
         if body.trim_ascii().is_empty() { None } else { serde_json::from_slice(body).map_err(invalid)? };
     let find =
-        |name: &str| given.iter().flatten().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|it| it.1);
+        |name: &str| fields.iter().flatten().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|it| it.1);
     let field = |name: &str| find(name).unwrap_or(&Value::Null);
     let text = |name: &str| match field(name) {
         Value::Null => Ok(""),
@@ -127,15 +127,15 @@ fn ttl(text: &str) -> Result<Duration, ApiError> {
 }
 
 /// Clamps the delay to its range, as Consul does.
-fn lock_delay(given: &Value) -> Result<Duration, ApiError> {
-    let delay = match given {
+fn lock_delay(value: &Value) -> Result<Duration, ApiError> {
+    let delay = match value {
         Value::Null => Some(LOCK_DELAY),
         Value::String(text) => match text.strip_prefix('-') {
             Some(negative) => duration::parse(negative).ok().map(|_| Duration::ZERO),
             None => duration::parse(text).ok(),
         },
         // As in Consul, a small number is seconds, and a large one nanoseconds.
-        _ => given.as_f64().map(|number| {
+        _ => value.as_f64().map(|number| {
             let seconds = if number < 1000.0 { number } else { number / 1e9 };
             Duration::from_secs_f64(seconds.clamp(0.0, LOCK_DELAY_MAX.as_secs_f64()))
         }),
@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bodies_of_real_clients_are_accepted() {
+    fn real_client_bodies_are_accepted() {
         let patroni =
             r#"{"name": "pg-p1", "checks": [], "lockdelay": "0.001s", "behavior": "delete", "ttl": "15.0s"}"#;
         for (body, ttl, delay_ms, deletes) in [
@@ -193,13 +193,13 @@ mod tests {
             (json!({ "Checks": [] }), "NodeChecks", json!([])),
             (json!({ "NodeChecks": null }), "NodeChecks", json!([])),
         ] {
-            let session = parse(body.to_string().as_bytes()).expect("valid");
+            let session = parse(body.to_string().as_bytes()).expect("valid input");
             assert_eq!(json!(SessionEntry::new("id", session, 1))[key], echoed, "{body}");
         }
     }
 
     #[test]
-    fn what_cannot_be_honoured_is_refused() {
+    fn unsupported_options_are_rejected() {
         for (body, status, text) in [
             (r#"{"TTL":"9s"}"#, 500, "Invalid Session TTL"),
             (r#"{"TTL":"25h"}"#, 500, "Invalid Session TTL"),

@@ -9,9 +9,9 @@ use crate::kv::session::Sessions;
 /// A session lasts this many TTLs. Consul documents only one, but Patroni relies on its two.
 const TTL_FACTOR: u32 = 2;
 
-/// The time from a server's confirmed death to the end of its sessions. If it is only cut off, its clients' blocking
-/// queries fail first.
-const DEATH_NOTICE: Duration = Duration::from_secs(15);
+/// The time from a server's confirmed death to the end of its sessions. If it is only partitioned, its clients'
+/// blocking queries fail first.
+const DEAD_SERVER_GRACE: Duration = Duration::from_secs(15);
 
 /// The Raft term, and the number of snapshot restores.
 pub(super) type Epoch = (u64, u64);
@@ -25,7 +25,7 @@ pub(super) struct Timers {
     delays: HashMap<(String, u64), Instant>,
 }
 
-/// What has run out.
+/// The sessions and lock delays that have expired.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Due {
     pub(super) sessions: Vec<String>,
@@ -47,35 +47,35 @@ impl Timers {
         timer.as_mut().map(|timer| *timer = deadline.max(*timer)).is_some()
     }
 
-    /// Starts the missing timers, and returns those that have run out, until the state no longer has them.
+    /// Starts the missing timers, and returns those that have expired, until the state no longer has them.
     pub(super) fn due(
         &mut self,
         state: &Sessions,
         now: Instant,
         mut is_dead: impl FnMut(&str) -> bool,
     ) -> Due {
-        let (mut due, mut timed) = (Due::default(), 0);
+        let (mut due, mut active) = (Due::default(), 0);
         let by_ttl = state.ttls().map(|(id, ttl)| (id, ttl * TTL_FACTOR, None));
-        for (id, lasts, server) in
-            by_ttl.chain(state.tied().map(|(id, server)| (id, DEATH_NOTICE, Some(server))))
+        for (id, lifetime, server) in
+            by_ttl.chain(state.tied().map(|(id, server)| (id, DEAD_SERVER_GRACE, Some(server))))
         {
             match self.sessions.get_mut(id) {
                 None if server.is_some_and(|server| !is_dead(server)) => continue,
-                None => drop(self.sessions.insert(id.to_owned(), Some(now + lasts))),
+                None => drop(self.sessions.insert(id.to_owned(), Some(now + lifetime))),
                 Some(Some(deadline)) if *deadline > now => {}
                 Some(timer) => {
                     *timer = None;
                     due.sessions.push(id.to_owned());
                 }
             }
-            timed += 1;
+            active += 1;
         }
-        if self.sessions.len() > timed {
+        if self.sessions.len() > active {
             self.sessions.retain(|id, _| state.exists(id));
         }
         let started = std::mem::take(&mut self.delays);
-        for (key, began, length) in state.delays() {
-            let delay = (key.to_owned(), began);
+        for (key, start_index, length) in state.delays() {
+            let delay = (key.to_owned(), start_index);
             let deadline = started.get(&delay).copied().unwrap_or(now + length);
             due.delays.extend((deadline <= now).then(|| delay.clone()));
             self.delays.insert(delay, deadline);
@@ -94,7 +94,7 @@ mod tests {
     use crate::kv::session::{Details, Session};
 
     #[test]
-    fn a_session_lasts_two_ttls_from_its_last_renewal_or_from_a_new_term() {
+    fn session_expires_two_ttls_after_renewal_or_election() {
         let (ttl, start) = (Duration::from_secs(10), Instant::now());
         let at = |seconds| start + Duration::from_secs(seconds);
         let (mut state, mut timers) = (Sessions::default(), Timers::default());
@@ -105,7 +105,7 @@ mod tests {
         assert!(timers.renew("timed", ttl, at(19)));
         assert_eq!(timers.due(&state, at(38), |_| true), Due::default());
         assert_eq!(timers.due(&state, at(39), |_| true).sessions, ["timed"]);
-        assert!(!timers.renew("timed", ttl, at(39)), "its end may already be in the log");
+        assert!(!timers.renew("timed", ttl, at(39)), "the expiry may already be in the log");
         assert_eq!(timers.due(&state, at(40), |_| true).sessions, ["timed"], "a failed proposal is repeated");
 
         timers.enter((2, 0));
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tied_session_ends_after_its_server_died() {
+    fn tied_session_expires_after_its_server_dies() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let (mut state, mut timers) = (Sessions::default(), Timers::default());
@@ -130,6 +130,10 @@ mod tests {
         assert_eq!(timers.due(&state, at(0), |_| false), Due::default());
         assert_eq!(timers.due(&state, at(100), |server| server == "n1"), Due::default());
         assert_eq!(timers.due(&state, at(114), |_| false), Due::default());
-        assert_eq!(timers.due(&state, at(115), |_| false).sessions, ["of n1"], "a reboot does not save it");
+        assert_eq!(
+            timers.due(&state, at(115), |_| false).sessions,
+            ["of n1"],
+            "a restart does not cancel the expiry"
+        );
     }
 }

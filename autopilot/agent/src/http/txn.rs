@@ -30,7 +30,7 @@ pub(super) const BODY_BYTES_MAX: usize = 1 << 20;
 
 /// The requested operations. Parsing stops at the limit.
 #[derive(Debug)]
-struct Wanted(Vec<WantedOperation>);
+struct Operations(Vec<WantedOperation>);
 
 /// One requested operation. Only KV operations are supported.
 #[derive(Debug, Deserialize)]
@@ -68,7 +68,7 @@ struct WantedKv {
 /// Consul's response format: one of the two lists is null.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Answer {
+struct TxnResponse {
     results: Option<Vec<ResultEntry>>,
     errors: Option<Vec<ErrorEntry>>,
 }
@@ -86,18 +86,18 @@ struct ErrorEntry {
     what: String,
 }
 
-impl<'de> Deserialize<'de> for Wanted {
+impl<'de> Deserialize<'de> for Operations {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Few;
+        struct OperationsVisitor;
 
-        impl<'de> Visitor<'de> for Few {
-            type Value = Wanted;
+        impl<'de> Visitor<'de> for OperationsVisitor {
+            type Value = Operations;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 write!(f, "a list of up to {OPERATIONS_MAX} operations")
             }
 
-            fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Wanted, A::Error> {
+            fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Operations, A::Error> {
                 let mut operations = Vec::new();
                 while let Some(operation) = list.next_element()? {
                     if operations.len() == OPERATIONS_MAX {
@@ -105,17 +105,17 @@ impl<'de> Deserialize<'de> for Wanted {
                     }
                     operations.push(operation);
                 }
-                Ok(Wanted(operations))
+                Ok(Operations(operations))
             }
         }
 
-        deserializer.deserialize_seq(Few)
+        deserializer.deserialize_seq(OperationsVisitor)
     }
 }
 
 /// Returns the keys that a request accesses, for authorization.
-pub(super) fn touched(call: &Call) -> Result<Vec<Access>, ApiError> {
-    let touched = parse(&call.body)?.into_iter().map(|step| match step {
+pub(super) fn accessed_keys(call: &Call) -> Result<Vec<Access>, ApiError> {
+    let accessed_keys = parse(&call.body)?.into_iter().map(|step| match step {
         Step::Plain(
             Operation::Set { key, .. }
             | Operation::Delete { key, .. }
@@ -130,7 +130,7 @@ pub(super) fn touched(call: &Call) -> Result<Vec<Access>, ApiError> {
         )
         | Step::CheckSession { key, .. } => Access::new(false, key),
     });
-    Ok(touched.collect())
+    Ok(accessed_keys.collect())
 }
 
 /// Applies the operations in the body atomically.
@@ -197,13 +197,13 @@ fn reply(call: &Call, outcome: Result<LockedOutcome, DecodeError>) -> Result<Rep
                 .into_iter()
                 .zip(locks.into_iter().chain(std::iter::repeat_with(Lock::default)))
                 .map(|(Found { key, entry }, lock)| ResultEntry { kv: KvEntry::new(key, &entry, lock) });
-            (StatusCode::OK, Answer { results: Some(results.collect()), errors: None })
+            (StatusCode::OK, TxnResponse { results: Some(results.collect()), errors: None })
         }
         TransactionOutcome::RolledBack(failures) => {
             let errors = failures
                 .into_iter()
                 .map(|Failure { operation, why }| ErrorEntry { op_index: operation, what: why });
-            (StatusCode::CONFLICT, Answer { results: None, errors: Some(errors.collect()) })
+            (StatusCode::CONFLICT, TxnResponse { results: None, errors: Some(errors.collect()) })
         }
         TransactionOutcome::DoneWithoutAnswer => {
             let text = "the transaction was applied, but its results were dropped because too much was read \
@@ -220,13 +220,13 @@ fn reply(call: &Call, outcome: Result<LockedOutcome, DecodeError>) -> Result<Rep
 }
 
 fn parse(body: &[u8]) -> Result<Vec<Step>, ApiError> {
-    let wanted: Wanted = serde_json::from_slice(body)
+    let requested: Operations = serde_json::from_slice(body)
         .map_err(|error| ApiError::BadRequest(format!("Failed to parse the transaction: {error}")))?;
-    if wanted.0.is_empty() {
+    if requested.0.is_empty() {
         return Err(ApiError::BadRequest("Failed to parse the transaction: no operations".to_owned()));
     }
-    let checked = wanted.0.into_iter().enumerate().map(|(at, wanted)| {
-        operation(wanted).map_err(|error| match error {
+    let checked = requested.0.into_iter().enumerate().map(|(at, requested)| {
+        operation(requested).map_err(|error| match error {
             ApiError::BadRequest(text) => ApiError::BadRequest(format!("operation {at}: {text}")),
             other => other,
         })
@@ -234,14 +234,14 @@ fn parse(body: &[u8]) -> Result<Vec<Step>, ApiError> {
     checked.collect()
 }
 
-fn operation(wanted: WantedOperation) -> Result<Step, ApiError> {
+fn operation(requested: WantedOperation) -> Result<Step, ApiError> {
     let bad = |text: String| Err(ApiError::BadRequest(text));
     let only_kv = |found: &str| bad(format!("only KV is supported, not {found}: there is no catalog"));
-    if let Some((name, _)) = wanted.others.iter().find(|(_, value)| value.is_object()) {
+    if let Some((name, _)) = requested.others.iter().find(|(_, value)| value.is_object()) {
         return only_kv(&format!("{name:?}"));
     }
-    let Some(wanted) = wanted.kv else { return only_kv("nothing") };
-    let WantedKv { verb, key, value, flags, index, session, namespace, partition } = wanted;
+    let Some(requested) = requested.kv else { return only_kv("nothing") };
+    let WantedKv { verb, key, value, flags, index, session, namespace, partition } = requested;
     let (key, flags, index) = (key.unwrap_or_default(), flags.unwrap_or(0), index.unwrap_or(0));
     if let Some(space) =
         [namespace, partition].into_iter().flatten().find(|s| !["", "default"].contains(&s.as_str()))
@@ -261,13 +261,13 @@ fn operation(wanted: WantedOperation) -> Result<Step, ApiError> {
                 acquires: verb == "lock",
                 session,
                 key,
-                value: decoded(value)?,
+                value: decode_value(value)?,
                 flags,
             }));
         }
         "check-session" => return Ok(Step::CheckSession { key, session }),
-        "set" => Operation::Set { key, value: decoded(value)?, flags, cas: None },
-        "cas" => Operation::Set { key, value: decoded(value)?, flags, cas: Some(index) },
+        "set" => Operation::Set { key, value: decode_value(value)?, flags, cas: None },
+        "cas" => Operation::Set { key, value: decode_value(value)?, flags, cas: Some(index) },
         "delete" => Operation::Delete { key, cas: None },
         "delete-cas" => Operation::Delete { key, cas: Some(index) },
         "delete-tree" => Operation::DeleteTree { prefix: key },
@@ -280,7 +280,7 @@ fn operation(wanted: WantedOperation) -> Result<Step, ApiError> {
     }))
 }
 
-fn decoded(value: Option<String>) -> Result<Bytes, ApiError> {
+fn decode_value(value: Option<String>) -> Result<Bytes, ApiError> {
     let value = BASE64
         .decode(value.unwrap_or_default().replace(['\r', '\n'], ""))
         .map_err(|error| ApiError::BadRequest(format!("the value is not base64: {error}")))?;
@@ -295,7 +295,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_verb_is_read() {
+    fn every_verb_is_parsed() {
         let body = br#"[
             {"KV": {"Verb": "set", "Key": "a", "Value": "aGVs\r\nbG8=\n", "Flags": 7}, "Node": null},
             {"KV": {"Verb": "cas", "Key": "a", "Value": null, "Index": 3, "Session": ""}},
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_are_read_as_go_reads_them_and_none_is_left_out() {
+    fn parsing_matches_go_and_drops_no_operation() {
         let body = br#"[
             {"kv": {"verb": "set", "key": "a", "value": "aGVsbG8=", "flags": null, "index": null}, "Comment": "x"},
             {"KV": {"Verb": "cas", "Key": "a", "Index": 3, "Namespace": "default", "LockIndex": 0}}
@@ -337,43 +337,48 @@ mod tests {
         ];
         assert_eq!(parse(body), Ok(expected.into_iter().map(Step::Plain).collect()));
         let get = r#"{"Verb": "get", "Key": "a"}"#;
-        for (operation, said) in [
+        for (operation, expected) in [
             (format!(r#"{{"KV": {get}, "kv": {get}}}"#), "duplicate field"),
             (format!(r#"{{"KV": {get}, "Node": {{"Verb": "get"}}}}"#), "not \"Node\""),
             (format!(r#"{{"KVS": {get}}}"#), "not \"KVS\""),
             (r#"{"KV": {"Verb": "get", "Key": "a", "Namespace": "b"}}"#.to_owned(), "not supported: \"b\""),
         ] {
             let Err(ApiError::BadRequest(text)) = parse(format!("[{operation}]").as_bytes()) else {
-                panic!("{operation} passed")
+                panic!("{operation} was accepted")
             };
-            assert!(text.contains(said), "{operation}: {text}");
+            assert!(text.contains(expected), "{operation}: {text}");
         }
     }
 
     #[test]
-    fn nonsense_is_refused_with_its_place() {
-        let one = |kv: &str| format!(r#"[{{"KV": {{"Verb": "get", "Key": "a"}}}}, {{"KV": {kv}}}]"#);
+    fn invalid_operations_are_rejected_with_position() {
+        let as_second = |kv: &str| format!(r#"[{{"KV": {{"Verb": "get", "Key": "a"}}}}, {{"KV": {kv}}}]"#);
         let long = format!(r#"{{"Verb": "get", "Key": "{}"}}"#, "k".repeat(KEY_BYTES_MAX + 1));
         let many = format!("[{}{{}}]", "{},".repeat(OPERATIONS_MAX));
-        for (body, said) in [
+        for (body, expected) in [
             ("[".to_owned(), "EOF"),
             ("{}".to_owned(), "a list of up to 128 operations"),
             ("[]".to_owned(), "no operations"),
             (many, "more than 128 operations"),
             ("[{}]".to_owned(), "operation 0: only KV"),
             (r#"[{"Node": {"Verb": "get"}}]"#.to_owned(), "operation 0: only KV"),
-            (one(r#"{"Key": "a"}"#), "Verb"),
-            (one(r#"{"Verb": "gett", "Key": "a"}"#), "operation 1: unknown verb \"gett\""),
-            (one(r#"{"Verb": "get", "Key": ""}"#), "operation 1: Missing key name"),
-            (one(r#"{"Verb": "set", "Key": "a", "Value": "?"}"#), "operation 1: the value is not base64"),
-            (one(r#"{"Verb": "set", "Key": "a", "Index": -1}"#), "-1"),
-            (one(&long), "8192"),
+            (as_second(r#"{"Key": "a"}"#), "Verb"),
+            (as_second(r#"{"Verb": "gett", "Key": "a"}"#), "operation 1: unknown verb \"gett\""),
+            (as_second(r#"{"Verb": "get", "Key": ""}"#), "operation 1: Missing key name"),
+            (
+                as_second(r#"{"Verb": "set", "Key": "a", "Value": "?"}"#),
+                "operation 1: the value is not base64",
+            ),
+            (as_second(r#"{"Verb": "set", "Key": "a", "Index": -1}"#), "-1"),
+            (as_second(&long), "8192"),
         ] {
-            let Err(ApiError::BadRequest(text)) = parse(body.as_bytes()) else { panic!("{body} passed") };
-            assert!(text.contains(said), "{body}: {text}");
+            let Err(ApiError::BadRequest(text)) = parse(body.as_bytes()) else {
+                panic!("{body} was accepted")
+            };
+            assert!(text.contains(expected), "{body}: {text}");
         }
         let large = BASE64.encode(vec![7; VALUE_BYTES_MAX + 1]);
-        let large = one(&format!(r#"{{"Verb": "set", "Key": "a", "Value": "{large}"}}"#));
+        let large = as_second(&format!(r#"{{"Verb": "set", "Key": "a", "Value": "{large}"}}"#));
         assert_eq!(parse(large.as_bytes()), Err(ApiError::TooLarge { limit: VALUE_BYTES_MAX }));
     }
 }

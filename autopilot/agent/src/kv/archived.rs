@@ -11,11 +11,11 @@ use autopilot_node::control::{ControlState, StagedBackup, StateError};
 
 use super::limits::{FORMAT_LONG_KEYS, FORMAT_SESSIONS};
 use super::session::{RECORD_SESSION, Sessions};
-use super::snapshot::{Records, invalid, misplaced, read_records, restore_record};
+use super::snapshot::{Records, invalid, out_of_order, read_records, restore_record};
 use super::state::State;
 
 /// Decodes one record into an otherwise empty state.
-fn only(record: &[u8]) -> io::Result<State> {
+fn decode_record(record: &[u8]) -> io::Result<State> {
     let mut state = State::default();
     restore_record(&mut state, record).map_err(invalid)?;
     Ok(state)
@@ -27,16 +27,16 @@ pub(super) fn stage(state: &mut dyn Read, out: &mut dyn Write) -> Result<StagedB
     let (mut control, mut keys, mut last) = (ControlState::default(), 0, None::<String>);
     let mut format = 0;
     let end = read_records(state, |record| {
-        let says = only(record)?;
-        if says.has_long_keys || Sessions::is_record(record[0]) {
-            format = format.max(if says.has_long_keys { FORMAT_LONG_KEYS } else { FORMAT_SESSIONS });
+        let decoded = decode_record(record)?;
+        if decoded.has_long_keys || Sessions::is_record(record[0]) {
+            format = format.max(if decoded.has_long_keys { FORMAT_LONG_KEYS } else { FORMAT_SESSIONS });
             return records.copy(record).map_err(StateError::Write);
         }
-        let Some((key, _)) = says.entries.iter().next() else {
+        let Some((key, _)) = decoded.entries.iter().next() else {
             return Ok(control.restore_record(record).map_err(invalid)?);
         };
         if last.as_deref().is_some_and(|last| last >= key) {
-            return Err(invalid(misplaced(key)).into());
+            return Err(invalid(out_of_order(key)).into());
         }
         (last, keys) = (Some(key.to_owned()), keys + 1);
         records.copy(record).map_err(StateError::Write)
@@ -54,12 +54,12 @@ pub(super) fn stage(state: &mut dyn Read, out: &mut dyn Write) -> Result<StagedB
 
 /// A record count and the total size in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Share {
+pub(crate) struct Usage {
     pub(crate) count: u64,
     pub(crate) bytes: u64,
 }
 
-impl Share {
+impl Usage {
     fn add(&mut self, bytes: usize) {
         self.count += 1;
         self.bytes += bytes as u64;
@@ -70,9 +70,9 @@ impl Share {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Contents {
     /// By record type, using Consul's names where they exist.
-    pub(crate) kinds: BTreeMap<&'static str, Share>,
+    pub(crate) kinds: BTreeMap<&'static str, Usage>,
     /// By key prefix.
-    pub(crate) keys: BTreeMap<String, Share>,
+    pub(crate) keys: BTreeMap<String, Usage>,
 }
 
 /// Counts the records in a backup's state. Keys are also counted under the name that `group` returns, if any.
@@ -82,20 +82,20 @@ pub(crate) fn count(
 ) -> Result<Contents, StateError> {
     let mut contents = Contents::default();
     read_records(state, |record| {
-        let says = only(record)?;
-        let kind = match says.entries.iter().next() {
+        let decoded = decode_record(record)?;
+        let kind = match decoded.entries.iter().next() {
             Some((key, _)) => {
                 if let Some(group) = group(key) {
                     contents.keys.entry(group).or_default().add(record.len());
                 }
                 "KVS"
             }
-            None if says.has_long_keys => "Format",
+            None if decoded.has_long_keys => "Format",
             None if record[0] == RECORD_SESSION => "Session",
             None if Sessions::is_record(record[0]) => "Lock",
-            None if says.control.autopilot.is_some() => "Autopilot",
-            None if says.control.policy.is_some() => "AutopilotPolicy",
-            None if says.control.ledger.is_some() => "AutopilotLedger",
+            None if decoded.control.autopilot.is_some() => "Autopilot",
+            None if decoded.control.policy.is_some() => "AutopilotPolicy",
+            None if decoded.control.ledger.is_some() => "AutopilotLedger",
             None => "RemovedServer",
         };
         contents.kinds.entry(kind).or_default().add(record.len());
@@ -115,61 +115,61 @@ mod tests {
     use super::super::testing::{put, run, snapshot_bytes};
     use super::*;
 
-    /// A cluster with this key, this `min_quorum`, and these servers.
+    /// Builds a state with this key, this `min_quorum`, and records about this server.
     fn cluster(key: &str, min_quorum: u64, server: &str) -> (KvMachine, KvStore) {
         let (mut machine, store) = KvMachine::new();
         run(&mut machine, 3, &put(key, "1", None));
         let settings = AutopilotSettings { min_quorum, ..AutopilotSettings::default() };
         run(&mut machine, 4, &Command::SetAutopilot { settings: Box::new(settings), cas: None });
         run(&mut machine, 5, &Command::KeepOut { id: server.into(), life: 50 });
-        let made = LedgerVersion { term: 2, sequence: 3 };
+        let version = LedgerVersion { term: 2, sequence: 3 };
         let ledger = Bytes::copy_from_slice(server.as_bytes());
-        run(&mut machine, 6, &Command::KeepLedger { ledger, unix_ms: 9, made });
+        run(&mut machine, 6, &Command::KeepLedger { ledger, unix_ms: 9, made: version });
         (machine, store)
     }
 
-    fn adopted(backup: &[u8], present: &KvStore) -> Result<Vec<u8>, StateError> {
+    fn staged_snapshot(backup: &[u8], current: &KvStore) -> Result<Vec<u8>, StateError> {
         let (mut rest, mut staged) = (backup, Vec::new());
-        let (prefix, suffix) = stage(&mut rest, &mut staged)?.frame(&present.control())?;
+        let (prefix, suffix) = stage(&mut rest, &mut staged)?.frame(&current.control())?;
         Ok([prefix, staged, suffix].concat())
     }
 
     #[test]
-    fn keys_and_configuration_are_replaced_and_what_is_known_of_servers_stays() {
+    fn restore_replaces_keys_and_config_but_keeps_server_records() {
         let (backup, _) = cluster("of the backup", 7, "old");
         let (mut machine, store) = cluster("of today", 3, "new");
-        let state = adopted(&snapshot_bytes(&backup), &store).expect("a good backup");
-        machine.restore(&mut state.as_slice()).expect("every server takes it");
+        let state = staged_snapshot(&snapshot_bytes(&backup), &store).expect("a valid backup");
+        machine.restore(&mut state.as_slice()).expect("restore the staged state");
         assert_eq!(store.keys("", None).value, ["of the backup"]);
-        assert_eq!(store.autopilot().expect("configured").value.min_quorum, 7);
-        assert_eq!(store.ledger().expect("kept").ledger, "new");
+        assert_eq!(store.autopilot().expect("stored settings").value.min_quorum, 7);
+        assert_eq!(store.ledger().expect("a stored ledger").ledger, "new");
         assert!(store.is_kept_out("new", 50) && !store.is_kept_out("old", 50));
     }
 
     #[test]
-    fn a_backup_without_a_configuration_leaves_that_of_today() {
+    fn backup_without_config_keeps_current_config() {
         let (empty, _) = KvMachine::new();
         let (mut machine, store) = cluster("a", 3, "new");
-        let state = adopted(&snapshot_bytes(&empty), &store).expect("a good backup");
-        machine.restore(&mut state.as_slice()).expect("every server takes it");
-        assert_eq!(store.autopilot().expect("configured").value.min_quorum, 3);
+        let state = staged_snapshot(&snapshot_bytes(&empty), &store).expect("a valid backup");
+        machine.restore(&mut state.as_slice()).expect("restore the staged state");
+        assert_eq!(store.autopilot().expect("stored settings").value.min_quorum, 3);
         assert!(store.get("a").value.is_none());
     }
 
     #[test]
-    fn whatever_is_taken_over_every_server_can_take_in() {
+    fn any_accepted_backup_can_be_restored() {
         let (backup, store) = cluster("a", 3, "n1");
         let (empty, _) = KvMachine::new();
         autopilot_node::testing::fuzz::run(&[snapshot_bytes(&backup), snapshot_bytes(&empty)], |bytes| {
-            if let Ok(state) = adopted(bytes, &store) {
+            if let Ok(state) = staged_snapshot(bytes, &store) {
                 let (mut machine, _) = KvMachine::new();
-                machine.restore(&mut state.as_slice()).expect("it was found good");
+                machine.restore(&mut state.as_slice()).expect("an accepted backup can be restored");
             }
         });
     }
 
     #[test]
-    fn a_key_that_stands_there_twice_is_refused() {
+    fn duplicate_key_is_rejected() {
         let (backup, store) = cluster("a", 3, "n1");
         let bytes = snapshot_bytes(&backup);
         let mut record = None;
@@ -177,22 +177,22 @@ mod tests {
             record.get_or_insert_with(|| found.to_vec());
             io::Result::Ok(())
         });
-        let mut records = Records::begin(Vec::new()).expect("memory does not fail");
+        let mut records = Records::begin(Vec::new()).expect("writing to memory cannot fail");
         for _ in 0..2 {
-            records.copy(record.as_ref().expect("the key")).expect("memory does not fail");
+            records.copy(record.as_ref().expect("the key")).expect("writing to memory cannot fail");
         }
-        let twice = records.end(2, 9).expect("memory does not fail");
-        assert!(adopted(&twice, &store).is_err());
+        let twice = records.end(2, 9).expect("writing to memory cannot fail");
+        assert!(staged_snapshot(&twice, &store).is_err());
     }
 
     #[test]
-    fn everything_is_counted_by_kind_and_by_the_beginning_of_its_key() {
+    fn records_are_counted_by_kind_and_prefix() {
         let (mut machine, _) = cluster("a/1", 3, "n1");
         run(&mut machine, 7, &put("a/2", "1", None));
         run(&mut machine, 8, &put("b", "1", None));
         let group = |key: &str| key.starts_with('a').then(|| key[..1].to_owned());
-        let contents = count(&mut snapshot_bytes(&machine).as_slice(), group).expect("a good state");
-        let counts: Vec<_> = contents.kinds.iter().map(|(kind, share)| (*kind, share.count)).collect();
+        let contents = count(&mut snapshot_bytes(&machine).as_slice(), group).expect("a valid snapshot");
+        let counts: Vec<_> = contents.kinds.iter().map(|(kind, usage)| (*kind, usage.count)).collect();
         assert_eq!(counts, [("Autopilot", 1), ("AutopilotLedger", 1), ("KVS", 3), ("RemovedServer", 1)]);
         assert_eq!(contents.keys.keys().collect::<Vec<_>>(), ["a"]);
         assert_eq!(contents.keys["a"].count, 2);

@@ -146,12 +146,12 @@ impl Command {
     /// Returns an upper bound of the encoded size of a key-value command.
     fn size(&self) -> usize {
         /// The overhead of tags, lengths and integers.
-        const BESIDE: usize = 32;
+        const OVERHEAD: usize = 32;
         match self {
-            Self::Put { key, value, .. } => key.len() + value.len() + BESIDE,
-            Self::Delete { key: text, .. } | Self::DeletePrefix { prefix: text } => text.len() + BESIDE,
+            Self::Put { key, value, .. } => key.len() + value.len() + OVERHEAD,
+            Self::Delete { key: text, .. } | Self::DeletePrefix { prefix: text } => text.len() + OVERHEAD,
             Self::Transaction(operations) => {
-                BESIDE + operations.iter().map(|operation| operation.payload() + BESIDE).sum::<usize>()
+                OVERHEAD + operations.iter().map(|operation| operation.payload() + OVERHEAD).sum::<usize>()
             }
             Self::SetAutopilot { .. } | Self::KeepOut { .. } | Self::KeepLedger { .. } => 0,
         }
@@ -180,7 +180,7 @@ impl Command {
             DELETE_PREFIX => Self::DeletePrefix { prefix: reader.text("prefix", KEY_BYTES_MAX)? },
             TRANSACTION => Self::Transaction(transaction::operations(&mut reader)?),
             tag => {
-                return Self::of_control(ControlCommand::decode(bytes)?)
+                return Self::from_control(ControlCommand::decode(bytes)?)
                     .ok_or(DecodeError::Unknown { what: "command", value: tag });
             }
         };
@@ -188,7 +188,7 @@ impl Command {
         Ok((command, Policy::default()))
     }
 
-    fn of_control(command: ControlCommand) -> Option<(Self, Policy)> {
+    fn from_control(command: ControlCommand) -> Option<(Self, Policy)> {
         Some(match command {
             ControlCommand::Configure { settings, policy, cas } => {
                 (Self::SetAutopilot { settings, cas }, *policy)
@@ -216,9 +216,9 @@ mod tests {
 
     /// Appends the settings as they are encoded between the tag and the groups.
     fn put_plain_settings(out: &mut BytesMut, settings: &AutopilotSettings) {
-        let whole = set_autopilot(settings.clone(), &Policy::default(), None);
-        let groups = whole.windows(10).position(|part| part == b"{\"health\":").expect("JSON");
-        out.put_slice(&whole[2..groups - 4]);
+        let encoded = set_autopilot(settings.clone(), &Policy::default(), None);
+        let groups = encoded.windows(10).position(|part| part == b"{\"health\":").expect("valid JSON");
+        out.put_slice(&encoded[2..groups - 4]);
     }
 
     fn samples() -> Vec<Command> {
@@ -250,14 +250,14 @@ mod tests {
     }
 
     #[test]
-    fn commands_survive_their_bytes() {
+    fn commands_round_trip() {
         for command in samples() {
             assert_eq!(Command::decode(&command.encode()), Ok(command));
         }
     }
 
     #[test]
-    fn commands_that_are_kept_take_no_more_room_than_they_need() {
+    fn encoding_has_little_excess_capacity() {
         let value = Bytes::from(vec![7; 1000]);
         let put = Command::Put { key: "key".into(), value: value.clone(), flags: 1, cas: Some(1) };
         let set = Operation::Set { key: "key".into(), value, flags: 1, cas: Some(1) };
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_of_earlier_versions_are_read_and_get_the_default_groups() {
+    fn legacy_settings_decode_with_default_groups() {
         let settings = Box::new(AutopilotSettings { min_quorum: 3, ..AutopilotSettings::default() });
         let mut bytes = BytesMut::from(&[FORMAT, SET_AUTOPILOT_PLAIN][..]);
         put_plain_settings(&mut bytes, &settings);
@@ -278,33 +278,36 @@ mod tests {
     }
 
     #[test]
-    fn a_policy_is_a_command_of_its_own_only_where_there_is_one() {
+    fn policy_tag_is_used_only_with_a_policy() {
         let settings = AutopilotSettings { min_quorum: 3, ..AutopilotSettings::default() };
         let plain = Command::SetAutopilot { settings: Box::new(settings.clone()), cas: Some(7) };
         assert_eq!(set_autopilot(settings.clone(), &Policy::default(), Some(7)), plain.encode());
         let policy = filled!(Policy { spread: vec!["rack".to_owned()] });
         let bytes = set_autopilot(settings, &policy, Some(7));
         assert_eq!(bytes[1], SET_AUTOPILOT_AND_POLICY);
-        assert_eq!(Command::decode(&bytes), Ok(plain.clone()), "what programs know of it");
+        assert_eq!(Command::decode(&bytes), Ok(plain.clone()), "the public decoder drops the policy");
         assert_eq!(Command::decode_with_policy(&bytes), Ok((plain, policy)));
     }
 
     #[test]
-    fn groups_of_later_versions_are_refused_and_not_half_read() {
+    fn unknown_settings_group_is_rejected() {
         let mut bytes = BytesMut::from(&[FORMAT, SET_AUTOPILOT][..]);
         put_plain_settings(&mut bytes, &AutopilotSettings::default());
         put_bytes(&mut bytes, br#"{"health":{},"removal":{},"changes":{},"later":{}}"#);
         put_cas(&mut bytes, None);
-        let refused = Command::decode(&bytes.freeze());
-        assert!(matches!(refused, Err(DecodeError::Malformed { .. })), "{refused:?}");
+        let result = Command::decode(&bytes.freeze());
+        assert!(matches!(result, Err(DecodeError::Malformed { .. })), "{result:?}");
     }
 
     #[test]
-    fn every_cut_and_every_addition_is_refused() {
+    fn truncated_or_extended_commands_are_rejected() {
         for command in samples() {
             let bytes = command.encode();
             for length in 0..bytes.len().min(200) {
-                assert!(Command::decode(&bytes.slice(..length)).is_err(), "{command:?} cut to {length}");
+                assert!(
+                    Command::decode(&bytes.slice(..length)).is_err(),
+                    "{command:?} truncated to {length}"
+                );
             }
             let mut longer = bytes.to_vec();
             longer.push(0);
@@ -313,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn any_bytes_are_a_command_or_refused_and_what_is_read_survives() {
+    fn any_bytes_round_trip_or_are_rejected() {
         let seeds: Vec<Vec<u8>> = samples().iter().map(|command| command.encode().to_vec()).collect();
         autopilot_node::testing::fuzz::run(&seeds, |bytes| {
             if let Ok(command) = Command::decode(&Bytes::copy_from_slice(bytes)) {
@@ -323,11 +326,11 @@ mod tests {
     }
 
     #[test]
-    fn lengths_are_limited_before_they_are_believed() {
+    fn oversized_length_prefix_is_rejected() {
         let mut bytes = vec![FORMAT, DELETE_PREFIX];
         bytes.extend(u32::MAX.to_le_bytes());
-        let refused = Command::decode(&bytes.into());
-        assert!(matches!(refused, Err(DecodeError::TooLong { what: "prefix", .. })), "{refused:?}");
+        let result = Command::decode(&bytes.into());
+        assert!(matches!(result, Err(DecodeError::TooLong { what: "prefix", .. })), "{result:?}");
     }
 
     #[test]

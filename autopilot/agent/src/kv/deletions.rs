@@ -33,16 +33,16 @@ impl Deletions {
     }
 
     /// Returns the index of the last deletion that may have removed this key, or 0.
-    pub(super) fn of_key(&self, key: &str) -> u64 {
-        self.of_prefix(&format!("{key}{TERMINATOR}"))
+    pub(super) fn key_index(&self, key: &str) -> u64 {
+        self.prefix_index(&format!("{key}{TERMINATOR}"))
     }
 
     /// Returns the index of the last deletion that may have removed a key with this prefix, or 0.
-    pub(super) fn of_prefix(&self, prefix: &str) -> u64 {
+    pub(super) fn prefix_index(&self, prefix: &str) -> u64 {
         let terminated = prefix.match_indices(TERMINATOR).map(|(at, _)| at + 1);
         let shorter = self.lengths.range(..prefix.len()).copied().chain(terminated);
-        let above = shorter.filter_map(|length| self.tombstones.get(prefix.get(..length)?));
-        above.map(|entry| entry.modify_index).fold(self.tombstones.newest(prefix), u64::max)
+        let ancestors = shorter.filter_map(|length| self.tombstones.get(prefix.get(..length)?));
+        ancestors.map(|entry| entry.modify_index).fold(self.tombstones.newest(prefix), u64::max)
     }
 
     fn insert(&mut self, prefix: &str, index: u64) {
@@ -56,18 +56,19 @@ impl Deletions {
     fn merge(&mut self) {
         let before = std::mem::take(self);
         let all: Vec<_> = before.tombstones.iter().map(|(key, entry)| (key, entry.modify_index)).collect();
-        let mut lengths: Vec<usize> = all.windows(2).map(|pair| shared(pair[0].0, pair[1].0).len()).collect();
+        let mut lengths: Vec<usize> =
+            all.windows(2).map(|pair| common_prefix(pair[0].0, pair[1].0).len()).collect();
         let middle = lengths.len() / 2;
         let median = *lengths.select_nth_unstable(middle).1;
-        for group in all.chunk_by(|left, right| shared(left.0, right.0).len() >= median) {
-            let prefix = shared(group[0].0, group[group.len() - 1].0);
+        for group in all.chunk_by(|left, right| common_prefix(left.0, right.0).len() >= median) {
+            let prefix = common_prefix(group[0].0, group[group.len() - 1].0);
             self.insert(prefix, group.iter().map(|(_, index)| *index).fold(0, u64::max));
         }
     }
 }
 
 /// Returns the longest common prefix.
-fn shared<'a>(left: &'a str, right: &str) -> &'a str {
+fn common_prefix<'a>(left: &'a str, right: &str) -> &'a str {
     &left[..left.chars().zip(right.chars()).take_while(|(a, b)| a == b).map(|(a, _)| a.len_utf8()).sum()]
 }
 
@@ -76,13 +77,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deletion_affects_only_its_prefixes() {
+    fn deletion_affects_only_its_prefixes() {
         let mut deletions = Deletions::default();
         deletions.add_key("web/port", 3);
         deletions.add_prefix("queue/", 5);
         let prefixes = ["", "web/", "web/port", "web/port2", "queue/a/", "other"];
-        assert_eq!(prefixes.map(|prefix| deletions.of_prefix(prefix)), [5, 3, 3, 0, 5, 0]);
-        assert_eq!(["web/port", "web/", "queue/a"].map(|key| deletions.of_key(key)), [3, 0, 5]);
+        assert_eq!(prefixes.map(|prefix| deletions.prefix_index(prefix)), [5, 3, 3, 0, 5, 0]);
+        assert_eq!(["web/port", "web/", "queue/a"].map(|key| deletions.key_index(key)), [3, 0, 5]);
     }
 
     #[test]
@@ -93,7 +94,7 @@ mod tests {
         let indexes = 2..5 * TOMBSTONES_MAX as u64;
         indexes.clone().for_each(|index| deletions.add_key(&key(index), index));
         assert!(deletions.tombstones.len() <= TOMBSTONES_MAX);
-        assert!(indexes.into_iter().all(|index| deletions.of_key(&key(index)) >= index));
-        assert_eq!(["services/web/", "services/db/"].map(|prefix| deletions.of_prefix(prefix)), [1, 0]);
+        assert!(indexes.into_iter().all(|index| deletions.key_index(&key(index)) >= index));
+        assert_eq!(["services/web/", "services/db/"].map(|prefix| deletions.prefix_index(prefix)), [1, 0]);
     }
 }

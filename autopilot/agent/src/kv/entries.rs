@@ -32,13 +32,13 @@ impl Entry {
     pub(super) const NONE: Self = Self { value: Bytes::new(), flags: 0, create_index: 0, modify_index: 0 };
 }
 
-/// The maximum weight ratio of sibling subtrees. With [`ROTATE_ONCE`], one of the two parameter pairs for which a
+/// The maximum weight ratio of sibling subtrees. With [`RATIO`], one of the two parameter pairs for which a
 /// single or double rotation is known to restore balance after an update or a join (Hirai and Yamamoto, 2011).
 const DELTA: usize = 3;
 /// See [`DELTA`].
-const ROTATE_ONCE: usize = 2;
+const RATIO: usize = 2;
 /// [`Entries::consume`] reads a subtree of this size in place.
-const RELEASED_AT_ONCE: usize = 32;
+const CONSUME_IN_PLACE_MAX: usize = 32;
 
 /// All keys. Cloning is O(1).
 #[derive(Clone, Default)]
@@ -68,16 +68,16 @@ fn newest(link: &Link) -> u64 {
 
 impl Node {
     /// Recomputes the subtree's size and highest modify index.
-    fn sum_up(&mut self) {
+    fn update_summary(&mut self) {
         self.count = count(&self.left) + count(&self.right) + 1;
         self.newest = self.entry.modify_index.max(newest(&self.left)).max(newest(&self.right));
     }
 
     /// Copies this node with other children.
-    fn above(&self, left: Link, right: Link) -> Arc<Self> {
+    fn with_children(&self, left: Link, right: Link) -> Arc<Self> {
         let mut node =
             Self { key: Arc::clone(&self.key), entry: self.entry.clone(), left, right, count: 0, newest: 0 };
-        node.sum_up();
+        node.update_summary();
         Arc::new(node)
     }
 }
@@ -88,9 +88,9 @@ impl Entries {
     }
 
     pub(super) fn get(&self, key: &str) -> Option<&Entry> {
-        let mut at = &self.root;
-        while let Some(node) = at {
-            at = match key.cmp(&node.key) {
+        let mut cursor = &self.root;
+        while let Some(node) = cursor {
+            cursor = match key.cmp(&node.key) {
                 Ordering::Less => &node.left,
                 Ordering::Equal => return Some(&node.entry),
                 Ordering::Greater => &node.right,
@@ -113,17 +113,17 @@ impl Entries {
     /// Removes all keys with a prefix, and returns how many there were.
     pub(super) fn remove_prefix(&mut self, prefix: &str) -> usize {
         let before = self.len();
-        self.root = merge(ahead_of(&self.root, prefix), behind(&self.root, prefix));
+        self.root = merge(before_prefix(&self.root, prefix), after_prefix(&self.root, prefix));
         before - self.len()
     }
 
     /// Returns the highest modify index under a prefix, or 0 if no key matches.
     pub(super) fn newest(&self, prefix: &str) -> u64 {
-        let mut at = &self.root;
-        while let Some(node) = at {
-            at = match Side::of(&node.key, prefix) {
-                Side::Ahead => &node.right,
-                Side::Behind => &node.left,
+        let mut cursor = &self.root;
+        while let Some(node) = cursor {
+            cursor = match Side::of(&node.key, prefix) {
+                Side::Before => &node.right,
+                Side::After => &node.left,
                 Side::Within => {
                     let outer = newest_from(&node.left, prefix).max(newest_to(&node.right, prefix));
                     return node.entry.modify_index.max(outer);
@@ -133,19 +133,19 @@ impl Entries {
         0
     }
 
-    /// Iterates from the first key for which `pass` is false. `pass` must be true up to some key and false after it.
-    pub(super) fn after(&self, pass: impl Fn(&str) -> bool) -> Iter<'_> {
-        let mut waiting = Vec::new();
-        let mut at = &self.root;
-        while let Some(node) = at {
-            if pass(&node.key) {
-                at = &node.right;
+    /// Iterates from the first key for which `skip` is false. `skip` must be true up to some key and false after it.
+    pub(super) fn after(&self, skip: impl Fn(&str) -> bool) -> Iter<'_> {
+        let mut stack = Vec::new();
+        let mut cursor = &self.root;
+        while let Some(node) = cursor {
+            if skip(&node.key) {
+                cursor = &node.right;
             } else {
-                waiting.push(&**node);
-                at = &node.left;
+                stack.push(&**node);
+                cursor = &node.left;
             }
         }
-        Iter { waiting }
+        Iter { stack }
     }
 
     pub(super) fn iter(&self) -> Iter<'_> {
@@ -155,7 +155,7 @@ impl Entries {
     /// Visits all keys in order, and releases those that it has passed. A value that a clone has overwritten is then freed
     /// early.
     pub(super) fn consume<E>(self, visit: &mut impl FnMut(&str, &Entry) -> Result<(), E>) -> Result<(), E> {
-        if self.len() <= RELEASED_AT_ONCE {
+        if self.len() <= CONSUME_IN_PLACE_MAX {
             return self.iter().try_for_each(|(key, entry)| visit(key, entry));
         }
         let Some(Node { key, entry, left, right, .. }) = self.root.map(Arc::unwrap_or_clone) else {
@@ -167,62 +167,62 @@ impl Entries {
     }
 
     /// The keys with a prefix.
-    pub(super) fn below(&self, prefix: &str) -> impl Iterator<Item = (&str, &Entry)> {
+    pub(super) fn with_prefix(&self, prefix: &str) -> impl Iterator<Item = (&str, &Entry)> {
         self.after(move |key| key < prefix).take_while(move |(key, _)| key.starts_with(prefix))
     }
 }
 
 /// The position of a key relative to a prefix range.
 enum Side {
-    Ahead,
+    Before,
     Within,
-    Behind,
+    After,
 }
 
 impl Side {
     fn of(key: &str, prefix: &str) -> Self {
         if key < prefix {
-            Self::Ahead
+            Self::Before
         } else if key.starts_with(prefix) {
             Self::Within
         } else {
-            Self::Behind
+            Self::After
         }
     }
 }
 
 /// Returns the highest modify index under a prefix, in a subtree with no keys after the prefix range.
-fn newest_from(mut at: &Link, prefix: &str) -> u64 {
+fn newest_from(mut cursor: &Link, prefix: &str) -> u64 {
     let mut found = 0;
-    while let Some(node) = at {
+    while let Some(node) = cursor {
         if &*node.key < prefix {
-            at = &node.right;
+            cursor = &node.right;
         } else {
             found = found.max(node.entry.modify_index).max(newest(&node.right));
-            at = &node.left;
+            cursor = &node.left;
         }
     }
     found
 }
 
 /// Returns the highest modify index under a prefix, in a subtree with no keys before the prefix range.
-fn newest_to(mut at: &Link, prefix: &str) -> u64 {
+fn newest_to(mut cursor: &Link, prefix: &str) -> u64 {
     let mut found = 0;
-    while let Some(node) = at {
+    while let Some(node) = cursor {
         if node.key.starts_with(prefix) {
             found = found.max(node.entry.modify_index).max(newest(&node.left));
-            at = &node.right;
+            cursor = &node.right;
         } else {
-            at = &node.left;
+            cursor = &node.left;
         }
     }
     found
 }
 
-fn insert(at: &mut Link, key: &str, entry: Entry) {
-    let Some(link) = at else {
+fn insert(cursor: &mut Link, key: &str, entry: Entry) {
+    let Some(link) = cursor else {
         let newest = entry.modify_index;
-        *at = Some(Arc::new(Node { key: key.into(), entry, left: None, right: None, count: 1, newest }));
+        *cursor = Some(Arc::new(Node { key: key.into(), entry, left: None, right: None, count: 1, newest }));
         return;
     };
     let node = Arc::make_mut(link);
@@ -235,14 +235,14 @@ fn insert(at: &mut Link, key: &str, entry: Entry) {
 }
 
 /// Removes a key, which must exist.
-fn remove(at: &mut Link, key: &str) {
-    let Some(link) = at else { return };
+fn remove(cursor: &mut Link, key: &str) {
+    let Some(link) = cursor else { return };
     let node = Arc::make_mut(link);
     match key.cmp(&node.key) {
         Ordering::Less => remove(&mut node.left, key),
         Ordering::Greater => remove(&mut node.right, key),
         Ordering::Equal => {
-            *at = merge(node.left.take(), node.right.take());
+            *cursor = merge(node.left.take(), node.right.take());
             return;
         }
     }
@@ -255,20 +255,20 @@ fn balance(link: &mut Arc<Node>) {
     let (left, right) = (count(&node.left), count(&node.right));
     if left + right > 1 && right > DELTA * left {
         if let Some(child) = &mut node.right
-            && count(&child.left) >= ROTATE_ONCE * count(&child.right)
+            && count(&child.left) >= RATIO * count(&child.right)
         {
             rotate_right(child);
         }
         rotate_left(link);
     } else if left + right > 1 && left > DELTA * right {
         if let Some(child) = &mut node.left
-            && count(&child.right) >= ROTATE_ONCE * count(&child.left)
+            && count(&child.right) >= RATIO * count(&child.left)
         {
             rotate_left(child);
         }
         rotate_right(link);
     } else {
-        node.sum_up();
+        node.update_summary();
     }
 }
 
@@ -276,11 +276,11 @@ fn balance(link: &mut Arc<Node>) {
 fn rotate_left(link: &mut Arc<Node>) {
     let node = Arc::make_mut(link);
     let Some(mut child) = node.right.take() else { return };
-    let risen = Arc::make_mut(&mut child);
-    node.right = risen.left.take();
-    node.sum_up();
-    risen.left = Some(Arc::clone(link));
-    risen.sum_up();
+    let pivot = Arc::make_mut(&mut child);
+    node.right = pivot.left.take();
+    node.update_summary();
+    pivot.left = Some(Arc::clone(link));
+    pivot.update_summary();
     *link = child;
 }
 
@@ -288,11 +288,11 @@ fn rotate_left(link: &mut Arc<Node>) {
 fn rotate_right(link: &mut Arc<Node>) {
     let node = Arc::make_mut(link);
     let Some(mut child) = node.left.take() else { return };
-    let risen = Arc::make_mut(&mut child);
-    node.left = risen.right.take();
-    node.sum_up();
-    risen.right = Some(Arc::clone(link));
-    risen.sum_up();
+    let pivot = Arc::make_mut(&mut child);
+    node.left = pivot.right.take();
+    node.update_summary();
+    pivot.right = Some(Arc::clone(link));
+    pivot.update_summary();
     *link = child;
 }
 
@@ -300,17 +300,19 @@ fn rotate_right(link: &mut Arc<Node>) {
 fn join(left: Link, middle: &Node, right: Link) -> Arc<Node> {
     match (&left, &right) {
         (Some(node), _) if node.count > DELTA * count(&right).max(1) => {
-            let mut joined = node.above(node.left.clone(), Some(join(node.right.clone(), middle, right)));
+            let mut joined =
+                node.with_children(node.left.clone(), Some(join(node.right.clone(), middle, right)));
             balance(&mut joined);
             joined
         }
         (_, Some(node)) if node.count > DELTA * count(&left).max(1) => {
-            let mut joined = node.above(Some(join(left, middle, node.left.clone())), node.right.clone());
+            let mut joined =
+                node.with_children(Some(join(left, middle, node.left.clone())), node.right.clone());
             balance(&mut joined);
             joined
         }
         _ => {
-            let mut joined = middle.above(left, right);
+            let mut joined = middle.with_children(left, right);
             balance(&mut joined);
             joined
         }
@@ -326,8 +328,8 @@ fn merge(left: Link, mut right: Link) -> Link {
     Some(join(left, &first, right))
 }
 
-fn take_first(at: &mut Link) -> Option<Arc<Node>> {
-    let link = at.as_mut()?;
+fn take_first(cursor: &mut Link) -> Option<Arc<Node>> {
+    let link = cursor.as_mut()?;
     let node = Arc::make_mut(link);
     if node.left.is_some() {
         let first = take_first(&mut node.left);
@@ -335,42 +337,42 @@ fn take_first(at: &mut Link) -> Option<Arc<Node>> {
         return first;
     }
     let rest = node.right.take();
-    std::mem::replace(at, rest)
+    std::mem::replace(cursor, rest)
 }
 
 /// Returns the keys before the prefix range.
-fn ahead_of(at: &Link, prefix: &str) -> Link {
-    let node = at.as_ref()?;
+fn before_prefix(cursor: &Link, prefix: &str) -> Link {
+    let node = cursor.as_ref()?;
     match Side::of(&node.key, prefix) {
-        Side::Ahead => Some(join(node.left.clone(), node, ahead_of(&node.right, prefix))),
-        Side::Within | Side::Behind => ahead_of(&node.left, prefix),
+        Side::Before => Some(join(node.left.clone(), node, before_prefix(&node.right, prefix))),
+        Side::Within | Side::After => before_prefix(&node.left, prefix),
     }
 }
 
 /// Returns the keys after the prefix range.
-fn behind(at: &Link, prefix: &str) -> Link {
-    let node = at.as_ref()?;
+fn after_prefix(cursor: &Link, prefix: &str) -> Link {
+    let node = cursor.as_ref()?;
     match Side::of(&node.key, prefix) {
-        Side::Behind => Some(join(behind(&node.left, prefix), node, node.right.clone())),
-        Side::Within | Side::Ahead => behind(&node.right, prefix),
+        Side::After => Some(join(after_prefix(&node.left, prefix), node, node.right.clone())),
+        Side::Within | Side::Before => after_prefix(&node.right, prefix),
     }
 }
 
 /// Entries in the order of their keys.
 pub(super) struct Iter<'a> {
     /// The stack of nodes to visit. Each is followed by its right subtree.
-    waiting: Vec<&'a Node>,
+    stack: Vec<&'a Node>,
 }
 
 impl<'a> Iterator for Iter<'a> {
     type Item = (&'a str, &'a Entry);
 
     fn next(&mut self) -> Option<Self::Item> {
-        let node = self.waiting.pop()?;
-        let mut at = &node.right;
-        while let Some(next) = at {
-            self.waiting.push(next);
-            at = &next.left;
+        let node = self.stack.pop()?;
+        let mut cursor = &node.right;
+        while let Some(next) = cursor {
+            self.stack.push(next);
+            cursor = &next.left;
         }
         Some((&node.key, &node.entry))
     }
@@ -404,16 +406,16 @@ mod tests {
     }
 
     #[test]
-    fn consuming_frees_the_values_that_it_has_passed() {
-        let (first, mut tree, mut seen) = (Bytes::from(vec![1]), Entries::default(), Vec::new());
+    fn consume_frees_visited_values() {
+        let (first, mut tree, mut visited) = (Bytes::from(vec![1]), Entries::default(), Vec::new());
         (0..1000).for_each(|index| tree.insert(&format!("{index:03}"), entry(index)));
         tree.insert("000", Entry { value: first.clone(), ..entry(0) });
         let mut visit = |_: &str, entry: &Entry| {
-            seen.push(entry.create_index);
+            visited.push(entry.create_index);
             if entry.create_index < 100 || first.is_unique() { Ok(()) } else { Err(entry.create_index) }
         };
         assert_eq!(tree.consume(&mut visit), Ok(()));
-        assert_eq!(seen, Vec::from_iter(0..1000));
+        assert_eq!(visited, Vec::from_iter(0..1000));
     }
 
     /// Checks the balance and summary of every node, and returns the height.
@@ -422,36 +424,36 @@ mod tests {
         let height = check(&node.left).max(check(&node.right)) + 1;
         let (left, right) = (count(&node.left), count(&node.right));
         assert!(left + right <= 1 || (left <= DELTA * right && right <= DELTA * left), "{left} and {right}");
-        let mut summed = Node::clone(node);
-        summed.sum_up();
-        assert_eq!((summed.count, summed.newest), (node.count, node.newest));
+        let mut recomputed = Node::clone(node);
+        recomputed.update_summary();
+        assert_eq!((recomputed.count, recomputed.newest), (node.count, node.newest));
         height
     }
 
-    fn same(tree: &Entries, model: &BTreeMap<String, u64>, prefix: &str) {
+    fn assert_matches_model(tree: &Entries, model: &BTreeMap<String, u64>, prefix: &str) {
         check(&tree.root);
         let found = tree.iter().map(|(key, entry)| (key, entry.modify_index));
         assert!(found.eq(model.iter().map(|(key, index)| (key.as_str(), *index))));
         assert_eq!(tree.len(), model.len());
-        let below = || model.iter().filter(|(key, _)| key.starts_with(prefix));
-        assert!(tree.below(prefix).map(|(key, _)| key).eq(below().map(|(key, _)| key.as_str())));
-        assert_eq!(tree.newest(prefix), below().map(|(_, index)| *index).max().unwrap_or(0), "{prefix:?}");
+        let matching = || model.iter().filter(|(key, _)| key.starts_with(prefix));
+        assert!(tree.with_prefix(prefix).map(|(key, _)| key).eq(matching().map(|(key, _)| key.as_str())));
+        assert_eq!(tree.newest(prefix), matching().map(|(_, index)| *index).max().unwrap_or(0), "{prefix:?}");
         for key in model.keys() {
             assert_eq!(tree.get(key).map(|entry| entry.modify_index), model.get(key).copied());
         }
     }
 
     #[test]
-    fn it_holds_what_an_ordered_map_holds_and_copies_stay_as_they_were() {
-        let mut random = Xoshiro256PlusPlus::seed_from_u64(11);
+    fn tree_matches_btreemap_and_clones_stay_unchanged() {
+        let mut rng = Xoshiro256PlusPlus::seed_from_u64(11);
         for _ in 0..40 {
             let (mut tree, mut model) = (Entries::default(), BTreeMap::<String, u64>::new());
             let mut copy = (tree.clone(), model.clone());
             for index in 1..300 {
-                let number: u32 = random.random_range(0..1000);
+                let number: u32 = rng.random_range(0..1000);
                 // One to four digits, so that some keys are prefixes of others.
                 let key = format!("{number:o}");
-                match random.random_range(0..20) {
+                match rng.random_range(0..20) {
                     0 => {
                         let before = model.len();
                         model.retain(|known: &String, _| !known.starts_with(&key));
@@ -467,14 +469,14 @@ mod tests {
                         model.insert(key.clone(), index);
                     }
                 }
-                same(&tree, &model, &key[..1]);
+                assert_matches_model(&tree, &model, &key[..1]);
             }
-            same(&copy.0, &copy.1, "1");
+            assert_matches_model(&copy.0, &copy.1, "1");
         }
     }
 
     #[test]
-    fn keys_that_come_in_order_do_not_make_it_high() {
+    fn sequential_inserts_keep_the_tree_balanced() {
         let mut tree = Entries::default();
         for index in 0..10_000 {
             tree.insert(&format!("{index:05}"), entry(index));

@@ -7,7 +7,7 @@ use super::command::Outcome;
 use super::entries::Entry;
 use super::session::Lock;
 use super::session_command::{INVALID_SESSION, LockedOutcome, Locking, SessionCommand};
-use super::state::{State, kept, transaction};
+use super::state::{State, compact_value, transaction};
 
 /// Why a key was not acquired or released.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -43,8 +43,8 @@ impl State {
                 for id in sessions {
                     self.end_session(index, &id);
                 }
-                for (key, began) in delays {
-                    self.sessions.end_delay(&key, began);
+                for (key, start_index) in delays {
+                    self.sessions.end_delay(&key, start_index);
                 }
                 true
             }
@@ -56,7 +56,7 @@ impl State {
                 let outcome = transaction(self, index, steps, size);
                 let response = outcome.encode();
                 let Some(rest) = budget.checked_sub(response.len()) else {
-                    return LockedOutcome(outcome.0.shortened(), Vec::new()).encode();
+                    return LockedOutcome(outcome.0.without_results(), Vec::new()).encode();
                 };
                 *budget = rest;
                 return response;
@@ -68,7 +68,7 @@ impl State {
     /// Acquires or releases a key, and writes its value and flags.
     pub(super) fn lock(&mut self, index: u64, locking: Locking, size: usize) -> Result<(), Denied> {
         let Locking { acquires, session, key, value, flags } = locking;
-        let (current, value) = (self.sessions.lock(&key), kept(value, size));
+        let (current, value) = (self.sessions.lock(&key), compact_value(value, size));
         let holds = !session.is_empty() && current.session == session;
         let lock = match (acquires, holds) {
             (true, true) => {

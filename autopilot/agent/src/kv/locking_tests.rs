@@ -1,3 +1,5 @@
+//! Tests of sessions and locks in the state machine.
+
 use std::time::Duration;
 
 use super::super::session::{SESSIONS_MAX, Session};
@@ -45,14 +47,14 @@ impl Log {
     }
 
     /// The holder, lock index and modify index of a key.
-    fn shows(&self, key: &str) -> Option<(String, u64, u64)> {
+    fn lock_state(&self, key: &str) -> Option<(String, u64, u64)> {
         let lock = self.state.sessions.lock(key);
         self.state.entries.get(key).map(|entry| (lock.session, lock.index, entry.modify_index))
     }
 }
 
 #[test]
-fn one_session_holds_a_key_and_each_new_acquisition_counts() {
+fn lock_is_exclusive_and_counts_acquisitions() {
     let mut log = Log::default();
     assert!(log.create("a", false, 0) && log.create("b", false, 0));
     assert!(
@@ -61,18 +63,18 @@ fn one_session_holds_a_key_and_each_new_acquisition_counts() {
             && !log.lock(true, "b", "k")
             && !log.lock(false, "b", "k")
     );
-    assert_eq!(log.shows("k"), Some(("a".to_owned(), 1, 3)));
+    assert_eq!(log.lock_state("k"), Some(("a".to_owned(), 1, 3)));
     assert!(log.lock(false, "a", "k") && !log.lock(false, "", "k"));
-    assert_eq!(log.shows("k"), Some((String::new(), 1, 7)));
+    assert_eq!(log.lock_state("k"), Some((String::new(), 1, 7)));
     assert!(log.lock(true, "b", "k"));
     log.destroy("a");
     log.state.put(11, "k", "plain".into(), 0, None);
-    assert_eq!(log.shows("k"), Some(("b".to_owned(), 2, 11)));
+    assert_eq!(log.lock_state("k"), Some(("b".to_owned(), 2, 11)));
     assert_eq!(log.apply(&SessionCommand::Locking(locking(true, "a", "other"))), INVALID_SESSION);
 }
 
 #[test]
-fn a_deleted_key_leaves_its_session() {
+fn deleting_a_key_detaches_its_session() {
     for by_prefix in [false, true] {
         let mut log = Log::default();
         assert!(log.create("a", true, 15) && log.create("b", true, 0) && log.lock(true, "a", "k/1"));
@@ -83,24 +85,24 @@ fn a_deleted_key_leaves_its_session() {
         };
         assert!(log.lock(true, "b", "k/1"));
         log.destroy("a");
-        assert_eq!(log.shows("k/1"), Some(("b".to_owned(), 1, 4)));
+        assert_eq!(log.lock_state("k/1"), Some(("b".to_owned(), 1, 4)));
         log.destroy("b");
-        assert_eq!((log.shows("k/1"), log.state.deletions.of_key("k/1")), (None, 6));
+        assert_eq!((log.lock_state("k/1"), log.state.deletions.key_index("k/1")), (None, 6));
     }
 }
 
 #[test]
-fn only_the_leader_that_timed_them_ends_sessions_and_lock_delays() {
-    let expire = |term, sessions: &[&str], began: Option<u64>| SessionCommand::Expire {
+fn expire_from_another_term_is_ignored() {
+    let expire = |term, sessions: &[&str], start_index: Option<u64>| SessionCommand::Expire {
         term,
         sessions: sessions.iter().map(|id| (*id).to_owned()).collect(),
-        delays: began.map(|began| ("k".to_owned(), began)).into_iter().collect(),
+        delays: start_index.map(|start_index| ("k".to_owned(), start_index)).into_iter().collect(),
     };
     let mut log = Log::default();
     assert!(log.create("a", false, 15) && log.create("b", false, 0) && log.lock(true, "a", "k"));
     assert!(!log.succeeds(&expire(TERM - 2, &["a"], None)) && log.state.sessions.exists("a"));
     assert!(log.succeeds(&expire(TERM, &["a"], None)));
-    assert_eq!((log.shows("k"), log.state.kv_index), (Some((String::new(), 1, 5)), 5));
+    assert_eq!((log.lock_state("k"), log.state.kv_index), (Some((String::new(), 1, 5)), 5));
     for stale in [expire(TERM - 2, &[], Some(5)), expire(TERM, &[], Some(4))] {
         log.apply(&stale);
         assert!(!log.lock(true, "b", "k"));
@@ -109,7 +111,7 @@ fn only_the_leader_that_timed_them_ends_sessions_and_lock_delays() {
 }
 
 #[test]
-fn a_failed_transaction_leaves_no_lock() {
+fn failed_transaction_leaves_no_lock() {
     let mut log = Log::default();
     assert!(log.create("a", false, 0));
     let check = |session: &str| Step::CheckSession { key: "k".to_owned(), session: session.to_owned() };
@@ -137,7 +139,7 @@ fn snapshots_and_backups_keep_sessions_locks_and_delays() {
     );
     log.destroy("a");
     let (mut written, mut staged) = (Vec::new(), Vec::new());
-    snapshot::write(log.state.clone(), &mut written).expect("written");
+    snapshot::write(log.state.clone(), &mut written).expect("write succeeds");
     let backup = archived::stage(&mut written.as_slice(), &mut staged).expect("accepted");
     staged.extend(backup.frame(&log.state.control).expect("framed").1);
     for bytes in [written, staged] {
@@ -150,7 +152,7 @@ fn snapshots_and_backups_keep_sessions_locks_and_delays() {
 }
 
 #[test]
-fn the_number_of_sessions_is_limited() {
+fn session_count_is_limited() {
     let mut log = Log::default();
     assert!((0..SESSIONS_MAX).all(|id| log.state.sessions.create(1, &id.to_string(), &Session::default())));
     assert!(!log.create("more", false, 0));

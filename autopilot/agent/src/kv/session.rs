@@ -106,7 +106,7 @@ impl Session {
         Ok(Self { details: Details::read(reader)?, ..session })
     }
 
-    fn of(entry: &Entry) -> Self {
+    fn from_entry(entry: &Entry) -> Self {
         Self::read_stored(&entry.value).expect("a session is decoded before it is stored")
     }
 }
@@ -145,7 +145,7 @@ pub(crate) struct Sessions {
 impl Sessions {
     /// Returns a session and the log index of its creation.
     pub(crate) fn get(&self, id: &str) -> Option<(Session, u64)> {
-        self.by_id.get(id).map(|entry| (Session::of(entry), entry.create_index))
+        self.by_id.get(id).map(|entry| (Session::from_entry(entry), entry.create_index))
     }
 
     pub(crate) fn exists(&self, id: &str) -> bool {
@@ -153,7 +153,7 @@ impl Sessions {
     }
 
     pub(crate) fn all(&self) -> impl Iterator<Item = (&str, Session, u64)> {
-        self.by_id.iter().map(|(id, entry)| (id, Session::of(entry), entry.create_index))
+        self.by_id.iter().map(|(id, entry)| (id, Session::from_entry(entry), entry.create_index))
     }
 
     /// Returns the sessions that have a TTL.
@@ -216,7 +216,7 @@ impl Sessions {
         let (session, _) = self.get(id)?;
         let prefix = format!("{id}/");
         let keys: Vec<String> =
-            self.held.below(&prefix).map(|(held, _)| held[prefix.len()..].to_owned()).collect();
+            self.held.with_prefix(&prefix).map(|(held, _)| held[prefix.len()..].to_owned()).collect();
         for key in &keys {
             self.set_lock(key, &Lock { session: String::new(), ..self.lock(key) });
             if session.lock_delay > DELAY_IGNORED {
@@ -233,8 +233,8 @@ impl Sessions {
     }
 
     /// Ends the lock delay that began at this log index.
-    pub(super) fn end_delay(&mut self, key: &str, began: u64) {
-        if self.delays.get(key).is_some_and(|delay| delay.create_index == began) {
+    pub(super) fn end_delay(&mut self, key: &str, start_index: u64) {
+        if self.delays.get(key).is_some_and(|delay| delay.create_index == start_index) {
             self.delays.remove(key);
         }
     }
@@ -257,7 +257,7 @@ impl Sessions {
     }
 
     pub(super) fn forget_prefix(&mut self, prefix: &str) {
-        self.locks.clone().below(prefix).for_each(|(key, _)| self.forget(key));
+        self.locks.clone().with_prefix(prefix).for_each(|(key, _)| self.forget(key));
     }
 
     /// Passes each snapshot record to `write`. There are none before the first session, so that earlier versions can

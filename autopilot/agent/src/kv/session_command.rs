@@ -57,8 +57,8 @@ pub(crate) enum SessionCommand {
     Destroy {
         id: String,
     },
-    /// What the timers of the leader of `term` have found. It has no effect in an entry of another term, because
-    /// another leader may have confirmed renewals in between.
+    /// The sessions and lock delays that expired on the leader of `term`. It has no effect in an entry of another term,
+    /// because another leader may have confirmed renewals in between.
     Expire {
         term: u64,
         sessions: Vec<String>,
@@ -150,13 +150,13 @@ impl SessionCommand {
 
     /// Returns the length of its longest key or prefix.
     pub(crate) fn longest_key(&self) -> usize {
-        let of_step = |step: &Step| match step {
+        let key_length = |step: &Step| match step {
             Step::Plain(operation) => operation.key().len(),
             Step::Locking(Locking { key, .. }) | Step::CheckSession { key, .. } => key.len(),
         };
         match self {
             Self::Locking(locking) => locking.key.len(),
-            Self::Transaction(steps) => steps.iter().map(of_step).fold(0, usize::max),
+            Self::Transaction(steps) => steps.iter().map(key_length).fold(0, usize::max),
             // A key in a lock delay has been written before.
             Self::Create { .. } | Self::Destroy { .. } | Self::Expire { .. } => 0,
         }
@@ -194,9 +194,9 @@ impl SessionCommand {
                 out.put_u8(EXPIRE);
                 out.put_u64_le(*term);
                 put_list(&mut out, sessions, |out, id| put_bytes(out, id.as_bytes()));
-                put_list(&mut out, delays, |out, (key, began)| {
+                put_list(&mut out, delays, |out, (key, start_index)| {
                     put_bytes(out, key.as_bytes());
-                    out.put_u64_le(*began);
+                    out.put_u64_le(*start_index);
                 });
             }
             Self::Locking(locking) => {

@@ -24,7 +24,7 @@ const RECORD_LONG_KEYS: u8 = 36;
 const RECORD_END: u8 = 3;
 
 /// The write buffer size, in bytes.
-const BLOCK: usize = 64 << 10;
+const BLOCK_BYTES: usize = 64 << 10;
 
 /// Writes records and computes their checksum.
 pub(super) struct Records<W> {
@@ -37,7 +37,7 @@ pub(super) struct Records<W> {
 impl<W: Write> Records<W> {
     pub(super) fn begin(mut out: W) -> io::Result<Self> {
         out.write_all(SNAPSHOT_MAGIC)?;
-        let block = BytesMut::with_capacity(2 * BLOCK);
+        let block = BytesMut::with_capacity(2 * BLOCK_BYTES);
         Ok(Self { out, block, checksum: crc32fast::Hasher::new() })
     }
 
@@ -50,7 +50,7 @@ impl<W: Write> Records<W> {
         let bytes = u32::try_from(record.len()).expect("records are limited to less than 4 GiB");
         self.checksum.update(record);
         self.block[length..start].copy_from_slice(&bytes.to_le_bytes());
-        if self.block.len() < BLOCK { Ok(()) } else { self.flush() }
+        if self.block.len() < BLOCK_BYTES { Ok(()) } else { self.flush() }
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -117,7 +117,7 @@ pub(super) fn read(input: &mut dyn Read) -> io::Result<State> {
             return restore_record(&mut state, record).map_err(invalid);
         };
         let (key, entry) = read_entry(fields).map_err(invalid)?;
-        if entries.push(key, entry) { Ok(()) } else { Err(invalid(misplaced(key))) }
+        if entries.push(key, entry) { Ok(()) } else { Err(invalid(out_of_order(key))) }
     })?;
     state.entries = entries.finish();
     if end.keys != state.entries.len() as u64 {
@@ -135,10 +135,10 @@ pub(super) struct End {
     pub(super) kv_index: u64,
 }
 
-/// Passes each record except the last to `take`, in order. Their integrity is verified only at the last record.
+/// Passes each record except the last to `visit`, in order. Their integrity is verified only at the last record.
 pub(super) fn read_records<E: From<io::Error>>(
     input: &mut dyn Read,
-    mut take: impl FnMut(&[u8]) -> Result<(), E>,
+    mut visit: impl FnMut(&[u8]) -> Result<(), E>,
 ) -> Result<End, E> {
     let mut magic = [0; 8];
     input.read_exact(&mut magic)?;
@@ -158,7 +158,7 @@ pub(super) fn read_records<E: From<io::Error>>(
             }
             return Ok(end);
         }
-        take(&record)?;
+        visit(&record)?;
         checksum.update(&record);
     }
 }
@@ -208,7 +208,7 @@ fn take_field<'a>(fields: &mut &'a [u8], what: &'static str, limit: usize) -> Re
 }
 
 /// Returns the error for a key that is out of order.
-pub(super) fn misplaced(key: &str) -> DecodeError {
+pub(super) fn out_of_order(key: &str) -> DecodeError {
     let problem = format!("key {key:?} is out of order");
     DecodeError::Malformed { what: "the list of keys", problem }
 }
@@ -244,7 +244,7 @@ mod tests {
 
     const RECORD_AUTOPILOT_PLAIN: u8 = 2;
 
-    fn filled() -> KvMachine {
+    fn sample_machine() -> KvMachine {
         let (mut machine, _) = KvMachine::new();
         run(&mut machine, 3, &put("a", "1", None));
         run(&mut machine, 4, &put("b/c", "2", None));
@@ -265,48 +265,48 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_holds_everything() {
-        let machine = filled();
+    fn snapshot_restores_the_whole_state() {
+        let machine = sample_machine();
         let (mut copy, store) = KvMachine::new();
         run(&mut copy, 1, &put("old", "x", None));
-        copy.restore(&mut snapshot_bytes(&machine).as_slice()).expect("valid");
+        copy.restore(&mut snapshot_bytes(&machine).as_slice()).expect("a valid snapshot");
         assert_eq!(
-            read(&mut snapshot_bytes(&copy).as_slice()).expect("valid"),
-            read(&mut snapshot_bytes(&machine).as_slice()).expect("valid")
+            read(&mut snapshot_bytes(&copy).as_slice()).expect("a valid snapshot"),
+            read(&mut snapshot_bytes(&machine).as_slice()).expect("a valid snapshot")
         );
         assert_eq!(store.keys("", None).value, ["b/c"]);
-        assert_eq!(store.autopilot().expect("restored").value.min_quorum, 3);
+        assert_eq!(store.autopilot().expect("restored settings").value.min_quorum, 3);
     }
 
     #[test]
-    fn earlier_versions_read_a_snapshot_until_a_policy_was_set() {
+    fn snapshot_has_policy_record_only_once_set() {
         let (mut machine, _) = KvMachine::new();
         let policy = filled!(Policy { target: Some(3) });
-        for (index, wanted, kept) in [
+        for (index, requested, expected) in [
             (1, Policy::default(), None),
             (2, policy.clone(), Some(policy)),
             // The earlier policy is still in the log.
             (3, Policy::default(), Some(Policy::default())),
         ] {
-            let command = set_autopilot(AutopilotSettings::default(), &wanted, None);
+            let command = set_autopilot(AutopilotSettings::default(), &requested, None);
             run_bytes(&mut machine, index, command);
             let (mut copy, store) = KvMachine::new();
-            copy.restore(&mut snapshot_bytes(&machine).as_slice()).expect("valid");
+            copy.restore(&mut snapshot_bytes(&machine).as_slice()).expect("a valid snapshot");
             assert_eq!(
                 autopilot_node::control::ControlStore::control(&store).policy.as_deref(),
-                kept.as_ref()
+                expected.as_ref()
             );
-            assert_eq!(store.autopilot().expect("restored").modify_index, index);
+            assert_eq!(store.autopilot().expect("restored settings").modify_index, index);
         }
     }
 
     #[test]
-    fn a_snapshot_of_an_earlier_version_is_read() {
-        // Settings without groups: the record before the end of the file of such a server.
+    fn legacy_snapshot_is_readable() {
+        // An earlier version wrote the settings without groups, as the last record before the end record.
         let mut bytes = SNAPSHOT_MAGIC.to_vec();
         let mut checksum = crc32fast::Hasher::new();
         let plain = Command::SetAutopilot { settings: Box::default(), cas: None }.encode();
-        let groups = plain.windows(10).position(|part| part == b"{\"health\":").expect("JSON");
+        let groups = plain.windows(10).position(|part| part == b"{\"health\":").expect("valid JSON");
         let mut record = BytesMut::new();
         record.put_u8(RECORD_AUTOPILOT_PLAIN);
         // Between the two leading bytes of a command and the length of the groups.
@@ -321,34 +321,37 @@ mod tests {
         checksum.update(&end);
         end.put_u32_le(checksum.finalize());
         for part in [record, end] {
-            bytes.extend(u32::try_from(part.len()).expect("short").to_le_bytes());
+            bytes.extend(u32::try_from(part.len()).expect("the length fits in u32").to_le_bytes());
             bytes.extend(part);
         }
         let (mut machine, store) = KvMachine::new();
-        machine.restore(&mut bytes.as_slice()).expect("still readable");
-        let settings = store.autopilot().expect("restored");
+        machine.restore(&mut bytes.as_slice()).expect("a legacy snapshot is readable");
+        let settings = store.autopilot().expect("restored settings");
         assert_eq!((settings.value, settings.modify_index), (AutopilotSettings::default(), 6));
         assert_eq!(store.ledger(), None);
     }
 
     #[test]
-    fn any_bytes_are_a_snapshot_or_refused_and_what_is_read_survives() {
+    fn any_bytes_are_a_valid_snapshot_or_rejected() {
         let (empty, _) = KvMachine::new();
-        autopilot_node::testing::fuzz::run(&[snapshot_bytes(&filled()), snapshot_bytes(&empty)], |bytes| {
-            let mut bytes = bytes.to_vec();
-            let _ = read(&mut bytes.as_slice());
-            // Repeat with a valid checksum; otherwise little of the decoder is exercised.
-            mend_checksum(&mut bytes);
-            if let Ok(state) = read(&mut bytes.as_slice()) {
-                let mut again = Vec::new();
-                write(state.clone(), &mut again).expect("memory does not fail");
-                assert_eq!(read(&mut again.as_slice()).expect("valid"), state);
-            }
-        });
+        autopilot_node::testing::fuzz::run(
+            &[snapshot_bytes(&sample_machine()), snapshot_bytes(&empty)],
+            |bytes| {
+                let mut bytes = bytes.to_vec();
+                let _ = read(&mut bytes.as_slice());
+                // Repeat with a valid checksum; otherwise little of the decoder is exercised.
+                repair_checksum(&mut bytes);
+                if let Ok(state) = read(&mut bytes.as_slice()) {
+                    let mut again = Vec::new();
+                    write(state.clone(), &mut again).expect("writing to memory cannot fail");
+                    assert_eq!(read(&mut again.as_slice()).expect("a valid snapshot"), state);
+                }
+            },
+        );
     }
 
     /// Repairs the final checksum, if the record boundaries can be parsed.
-    fn mend_checksum(bytes: &mut [u8]) {
+    fn repair_checksum(bytes: &mut [u8]) {
         let mut checksum = crc32fast::Hasher::new();
         let mut at = SNAPSHOT_MAGIC.len();
         while let Some(length) = bytes.get(at..at + 4) {
@@ -366,17 +369,17 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_snapshot_is_refused_and_changes_nothing() {
-        let bytes = snapshot_bytes(&filled());
+    fn damaged_snapshot_is_rejected_without_changes() {
+        let bytes = snapshot_bytes(&sample_machine());
         let (mut copy, store) = KvMachine::new();
         run(&mut copy, 1, &put("old", "x", None));
         for length in 0..bytes.len() {
-            assert!(copy.restore(&mut &bytes[..length]).is_err(), "cut to {length}");
+            assert!(copy.restore(&mut &bytes[..length]).is_err(), "truncated to {length}");
         }
         for at in 0..bytes.len() {
             let mut damaged = bytes.clone();
             damaged[at] ^= 0x40;
-            assert!(copy.restore(&mut damaged.as_slice()).is_err(), "a flipped byte at {at} passed");
+            assert!(copy.restore(&mut damaged.as_slice()).is_err(), "a flipped byte at {at} was accepted");
         }
         assert_eq!(store.keys("", None).value, ["old"]);
     }

@@ -26,7 +26,7 @@ pub(super) struct State {
 
 /// Prepares a value from a command or record of `size` bytes for long-term storage, so that it does not keep a much
 /// larger buffer alive.
-pub(super) fn kept(value: Bytes, size: usize) -> Bytes {
+pub(super) fn compact_value(value: Bytes, size: usize) -> Bytes {
     if value.len() < size / 2 { Bytes::copy_from_slice(&value) } else { value }
 }
 
@@ -38,18 +38,22 @@ impl State {
         index: u64,
         (command, policy): (Command, Policy),
         size: usize,
-        room: &mut usize,
+        budget: &mut usize,
     ) -> Bytes {
         let outcome = match command {
             Command::Transaction(operations) => {
                 let LockedOutcome(outcome, _) =
                     transaction(self, index, operations.into_iter().map(Step::Plain), size);
-                let answer = outcome.encode();
-                let Some(rest) = room.checked_sub(answer.len()) else { return outcome.shortened().encode() };
-                *room = rest;
-                return answer;
+                let response = outcome.encode();
+                let Some(rest) = budget.checked_sub(response.len()) else {
+                    return outcome.without_results().encode();
+                };
+                *budget = rest;
+                return response;
             }
-            Command::Put { key, value, flags, cas } => self.put(index, &key, kept(value, size), flags, cas),
+            Command::Put { key, value, flags, cas } => {
+                self.put(index, &key, compact_value(value, size), flags, cas)
+            }
             Command::Delete { key, cas } => self.delete(index, &key, cas),
             Command::DeletePrefix { prefix } => self.delete_prefix(index, &prefix),
             Command::SetAutopilot { settings, cas } => {
@@ -71,15 +75,15 @@ impl State {
         flags: u64,
         cas: Option<u64>,
     ) -> Outcome {
-        let known = self.entries.get(key);
-        if cas.is_some_and(|wanted| wanted != known.map_or(0, |entry| entry.modify_index)) {
+        let existing = self.entries.get(key);
+        if cas.is_some_and(|expected| expected != existing.map_or(0, |entry| entry.modify_index)) {
             return Outcome::Refused;
         }
         // The entry is unchanged, so do not wake blocking queries.
-        if known.is_some_and(|entry| entry.value == value && entry.flags == flags) {
+        if existing.is_some_and(|entry| entry.value == value && entry.flags == flags) {
             return Outcome::Applied;
         }
-        let create_index = known.map_or(index, |entry| entry.create_index);
+        let create_index = existing.map_or(index, |entry| entry.create_index);
         self.insert(key, Entry { value, flags, create_index, modify_index: index });
         Outcome::Applied
     }
@@ -96,10 +100,10 @@ impl State {
     }
 
     pub(super) fn delete(&mut self, index: u64, key: &str, cas: Option<u64>) -> Outcome {
-        let Some(known) = self.entries.get(key) else {
+        let Some(existing) = self.entries.get(key) else {
             return Outcome::Applied;
         };
-        if cas.is_some_and(|wanted| wanted != known.modify_index) {
+        if cas.is_some_and(|expected| expected != existing.modify_index) {
             return Outcome::Refused;
         }
         self.entries.remove(key);
@@ -120,7 +124,7 @@ impl State {
 
     /// Returns the blocking-query index of a prefix: its highest modify index, or that of a later deletion under it.
     pub(super) fn index_below(&self, prefix: &str) -> u64 {
-        self.entries.newest(prefix).max(self.deletions.of_prefix(prefix)).max(1)
+        self.entries.newest(prefix).max(self.deletions.prefix_index(prefix)).max(1)
     }
 }
 
@@ -134,7 +138,7 @@ struct Transaction<'a> {
     /// The lock state of each result.
     locks: Vec<Lock>,
     /// The remaining result budget, in bytes.
-    room: usize,
+    budget: usize,
 }
 
 /// Runs a transaction at an index. The result is the same on all servers.
@@ -146,11 +150,11 @@ pub(super) fn transaction(
 ) -> LockedOutcome {
     let before = state.clone();
     let mut running =
-        Transaction { state, index, size, found: Vec::new(), locks: Vec::new(), room: RESULT_BYTES_MAX };
+        Transaction { state, index, size, found: Vec::new(), locks: Vec::new(), budget: RESULT_BYTES_MAX };
     let mut failures = Vec::new();
     // As in Consul, continue after a failure, so that one response lists all errors.
-    for (operation, wanted) in steps.into_iter().enumerate() {
-        if let Err(why) = running.step(wanted) {
+    for (operation, step) in steps.into_iter().enumerate() {
+        if let Err(why) = running.step(step) {
             failures.push(Failure { operation, why });
         }
     }
@@ -171,10 +175,10 @@ impl Transaction<'_> {
                 self.state
                     .lock(self.index, locking, self.size)
                     .map_err(|denied| format!("key {key:?}: {denied}"))?;
-                self.show_without_value(key)
+                self.push_metadata(key)
             }
             Step::CheckSession { key, session } if self.state.sessions.lock(&key).session == session => {
-                self.show_without_value(key)
+                self.push_metadata(key)
             }
             Step::CheckSession { key, .. } => Err(format!("key {key:?}: the session does not hold the lock")),
         }
@@ -184,37 +188,37 @@ impl Transaction<'_> {
         let stale = |key: &str| format!("key {key:?}: the index is stale");
         match operation {
             Operation::Set { key, value, flags, cas } => {
-                let value = kept(value, self.size);
+                let value = compact_value(value, self.size);
                 if self.state.put(self.index, &key, value, flags, cas) != Outcome::Applied {
                     return Err(stale(&key));
                 }
-                self.show_without_value(key)
+                self.push_metadata(key)
             }
             Operation::Delete { key, cas } => {
-                let held = self.state.delete(self.index, &key, cas) == Outcome::Applied;
-                if held { Ok(()) } else { Err(stale(&key)) }
+                let applied = self.state.delete(self.index, &key, cas) == Outcome::Applied;
+                if applied { Ok(()) } else { Err(stale(&key)) }
             }
             Operation::DeleteTree { prefix } => {
                 self.state.delete_prefix(self.index, &prefix);
                 Ok(())
             }
             Operation::Get { key, required } => match self.state.entries.get(&key).cloned() {
-                Some(entry) => self.show(key, entry),
+                Some(entry) => self.push_result(key, entry),
                 None if required => Err(format!("key {key:?} doesn't exist")),
-                None => self.show(key, Entry::NONE),
+                None => self.push_result(key, Entry::NONE),
             },
             Operation::GetTree { prefix } => {
-                let limit = self.room / RESULT_OVERHEAD + 1;
-                let found = self.state.entries.below(&prefix).take(limit);
+                let limit = self.budget / RESULT_OVERHEAD + 1;
+                let found = self.state.entries.with_prefix(&prefix).take(limit);
                 let all: Vec<(String, Entry)> = found.map(|(k, e)| (k.to_owned(), e.clone())).collect();
-                all.into_iter().try_for_each(|(key, entry)| self.show(key, entry))
+                all.into_iter().try_for_each(|(key, entry)| self.push_result(key, entry))
             }
             Operation::CheckIndex { key, index } => match self.state.entries.get(&key) {
                 None => Err(format!("key {key:?} doesn't exist")),
                 Some(entry) if entry.modify_index != index => {
                     Err(format!("key {key:?}: the current index is {}, not {index}", entry.modify_index))
                 }
-                Some(_) => self.show_without_value(key),
+                Some(_) => self.push_metadata(key),
             },
             Operation::CheckNotExists { key } => {
                 let exists = self.state.entries.get(&key).is_some();
@@ -223,14 +227,14 @@ impl Transaction<'_> {
         }
     }
 
-    fn show_without_value(&mut self, key: String) -> Result<(), String> {
+    fn push_metadata(&mut self, key: String) -> Result<(), String> {
         let entry = self.state.entries.get(&key).cloned().unwrap_or(Entry::NONE);
-        self.show(key, Entry { value: Bytes::new(), ..entry })
+        self.push_result(key, Entry { value: Bytes::new(), ..entry })
     }
 
-    fn show(&mut self, key: String, entry: Entry) -> Result<(), String> {
+    fn push_result(&mut self, key: String, entry: Entry) -> Result<(), String> {
         let bytes = key.len() + entry.value.len() + RESULT_OVERHEAD;
-        self.room = self.room.checked_sub(bytes).ok_or_else(|| {
+        self.budget = self.budget.checked_sub(bytes).ok_or_else(|| {
             format!("the results have more than {RESULT_BYTES_MAX} bytes; read less at a time")
         })?;
         self.locks.push(self.state.sessions.lock(&key));

@@ -26,7 +26,7 @@ use super::state::State;
 use super::view::View;
 
 /// Maximum total bytes of the responses to one batch of commands. All are built before the first is delivered.
-pub(super) const ANSWERS_BYTES_MAX: usize = 64 << 20;
+pub(super) const RESPONSES_BYTES_MAX: usize = 64 << 20;
 
 /// A read result with its index for blocking queries.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub struct Reading<T> {
 /// Reads the replicated state of this server. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct KvStore {
-    shown: Arc<RwLock<State>>,
+    published: Arc<RwLock<State>>,
     restores: Arc<AtomicU64>,
     changed: watch::Receiver<u64>,
     sessions_changed: watch::Receiver<u64>,
@@ -54,15 +54,15 @@ impl KvStore {
     }
 
     pub(crate) fn get_with_lock(&self, key: &str) -> (Reading<Option<Entry>>, Lock) {
-        let state = self.shown.read();
+        let state = self.published.read();
         let value = state.entries.get(key).cloned();
-        let index = value.as_ref().map_or_else(|| state.deletions.of_key(key), |entry| entry.modify_index);
+        let index = value.as_ref().map_or_else(|| state.deletions.key_index(key), |entry| entry.modify_index);
         (Reading { value, index: index.max(1) }, state.sessions.lock(key))
     }
 
     /// Returns a point-in-time view of the sessions.
     pub(crate) fn sessions(&self) -> Sessions {
-        self.shown.read().sessions.clone()
+        self.published.read().sessions.clone()
     }
 
     /// Watches the index of the last change to any session.
@@ -73,12 +73,12 @@ impl KvStore {
     /// Returns the blocking-query index of a prefix.
     #[must_use]
     pub fn index_below(&self, prefix: &str) -> u64 {
-        self.shown.read().index_below(prefix)
+        self.published.read().index_below(prefix)
     }
 
     /// Returns a point-in-time view of a prefix, which can be iterated without a lock.
     pub(crate) fn view(&self, prefix: &str) -> Reading<View> {
-        let state = self.shown.read();
+        let state = self.published.read();
         Reading {
             value: View::new(state.entries.clone(), state.sessions.clone(), prefix),
             index: state.index_below(prefix),
@@ -113,25 +113,25 @@ impl KvStore {
     /// The autopilot configuration; `None` before the first leader has seeded it.
     #[must_use]
     pub fn autopilot(&self) -> Option<Versioned<AutopilotSettings>> {
-        self.shown.read().control.autopilot.as_deref().cloned()
+        self.published.read().control.autopilot.as_deref().cloned()
     }
 
     /// Returns the autopilot ledger that the last leader stored.
     #[must_use]
     pub fn ledger(&self) -> Option<KeptLedger> {
-        self.shown.read().control.ledger.clone()
+        self.published.read().control.ledger.clone()
     }
 
     /// Returns the generation of a server that an operator last removed, if any.
     #[must_use]
     pub fn removed_generation(&self, id: &str) -> Option<u64> {
-        self.shown.read().control.kept_out.get(id).copied()
+        self.published.read().control.kept_out.get(id).copied()
     }
 
     /// Returns whether an operator removed this generation of a server, or a later one.
     #[must_use]
-    pub fn is_kept_out(&self, id: &str, life: u64) -> bool {
-        self.shown.read().control.kept_out.get(id).is_some_and(|removed| life <= *removed)
+    pub fn is_kept_out(&self, id: &str, generation: u64) -> bool {
+        self.published.read().control.kept_out.get(id).is_some_and(|removed| generation <= *removed)
     }
 
     /// Returns the number of snapshot restores. Indexes may decrease across a restore.
@@ -148,11 +148,11 @@ impl KvStore {
 
 impl ControlStore for KvStore {
     fn control(&self) -> ControlState {
-        self.shown.read().control.clone()
+        self.published.read().control.clone()
     }
 
     fn format_in_use(&self) -> u32 {
-        let state = self.shown.read();
+        let state = self.published.read();
         match (state.has_long_keys, state.sessions.index > 0) {
             (true, _) => FORMAT_LONG_KEYS,
             (false, true) => FORMAT_SESSIONS,
@@ -173,7 +173,7 @@ impl ControlStore for KvStore {
 #[derive(Debug)]
 pub struct KvMachine {
     state: State,
-    shown: Arc<RwLock<State>>,
+    published: Arc<RwLock<State>>,
     restores: Arc<AtomicU64>,
     changed: watch::Sender<u64>,
     sessions_changed: watch::Sender<u64>,
@@ -183,16 +183,20 @@ impl KvMachine {
     /// An empty state, and the handle to read it.
     #[must_use]
     pub fn new() -> (Self, KvStore) {
-        let shown = Arc::new(RwLock::new(State::default()));
+        let published = Arc::new(RwLock::new(State::default()));
         let (sender, changed) = watch::channel(0);
         let (sessions_sender, sessions_changed) = watch::channel(0);
         let restores = Arc::default();
-        let store =
-            KvStore { shown: Arc::clone(&shown), restores: Arc::clone(&restores), changed, sessions_changed };
+        let store = KvStore {
+            published: Arc::clone(&published),
+            restores: Arc::clone(&restores),
+            changed,
+            sessions_changed,
+        };
         (
             Self {
                 state: State::default(),
-                shown,
+                published,
                 restores,
                 changed: sender,
                 sessions_changed: sessions_sender,
@@ -202,14 +206,14 @@ impl KvMachine {
     }
 
     /// Publishes the current state to readers.
-    fn show(&self) {
-        let before = std::mem::replace(&mut *self.shown.write(), self.state.clone());
+    fn publish(&self) {
+        let before = std::mem::replace(&mut *self.published.write(), self.state.clone());
         // Drop outside the lock: this may be the last reference to a lot of deleted data.
         drop(before);
         for (sender, index) in
             [(&self.changed, self.state.kv_index), (&self.sessions_changed, self.state.sessions.index)]
         {
-            sender.send_if_modified(|known| std::mem::replace(known, index) != index);
+            sender.send_if_modified(|current| std::mem::replace(current, index) != index);
         }
     }
 
@@ -230,10 +234,10 @@ impl StateMachine for KvMachine {
     /// # Panics
     /// If this version cannot decode a command.
     fn apply(&mut self, commands: &[raft::core::Entry]) -> Vec<Bytes> {
-        let mut room = ANSWERS_BYTES_MAX;
-        let answers = commands
+        let mut budget = RESPONSES_BYTES_MAX;
+        let responses = commands
             .iter()
-            .map(|entry| match self.apply_one(entry, &mut room) {
+            .map(|entry| match self.apply_one(entry, &mut budget) {
                 Ok(response) => response,
                 // Skipping the command would make this state diverge permanently, and a snapshot would hide the gap.
                 // The server stops participating until it is upgraded.
@@ -243,8 +247,8 @@ impl StateMachine for KvMachine {
                 ),
             })
             .collect();
-        self.show();
-        answers
+        self.publish();
+        responses
     }
 
     fn snapshot(&self) -> SnapshotWriter {
@@ -258,7 +262,7 @@ impl StateMachine for KvMachine {
 
     fn restore(&mut self, state: &mut dyn Read) -> io::Result<()> {
         self.state = snapshot::read(state)?;
-        self.show();
+        self.publish();
         self.restores.fetch_add(1, Ordering::Release);
         // Wake blocking queries that wait for a higher index, which would otherwise miss the restore.
         self.changed.send_modify(|_| {});
@@ -278,35 +282,35 @@ mod tests {
     use autopilot_node::control::KEPT_OUT_MAX;
 
     #[test]
-    fn a_key_keeps_its_creation_and_moves_its_change() {
+    fn update_keeps_create_index_and_advances_modify_index() {
         let (mut machine, store) = KvMachine::new();
         run(&mut machine, 5, &put("a", "1", None));
         run(&mut machine, 9, &put("a", "2", None));
         let reading = store.get("a");
-        let entry = reading.value.expect("present");
+        let entry = reading.value.expect("the key exists");
         assert_eq!((entry.create_index, entry.modify_index, reading.index), (5, 9, 9));
         assert_eq!(entry.value, "2");
     }
 
     #[test]
-    fn conditions_decide() {
+    fn check_and_set_guards_puts_and_deletes() {
         let (mut machine, store) = KvMachine::new();
         assert_eq!(run(&mut machine, 2, &put("a", "x", Some(1))), Outcome::Refused, "there is no such key");
         assert_eq!(run(&mut machine, 3, &put("a", "1", Some(0))), Outcome::Applied, "0 creates");
         assert_eq!(run(&mut machine, 4, &put("a", "x", Some(0))), Outcome::Refused, "0 only creates");
         assert_eq!(run(&mut machine, 5, &put("a", "2", Some(3))), Outcome::Applied);
-        assert_eq!(run(&mut machine, 6, &put("a", "x", Some(3))), Outcome::Refused, "changed since");
+        assert_eq!(run(&mut machine, 6, &put("a", "x", Some(3))), Outcome::Refused, "stale modify index");
         let delete = |cas| Command::Delete { key: "a".into(), cas };
         assert_eq!(run(&mut machine, 7, &delete(Some(0))), Outcome::Refused, "0 never deletes");
         assert_eq!(run(&mut machine, 8, &delete(Some(3))), Outcome::Refused);
-        assert_eq!(store.get("a").value.expect("still there").value, "2");
+        assert_eq!(store.get("a").value.expect("the key still exists").value, "2");
         assert_eq!(run(&mut machine, 9, &delete(Some(5))), Outcome::Applied);
         assert_eq!(store.get("a"), Reading { value: None, index: 9 });
-        assert_eq!(run(&mut machine, 10, &delete(None)), Outcome::Applied, "deleting nothing is fine");
+        assert_eq!(run(&mut machine, 10, &delete(None)), Outcome::Applied, "deleting a missing key succeeds");
     }
 
     #[test]
-    fn prefixes_list_cut_and_delete() {
+    fn prefixes_are_listed_split_and_deleted() {
         let (mut machine, store) = KvMachine::new();
         for (index, key) in ["a/1", "a/2/x", "a/2/y", "ab", "b"].iter().enumerate() {
             run(&mut machine, index as u64 + 1, &put(key, "v", None));
@@ -323,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn the_index_of_a_prefix_moves_with_its_keys_and_with_deletions_only() {
+    fn prefix_index_advances_only_with_its_own_keys() {
         let (mut machine, store) = KvMachine::new();
         run(&mut machine, 2, &put("a/1", "1", None));
         run(&mut machine, 3, &put("a/2", "1", None));
@@ -333,10 +337,10 @@ mod tests {
             assert!(all.iter().all(|index| *index == all[0]), "{all:?}");
             all[0]
         };
-        assert_eq!(indexes(), 3, "a write to b/ is no news");
-        assert_eq!(store.get("a/3").index, 1, "nor is any write for who waits for a key to come");
+        assert_eq!(indexes(), 3, "a write to b/ does not affect a/");
+        assert_eq!(store.get("a/3").index, 1, "unrelated writes do not affect a missing key");
         run(&mut machine, 5, &Command::Delete { key: "a/2".into(), cas: None });
-        assert_eq!(indexes(), 5, "what is left is older");
+        assert_eq!(indexes(), 5, "the deletion is newer than the remaining keys");
         run(&mut machine, 6, &put("a/1", "2", None));
         assert_eq!(indexes(), 6);
         run(&mut machine, 7, &Command::DeletePrefix { prefix: "a/".into() });
@@ -344,50 +348,50 @@ mod tests {
         run(&mut machine, 8, &Command::Delete { key: "b/1".into(), cas: None });
         assert_eq!((indexes(), store.get("c").index), (7, 1), "a deletion elsewhere");
         let (mut copy, store) = KvMachine::new();
-        copy.restore(&mut snapshot_bytes(&machine).as_slice()).expect("valid");
-        assert_eq!(store.index_below("a/"), 8, "when a deletion was is not in a snapshot");
+        copy.restore(&mut snapshot_bytes(&machine).as_slice()).expect("a valid snapshot");
+        assert_eq!(store.index_below("a/"), 8, "a snapshot does not record deletion indexes");
     }
 
     #[test]
-    fn a_long_key_raises_the_format_for_good() {
+    fn long_key_raises_the_format_permanently() {
         let (mut machine, store) = KvMachine::new();
         run(&mut machine, 1, &put(&"k".repeat(SHORT_KEY_BYTES_MAX), "1", None));
         assert_eq!(store.format_in_use(), 0);
         run(&mut machine, 2, &put(&"k".repeat(SHORT_KEY_BYTES_MAX + 1), "1", None));
         run(&mut machine, 3, &Command::DeletePrefix { prefix: String::new() });
         let (mut copy, store) = KvMachine::new();
-        copy.restore(&mut snapshot_bytes(&machine).as_slice()).expect("valid");
+        copy.restore(&mut snapshot_bytes(&machine).as_slice()).expect("a valid snapshot");
         assert_eq!(store.format_in_use(), FORMAT_LONG_KEYS);
     }
 
     #[test]
-    fn a_change_wakes_those_who_wait_and_a_refused_one_does_not() {
+    fn only_applied_changes_wake_watchers() {
         let (mut machine, store) = KvMachine::new();
         let mut changed = store.watch();
         run(&mut machine, 1, &put("a", "1", Some(7)));
-        assert!(!changed.has_changed().expect("the machine lives"));
+        assert!(!changed.has_changed().expect("the sender is alive"));
         run(&mut machine, 2, &put("a", "1", None));
         assert_eq!(*changed.borrow_and_update(), 2);
     }
 
     #[test]
-    fn what_is_there_already_is_no_change() {
+    fn identical_put_changes_nothing() {
         let (mut machine, store) = KvMachine::new();
         run(&mut machine, 1, &put("a", "1", None));
         let mut changed = store.watch();
         changed.borrow_and_update();
         assert_eq!(run(&mut machine, 2, &put("a", "1", Some(1))), Outcome::Applied);
-        assert!(!changed.has_changed().expect("the machine lives"));
+        assert!(!changed.has_changed().expect("the sender is alive"));
         assert_eq!(store.get("a").index, 1);
         assert_eq!(run(&mut machine, 3, &put("a", "1", Some(1))), Outcome::Applied, "still the same version");
         let flagged = Command::Put { key: "a".into(), value: "1".into(), flags: 7, cas: None };
         assert_eq!(run(&mut machine, 4, &flagged), Outcome::Applied);
-        assert_eq!(store.get("a").index, 4, "flags are part of it");
+        assert_eq!(store.get("a").index, 4, "a change of flags is a change");
     }
 
     #[test]
     #[should_panic(expected = "the command at index 2 in the log is unknown to this version")]
-    fn a_command_that_is_not_known_stops_the_server_and_is_not_skipped() {
+    fn unknown_command_stops_the_server() {
         let (mut machine, _) = KvMachine::new();
         let data = Bytes::from_static(b"from the future");
         let entry = raft::core::Entry::new(EntryId::new(1, 2), EntryKind::Command, data);
@@ -395,45 +399,49 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_life_is_kept_out_and_the_next_one_is_not() {
+    fn removed_generation_is_excluded_but_not_the_next() {
         let (mut machine, store) = KvMachine::new();
-        for life in 1..=KEPT_OUT_MAX as u64 + 1 {
-            run(&mut machine, life, &Command::KeepOut { id: format!("id-{life}"), life });
+        for generation in 1..=KEPT_OUT_MAX as u64 + 1 {
+            run(
+                &mut machine,
+                generation,
+                &Command::KeepOut { id: format!("id-{generation}"), life: generation },
+            );
         }
         assert!(store.is_kept_out("id-7", 7) && store.is_kept_out("id-7", 6));
-        assert!(!store.is_kept_out("id-7", 8), "it started again");
-        assert!(!store.is_kept_out("id-1", 1), "the oldest is forgotten");
+        assert!(!store.is_kept_out("id-7", 8), "a restarted server has a new generation");
+        assert!(!store.is_kept_out("id-1", 1), "the oldest record is evicted");
         run(&mut machine, 999, &Command::KeepOut { id: "id-7".into(), life: 0 });
-        assert!(!store.is_kept_out("id-7", 7), "forgiven");
+        assert!(!store.is_kept_out("id-7", 7), "generation 0 clears the record");
     }
 
     #[test]
-    fn the_ledger_is_kept_beside_the_keys_and_wakes_nobody() {
+    fn ledger_update_does_not_touch_keys_or_watchers() {
         let (mut machine, store) = KvMachine::new();
         run(&mut machine, 1, &put("a", "1", None));
         let mut changed = store.watch();
         changed.borrow_and_update();
-        keep(&mut machine, "old", (4, 1));
-        assert_eq!(keep(&mut machine, "new", (4, 2)), Outcome::Applied);
-        assert_eq!(store.ledger().expect("kept").ledger, "new");
+        store_ledger(&mut machine, "old", (4, 1));
+        assert_eq!(store_ledger(&mut machine, "new", (4, 2)), Outcome::Applied);
+        assert_eq!(store.ledger().expect("a stored ledger").ledger, "new");
         assert_eq!(store.keys("", None).value, ["a"]);
-        assert!(!changed.has_changed().expect("the machine lives"));
+        assert!(!changed.has_changed().expect("the sender is alive"));
     }
 
-    fn keep(machine: &mut KvMachine, ledger: &'static str, (term, sequence): (u64, u64)) -> Outcome {
-        let made = LedgerVersion { term, sequence };
-        run(machine, 2, &Command::KeepLedger { ledger: ledger.into(), unix_ms: 1, made })
+    fn store_ledger(machine: &mut KvMachine, ledger: &'static str, (term, sequence): (u64, u64)) -> Outcome {
+        let version = LedgerVersion { term, sequence };
+        run(machine, 2, &Command::KeepLedger { ledger: ledger.into(), unix_ms: 1, made: version })
     }
 
     #[test]
-    fn a_ledger_that_arrives_late_does_not_take_the_place_of_a_later_one() {
+    fn stale_ledger_does_not_replace_a_newer_one() {
         let (mut machine, store) = KvMachine::new();
-        keep(&mut machine, "with the order", (4, 2));
-        assert_eq!(keep(&mut machine, "before the order", (4, 1)), Outcome::Refused);
-        assert_eq!(keep(&mut machine, "of an earlier leader", (3, 9)), Outcome::Refused);
-        assert_eq!(store.ledger().expect("kept").ledger, "with the order");
-        assert_eq!(keep(&mut machine, "of the next leader", (5, 0)), Outcome::Applied);
+        store_ledger(&mut machine, "with the order", (4, 2));
+        assert_eq!(store_ledger(&mut machine, "before the order", (4, 1)), Outcome::Refused);
+        assert_eq!(store_ledger(&mut machine, "of an earlier leader", (3, 9)), Outcome::Refused);
+        assert_eq!(store.ledger().expect("a stored ledger").ledger, "with the order");
+        assert_eq!(store_ledger(&mut machine, "of the next leader", (5, 0)), Outcome::Applied);
         // A leader of an earlier release sends no ledger version.
-        assert_eq!(keep(&mut machine, "plain", (0, 0)), Outcome::Applied);
+        assert_eq!(store_ledger(&mut machine, "plain", (0, 0)), Outcome::Applied);
     }
 }

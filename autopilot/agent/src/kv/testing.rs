@@ -28,7 +28,7 @@ pub(super) fn put(key: &str, value: &'static str, cas: Option<u64>) -> Command {
 /// Returns an encoded snapshot of the machine.
 pub(super) fn snapshot_bytes(machine: &KvMachine) -> Vec<u8> {
     let mut bytes = Vec::new();
-    machine.snapshot()(&mut bytes).expect("memory does not fail");
+    machine.snapshot()(&mut bytes).expect("writing to memory cannot fail");
     bytes
 }
 

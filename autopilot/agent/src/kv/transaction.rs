@@ -134,7 +134,7 @@ const CHECK_NOT_EXISTS: u8 = 7;
 /// Response tags, distinct from those of [`Outcome`].
 const DONE: u8 = 3;
 const ROLLED_BACK: u8 = 4;
-const DONE_WITHOUT_ANSWER: u8 = 5;
+const DONE_WITHOUT_RESULTS: u8 = 5;
 
 pub(super) fn put_operations(out: &mut BytesMut, operations: &[Operation]) {
     out.put_u32_le(u32::try_from(operations.len()).expect("a transaction is limited"));
@@ -210,7 +210,7 @@ pub(super) fn operation(reader: &mut Reader) -> Result<Operation, DecodeError> {
 
 impl TransactionOutcome {
     /// Drops the results and failure messages.
-    pub(super) fn shortened(self) -> Self {
+    pub(super) fn without_results(self) -> Self {
         match self {
             Self::Done(_) => Self::DoneWithoutAnswer,
             Self::RolledBack(_) => Self::RolledBack(Vec::new()),
@@ -243,7 +243,7 @@ impl TransactionOutcome {
                     put_bytes(&mut out, why.as_bytes());
                 }
             }
-            Self::DoneWithoutAnswer => out.put_u8(DONE_WITHOUT_ANSWER),
+            Self::DoneWithoutAnswer => out.put_u8(DONE_WITHOUT_RESULTS),
             Self::Unknown => return Outcome::Unknown.encode(),
         }
         out.freeze()
@@ -264,7 +264,7 @@ impl TransactionOutcome {
                 let count = reader.count("failures", OPERATIONS_MAX)?;
                 Self::RolledBack((0..count).map(|_| failure(&mut reader)).collect::<Result<_, _>>()?)
             }
-            DONE_WITHOUT_ANSWER => Self::DoneWithoutAnswer,
+            DONE_WITHOUT_RESULTS => Self::DoneWithoutAnswer,
             _ => return Ok(Self::Unknown),
         };
         reader.finish()?;
@@ -298,13 +298,13 @@ mod tests {
     use super::*;
     use crate::kv::{Command, KvMachine, KvStore};
 
-    struct Bed {
+    struct Fixture {
         machine: KvMachine,
         store: KvStore,
         index: u64,
     }
 
-    impl Bed {
+    impl Fixture {
         fn new() -> Self {
             let (machine, store) = KvMachine::new();
             Self { machine, store, index: 0 }
@@ -318,7 +318,7 @@ mod tests {
 
         fn run(&mut self, operations: &[Operation]) -> TransactionOutcome {
             let entry = self.entry(operations);
-            TransactionOutcome::decode(&self.machine.apply(&[entry])[0]).expect("an answer")
+            TransactionOutcome::decode(&self.machine.apply(&[entry])[0]).expect("a response")
         }
 
         fn value(&self, key: &str) -> Option<Bytes> {
@@ -353,27 +353,27 @@ mod tests {
     }
 
     #[test]
-    fn a_value_does_not_keep_the_others_that_came_with_it() {
-        let mut bed = Bed::new();
+    fn small_value_does_not_retain_the_command_buffer() {
+        let mut fixture = Fixture::new();
         let large = |key: &str| Operation::Set {
             key: key.into(),
             value: vec![7; 100_000].into(),
             flags: 0,
             cas: None,
         };
-        let command = bed.entry(&[set("small", "1", None), large("large")]);
-        bed.machine.apply(std::slice::from_ref(&command));
-        assert!(!command.data.is_unique(), "the larger part of it is shared");
-        let next = bed.entry(&[Operation::Delete { key: "large".into(), cas: None }]);
-        bed.machine.apply(&[next]);
+        let command = fixture.entry(&[set("small", "1", None), large("large")]);
+        fixture.machine.apply(std::slice::from_ref(&command));
+        assert!(!command.data.is_unique(), "the large value shares the buffer");
+        let next = fixture.entry(&[Operation::Delete { key: "large".into(), cas: None }]);
+        fixture.machine.apply(&[next]);
         assert!(command.data.is_unique());
-        assert_eq!(bed.value("small"), Some("1".into()));
+        assert_eq!(fixture.value("small"), Some("1".into()));
     }
 
     #[test]
-    fn each_operation_sees_what_those_before_it_did() {
-        let mut bed = Bed::new();
-        let found = done(bed.run(&[
+    fn operations_see_earlier_operations() {
+        let mut fixture = Fixture::new();
+        let found = done(fixture.run(&[
             get_or_empty("a"),
             set("a", "1", None),
             get("a"),
@@ -383,30 +383,30 @@ mod tests {
             get_or_empty("a"),
             set("a", "3", Some(0)),
         ]));
-        let shown = |value: &'static str, index| ("a".to_owned(), Bytes::from(value), index);
+        let result = |value: &'static str, index| ("a".to_owned(), Bytes::from(value), index);
         // A write returns its index but not its value.
         let expected = [
-            shown("", 0),
-            shown("", 1),
-            shown("1", 1),
-            shown("", 1),
-            shown("2", 1),
-            shown("", 0),
-            shown("", 1),
+            result("", 0),
+            result("", 1),
+            result("1", 1),
+            result("", 1),
+            result("2", 1),
+            result("", 0),
+            result("", 1),
         ];
         assert_eq!(found, expected);
-        assert_eq!(bed.value("a").as_deref(), Some(&b"3"[..]));
-        assert_eq!(bed.store.get("a").value.expect("there").flags, 7);
+        assert_eq!(fixture.value("a").as_deref(), Some(&b"3"[..]));
+        assert_eq!(fixture.store.get("a").value.expect("the key exists").flags, 7);
     }
 
     #[test]
-    fn one_failure_undoes_everything_and_all_are_named() {
-        let mut bed = Bed::new();
-        bed.run(&[set("a", "1", None), set("t/x", "1", None), set("t/y", "1", None)]);
-        let before = bed.store.list("");
-        let mut changed = bed.store.watch();
+    fn failure_rolls_back_and_reports_every_error() {
+        let mut fixture = Fixture::new();
+        fixture.run(&[set("a", "1", None), set("t/x", "1", None), set("t/y", "1", None)]);
+        let before = fixture.store.list("");
+        let mut changed = fixture.store.watch();
         changed.borrow_and_update();
-        let outcome = bed.run(&[
+        let outcome = fixture.run(&[
             set("a", "2", None),
             delete("a", None),
             set("a", "3", None),
@@ -417,12 +417,12 @@ mod tests {
             set("a", "no", Some(1)),
         ]);
         assert_eq!(failed_at(outcome), [6, 7]);
-        assert_eq!(bed.store.list(""), before, "entries and index are as they were");
-        assert!(!changed.has_changed().expect("the machine lives"), "nobody is woken");
+        assert_eq!(fixture.store.list(""), before, "entries and index are unchanged");
+        assert!(!changed.has_changed().expect("the sender is alive"), "watchers are not woken");
     }
 
     #[test]
-    fn every_condition_decides() {
+    fn each_condition_commits_or_rolls_back() {
         let check_index = |key: &str, index| Operation::CheckIndex { key: key.into(), index };
         let absent = |key: &str| Operation::CheckNotExists { key: key.into() };
         for (operation, holds) in [
@@ -444,68 +444,68 @@ mod tests {
             (get("new"), false),
             (get_or_empty("new"), true),
         ] {
-            let mut bed = Bed::new();
-            bed.run(&[set("a", "1", None)]);
-            let outcome = bed.run(&[set("mark", "1", None), operation.clone()]);
+            let mut fixture = Fixture::new();
+            fixture.run(&[set("a", "1", None)]);
+            let outcome = fixture.run(&[set("mark", "1", None), operation.clone()]);
             assert_eq!(matches!(outcome, TransactionOutcome::Done(_)), holds, "{operation:?}: {outcome:?}");
-            assert_eq!(bed.value("mark").is_some(), holds, "{operation:?}");
+            assert_eq!(fixture.value("mark").is_some(), holds, "{operation:?}");
         }
     }
 
     #[test]
-    fn the_longest_reason_is_read_back() {
+    fn longest_failure_message_round_trips() {
         for character in ["\\", "\u{7f}", "\u{80}", "\u{200b}", "\u{e0001}"] {
             let key = character.repeat(KEY_BYTES_MAX / character.len());
             let wrong = Operation::CheckIndex { key: key.clone(), index: u64::MAX };
-            let mut bed = Bed::new();
-            bed.run(&[set(&key, "1", None)]);
-            assert_eq!(failed_at(bed.run(&[wrong, set(&key, "2", Some(9))])), [0, 1], "{character:?}");
+            let mut fixture = Fixture::new();
+            fixture.run(&[set(&key, "1", None)]);
+            assert_eq!(failed_at(fixture.run(&[wrong, set(&key, "2", Some(9))])), [0, 1], "{character:?}");
         }
     }
 
     #[test]
-    fn trees_are_read_and_removed_whole() {
-        let mut bed = Bed::new();
-        bed.run(&[set("t/x", "1", None), set("t/y", "2", None), set("u", "3", None)]);
+    fn tree_operations_cover_the_whole_prefix() {
+        let mut fixture = Fixture::new();
+        fixture.run(&[set("t/x", "1", None), set("t/y", "2", None), set("u", "3", None)]);
         let tree = Operation::GetTree { prefix: "t/".into() };
-        let found = done(bed.run(&[tree.clone(), Operation::DeleteTree { prefix: "t/".into() }, tree]));
+        let found = done(fixture.run(&[tree.clone(), Operation::DeleteTree { prefix: "t/".into() }, tree]));
         let keys: Vec<_> = found.iter().map(|(key, ..)| key.as_str()).collect();
         assert_eq!(keys, ["t/x", "t/y"]);
-        assert_eq!(bed.store.keys("", None).value, ["u"]);
-        assert_eq!(bed.store.list("").index, 2);
+        assert_eq!(fixture.store.keys("", None).value, ["u"]);
+        assert_eq!(fixture.store.list("").index, 2);
     }
 
     #[test]
-    fn what_is_read_is_limited_for_one_and_for_many() {
-        let mut bed = Bed::new();
+    fn result_size_is_limited_per_transaction_and_batch() {
+        let mut fixture = Fixture::new();
         let value = Bytes::from(vec![7; VALUE_BYTES_MAX]);
         for name in ["t/1", "t/2", "t/3", "t/4"] {
             let large = Operation::Set { key: name.into(), value: value.clone(), flags: 0, cas: None };
-            done(bed.run(&[large]));
+            done(fixture.run(&[large]));
         }
         let tree = Operation::GetTree { prefix: "t/".into() };
-        assert_eq!(failed_at(bed.run(&[set("a", "1", None), tree])), [1], "four values are too much");
-        assert_eq!(bed.value("a"), None);
+        assert_eq!(failed_at(fixture.run(&[set("a", "1", None), tree])), [1], "four values exceed the limit");
+        assert_eq!(fixture.value("a"), None);
         let three = [set("a", "1", None), get("t/1"), get("t/2"), get("t/3")];
-        assert_eq!(done(bed.run(&three)).len(), 4);
+        assert_eq!(done(fixture.run(&three)).len(), 4);
 
         // As after a restart, when the whole log is applied in one batch.
         let changed = [&[set("a", "2", None)], &three[1..]].concat();
         let mut entries: Vec<_> =
-            [&changed[..], &three].repeat(50).into_iter().map(|run| bed.entry(run)).collect();
-        let done_at = bed.index;
-        entries.push(bed.entry(&[set("a", "2", Some(0)), get("t/1"), get("t/2"), get("t/3")]));
-        let answers = bed.machine.apply(&entries);
-        let bytes: usize = answers.iter().map(Bytes::len).sum();
-        assert!(bytes <= crate::kv::store::ANSWERS_BYTES_MAX + 8 * answers.len(), "{bytes}");
-        let answer = |at: usize| TransactionOutcome::decode(&answers[at]).expect("an answer");
-        assert_eq!(answer(99), TransactionOutcome::DoneWithoutAnswer);
-        assert_eq!(bed.store.get("a").index, done_at, "but it was done");
-        assert!(matches!(answer(100), TransactionOutcome::RolledBack(_)), "{:?}", answer(100));
+            [&changed[..], &three].repeat(50).into_iter().map(|run| fixture.entry(run)).collect();
+        let done_at = fixture.index;
+        entries.push(fixture.entry(&[set("a", "2", Some(0)), get("t/1"), get("t/2"), get("t/3")]));
+        let responses = fixture.machine.apply(&entries);
+        let bytes: usize = responses.iter().map(Bytes::len).sum();
+        assert!(bytes <= crate::kv::store::RESPONSES_BYTES_MAX + 8 * responses.len(), "{bytes}");
+        let outcome_at = |at: usize| TransactionOutcome::decode(&responses[at]).expect("a response");
+        assert_eq!(outcome_at(99), TransactionOutcome::DoneWithoutAnswer);
+        assert_eq!(fixture.store.get("a").index, done_at, "the transaction was still applied");
+        assert!(matches!(outcome_at(100), TransactionOutcome::RolledBack(_)), "{:?}", outcome_at(100));
     }
 
     #[test]
-    fn operations_and_answers_survive_their_bytes() {
+    fn operations_and_responses_round_trip() {
         let operations = vec![
             set("ü", "v", Some(3)),
             delete("a", None),
@@ -520,7 +520,7 @@ mod tests {
         let bytes = command.encode();
         assert_eq!(Command::decode(&bytes), Ok(command));
         for length in 0..bytes.len() {
-            assert!(Command::decode(&bytes.slice(..length)).is_err(), "cut to {length}");
+            assert!(Command::decode(&bytes.slice(..length)).is_err(), "truncated to {length}");
         }
         autopilot_node::testing::fuzz::run(&[bytes.to_vec()], |bytes| {
             if let Ok(command) = Command::decode(&Bytes::copy_from_slice(bytes)) {
@@ -528,8 +528,8 @@ mod tests {
             }
         });
         let many = Command::Transaction(vec![get("a"); OPERATIONS_MAX + 1]).encode();
-        let refused = Command::decode(&many);
-        assert!(matches!(refused, Err(DecodeError::TooLong { what: "operations", .. })), "{refused:?}");
+        let result = Command::decode(&many);
+        assert!(matches!(result, Err(DecodeError::TooLong { what: "operations", .. })), "{result:?}");
 
         let entry = Entry { value: "v".into(), flags: 1, create_index: 2, modify_index: 3 };
         for outcome in [

@@ -41,7 +41,7 @@ impl Process {
     }
 }
 
-fn table() -> Vec<Process> {
+fn process_table() -> Vec<Process> {
     if Process::read(&std::process::id().to_string()).is_some() {
         let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
         return entries.filter_map(|entry| Process::read(entry.file_name().to_str()?)).collect();
@@ -50,17 +50,17 @@ fn table() -> Vec<Process> {
         .args(["-A", "-o", "pid=", "-o", "stat=", "-o", "ppid=", "-o", "pgid="])
         .stdout(Stdio::piped())
         .spawn();
-    let Ok((own, Ok(output))) = ps.map(|ps| (Pid::from_child(&ps), ps.wait_with_output())) else {
+    let Ok((ps_pid, Ok(output))) = ps.map(|ps| (Pid::from_child(&ps), ps.wait_with_output())) else {
         return Vec::new();
     };
     let text = String::from_utf8_lossy(&output.stdout);
     let rows = text.lines().filter_map(|line| line.trim_start().split_once(' '));
-    rows.filter_map(|(id, rest)| Process::parse(id, rest)).filter(|process| process.id != own).collect()
+    rows.filter_map(|(id, rest)| Process::parse(id, rest)).filter(|process| process.id != ps_pid).collect()
 }
 
 /// Returns the id of a process group, or 0 if it is unknown.
 pub(super) fn group_of(id: Pid) -> i32 {
-    table().iter().find(|process| process.id == id).map_or(0, |process| process.group)
+    process_table().iter().find(|process| process.id == id).map_or(0, |process| process.group)
 }
 
 pub(super) fn is_suspended(id: Pid) -> bool {
@@ -83,7 +83,7 @@ impl Descendants {
 
     /// Returns those that have not exited, parents first.
     fn running(&self) -> Vec<Pid> {
-        let (mut rest, mut found) = (table(), Vec::<Process>::new());
+        let (mut rest, mut found) = (process_table(), Vec::<Process>::new());
         rest.retain(|process| !self.inherited.contains(&process.id));
         let (mut parent, mut next) = (Some(getpid()), 0);
         while let Some(id) = parent {
@@ -102,12 +102,12 @@ impl Descendants {
         running.first().copied()
     }
 
-    /// Sends SIGTERM, and SIGKILL once `grace` has passed or `hurry` says so. Returns only when all have exited.
-    pub(super) fn stop(&self, grace: Duration, hurry: impl Fn() -> bool) {
-        let began = Instant::now();
+    /// Sends SIGTERM, and SIGKILL once `grace` has passed or `kill_now` is true. Returns only when all have exited.
+    pub(super) fn stop(&self, grace: Duration, kill_now: impl Fn() -> bool) {
+        let started = Instant::now();
         self.signal(Signal::TERM);
         self.signal(Signal::CONT);
-        while began.elapsed() < grace && !hurry() && !self.running().is_empty() {
+        while started.elapsed() < grace && !kill_now() && !self.running().is_empty() {
             std::thread::sleep(POLL_INTERVAL);
         }
         let mut killed = Some(Instant::now());

@@ -13,7 +13,7 @@ use super::session::{self, RETRY_PAUSE, Session};
 use crate::cli::client::{Method, Request, RequestError};
 use crate::cli::failover::{Failover, is_final};
 use crate::cli::kv;
-use crate::cli::render::clean;
+use crate::cli::render::sanitize;
 use crate::dev::interrupt::Interrupt;
 use crate::http::entry::KvEntry;
 
@@ -25,27 +25,27 @@ const OWN_VALUE: &str = "autopilot lock";
 /// How long a query blocks. Shorter than the request timeout.
 const WAIT: Duration = Duration::from_secs(1);
 /// Shorter waits are not reported.
-const QUIET: Duration = Duration::from_secs(1);
+const REPORT_AFTER: Duration = Duration::from_secs(1);
 
 /// Why the lock was not acquired.
-enum Obstacle {
+enum AcquireError {
     Temporary(String),
     /// A request failed, and the next server may do better.
     Request(String),
     Permanent(String),
 }
 
-impl From<RequestError> for Obstacle {
+impl From<RequestError> for AcquireError {
     fn from(error: RequestError) -> Self {
         if is_final(&error) { Self::Permanent(error.to_string()) } else { Self::Request(error.to_string()) }
     }
 }
 
 /// The other session that held the key when it was last read.
-struct Rival {
+struct OtherHolder {
     entry: KvEntry,
     name: String,
-    seen: Instant,
+    observed_at: Instant,
 }
 
 pub(super) struct Holder<'a> {
@@ -53,34 +53,39 @@ pub(super) struct Holder<'a> {
     cluster: Failover,
     key: String,
     session: Option<Arc<Session>>,
-    rival: Option<Rival>,
+    other_holder: Option<OtherHolder>,
     /// The modify index to wait on. The end of a lock delay changes no key, so a free key is polled with 0.
-    after: u64,
+    wait_index: u64,
 }
 
 /// Writes a line to standard error, which may be closed.
-pub(super) fn say(text: &str) {
-    let _ = writeln!(std::io::stderr(), "{}", clean(text));
+pub(super) fn warn(text: &str) {
+    let _ = writeln!(std::io::stderr(), "{}", sanitize(text));
 }
 
-/// Reads a key once its modify index is above `after`, or the query times out.
-fn read(cluster: &Failover, key: &str, after: u64, wait: Duration) -> Result<Option<KvEntry>, RequestError> {
+/// Reads a key once its modify index is above `min_index`, or the query times out.
+fn read(
+    cluster: &Failover,
+    key: &str,
+    min_index: u64,
+    wait: Duration,
+) -> Result<Option<KvEntry>, RequestError> {
     let wait = format!("{}ms", wait.as_millis().max(1));
     let request = Request::new(Method::Get, kv::path(key))
-        .parameter("index", Some(after))
+        .parameter("index", Some(min_index))
         .parameter("wait", Some(wait));
     let response = cluster.send(&request, Some(404))?;
     if response.status == 404 {
         Ok(None)
     } else {
-        Ok(cluster.read::<Vec<KvEntry>>(&request, &response)?.pop())
+        Ok(cluster.decode::<Vec<KvEntry>>(&request, &response)?.pop())
     }
 }
 
 impl<'a> Holder<'a> {
     pub(super) fn new(cluster: Failover, args: &'a LockArgs) -> Self {
         let key = format!("{}/.lock", args.prefix.trim_end_matches('/')).trim_start_matches('/').to_owned();
-        Self { args, cluster, key, session: None, rival: None, after: 0 }
+        Self { args, cluster, key, session: None, other_holder: None, wait_index: 0 }
     }
 
     pub(super) fn session_id(&self) -> &str {
@@ -92,33 +97,35 @@ impl<'a> Holder<'a> {
         self.session.as_ref()?.lost()
     }
 
-    /// Waits for the lock and says what for, then watches its key in the background. Returns the lock index.
+    /// Waits for the lock and reports the cause of the wait, then watches its key in the background. Returns the lock
+    /// index.
     pub(super) fn acquire(&mut self, interrupt: &Interrupt) -> Result<u64, String> {
-        let (began, timeout, mut said) = (Instant::now(), self.args.timeout, None);
-        let give_up = |why: &str| Err(format!("nothing was run, because the lock was not acquired: {why}"));
+        let (started, timeout, mut last_topic) = (Instant::now(), self.args.timeout, None);
+        let give_up =
+            |reason: &str| Err(format!("nothing was run, because the lock was not acquired: {reason}"));
         let held = loop {
-            let wait = timeout.map_or(WAIT, |timeout| timeout.saturating_sub(began.elapsed()).min(WAIT));
-            // One line for a whole outage, although each server fails in its own words.
-            let (topic, why) = match self.attempt(wait) {
+            let wait = timeout.map_or(WAIT, |timeout| timeout.saturating_sub(started.elapsed()).min(WAIT));
+            // One line for a whole outage, although the error text differs between servers.
+            let (topic, reason) = match self.attempt(wait) {
                 Ok(held) => break held,
-                Err(Obstacle::Permanent(why)) => return give_up(&why),
-                Err(Obstacle::Temporary(why)) => (why.clone(), why),
-                Err(Obstacle::Request(why)) => (String::new(), why),
+                Err(AcquireError::Permanent(reason)) => return give_up(&reason),
+                Err(AcquireError::Temporary(reason)) => (reason.clone(), reason),
+                Err(AcquireError::Request(reason)) => (String::new(), reason),
             };
-            if timeout.is_some_and(|timeout| began.elapsed() >= timeout) {
-                return give_up(&format!("timed out: {why}"));
+            if timeout.is_some_and(|timeout| started.elapsed() >= timeout) {
+                return give_up(&format!("timed out: {reason}"));
             }
-            if began.elapsed() >= QUIET && said.replace(topic.clone()) != Some(topic) {
-                say(&format!("Waiting for {}: {why}", self.key));
+            if started.elapsed() >= REPORT_AFTER && last_topic.replace(topic.clone()) != Some(topic) {
+                warn(&format!("Waiting for {}: {reason}", self.key));
             }
-            if interrupt.wait(if self.after == 0 { RETRY_PAUSE } else { Duration::ZERO }) {
+            if interrupt.wait(if self.wait_index == 0 { RETRY_PAUSE } else { Duration::ZERO }) {
                 return give_up("interrupted");
             }
         };
-        if let Some(why) =
+        if let Some(reason) =
             self.lost().or_else(|| interrupt.wait(Duration::ZERO).then(|| "interrupted".to_owned()))
         {
-            return give_up(&why);
+            return give_up(&reason);
         }
         let lock_index = held.lock_index;
         if let Some(session) = self.session.clone() {
@@ -129,8 +136,8 @@ impl<'a> Holder<'a> {
     }
 
     /// Returns the key if this session holds it.
-    fn attempt(&mut self, wait: Duration) -> Result<KvEntry, Obstacle> {
-        let after = std::mem::take(&mut self.after);
+    fn attempt(&mut self, wait: Duration) -> Result<KvEntry, AcquireError> {
+        let wait_index = std::mem::take(&mut self.wait_index);
         // A session that could not be renewed may still hold the key, if the response to its attempt was lost.
         if self.lost().is_some() {
             self.release()?;
@@ -140,52 +147,52 @@ impl<'a> Holder<'a> {
             None => self.session.insert(Session::create(&self.cluster, &self.args.name, self.args.ttl)?),
         };
         let session = Arc::clone(session);
-        match read(&self.cluster, &self.key, after, wait)? {
+        match read(&self.cluster, &self.key, wait_index, wait)? {
             Some(entry) if entry.session == session.id => Ok(entry),
-            Some(entry) if !entry.session.is_empty() => Err(self.wait_for(entry)?),
+            Some(entry) if !entry.session.is_empty() => Err(self.record_other_holder(entry)?),
             // `kv put --release` leaves a key without flags or value, which is safe to overwrite.
             Some(entry) if entry.flags != LOCK_FLAGS && (entry.flags != 0 || entry.value.is_some()) => {
                 let what =
                     if entry.flags == SEMAPHORE_FLAGS { "the record of a semaphore" } else { "not a lock" };
-                Err(Obstacle::Permanent(format!("the key {} is {what}; choose another prefix", self.key)))
+                Err(AcquireError::Permanent(format!("the key {} is {what}; choose another prefix", self.key)))
             }
 
             free => {
-                self.let_predecessor_stop()?;
+                self.check_previous_holder_stopped()?;
                 self.lock(&session, free.map(|entry| entry.modify_index))
             }
         }
     }
 
-    fn wait_for(&mut self, entry: KvEntry) -> Result<Obstacle, RequestError> {
-        let name = match &self.rival {
-            Some(rival) if rival.entry.session == entry.session => rival.name.clone(),
+    fn record_other_holder(&mut self, entry: KvEntry) -> Result<AcquireError, RequestError> {
+        let name = match &self.other_holder {
+            Some(other_holder) if other_holder.entry.session == entry.session => other_holder.name.clone(),
             _ => session::info(&self.cluster, &entry.session)?.unwrap_or_default()["Name"]
                 .as_str()
                 .unwrap_or_default()
                 .to_owned(),
         };
-        let why = format!("another session holds it: {} {name:?}", entry.session);
-        self.after = entry.modify_index;
-        self.rival = Some(Rival { entry, name, seen: Instant::now() });
-        Ok(Obstacle::Temporary(why))
+        let reason = format!("another session holds it: {} {name:?}", entry.session);
+        self.wait_index = entry.modify_index;
+        self.other_holder = Some(OtherHolder { entry, name, observed_at: Instant::now() });
+        Ok(AcquireError::Temporary(reason))
     }
 
     /// Deleting or force-releasing a key starts no lock delay. Another instance of this program destroys its session once
     /// its command has stopped, and gets half a TTL for that. Other clients may keep theirs, so they are not waited for.
-    fn let_predecessor_stop(&self) -> Result<(), Obstacle> {
-        if let Some(Rival { entry, seen, .. }) = &self.rival
+    fn check_previous_holder_stopped(&self) -> Result<(), AcquireError> {
+        if let Some(OtherHolder { entry, observed_at, .. }) = &self.other_holder
             && entry.value == Some(BASE64.encode(OWN_VALUE))
-            && seen.elapsed() < self.args.ttl / 2
+            && observed_at.elapsed() < self.args.ttl / 2
             && session::info(&self.cluster, &entry.session)?.is_some()
         {
-            return Err(Obstacle::Temporary("its last holder is stopping its command".to_owned()));
+            return Err(AcquireError::Temporary("its last holder is stopping its command".to_owned()));
         }
         Ok(())
     }
 
     /// Acquires the key, unless it has changed since it was read: it may have become a semaphore's.
-    fn lock(&self, session: &Session, version: Option<u64>) -> Result<KvEntry, Obstacle> {
+    fn lock(&self, session: &Session, version: Option<u64>) -> Result<KvEntry, AcquireError> {
         let check = if version.is_some() { "check-index" } else { "check-not-exists" };
         let (key, value) = (&self.key, BASE64.encode(OWN_VALUE));
         let operations = json!([
@@ -195,17 +202,19 @@ impl<'a> Holder<'a> {
         let request = Request::new(Method::Put, "/txn").body(operations.to_string());
         let response = self.cluster.send(&request, Some(409))?;
         let Ok(outcome) = serde_json::from_slice::<Value>(&response.body) else {
-            return Err(Obstacle::Permanent(String::from_utf8_lossy(&response.body).into_owned()));
+            return Err(AcquireError::Permanent(String::from_utf8_lossy(&response.body).into_owned()));
         };
         let result = outcome["Results"].as_array().and_then(|results| results.last());
         if let Some(entry) = result.and_then(|result| serde_json::from_value(result["KV"].clone()).ok()) {
             return Ok(entry);
         }
-        let why = outcome["Errors"][0]["What"].as_str().unwrap_or("the attempt was refused");
-        if why.contains("invalid session") {
-            session.lose("its session has ended");
+        let reason = outcome["Errors"][0]["What"].as_str().unwrap_or("the attempt was refused");
+        if reason.contains("invalid session") {
+            session.mark_lost("its session has ended");
         }
-        Err(Obstacle::Temporary(why.strip_prefix(&format!("key {key:?}: ")).unwrap_or(why).to_owned()))
+        Err(AcquireError::Temporary(
+            reason.strip_prefix(&format!("key {key:?}: ")).unwrap_or(reason).to_owned(),
+        ))
     }
 
     /// Releases the key, which avoids the lock delay, and destroys the session.
@@ -232,7 +241,7 @@ fn watch(cluster: &Failover, session: &Session, mut held: KvEntry) {
             Ok(Some(entry)) if (&entry.session, entry.lock_index) == (&held.session, held.lock_index) => {
                 held = entry;
             }
-            Ok(_) => return session.lose("its key was released or deleted"),
+            Ok(_) => return session.mark_lost("its key was released or deleted"),
             Err(_) => std::thread::sleep(RETRY_PAUSE),
         }
     }

@@ -27,19 +27,19 @@ impl JobControl {
 
     /// Discards the signals that have arrived so far.
     pub(super) fn clear(&mut self) {
-        self.arrived();
+        self.take_pending();
     }
 
     /// Resumes the command after Ctrl-Z. Returns whether it is suspended because it used the terminal from the background.
     pub(super) fn wants_terminal(&mut self, processes: &Descendants) -> bool {
-        let [suspend, read, write] = self.arrived();
+        let [suspend, read, write] = self.take_pending();
         if suspend {
             processes.signal(Signal::CONT);
         }
         read || write
     }
 
-    fn arrived(&mut self) -> [bool; 3] {
+    fn take_pending(&mut self) -> [bool; 3] {
         // Lets the runtime deliver them.
         self.runtime.block_on(tokio::task::yield_now());
         self.signals

@@ -17,39 +17,41 @@ use rustix::process::{Pid, Signal, kill_process};
 
 pub(crate) use self::args::LockArgs;
 use self::descendants::Descendants;
-use self::holder::{Holder, say};
+use self::holder::{Holder, warn};
 use self::job_control::JobControl;
 use super::args::http_client;
 use super::child::POLL_INTERVAL;
 use super::failover::Failover;
-use super::outcome::{Outcome, VerbError};
+use super::outcome::{CommandError, Outcome};
 
 use crate::dev::interrupt::Interrupt;
 
-/// Several attempts fit into the shortest TTL.
+/// Short enough for several attempts within the shortest TTL.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Exits with the command's exit code, or with 1 if the lock was not acquired or was lost.
-pub(super) fn run(args: &LockArgs) -> Result<Outcome, VerbError> {
+pub(super) fn run(args: &LockArgs) -> Result<Outcome, CommandError> {
     if let Some(parent) = supervisor::parent() {
-        return Ok(Outcome::default().with_code(supervisor::run(args, parent).map_err(VerbError::Stopped)?));
+        return Ok(
+            Outcome::default().with_code(supervisor::run(args, parent).map_err(CommandError::Stopped)?)
+        );
     }
     if args.ttl.is_zero() {
-        return Err(VerbError::Stopped(
+        return Err(CommandError::Stopped(
             "--ttl must not be 0, or a crash would leave the lock held forever".to_owned(),
         ));
     }
     let cluster = Failover::new(http_client(args.http_addr.as_deref(), REQUEST_TIMEOUT, &args.access)?);
     let signals = JobControl::catch().and_then(|job_control| Ok((job_control, Interrupt::listen()?)));
     let (job_control, interrupt) =
-        signals.map_err(|error| VerbError::Stopped(format!("nothing was run: {error}")))?;
+        signals.map_err(|error| CommandError::Stopped(format!("nothing was run: {error}")))?;
     let mut holder = Holder::new(cluster, args);
     let outcome =
         holder.acquire(&interrupt).and_then(|index| execute(args, &holder, index, job_control, &interrupt));
     if let Err(error) = holder.release() {
-        say(&format!("Warning: the session stays until it expires, with the lock if it has it: {error}"));
+        warn(&format!("Warning: the session stays until it expires, with the lock if it has it: {error}"));
     }
-    Ok(Outcome::default().with_code(outcome.map_err(VerbError::Stopped)?))
+    Ok(Outcome::default().with_code(outcome.map_err(CommandError::Stopped)?))
 }
 
 fn execute(
@@ -73,10 +75,10 @@ fn execute(
     job_control.clear();
     let (mut child, processes) =
         start().map_err(|error| format!("nothing was run: cannot start the supervisor: {error}"))?;
-    let why = loop {
+    let reason = loop {
         let status = child.try_wait().ok().flatten();
-        if let Some(why) = holder.lost() {
-            break format!("the lock was lost: {why}");
+        if let Some(reason) = holder.lost() {
+            break format!("the lock was lost: {reason}");
         }
         if interrupt.wait(if status.is_some() { Duration::ZERO } else { POLL_INTERVAL }) {
             break "lock received a signal".to_owned();
@@ -99,5 +101,5 @@ fn execute(
     }
     // The command may have exited by itself and left processes behind.
     processes.stop(deadline.saturating_duration_since(Instant::now()), || false);
-    Err(format!("stopped the command, because {why}"))
+    Err(format!("stopped the command, because {reason}"))
 }

@@ -14,7 +14,7 @@ use crate::cli::failover::Failover;
 
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// How often the list of servers is refreshed, whatever the TTL.
-const LEARN_INTERVAL: Duration = Duration::from_secs(5);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Renewals end when the last reference is dropped.
 pub(super) struct Session {
@@ -23,27 +23,27 @@ pub(super) struct Session {
     /// Keeps running while the machine is suspended.
     clock: Clock,
     /// When the last confirmed renewal was sent.
-    renewed: Mutex<Time>,
+    renewed_at: Mutex<Time>,
     lost: Mutex<Option<&'static str>>,
 }
 
 impl Session {
     pub(super) fn create(cluster: &Failover, name: &str, ttl: Duration) -> Result<Arc<Self>, RequestError> {
         let clock = Clock::system();
-        let (sent, body) = (clock.now(), json!({ "Name": name, "TTL": format(ttl) }).to_string());
+        let (sent_at, body) = (clock.now(), json!({ "Name": name, "TTL": format(ttl) }).to_string());
         let created: Value = cluster.json(&Request::new(Method::Put, "/session/create").body(body))?;
         let id = created["ID"].as_str().unwrap_or_default().to_owned();
-        let session = Arc::new(Self { id, ttl, clock, renewed: sent.into(), lost: Mutex::default() });
+        let session = Arc::new(Self { id, ttl, clock, renewed_at: sent_at.into(), lost: Mutex::default() });
         let (cluster, weak) = (cluster.clone(), Arc::downgrade(&session));
         std::thread::spawn(move || {
-            let mut learned = None;
+            let mut refreshed_at = None;
             while let Some(session) = weak.upgrade() {
                 let now = session.clock.now();
-                if now.since(*session.renewed.lock()) >= ttl / 3 {
+                if now.since(*session.renewed_at.lock()) >= ttl / 3 {
                     session.renew(&cluster);
-                } else if learned.is_none_or(|at| now.since(at) >= LEARN_INTERVAL) {
-                    cluster.learn();
-                    learned = Some(now);
+                } else if refreshed_at.is_none_or(|at| now.since(at) >= REFRESH_INTERVAL) {
+                    cluster.refresh();
+                    refreshed_at = Some(now);
                 }
                 drop(session);
                 std::thread::sleep(RETRY_PAUSE);
@@ -53,23 +53,23 @@ impl Session {
     }
 
     fn renew(&self, cluster: &Failover) {
-        let sent = self.clock.now();
+        let sent_at = self.clock.now();
         match cluster.send(&Request::new(Method::Put, format!("/session/renew/{}", self.id)), Some(404)) {
-            Ok(response) if response.status == 404 => self.lose("its session has ended"),
-            Ok(_) => *self.renewed.lock() = sent,
+            Ok(response) if response.status == 404 => self.mark_lost("its session has ended"),
+            Ok(_) => *self.renewed_at.lock() = sent_at,
             Err(_) => {}
         }
     }
 
-    pub(super) fn lose(&self, why: &'static str) {
-        self.lost.lock().get_or_insert(why);
+    pub(super) fn mark_lost(&self, reason: &'static str) {
+        self.lost.lock().get_or_insert(reason);
     }
 
     /// Returns why its lock must be considered lost, if so.
     pub(super) fn lost(&self) -> Option<String> {
-        let silence = self.clock.now().since(*self.renewed.lock());
-        let expired =
-            (silence > self.ttl * 3 / 2).then(|| format!("no renewal succeeded for {}", short(silence)));
+        let since_renewal = self.clock.now().since(*self.renewed_at.lock());
+        let expired = (since_renewal > self.ttl * 3 / 2)
+            .then(|| format!("no renewal succeeded for {}", short(since_renewal)));
         self.lost.lock().map(str::to_owned).or(expired)
     }
 }

@@ -18,7 +18,7 @@ use crate::cli::child::POLL_INTERVAL;
 use crate::dev::interrupt::Interrupt;
 
 /// Marks the supervisor. Its value is the process id of `lock`.
-const VARIABLE: &str = "AUTOPILOT_LOCK_PARENT";
+const PARENT_ENV: &str = "AUTOPILOT_LOCK_PARENT";
 
 /// Prepares the start of a supervisor. The command inherits its environment and standard streams.
 pub(super) fn command() -> io::Result<Command> {
@@ -28,13 +28,13 @@ pub(super) fn command() -> io::Result<Command> {
         Command::new(if link.exists() { PathBuf::from(link) } else { std::env::current_exe()? });
     // With another name, it survives `pkill -9 autopilot`.
     command.arg0("lock-supervisor").args(std::env::args_os().skip(1));
-    command.env(VARIABLE, std::process::id().to_string()).process_group(0);
+    command.env(PARENT_ENV, std::process::id().to_string()).process_group(0);
     Ok(command)
 }
 
 /// Returns the process id of `lock`, if this process is a supervisor.
 pub(super) fn parent() -> Option<Pid> {
-    Pid::from_raw(std::env::var(VARIABLE).ok()?.parse().ok()?)
+    Pid::from_raw(std::env::var(PARENT_ENV).ok()?.parse().ok()?)
 }
 
 /// How long the command has between SIGTERM and SIGKILL. The session lasts at least half a TTL longer than `lock` trusts it.
@@ -51,9 +51,9 @@ pub(super) fn run(args: &LockArgs, parent: Pid) -> Result<u8, String> {
         return Err("nothing was run, because lock has exited".to_owned());
     }
     let shell = ["sh", "-c"].map(str::to_owned).into_iter().filter(|_| args.command.len() == 1);
-    let words: Vec<String> = shell.chain(args.command.iter().cloned()).collect();
-    let child = spawn(&words, parent).map_err(|error| format!("cannot run {:?}: {error}", words[0]))?;
-    let mut resumed = Instant::now();
+    let argv: Vec<String> = shell.chain(args.command.iter().cloned()).collect();
+    let child = spawn(&argv, parent).map_err(|error| format!("cannot run {:?}: {error}", argv[0]))?;
+    let mut last_running = Instant::now();
     let outcome = loop {
         if let Some(status) = reap(Pid::from_child(&child)) {
             let code = |code: Option<i32>| code.and_then(|code| u8::try_from(code).ok());
@@ -63,8 +63,8 @@ pub(super) fn run(args: &LockArgs, parent: Pid) -> Result<u8, String> {
             }
         }
         if !descendants::is_suspended(parent) {
-            resumed = Instant::now();
-        } else if resumed.elapsed() >= args.ttl / 8 {
+            last_running = Instant::now();
+        } else if last_running.elapsed() >= args.ttl / 8 {
             break Err(
                 "stopped the command, because lock is suspended and cannot renew its session".to_owned()
             );
@@ -77,9 +77,9 @@ pub(super) fn run(args: &LockArgs, parent: Pid) -> Result<u8, String> {
     outcome
 }
 
-fn spawn(words: &[String], parent: Pid) -> io::Result<Child> {
+fn spawn(argv: &[String], parent: Pid) -> io::Result<Child> {
     let group = descendants::group_of(parent);
-    Command::new(&words[0]).args(&words[1..]).env_remove(VARIABLE).process_group(group).spawn()
+    Command::new(&argv[0]).args(&argv[1..]).env_remove(PARENT_ENV).process_group(group).spawn()
 }
 
 /// Collects all children that have exited, and returns the command's status if it is one of them.

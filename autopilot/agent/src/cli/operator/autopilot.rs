@@ -4,18 +4,18 @@ use autopilot_operator::api::autopilot::{AutopilotState, Health, LockedOut, Serv
 use autopilot_operator::duration;
 use clap::Subcommand;
 
-use super::orders::{DrainArgs, MaintenanceArgs, OrderArgs, StopArgs};
+use super::orders::{AuditArgs, DrainArgs, MaintenanceArgs, StopArgs};
 use super::{configuration, events, orders, plan, replay, restart};
-use crate::cli::args::AskArgs;
+use crate::cli::args::CommonArgs;
 use crate::cli::client::{Client, Method, Request};
-use crate::cli::outcome::{Format, Outcome, VerbError};
-use crate::cli::render::{Cell, Palette, Table, clean, json};
+use crate::cli::outcome::{CommandError, Format, Outcome};
+use crate::cli::render::{Cell, Palette, Table, json, sanitize};
 
 /// `operator autopilot`.
 #[derive(Debug, Clone, Subcommand)]
-pub(crate) enum AutopilotVerb {
+pub(crate) enum AutopilotCommand {
     /// Show the autopilot configuration
-    GetConfig(AskArgs),
+    GetConfig(CommonArgs),
     /// Update the autopilot configuration; other settings are kept
     #[command(override_usage = "autopilot operator autopilot set-config CHANGE... [OPTIONS]")]
     SetConfig {
@@ -25,21 +25,21 @@ pub(crate) enum AutopilotVerb {
         #[arg(long)]
         dry_run: bool,
         #[command(flatten)]
-        ask: AskArgs,
+        common: CommonArgs,
     },
     /// Show the state of every server and the reasons for autopilot's decisions
-    State(AskArgs),
+    State(CommonArgs),
     /// Show cluster health; exits with 2 if unhealthy
-    Health(AskArgs),
+    Health(CommonArgs),
     /// Explain the health, voter status and removal of one server or all servers
     Explain {
         /// Server id or name; all servers if omitted
         server: Option<String>,
         #[command(flatten)]
-        ask: AskArgs,
+        common: CommonArgs,
     },
     /// Show the planned steps and the failure tolerance before, during and after each (dry run)
-    Plan(AskArgs),
+    Plan(CommonArgs),
     /// Apply the steps of a plan that are due; exits with 2 if a step is no longer possible
     Apply {
         /// Output of plan --format json; - for standard input
@@ -48,29 +48,29 @@ pub(crate) enum AutopilotVerb {
         #[arg(long, value_name = "NAME", default_value = "operator")]
         by: String,
         #[command(flatten)]
-        ask: AskArgs,
+        common: CommonArgs,
     },
     /// Show autopilot events and operator actions since the current leader was elected
     Events(events::EventsArgs),
     /// List the active operator overrides
-    Orders(AskArgs),
+    Orders(CommonArgs),
     /// Exclude a server from promotion and leadership until uncordoned; it keeps its current role
     Cordon {
         /// Server id or name
         server: String,
         #[command(flatten)]
-        order: OrderArgs,
+        audit: AuditArgs,
         #[command(flatten)]
-        ask: AskArgs,
+        common: CommonArgs,
     },
     /// Cancel a cordon or drain, so that the server may vote and lead again
     Uncordon {
         /// Server id or name
         server: String,
         #[command(flatten)]
-        order: OrderArgs,
+        audit: AuditArgs,
         #[command(flatten)]
-        ask: AskArgs,
+        common: CommonArgs,
     },
     /// Transfer leadership away from a server, demote it when safe, and wait until it can be stopped
     Drain(DrainArgs),
@@ -80,16 +80,16 @@ pub(crate) enum AutopilotVerb {
         #[arg(long = "for", value_name = "DURATION", default_value = "30m", value_parser = duration::checked)]
         lasts: String,
         #[command(flatten)]
-        order: OrderArgs,
+        audit: AuditArgs,
         #[command(flatten)]
-        ask: AskArgs,
+        common: CommonArgs,
     },
     /// Resume automatic changes after a pause
     Resume {
         #[command(flatten)]
-        order: OrderArgs,
+        audit: AuditArgs,
         #[command(flatten)]
-        ask: AskArgs,
+        common: CommonArgs,
     },
     /// Schedule a maintenance window, in which autopilot leaves a server or the whole cluster alone
     Maintenance(MaintenanceArgs),
@@ -98,15 +98,15 @@ pub(crate) enum AutopilotVerb {
     /// Run a command for each server in turn, as soon as stopping it is safe; the leader goes last
     RollingRestart(Box<restart::RestartArgs>),
     /// List removed servers, who removed them and why
-    Tombstones(AskArgs),
+    Tombstones(CommonArgs),
     /// Allow a removed server to rejoin without a restart
     Readmit {
         /// Server id or name
         server: String,
         #[command(flatten)]
-        order: OrderArgs,
+        audit: AuditArgs,
         #[command(flatten)]
-        ask: AskArgs,
+        common: CommonArgs,
     },
     /// Replay recorded rounds with another configuration; exits with 2 if any would have acted differently
     #[command(override_usage = "autopilot operator autopilot replay <FILE...|--since DURATION> [OPTIONS]")]
@@ -114,50 +114,56 @@ pub(crate) enum AutopilotVerb {
 }
 
 /// Runs a subcommand.
-pub(crate) fn run(verb: &AutopilotVerb, palette: Palette) -> Result<Outcome, VerbError> {
-    match verb {
-        AutopilotVerb::GetConfig(ask) => configuration::get_config(&ask.client()?, ask.format()),
-        AutopilotVerb::SetConfig { changes, dry_run: true, ask } => {
-            configuration::preview(&ask.client()?, changes, ask.format())
+pub(crate) fn run(command: &AutopilotCommand, palette: Palette) -> Result<Outcome, CommandError> {
+    match command {
+        AutopilotCommand::GetConfig(common) => configuration::get_config(&common.client()?, common.format()),
+        AutopilotCommand::SetConfig { changes, dry_run: true, common } => {
+            configuration::preview(&common.client()?, changes, common.format())
         }
-        AutopilotVerb::SetConfig { changes, ask, .. } => {
-            configuration::set_config(&ask.client()?, changes, ask.format())
+        AutopilotCommand::SetConfig { changes, common, .. } => {
+            configuration::set_config(&common.client()?, changes, common.format())
         }
-        AutopilotVerb::RollingRestart(args) => restart::run(args),
-        AutopilotVerb::State(ask) => state(&ask.client()?, ask.format()),
-        AutopilotVerb::Health(ask) => health(&ask.client()?, ask.format(), palette),
-        AutopilotVerb::Explain { server, ask } => {
-            plan::explain(&ask.client()?, server.as_deref(), ask.format())
+        AutopilotCommand::RollingRestart(args) => restart::run(args),
+        AutopilotCommand::State(common) => state(&common.client()?, common.format()),
+        AutopilotCommand::Health(common) => health(&common.client()?, common.format(), palette),
+        AutopilotCommand::Explain { server, common } => {
+            plan::explain(&common.client()?, server.as_deref(), common.format())
         }
-        AutopilotVerb::Plan(ask) => plan::plan(&ask.client()?, ask.format()),
-        AutopilotVerb::Apply { file, by, ask } => plan::apply(&ask.client()?, file, by, ask.format()),
-        AutopilotVerb::Replay(args) => replay::run(args),
-        AutopilotVerb::Events(args) => events::events(args),
-        AutopilotVerb::Orders(ask) => orders::orders(&ask.client()?, ask.format()),
-        AutopilotVerb::Cordon { server, order, ask } => {
-            orders::cordon(&ask.client()?, server, order, ask.format())
+        AutopilotCommand::Plan(common) => plan::plan(&common.client()?, common.format()),
+        AutopilotCommand::Apply { file, by, common } => {
+            plan::apply(&common.client()?, file, by, common.format())
         }
-        AutopilotVerb::Uncordon { server, order, ask } => {
-            orders::uncordon(&ask.client()?, server, order, ask.format())
+        AutopilotCommand::Replay(args) => replay::run(args),
+        AutopilotCommand::Events(args) => events::events(args),
+        AutopilotCommand::Orders(common) => orders::list(&common.client()?, common.format()),
+        AutopilotCommand::Cordon { server, audit, common } => {
+            orders::cordon(&common.client()?, server, audit, common.format())
         }
-        AutopilotVerb::Drain(args) => orders::drain(args),
-        AutopilotVerb::Pause { lasts, order, ask } => {
-            orders::pause(&ask.client()?, lasts, order, ask.format())
+        AutopilotCommand::Uncordon { server, audit, common } => {
+            orders::uncordon(&common.client()?, server, audit, common.format())
         }
-        AutopilotVerb::Resume { order, ask } => orders::resume(&ask.client()?, order, ask.format()),
-        AutopilotVerb::Maintenance(args) => orders::maintenance(args),
-        AutopilotVerb::SafeToStop(args) => orders::safe_to_stop(args),
-        AutopilotVerb::Tombstones(ask) => orders::tombstones(&ask.client()?, ask.format(), palette),
-        AutopilotVerb::Readmit { server, order, ask } => {
-            orders::readmit(&ask.client()?, server, order, ask.format())
+        AutopilotCommand::Drain(args) => orders::drain(args),
+        AutopilotCommand::Pause { lasts, audit, common } => {
+            orders::pause(&common.client()?, lasts, audit, common.format())
+        }
+        AutopilotCommand::Resume { audit, common } => {
+            orders::resume(&common.client()?, audit, common.format())
+        }
+        AutopilotCommand::Maintenance(args) => orders::maintenance(args),
+        AutopilotCommand::SafeToStop(args) => orders::safe_to_stop(args),
+        AutopilotCommand::Tombstones(common) => {
+            orders::tombstones(&common.client()?, common.format(), palette)
+        }
+        AutopilotCommand::Readmit { server, audit, common } => {
+            orders::readmit(&common.client()?, server, audit, common.format())
         }
     }
 }
 
-fn state(client: &Client, format: Format) -> Result<Outcome, VerbError> {
+fn state(client: &Client, format: Format) -> Result<Outcome, CommandError> {
     let request = Request::new(Method::Get, "/operator/autopilot/state");
-    let body = client.expect(&request)?;
-    let state: AutopilotState = client.read(&request, &body)?;
+    let body = client.fetch(&request)?;
+    let state: AutopilotState = client.decode(&request, &body)?;
     Ok(match format {
         Format::Json => Outcome::text(json(&body)),
         Format::Pretty => Outcome::text(state_text(&state)),
@@ -172,14 +178,14 @@ struct Block {
 impl Block {
     fn field(&mut self, indent: usize, width: usize, name: &str, value: &dyn ToString) {
         let name = format!("{name}:");
-        let value = clean(&value.to_string());
+        let value = sanitize(&value.to_string());
         let line = format!("{:indent$}{name:width$}{value}", "");
         self.text.push_str(line.trim_end());
         self.text.push('\n');
     }
 
     fn heading(&mut self, indent: usize, name: &str) {
-        self.text.push_str(&format!("{:indent$}{}\n", "", clean(name)));
+        self.text.push_str(&format!("{:indent$}{}\n", "", sanitize(name)));
     }
 
     fn list(&mut self, indent: usize, name: &str, items: &[String]) {
@@ -217,8 +223,8 @@ fn state_text(state: &AutopilotState) -> String {
         for (name, domain) in &domains.domains {
             let (healthy, voters) = (domain.healthy_voters, domain.voters);
             let lost = if domain.expendable { "may be lost" } else { "must not be lost" };
-            let spares = domain.standbys;
-            let line = format!("{name}: {healthy} of {voters} voters healthy, {spares} on standby; {lost}");
+            let standbys = domain.standbys;
+            let line = format!("{name}: {healthy} of {voters} voters healthy, {standbys} on standby; {lost}");
             block.heading(3, &line);
         }
     }
@@ -325,16 +331,16 @@ fn server_text(block: &mut Block, id: &str, server: &ServerState) {
     }
 }
 
-fn health(client: &Client, format: Format, palette: Palette) -> Result<Outcome, VerbError> {
+fn health(client: &Client, format: Format, palette: Palette) -> Result<Outcome, CommandError> {
     let request = Request::new(Method::Get, "/operator/autopilot/health");
-    let answer = client.send(&request)?;
+    let response = client.send(&request)?;
     // The API returns 429 for an unhealthy cluster, with the same body.
-    if !matches!(answer.status, 200 | 429) {
-        return Err(client.refused(&request, &answer).into());
+    if !matches!(response.status, 200 | 429) {
+        return Err(client.refused(&request, &response).into());
     }
-    let health: Health = client.read(&request, &answer.body)?;
+    let health: Health = client.decode(&request, &response.body)?;
     let text = match format {
-        Format::Json => json(&answer.body),
+        Format::Json => json(&response.body),
         Format::Pretty => format!(
             "Healthy:            {}\nFailure Tolerance:  {}\n\n{}{}{}",
             health.healthy,
@@ -358,7 +364,7 @@ fn locked_out(health: &Health) -> String {
 /// Returns a blank line and then one line per note.
 fn notes(health: &Health) -> String {
     let lines: String =
-        health.notes.iter().map(|note| format!("Note: {}\n", clean(note.sentence()))).collect();
+        health.notes.iter().map(|note| format!("Note: {}\n", sanitize(note.sentence()))).collect();
     if lines.is_empty() { lines } else { format!("\n{lines}") }
 }
 

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::configuration::{ConfigChanges, get_config, set_config};
 use super::*;
-use crate::cli::fake::Fake;
+use crate::cli::fake::FakeServer;
 
 const CONFIG: &str = r#"{"CleanupDeadServers":true,"LastContactThreshold":"200ms","MaxTrailingLogs":250,
     "MinQuorum":0,"ServerStabilizationTime":"10s","RedundancyZoneTag":"zone","DisableUpgradeMigration":false,
@@ -29,24 +29,24 @@ const HEALTH: &str = r#"{"Healthy":false,"FailureTolerance":0,"Servers":[{"ID":"
     "LastIndex":30,"Healthy":false,"Voter":true,"StableSince":"2026-01-02T03:04:05Z"}]}"#;
 
 fn text(outcome: &Outcome) -> &str {
-    std::str::from_utf8(&outcome.out).expect("text")
+    std::str::from_utf8(&outcome.out).expect("valid UTF-8")
 }
 
 #[derive(Debug, Parser)]
-struct Line {
+struct TestCli {
     #[command(flatten)]
     changes: ConfigChanges,
 }
 
 fn changes(line: &[&str]) -> Result<ConfigChanges, clap::Error> {
-    Line::try_parse_from([&["set-config"], line].concat()).map(|line| line.changes)
+    TestCli::try_parse_from([&["set-config"], line].concat()).map(|line| line.changes)
 }
 
 #[test]
 fn get_config_prints_consuls_lines() {
-    let fake = Fake::start(|_| (200, CONFIG.into()));
+    let fake = FakeServer::start(|_| (200, CONFIG.into()));
     assert_eq!(
-        text(&get_config(&fake.client(), Format::Pretty).expect("an answer")),
+        text(&get_config(&fake.client(), Format::Pretty).expect("a response")),
         "\
 CleanupDeadServers = true
 LastContactThreshold = 200ms
@@ -64,21 +64,22 @@ Removal.Window = 10m0s
 }
 
 #[test]
-fn set_config_overlays_what_is_given_and_compares() {
-    let fake = Fake::start(|request| match request.method.as_str() {
+fn set_config_merges_changes_with_cas() {
+    let fake = FakeServer::start(|request| match request.method.as_str() {
         "GET" => (200, CONFIG.into()),
         _ => (200, "true".into()),
     });
     let changes =
         changes(&["--min-quorum=3", "--cleanup-dead-servers=false", "--last-contact-threshold", "1.5s"]);
-    let outcome = set_config(&fake.client(), &changes.expect("good flags"), Format::Pretty).expect("updated");
+    let outcome =
+        set_config(&fake.client(), &changes.expect("valid flags"), Format::Pretty).expect("updated");
     assert_eq!(outcome, Outcome::line("Configuration updated!"));
     assert_eq!(
         fake.requests(),
         ["GET /v1/operator/autopilot/configuration", "PUT /v1/operator/autopilot/configuration?cas=12"]
     );
-    let sent: Value = serde_json::from_slice(&fake.last_body()).expect("JSON");
-    let mut expected: Value = serde_json::from_str(CONFIG).expect("JSON");
+    let sent: Value = serde_json::from_slice(&fake.last_body()).expect("valid JSON");
+    let mut expected: Value = serde_json::from_str(CONFIG).expect("valid JSON");
     expected["MinQuorum"] = 3.into();
     expected["CleanupDeadServers"] = false.into();
     expected["LastContactThreshold"] = "1.5s".into();
@@ -86,36 +87,36 @@ fn set_config_overlays_what_is_given_and_compares() {
 }
 
 #[test]
-fn groups_are_changed_key_by_key() {
-    let fake = Fake::start(|request| match request.method.as_str() {
+fn set_config_merges_groups_by_key() {
+    let fake = FakeServer::start(|request| match request.method.as_str() {
         "GET" => (200, CONFIG.into()),
         _ => (200, "true".into()),
     });
     let changes = changes(&["--json", r#"{"Removal":{"Budget":2,"VoterAfter":"1m"},"MinQuorum":1}"#]);
-    set_config(&fake.client(), &changes.expect("good flags"), Format::Pretty).expect("updated");
-    let sent: Value = serde_json::from_slice(&fake.last_body()).expect("JSON");
-    let mut expected: Value = serde_json::from_str(CONFIG).expect("JSON");
+    set_config(&fake.client(), &changes.expect("valid flags"), Format::Pretty).expect("updated");
+    let sent: Value = serde_json::from_slice(&fake.last_body()).expect("valid JSON");
+    let mut expected: Value = serde_json::from_str(CONFIG).expect("valid JSON");
     expected["Removal"] = serde_json::json!({"Budget": 2, "VoterAfter": "1m", "Window": "10m0s"});
     expected["MinQuorum"] = 1.into();
     assert_eq!(sent, expected);
 }
 
 #[test]
-fn a_lost_race_is_an_error_with_a_hint() {
-    let fake = Fake::start(|request| match request.method.as_str() {
+fn cas_conflict_suggests_a_retry() {
+    let fake = FakeServer::start(|request| match request.method.as_str() {
         "GET" => (200, CONFIG.into()),
         _ => (200, "false".into()),
     });
     let changes = changes(&["--disable-upgrade-migration"]).expect("a bare flag means true");
     assert_eq!(changes.values(), [("DisableUpgradeMigration", Value::from(true))]);
-    let error = set_config(&fake.client(), &changes, Format::Pretty).expect_err("somebody was faster");
-    assert!(matches!(error, VerbError::LostRace), "{error:?}");
+    let error = set_config(&fake.client(), &changes, Format::Pretty).expect_err("concurrent update");
+    assert!(matches!(error, CommandError::ConfigConflict), "{error:?}");
     assert!(error.to_string().contains("run the command again"), "{error}");
 }
 
 #[test]
-fn flags_are_checked_before_anything_is_sent() {
-    for (line, complaint) in [
+fn invalid_flags_are_usage_errors() {
+    for (line, expected) in [
         (&["--server-stabilization-time", "10"][..], "has no unit"),
         (&["--last-contact-threshold=-5s"], "is not a duration"),
         (&["--min-quorum", "-1"], "unexpected argument '-1'"),
@@ -124,17 +125,17 @@ fn flags_are_checked_before_anything_is_sent() {
         (&["--json", "@/nowhere/at/all"], "cannot read /nowhere/at/all"),
         (&[], "required arguments were not provided"),
     ] {
-        let error = changes(line).expect_err(complaint);
+        let error = changes(line).expect_err(expected);
         assert_eq!(error.exit_code(), 2);
-        assert!(error.to_string().contains(complaint), "{error}");
+        assert!(error.to_string().contains(expected), "{error}");
     }
 }
 
 #[test]
-fn state_is_one_block() {
-    let fake = Fake::start(|_| (200, STATE.into()));
+fn state_prints_one_block() {
+    let fake = FakeServer::start(|_| (200, STATE.into()));
     assert_eq!(
-        text(&state(&fake.client(), Format::Pretty).expect("an answer")),
+        text(&state(&fake.client(), Format::Pretty).expect("a response")),
         r#"Healthy:                      true
 Failure Tolerance:            0
 Optimistic Failure Tolerance: 1
@@ -190,17 +191,17 @@ Servers:
 }
 
 #[test]
-fn state_as_json_keeps_what_this_program_does_not_know() {
-    let fake = Fake::start(|_| (200, STATE.into()));
-    let outcome = state(&fake.client(), Format::Json).expect("an answer");
-    let value: Value = serde_json::from_str(text(&outcome)).expect("JSON");
-    assert_eq!(value, serde_json::from_str::<Value>(STATE).expect("JSON"));
+fn state_json_preserves_unknown_keys() {
+    let fake = FakeServer::start(|_| (200, STATE.into()));
+    let outcome = state(&fake.client(), Format::Json).expect("a response");
+    let value: Value = serde_json::from_str(text(&outcome)).expect("valid JSON");
+    assert_eq!(value, serde_json::from_str::<Value>(STATE).expect("valid JSON"));
 }
 
 #[test]
-fn an_unhealthy_cluster_is_shown_and_ends_with_2() {
-    let fake = Fake::start(|_| (429, HEALTH.into()));
-    let outcome = health(&fake.client(), Format::Pretty, Palette::PLAIN).expect("429 is an answer");
+fn unhealthy_cluster_exits_with_2() {
+    let fake = FakeServer::start(|_| (429, HEALTH.into()));
+    let outcome = health(&fake.client(), Format::Pretty, Palette::PLAIN).expect("429 has a health report");
     assert_eq!(outcome.code, 2);
     assert_eq!(
         text(&outcome),
@@ -212,29 +213,29 @@ ID    Name  Address      SerfStatus  Version  Leader  Voter  Healthy  LastContac
 id-1  n1    127.0.0.1:1  alive       0.1.0    true    true   false    0s           2         30         2026-01-02T03:04:05Z
 "
     );
-    let json = health(&fake.client(), Format::Json, Palette::PLAIN).expect("429 is an answer");
+    let json = health(&fake.client(), Format::Json, Palette::PLAIN).expect("429 has a health report");
     assert_eq!(json.code, 2);
     assert_eq!(
-        serde_json::from_slice::<Value>(&json.out).expect("JSON"),
-        serde_json::from_str::<Value>(HEALTH).expect("JSON")
+        serde_json::from_slice::<Value>(&json.out).expect("valid JSON"),
+        serde_json::from_str::<Value>(HEALTH).expect("valid JSON")
     );
 }
 
 #[test]
-fn notes_are_shown_beside_the_figures() {
-    let with_note = |answer: &str| {
-        let answer = answer.replacen('{', r#"{"Notes":[{"Code":"many-voters","Text":"8 servers vote"}],"#, 1);
-        Fake::start(move |_| (200, answer.clone()))
+fn health_and_state_show_notes() {
+    let with_note = |body: &str| {
+        let body = body.replacen('{', r#"{"Notes":[{"Code":"many-voters","Text":"8 servers vote"}],"#, 1);
+        FakeServer::start(move |_| (200, body.clone()))
     };
-    let shown = health(&with_note(HEALTH).client(), Format::Pretty, Palette::PLAIN).expect("an answer");
-    assert!(text(&shown).ends_with("\n\nNote: 8 servers vote\n"), "{}", text(&shown));
-    let shown = state(&with_note(STATE).client(), Format::Pretty).expect("an answer");
-    assert!(text(&shown).contains("\nNotes:\n   8 servers vote\nServers:\n"), "{}", text(&shown));
+    let outcome = health(&with_note(HEALTH).client(), Format::Pretty, Palette::PLAIN).expect("a response");
+    assert!(text(&outcome).ends_with("\n\nNote: 8 servers vote\n"), "{}", text(&outcome));
+    let outcome = state(&with_note(STATE).client(), Format::Pretty).expect("a response");
+    assert!(text(&outcome).contains("\nNotes:\n   8 servers vote\nServers:\n"), "{}", text(&outcome));
 }
 
 #[test]
-fn other_statuses_of_health_are_errors() {
-    let fake = Fake::start(|_| (500, "No cluster leader".into()));
-    let error = health(&fake.client(), Format::Pretty, Palette::PLAIN).expect_err("500");
+fn health_fails_on_other_statuses() {
+    let fake = FakeServer::start(|_| (500, "No cluster leader".into()));
+    let error = health(&fake.client(), Format::Pretty, Palette::PLAIN).expect_err("status 500");
     assert!(error.to_string().contains("has no cluster leader"), "{error}");
 }

@@ -8,8 +8,8 @@ use clap::Args;
 use serde_json::{Map, Value, json};
 
 use crate::cli::client::{Client, Method, Request};
-use crate::cli::outcome::{Format, Outcome, VerbError};
-use crate::cli::render::{clean, json};
+use crate::cli::outcome::{CommandError, Format, Outcome};
+use crate::cli::render::{json, sanitize};
 
 /// The settings to change. Omitted settings keep their values.
 #[derive(Debug, Clone, Default, Args)]
@@ -108,7 +108,7 @@ impl ConfigChanges {
         let list = |text: &String| {
             json!(text.split(',').map(str::trim).filter(|it| !it.is_empty()).collect::<Vec<_>>())
         };
-        let unless = |text: &String, unset: bool| if unset { Value::Null } else { json!(text.trim()) };
+        let null_if = |text: &String, unset: bool| if unset { Value::Null } else { json!(text.trim()) };
         let flags = [
             ("ReadReplicas", self.read_replicas.map(Value::from)),
             ("Target", self.target_voters.map(|count| json!(Some(count).filter(|count| *count > 0)))),
@@ -116,17 +116,17 @@ impl ConfigChanges {
             ("Leader.Preferred", self.prefer_leader.as_ref().map(list)),
             ("Leader.Avoided", self.avoid_leader.as_ref().map(list)),
             ("Leader.Settle", self.leader_settle.clone().map(Value::from)),
-            ("Upgrade.Mode", self.upgrade_mode.as_ref().map(|mode| unless(mode, mode == "default"))),
+            ("Upgrade.Mode", self.upgrade_mode.as_ref().map(|mode| null_if(mode, mode == "default"))),
             (
                 "Upgrade.Canary",
                 self.upgrade_canary
                     .as_ref()
-                    .map(|time| unless(time, duration::parse(time).is_ok_and(|it| it.is_zero()))),
+                    .map(|time| null_if(time, duration::parse(time).is_ok_and(|it| it.is_zero()))),
             ),
             ("Upgrade.Tolerance", self.upgrade_tolerance.map(Value::from)),
             (
                 "Upgrade.TargetVersion",
-                self.upgrade_target_version.as_ref().map(|it| unless(it, it.trim().is_empty())),
+                self.upgrade_target_version.as_ref().map(|it| null_if(it, it.trim().is_empty())),
             ),
             ("Upgrade.HaltedVersion", self.resume_upgrade.then_some(Value::Null)),
         ];
@@ -152,7 +152,7 @@ impl ConfigChanges {
 
     /// The given values under their names in the API.
     pub(super) fn values(&self) -> Vec<(&'static str, Value)> {
-        let given = [
+        let values = [
             ("CleanupDeadServers", self.cleanup_dead_servers.map(Value::from)),
             ("LastContactThreshold", self.last_contact_threshold.clone().map(Value::from)),
             ("MaxTrailingLogs", self.max_trailing_logs.map(Value::from)),
@@ -162,7 +162,7 @@ impl ConfigChanges {
             ("DisableUpgradeMigration", self.disable_upgrade_migration.map(Value::from)),
             ("UpgradeVersionTag", self.upgrade_version_tag.clone().map(Value::from)),
         ];
-        given.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+        values.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
     }
 }
 
@@ -170,10 +170,10 @@ fn configuration_request() -> Request {
     Request::new(Method::Get, "/operator/autopilot/configuration")
 }
 
-pub(super) fn get_config(client: &Client, format: Format) -> Result<Outcome, VerbError> {
+pub(super) fn get_config(client: &Client, format: Format) -> Result<Outcome, CommandError> {
     let request = configuration_request();
-    let body = client.expect(&request)?;
-    let config: Map<String, Value> = client.read(&request, &body)?;
+    let body = client.fetch(&request)?;
+    let config: Map<String, Value> = client.decode(&request, &body)?;
     if format == Format::Json {
         return Ok(Outcome::text(json(&body)));
     }
@@ -189,7 +189,7 @@ pub(super) fn get_config(client: &Client, format: Format) -> Result<Outcome, Ver
         ("UpgradeVersionTag", true),
     ] {
         match config.get(name) {
-            Some(Value::String(value)) if !quoted => writeln!(text, "{name} = {}", clean(value)),
+            Some(Value::String(value)) if !quoted => writeln!(text, "{name} = {}", sanitize(value)),
             Some(value) => writeln!(text, "{name} = {value}"),
             None if quoted => writeln!(text, "{name} = \"\""),
             None => Ok(()),
@@ -199,8 +199,8 @@ pub(super) fn get_config(client: &Client, format: Format) -> Result<Outcome, Ver
     for group in ["Health", "Removal", "Changes"] {
         let keys = config.get(group).and_then(Value::as_object).into_iter().flatten();
         for (name, value) in keys {
-            let value = value.as_str().map_or_else(|| value.to_string(), clean);
-            writeln!(text, "{group}.{} = {value}", clean(name)).expect("writing to a String cannot fail");
+            let value = value.as_str().map_or_else(|| value.to_string(), sanitize);
+            writeln!(text, "{group}.{} = {value}", sanitize(name)).expect("writing to a String cannot fail");
         }
     }
     if let Some(policy) = config.get("Policy") {
@@ -215,7 +215,7 @@ fn policy_text(text: &mut String, name: &str, value: &Value) {
         return group.iter().for_each(|(key, value)| policy_text(text, &format!("{name}.{key}"), value));
     }
     let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    writeln!(text, "{} = {}", clean(name), clean(&value)).expect("writing to a String cannot fail");
+    writeln!(text, "{} = {}", sanitize(name), sanitize(&value)).expect("writing to a String cannot fail");
 }
 
 /// Shows what [`set_config`] would cause.
@@ -223,17 +223,17 @@ pub(super) fn preview(
     client: &Client,
     changes: &ConfigChanges,
     format: Format,
-) -> Result<Outcome, VerbError> {
+) -> Result<Outcome, CommandError> {
     let mut config: Map<String, Value> = client.json(&configuration_request())?;
     changes.apply(&mut config);
     let request =
         Request::new(Method::Put, "/operator/autopilot/preview").body(Value::Object(config).to_string());
-    let body = client.expect(&request)?;
+    let body = client.fetch(&request)?;
     if format == Format::Json {
         return Ok(Outcome::text(json(&body)));
     }
     let Preview { changes, plan, voters, leader, failure_tolerance, warnings, names, .. } =
-        client.read(&request, &body)?;
+        client.decode(&request, &body)?;
     let mut lines =
         vec![if changes.is_empty() { "No setting would change." } else { "Settings:" }.to_owned()];
     lines.extend(changes.iter().map(|change| format!("   {change}")));
@@ -258,9 +258,9 @@ pub(super) fn set_config(
     client: &Client,
     changes: &ConfigChanges,
     format: Format,
-) -> Result<Outcome, VerbError> {
+) -> Result<Outcome, CommandError> {
     let mut config: Map<String, Value> = client.json(&configuration_request())?;
-    let read_at = config.get("ModifyIndex").and_then(Value::as_u64).unwrap_or(0);
+    let modify_index = config.get("ModifyIndex").and_then(Value::as_u64).unwrap_or(0);
     let policy = |config: &Map<String, Value>| {
         ["RedundancyZoneTag", "UpgradeVersionTag", "Policy"].map(|key| config.get(key).cloned())
     };
@@ -268,26 +268,26 @@ pub(super) fn set_config(
     changes.apply(&mut config);
     let policy_changes = policy(&config) != before;
     let request = Request::new(Method::Put, "/operator/autopilot/configuration")
-        .parameter("cas", Some(read_at))
+        .parameter("cas", Some(modify_index))
         .body(Value::Object(config).to_string());
-    let body = client.expect(&request)?;
-    match client.read(&request, &body)? {
+    let body = client.fetch(&request)?;
+    match client.decode(&request, &body)? {
         true => {
             if policy_changes {
-                warn_of_unknown_names(client);
+                warn_about_unknown_names(client);
             }
-            Ok(Outcome::answer(format, &body, "Configuration updated!"))
+            Ok(Outcome::from_response(format, &body, "Configuration updated!"))
         }
-        false => Err(VerbError::LostRace),
+        false => Err(CommandError::ConfigConflict),
     }
 }
 
 /// Reports tags, places and versions that no server has, which are usually typing errors.
-fn warn_of_unknown_names(client: &Client) {
+fn warn_about_unknown_names(client: &Client) {
     let state = client.json::<AutopilotState>(&Request::new(Method::Get, "/operator/autopilot/state"));
     // The update has succeeded, so a failure here is not an error.
     for note in state.iter().flat_map(|state| &state.notes).filter(|note| note.code.ends_with("-unknown")) {
-        let line = format!("Warning: {}\n", clean(note.sentence()));
+        let line = format!("Warning: {}\n", sanitize(note.sentence()));
         let _ = std::io::Write::write_all(&mut std::io::stderr(), line.as_bytes());
     }
 }

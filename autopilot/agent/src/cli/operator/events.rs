@@ -8,15 +8,15 @@ use autopilot_operator::clock::date_of_unix_ms;
 use clap::Args;
 use serde_json::Value;
 
-use crate::cli::args::AskArgs;
+use crate::cli::args::CommonArgs;
 use crate::cli::client::{Client, Method, Request, RequestError};
-use crate::cli::outcome::{Format, Outcome, VerbError};
-use crate::cli::render::{clean, json};
+use crate::cli::outcome::{CommandError, Format, Outcome};
+use crate::cli::render::{json, sanitize};
 
 /// Wait time of one blocking query. Shorter than the client timeout.
 const WAIT: Duration = Duration::from_secs(10);
 /// Retry delay while following.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// `events`.
 #[derive(Debug, Clone, Args)]
@@ -28,7 +28,7 @@ pub(crate) struct EventsArgs {
     #[arg(long)]
     audit: bool,
     #[command(flatten)]
-    ask: AskArgs,
+    common: CommonArgs,
 }
 
 fn request(args: &EventsArgs, after: u64, wait: Option<Duration>) -> Request {
@@ -38,17 +38,17 @@ fn request(args: &EventsArgs, after: u64, wait: Option<Duration>) -> Request {
         .parameter("wait", wait.map(|wait| format!("{}ms", wait.as_millis())))
 }
 
-pub(super) fn events(args: &EventsArgs) -> Result<Outcome, VerbError> {
-    let client = args.ask.client()?;
+pub(super) fn events(args: &EventsArgs) -> Result<Outcome, CommandError> {
+    let client = args.common.client()?;
     let request = request(args, 0, None);
-    let body = client.expect(&request)?;
+    let body = client.fetch(&request)?;
     if args.follow {
         return follow(&client, args, &request, &body, &mut std::io::stdout().lock());
     }
-    Ok(match args.ask.format() {
+    Ok(match args.common.format() {
         Format::Json => Outcome::text(json(&body)),
         Format::Pretty => {
-            let events: Vec<Event> = client.read(&request, &body)?;
+            let events: Vec<Event> = client.decode(&request, &body)?;
             let lines = events.iter().map(|event| line(event) + "\n");
             Outcome::text(heading() + "\n" + &lines.collect::<String>())
         }
@@ -62,19 +62,19 @@ fn follow(
     request: &Request,
     body: &[u8],
     out: &mut dyn Write,
-) -> Result<Outcome, VerbError> {
-    let wait = WAIT.min(args.ask.timeout() / 2);
+) -> Result<Outcome, CommandError> {
+    let wait = WAIT.min(args.common.timeout() / 2);
     let mut after = 0;
     let mut body = body.to_vec();
-    if args.ask.format() == Format::Pretty && writeln!(out, "{}", heading()).is_err() {
+    if args.common.format() == Format::Pretty && writeln!(out, "{}", heading()).is_err() {
         return Ok(Outcome::default());
     }
     loop {
-        for value in client.read::<Vec<Value>>(request, &body)? {
+        for value in client.decode::<Vec<Value>>(request, &body)? {
             let event: Event = serde_json::from_value(value.clone())
                 .map_err(|error| client.malformed(request, &error.to_string()))?;
             after = event.index.max(after);
-            let text = match args.ask.format() {
+            let text = match args.common.format() {
                 Format::Json => value.to_string(),
                 Format::Pretty => line(&event),
             };
@@ -83,11 +83,11 @@ fn follow(
             }
         }
         body = loop {
-            match client.expect(&self::request(args, after, Some(wait))) {
+            match client.fetch(&self::request(args, after, Some(wait))) {
                 Ok(body) => break body,
                 Err(error @ RequestError::Refused { status: 400..500, .. }) => return Err(error.into()),
                 // An election or a restart is in progress. The next response includes the missed events.
-                Err(_) => std::thread::sleep(PAUSE),
+                Err(_) => std::thread::sleep(RETRY_DELAY),
             }
         };
     }
@@ -102,10 +102,10 @@ fn heading() -> String {
 fn line(event: &Event) -> String {
     row([
         date_of_unix_ms(event.time_unix_ms).unwrap_or_else(|| "-".to_owned()),
-        clean(&event.by),
-        clean(&event.kind),
-        clean(&event.server),
-        format!("{} [{}]", clean(&event.text), clean(&event.reason)),
+        sanitize(&event.by),
+        sanitize(&event.kind),
+        sanitize(&event.server),
+        format!("{} [{}]", sanitize(&event.text), sanitize(&event.reason)),
     ])
 }
 
@@ -122,16 +122,16 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::cli::fake::Fake;
+    use crate::cli::fake::FakeServer;
 
     #[derive(Debug, Parser)]
-    struct Line {
+    struct TestCli {
         #[command(flatten)]
         args: EventsArgs,
     }
 
     fn args(line: &[&str]) -> EventsArgs {
-        Line::try_parse_from([&["events"], line].concat()).expect("good flags").args
+        TestCli::try_parse_from([&["events"], line].concat()).expect("valid flags").args
     }
 
     fn event(index: u64, what: &str) -> String {
@@ -142,11 +142,11 @@ mod tests {
     }
 
     #[test]
-    fn events_are_lines_with_who_and_why() {
-        let fake = Fake::start(|_| (200, event(7, "removed")));
-        let outcome = events(&args(&["--audit", "--http-addr", &fake.address()])).expect("an answer");
+    fn events_print_actor_and_reason() {
+        let fake = FakeServer::start(|_| (200, event(7, "removed")));
+        let outcome = events(&args(&["--audit", "--http-addr", &fake.address()])).expect("a response");
         assert_eq!(
-            String::from_utf8(outcome.out).expect("text"),
+            String::from_utf8(outcome.out).expect("valid UTF-8"),
             "\
 Time                  By            What              Server        Why
 2026-01-02T03:04:05Z  operator      removed           id-1          on request [requested]
@@ -155,10 +155,10 @@ Time                  By            What              Server        Why
         assert_eq!(fake.requests(), ["GET /v1/agent/autopilot/events?audit&index=0"]);
     }
 
-    /// A reader that goes away after some lines.
-    struct Lines(usize, Vec<u8>);
+    /// An output that fails with a broken pipe after the given number of lines.
+    struct ClosingPipe(usize, Vec<u8>);
 
-    impl Write for Lines {
+    impl Write for ClosingPipe {
         fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
             if self.1.iter().filter(|byte| **byte == b'\n').count() >= self.0 {
                 return Err(std::io::ErrorKind::BrokenPipe.into());
@@ -173,24 +173,28 @@ Time                  By            What              Server        Why
     }
 
     #[test]
-    fn following_goes_on_after_the_last_event_and_through_failures() {
-        let asked = AtomicUsize::new(0);
-        let fake = Fake::start(move |_| match asked.fetch_add(1, Ordering::Relaxed) {
+    fn follow_resumes_after_errors() {
+        let calls = AtomicUsize::new(0);
+        let fake = FakeServer::start(move |_| match calls.fetch_add(1, Ordering::Relaxed) {
             0 => (500, "No cluster leader".into()),
             1 => (200, "[]".into()),
             _ => (200, event(9, "promoted")),
         });
         let args = args(&["--follow", "--format", "json", "--timeout", "2s"]);
         let first = request(&args, 0, None);
-        let mut out = Lines(2, Vec::new());
-        follow(&fake.client(), &args, &first, event(7, "added").as_bytes(), &mut out).expect("the end");
-        let text = String::from_utf8(out.1).expect("text");
+        let mut out = ClosingPipe(2, Vec::new());
+        follow(&fake.client(), &args, &first, event(7, "added").as_bytes(), &mut out)
+            .expect("ends when the output closes");
+        let text = String::from_utf8(out.1).expect("valid UTF-8");
         let indexes: Vec<u64> = text
             .lines()
             .map(|line| serde_json::from_str::<Event>(line).expect("a line of JSON").index)
             .collect();
         assert_eq!(indexes, [7, 9]);
-        let asked = fake.requests();
-        assert_eq!(asked[..3], ["GET /v1/agent/autopilot/events?index=7&wait=1000ms"; 3].map(str::to_owned));
+        let requests = fake.requests();
+        assert_eq!(
+            requests[..3],
+            ["GET /v1/agent/autopilot/events?index=7&wait=1000ms"; 3].map(str::to_owned)
+        );
     }
 }

@@ -13,24 +13,24 @@ mod verify;
 
 use clap::Subcommand;
 
-use super::outcome::{Outcome, VerbError};
+use super::outcome::{CommandError, Outcome};
 use super::render::Palette;
 
 /// `operator`.
 #[derive(Debug, Clone, Subcommand)]
-pub(crate) enum OperatorVerb {
+pub(crate) enum OperatorCommand {
     /// Inspect and configure autopilot
     #[command(subcommand)]
-    Autopilot(autopilot::AutopilotVerb),
+    Autopilot(autopilot::AutopilotCommand),
     /// Inspect and change the Raft peers
     #[command(subcommand)]
-    Raft(raft::RaftVerb),
+    Raft(raft::RaftCommand),
 }
 
 /// Runs a subcommand.
-pub(super) fn run(verb: &OperatorVerb, palette: Palette) -> Result<Outcome, VerbError> {
-    match verb {
-        OperatorVerb::Autopilot(verb) => autopilot::run(verb, palette),
-        OperatorVerb::Raft(verb) => raft::run(verb, palette),
+pub(super) fn run(command: &OperatorCommand, palette: Palette) -> Result<Outcome, CommandError> {
+    match command {
+        OperatorCommand::Autopilot(command) => autopilot::run(command, palette),
+        OperatorCommand::Raft(command) => raft::run(command, palette),
     }
 }

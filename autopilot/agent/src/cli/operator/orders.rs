@@ -10,19 +10,19 @@ use autopilot_operator::duration::{self, GoDuration};
 use clap::Args;
 
 use crate::cli::access::AccessArgs;
-use crate::cli::args::{AskArgs, FormatArgs, http_client};
+use crate::cli::args::{CommonArgs, FormatArgs, http_client};
 use crate::cli::client::{Client, Method, Request, RequestError};
-use crate::cli::outcome::{Format, Outcome, VerbError};
-use crate::cli::render::{Palette, Table, clean, json};
+use crate::cli::outcome::{CommandError, Format, Outcome};
+use crate::cli::render::{Palette, Table, json, sanitize};
 
 /// Polling interval of `drain`.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Request timeout of `drain`. Longer than a server waits for a leader.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The author and reason of an override. Both are stored with it and reported in events.
 #[derive(Debug, Clone, Default, Args)]
-pub(crate) struct OrderArgs {
+pub(crate) struct AuditArgs {
     /// Reason to record in the audit log
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     why: String,
@@ -37,7 +37,7 @@ pub(crate) struct DrainArgs {
     /// Server id or name
     server: String,
     #[command(flatten)]
-    order: OrderArgs,
+    audit: AuditArgs,
     /// Start the drain and return immediately
     #[arg(long)]
     no_wait: bool,
@@ -69,9 +69,9 @@ pub(crate) struct MaintenanceArgs {
     #[arg(long, conflicts_with_all = ["lasts", "starts_in", "why"])]
     end: bool,
     #[command(flatten)]
-    order: OrderArgs,
+    audit: AuditArgs,
     #[command(flatten)]
-    ask: AskArgs,
+    common: CommonArgs,
 }
 
 /// `safe-to-stop`.
@@ -80,209 +80,218 @@ pub(crate) struct StopArgs {
     /// Server id or name
     server: String,
     #[command(flatten)]
-    ask: AskArgs,
+    common: CommonArgs,
 }
 
-fn request(method: Method, what: &str, server: Option<&str>, order: &OrderArgs) -> Request {
-    Request::new(method, format!("/operator/autopilot/{what}"))
+fn request(method: Method, endpoint: &str, server: Option<&str>, audit: &AuditArgs) -> Request {
+    Request::new(method, format!("/operator/autopilot/{endpoint}"))
         .parameter("server", server)
-        .parameter("by", Some(&order.by).filter(|by| !by.is_empty()))
-        .parameter("why", Some(&order.why).filter(|why| !why.is_empty()))
+        .parameter("by", Some(&audit.by).filter(|by| !by.is_empty()))
+        .parameter("why", Some(&audit.why).filter(|why| !why.is_empty()))
 }
 
 pub(super) fn cordon(
     client: &Client,
     server: &str,
-    order: &OrderArgs,
+    audit: &AuditArgs,
     format: Format,
-) -> Result<Outcome, VerbError> {
-    let body = client.expect(&request(Method::Put, "cordon", Some(server), order))?;
-    Ok(Outcome::answer(format, &body, format!("Cordoned: {}", clean(server))))
+) -> Result<Outcome, CommandError> {
+    let body = client.fetch(&request(Method::Put, "cordon", Some(server), audit))?;
+    Ok(Outcome::from_response(format, &body, format!("Cordoned: {}", sanitize(server))))
 }
 
 /// Cancels both the drain and the cordon.
 pub(super) fn uncordon(
     client: &Client,
     server: &str,
-    order: &OrderArgs,
+    audit: &AuditArgs,
     format: Format,
-) -> Result<Outcome, VerbError> {
-    let undrained = client.expect(&request(Method::Delete, "drain", Some(server), order))?;
+) -> Result<Outcome, CommandError> {
+    let undrained = client.fetch(&request(Method::Delete, "drain", Some(server), audit))?;
     // The id may have been known only through the drain that was just cancelled.
-    let body = match client.expect(&request(Method::Delete, "cordon", Some(server), order)) {
+    let body = match client.fetch(&request(Method::Delete, "cordon", Some(server), audit)) {
         Err(RequestError::Refused { status: 404, .. }) => undrained,
         uncordoned => uncordoned?,
     };
-    Ok(Outcome::answer(format, &body, format!("Uncordoned: {}", clean(server))))
+    Ok(Outcome::from_response(format, &body, format!("Uncordoned: {}", sanitize(server))))
 }
 
 pub(super) fn pause(
     client: &Client,
     lasts: &str,
-    order: &OrderArgs,
+    audit: &AuditArgs,
     format: Format,
-) -> Result<Outcome, VerbError> {
-    let body = client.expect(&request(Method::Put, "pause", None, order).parameter("for", Some(lasts)))?;
+) -> Result<Outcome, CommandError> {
+    let body = client.fetch(&request(Method::Put, "pause", None, audit).parameter("for", Some(lasts)))?;
     let line = format!("Paused for {lasts}; resume earlier with: operator autopilot resume");
-    Ok(Outcome::answer(format, &body, line))
+    Ok(Outcome::from_response(format, &body, line))
 }
 
-pub(super) fn resume(client: &Client, order: &OrderArgs, format: Format) -> Result<Outcome, VerbError> {
-    let body = client.expect(&request(Method::Delete, "pause", None, order))?;
-    Ok(Outcome::answer(format, &body, "Resumed"))
+pub(super) fn resume(client: &Client, audit: &AuditArgs, format: Format) -> Result<Outcome, CommandError> {
+    let body = client.fetch(&request(Method::Delete, "pause", None, audit))?;
+    Ok(Outcome::from_response(format, &body, "Resumed"))
 }
 
-pub(super) fn maintenance(args: &MaintenanceArgs) -> Result<Outcome, VerbError> {
-    let client = args.ask.client()?;
+pub(super) fn maintenance(args: &MaintenanceArgs) -> Result<Outcome, CommandError> {
+    let client = args.common.client()?;
     let server = args.server.as_deref();
-    let whom = clean(server.unwrap_or("the whole cluster"));
+    let target = sanitize(server.unwrap_or("the whole cluster"));
     if args.end {
-        let body = client.expect(&request(Method::Delete, "maintenance", server, &args.order))?;
-        return Ok(Outcome::answer(args.ask.format(), &body, format!("Maintenance of {whom} cancelled")));
+        let body = client.fetch(&request(Method::Delete, "maintenance", server, &args.audit))?;
+        return Ok(Outcome::from_response(
+            args.common.format(),
+            &body,
+            format!("Maintenance of {target} cancelled"),
+        ));
     }
-    let request = request(Method::Put, "maintenance", server, &args.order)
+    let request = request(Method::Put, "maintenance", server, &args.audit)
         .parameter("for", Some(&args.lasts))
         .parameter("in", Some(&args.starts_in));
-    let body = client.expect(&request)?;
-    let line = format!("Maintenance of {whom} in {}, for {}", args.starts_in, args.lasts);
-    Ok(Outcome::answer(args.ask.format(), &body, line))
+    let body = client.fetch(&request)?;
+    let line = format!("Maintenance of {target} in {}, for {}", args.starts_in, args.lasts);
+    Ok(Outcome::from_response(args.common.format(), &body, line))
 }
 
-pub(super) fn orders(client: &Client, format: Format) -> Result<Outcome, VerbError> {
+pub(super) fn list(client: &Client, format: Format) -> Result<Outcome, CommandError> {
     let request = Request::new(Method::Get, "/operator/autopilot/orders");
-    let body = client.expect(&request)?;
-    let orders: Orders = client.read(&request, &body)?;
+    let body = client.fetch(&request)?;
+    let overrides: Orders = client.decode(&request, &body)?;
     Ok(match format {
         Format::Json => Outcome::text(json(&body)),
-        Format::Pretty => Outcome::text(orders_text(&orders)),
+        Format::Pretty => Outcome::text(overrides_text(&overrides)),
     })
 }
 
-fn orders_text(orders: &Orders) -> String {
+fn overrides_text(overrides: &Orders) -> String {
     let mut lines = Vec::new();
     let short = |left: GoDuration| duration::short(left.0);
-    if let Some(pause) = &orders.paused {
-        lines.push(format!("Paused for {} more{}", short(pause.left), given(&pause.given)));
+    if let Some(pause) = &overrides.paused {
+        lines.push(format!("Paused for {} more{}", short(pause.left), attribution(&pause.given)));
     }
-    for (word, list) in [("Cordoned", &orders.cordoned), ("Drained", &orders.drained)] {
-        lines.extend(list.iter().map(|order| format!("{word}: {}{}", order.server, given(&order.given))));
+    for (label, list) in [("Cordoned", &overrides.cordoned), ("Drained", &overrides.drained)] {
+        lines.extend(
+            list.iter().map(|entry| format!("{label}: {}{}", entry.server, attribution(&entry.given))),
+        );
     }
-    for window in &orders.maintenance {
-        let whom = window.server.as_deref().unwrap_or("the whole cluster");
+    for window in &overrides.maintenance {
+        let target = window.server.as_deref().unwrap_or("the whole cluster");
         let when = match window.starts_in.0.is_zero() {
             true => format!("for {} more", short(window.left)),
             false => format!("starts in {}, ends in {}", short(window.starts_in), short(window.left)),
         };
-        lines.push(format!("Maintenance of {whom} {when}{}", given(&window.given)));
+        lines.push(format!("Maintenance of {target} {when}{}", attribution(&window.given)));
     }
-    for leaving in &orders.leaving {
+    for leaving in &overrides.leaving {
         let left = short(leaving.left);
         lines.push(format!("Approved to stop: {}, counted as down for {left} more", leaving.server));
     }
     if lines.is_empty() {
         lines.push("No operator overrides".to_owned());
     }
-    lines.iter().map(|line| clean(line) + "\n").collect()
+    lines.iter().map(|line| sanitize(line) + "\n").collect()
 }
 
-fn given(order: &Given) -> String {
-    let why = if order.why.is_empty() { String::new() } else { format!(": {}", order.why) };
-    format!(", by {} at {}{why}", order.by, order.since)
+fn attribution(given: &Given) -> String {
+    let why = if given.why.is_empty() { String::new() } else { format!(": {}", given.why) };
+    format!(", by {} at {}{why}", given.by, given.since)
 }
 
-fn ask_stop(client: &Client, server: &str, by: &OrderArgs) -> Result<(Stop, Vec<u8>), RequestError> {
-    let request = request(Method::Put, "safe-to-stop", Some(server), by);
-    let answer = client.send(&request)?;
+fn request_stop(client: &Client, server: &str, audit: &AuditArgs) -> Result<(Stop, Vec<u8>), RequestError> {
+    let request = request(Method::Put, "safe-to-stop", Some(server), audit);
+    let response = client.send(&request)?;
     // The API returns 409 if stopping is unsafe, with the same body.
-    if !matches!(answer.status, 200 | 409) {
-        return Err(client.refused(&request, &answer));
+    if !matches!(response.status, 200 | 409) {
+        return Err(client.refused(&request, &response));
     }
-    Ok((client.read(&request, &answer.body)?, answer.body))
+    Ok((client.decode(&request, &response.body)?, response.body))
 }
 
 /// Exits with 0 if the server may be stopped and with 1 if not.
-pub(super) fn safe_to_stop(args: &StopArgs) -> Result<Outcome, VerbError> {
-    let (answer, body) = ask_stop(&args.ask.client()?, &args.server, &OrderArgs::default())?;
-    let text = match args.ask.format() {
+pub(super) fn safe_to_stop(args: &StopArgs) -> Result<Outcome, CommandError> {
+    let (stop, body) = request_stop(&args.common.client()?, &args.server, &AuditArgs::default())?;
+    let text = match args.common.format() {
         Format::Json => json(&body),
-        Format::Pretty if answer.safe => {
-            let tolerance = answer.failure_tolerance;
-            format!("Safe: {} may be stopped; failure tolerance will be {tolerance}\n", clean(&answer.server))
+        Format::Pretty if stop.safe => {
+            let tolerance = stop.failure_tolerance;
+            format!(
+                "Safe: {} may be stopped; failure tolerance will be {tolerance}\n",
+                sanitize(&stop.server)
+            )
         }
         Format::Pretty => {
-            let reasons: String = answer.reasons.iter().map(|reason| sentence(reason) + "\n").collect();
-            format!("Not safe: {} must not be stopped now\n{reasons}", clean(&answer.server))
+            let reasons: String = stop.reasons.iter().map(|reason| sentence(reason) + "\n").collect();
+            format!("Not safe: {} must not be stopped now\n{reasons}", sanitize(&stop.server))
         }
     };
-    Ok(Outcome::text(text).with_code(u8::from(!answer.safe)))
+    Ok(Outcome::text(text).with_code(u8::from(!stop.safe)))
 }
 
 pub(crate) fn sentence(reason: &Reason) -> String {
-    format!("   {} [{}]", clean(reason.sentence()), clean(&reason.code))
+    format!("   {} [{}]", sanitize(reason.sentence()), sanitize(&reason.code))
 }
 
-pub(super) fn drain(args: &DrainArgs) -> Result<Outcome, VerbError> {
-    let client = http_client(args.http_addr.as_deref(), PATIENCE, &args.access)?;
-    drain_at(&client, args, &mut std::io::stdout().lock())
+pub(super) fn drain(args: &DrainArgs) -> Result<Outcome, CommandError> {
+    let client = http_client(args.http_addr.as_deref(), REQUEST_TIMEOUT, &args.access)?;
+    drain_via(&client, args, &mut std::io::stdout().lock())
 }
 
 /// Starts the drain, prints what blocks it, and returns when the server may be stopped.
-fn drain_at(client: &Client, args: &DrainArgs, progress: &mut dyn Write) -> Result<Outcome, VerbError> {
+fn drain_via(client: &Client, args: &DrainArgs, progress: &mut dyn Write) -> Result<Outcome, CommandError> {
     let deadline = Instant::now() + args.timeout;
-    let name = clean(&args.server);
+    let name = sanitize(&args.server);
     let format = args.format.format;
-    let body = client.expect(&request(Method::Put, "drain", Some(&args.server), &args.order))?;
+    let body = client.fetch(&request(Method::Put, "drain", Some(&args.server), &args.audit))?;
     if args.no_wait {
-        return Ok(Outcome::answer(format, &body, format!("Draining: {name}")));
+        return Ok(Outcome::from_response(format, &body, format!("Draining: {name}")));
     }
     // Keep waiting even if standard output is closed.
-    let mut tell = |text: &str| match format {
+    let mut report = |text: &str| match format {
         Format::Pretty => drop(writeln!(progress, "{text}").and_then(|()| progress.flush())),
         Format::Json => {}
     };
-    tell(&format!("Draining: {name}"));
-    let mut told = String::new();
+    report(&format!("Draining: {name}"));
+    let mut last_reported = String::new();
     loop {
-        let waiting = match ask_stop(client, &args.server, &args.order) {
+        let waiting = match request_stop(client, &args.server, &args.audit) {
             Ok((Stop { safe: true, failure_tolerance, .. }, body)) => {
                 let line =
                     format!("Drained: {name} may be stopped; failure tolerance will be {failure_tolerance}");
-                return Ok(Outcome::answer(format, &body, line));
+                return Ok(Outcome::from_response(format, &body, line));
             }
-            Ok((answer, _)) => answer.reasons.iter().map(sentence).collect::<Vec<_>>().join("\n"),
+            Ok((stop, _)) => stop.reasons.iter().map(sentence).collect::<Vec<_>>().join("\n"),
             Err(error @ RequestError::Refused { status: 400..500, .. }) => return Err(error.into()),
             // A leadership transfer is in progress.
             Err(error) => format!("   {error}"),
         };
-        if waiting != told {
-            tell(&waiting);
-            told.clone_from(&waiting);
+        if waiting != last_reported {
+            report(&waiting);
+            last_reported.clone_from(&waiting);
         }
         if Instant::now() >= deadline {
             let waiting = waiting.trim().replace('\n', ",");
-            return Err(VerbError::NotDrained { server: name, after: args.timeout, waiting });
+            return Err(CommandError::NotDrained { server: name, after: args.timeout, waiting });
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
-pub(super) fn tombstones(client: &Client, format: Format, palette: Palette) -> Result<Outcome, VerbError> {
+pub(super) fn tombstones(client: &Client, format: Format, palette: Palette) -> Result<Outcome, CommandError> {
     let request = Request::new(Method::Get, "/operator/autopilot/tombstones");
-    let body = client.expect(&request)?;
-    let stones: Vec<Removed> = client.read(&request, &body)?;
+    let body = client.fetch(&request)?;
+    let tombstones: Vec<Removed> = client.decode(&request, &body)?;
     if format == Format::Json {
         return Ok(Outcome::text(json(&body)));
     }
-    if stones.is_empty() {
+    if tombstones.is_empty() {
         return Ok(Outcome::line("No removed servers"));
     }
     let mut table = Table::new(&["ID", "Removed", "By", "Reason"]);
-    for stone in &stones {
+    for tombstone in &tombstones {
         table.row([
-            (&stone.id).into(),
-            (&stone.since).into(),
-            (&stone.by).into(),
-            stone.reason.sentence().into(),
+            (&tombstone.id).into(),
+            (&tombstone.since).into(),
+            (&tombstone.by).into(),
+            tombstone.reason.sentence().into(),
         ]);
     }
     Ok(Outcome::text(table.text(palette)))
@@ -291,11 +300,11 @@ pub(super) fn tombstones(client: &Client, format: Format, palette: Palette) -> R
 pub(super) fn readmit(
     client: &Client,
     server: &str,
-    order: &OrderArgs,
+    audit: &AuditArgs,
     format: Format,
-) -> Result<Outcome, VerbError> {
-    let body = client.expect(&request(Method::Delete, "tombstones", Some(server), order))?;
-    Ok(Outcome::answer(format, &body, format!("Readmitted: {}", clean(server))))
+) -> Result<Outcome, CommandError> {
+    let body = client.fetch(&request(Method::Delete, "tombstones", Some(server), audit))?;
+    Ok(Outcome::from_response(format, &body, format!("Readmitted: {}", sanitize(server))))
 }
 
 #[cfg(test)]

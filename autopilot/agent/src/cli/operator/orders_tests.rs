@@ -5,35 +5,35 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use clap::Parser;
 
 use super::*;
-use crate::cli::fake::Fake;
+use crate::cli::fake::FakeServer;
 
 fn text(outcome: &Outcome) -> &str {
-    std::str::from_utf8(&outcome.out).expect("text")
+    std::str::from_utf8(&outcome.out).expect("valid UTF-8")
 }
 
-fn order(why: &str) -> OrderArgs {
-    OrderArgs { why: why.to_owned(), by: "operator".to_owned() }
+fn audit(why: &str) -> AuditArgs {
+    AuditArgs { why: why.to_owned(), by: "operator".to_owned() }
 }
 
 #[derive(Debug, Parser)]
-struct Line<T: Args> {
+struct TestCli<T: Args> {
     #[command(flatten)]
     args: T,
 }
 
 fn args<T: Args>(line: &[&str]) -> T {
-    Line::<T>::try_parse_from([&["verb"], line].concat()).expect("good flags").args
+    TestCli::<T>::try_parse_from([&["verb"], line].concat()).expect("valid flags").args
 }
 
 #[test]
-fn orders_say_who_and_why() {
-    let fake = Fake::start(|_| (200, "{}".into()));
+fn overrides_send_author_and_reason() {
+    let fake = FakeServer::start(|_| (200, "{}".into()));
     let client = fake.client();
-    cordon(&client, "n2", &order("noisy disk"), Format::Pretty).expect("ordered");
-    pause(&client, "5m", &order(""), Format::Pretty).expect("ordered");
-    resume(&client, &order(""), Format::Pretty).expect("lifted");
-    uncordon(&client, "n2", &order(""), Format::Pretty).expect("lifted");
-    readmit(&client, "n2", &order(""), Format::Pretty).expect("let in");
+    cordon(&client, "n2", &audit("noisy disk"), Format::Pretty).expect("cordon");
+    pause(&client, "5m", &audit(""), Format::Pretty).expect("pause");
+    resume(&client, &audit(""), Format::Pretty).expect("resume");
+    uncordon(&client, "n2", &audit(""), Format::Pretty).expect("uncordon");
+    readmit(&client, "n2", &audit(""), Format::Pretty).expect("readmit");
     assert_eq!(
         fake.requests(),
         [
@@ -48,16 +48,16 @@ fn orders_say_who_and_why() {
 }
 
 #[test]
-fn an_unknown_server_is_one_clear_line() {
-    let fake = Fake::start(|_| (404, "no server has the id or name \"nobody\"".into()));
+fn unknown_server_error_is_one_line() {
+    let fake = FakeServer::start(|_| (404, "no server has the id or name \"nobody\"".into()));
     let error =
-        cordon(&fake.client(), "nobody", &order(""), Format::Pretty).expect_err("unknown").to_string();
+        cordon(&fake.client(), "nobody", &audit(""), Format::Pretty).expect_err("unknown").to_string();
     assert!(error.contains("no server has the id or name") && !error.contains('\n'), "{error}");
 }
 
 #[test]
-fn what_stands_is_told_in_lines() {
-    let fake = Fake::start(|_| {
+fn active_overrides_print_one_per_line() {
+    let fake = FakeServer::start(|_| {
         let body = r#"{"Paused":{"Left":"29m5s","By":"operator","Why":"deploy","Since":"2026-01-02T03:04:05Z"},
             "Cordoned":[{"Server":"id-2","By":"operator","Why":"","Since":"2026-01-02T03:04:05Z"}],"Drained":[],
             "Maintenance":[{"StartsIn":"1h0m0s","Left":"2h0m0s","By":"operator","Why":"","Since":"2026-01-02T03:04:05Z"}],
@@ -65,7 +65,7 @@ fn what_stands_is_told_in_lines() {
         (200, body.into())
     });
     assert_eq!(
-        text(&orders(&fake.client(), Format::Pretty).expect("an answer")),
+        text(&list(&fake.client(), Format::Pretty).expect("a response")),
         "\
 Paused for 29m05s more, by operator at 2026-01-02T03:04:05Z: deploy
 Cordoned: id-2, by operator at 2026-01-02T03:04:05Z
@@ -73,42 +73,45 @@ Maintenance of the whole cluster starts in 1h00m, ends in 2h00m, by operator at 
 Approved to stop: id-3, counted as down for 59.0s more
 "
     );
-    let empty = Fake::start(|_| (200, r#"{"Paused":null}"#.into()));
-    assert_eq!(text(&orders(&empty.client(), Format::Pretty).expect("an answer")), "No operator overrides\n");
+    let empty = FakeServer::start(|_| (200, r#"{"Paused":null}"#.into()));
+    assert_eq!(text(&list(&empty.client(), Format::Pretty).expect("a response")), "No operator overrides\n");
 }
 
-const NO: &str = r#"{"Server":"id-1","Safe":false,"FailureTolerance":1,
+const UNSAFE: &str = r#"{"Server":"id-1","Safe":false,"FailureTolerance":1,
     "Reasons":[{"Code":"is-leader","Text":"it is the leader"}]}"#;
-const YES: &str = r#"{"Server":"id-1","Safe":true,"FailureTolerance":1,"Reasons":[]}"#;
+const SAFE: &str = r#"{"Server":"id-1","Safe":true,"FailureTolerance":1,"Reasons":[]}"#;
 
 #[test]
-fn an_autoscaler_reads_the_exit_code_and_a_person_the_reason() {
-    for (status, body, code, printed) in [
-        (200, YES, 0, "Safe: id-1 may be stopped; failure tolerance will be 1\n"),
-        (409, NO, 1, "Not safe: id-1 must not be stopped now\n   it is the leader [is-leader]\n"),
+fn safe_to_stop_gives_exit_code_and_reason() {
+    for (status, body, code, expected) in [
+        (200, SAFE, 0, "Safe: id-1 may be stopped; failure tolerance will be 1\n"),
+        (409, UNSAFE, 1, "Not safe: id-1 must not be stopped now\n   it is the leader [is-leader]\n"),
     ] {
-        let fake = Fake::start(move |_| (status, body.into()));
+        let fake = FakeServer::start(move |_| (status, body.into()));
         let args: StopArgs = args(&["n1", "--http-addr", &fake.address()]);
-        let outcome = safe_to_stop(&args).expect("an answer");
-        assert_eq!((outcome.code, text(&outcome)), (code, printed));
+        let outcome = safe_to_stop(&args).expect("a response");
+        assert_eq!((outcome.code, text(&outcome)), (code, expected));
     }
 }
 
-fn draining(times: usize) -> Fake {
-    let asked = AtomicUsize::new(0);
-    Fake::start(move |request| match request.target.contains("safe-to-stop") {
+fn draining(refusals: usize) -> FakeServer {
+    let calls = AtomicUsize::new(0);
+    FakeServer::start(move |request| match request.target.contains("safe-to-stop") {
         false => (200, "{}".into()),
-        true if asked.fetch_add(1, Ordering::Relaxed) < times => (409, NO.into()),
-        true => (200, YES.into()),
+        true if calls.fetch_add(1, Ordering::Relaxed) < refusals => (409, UNSAFE.into()),
+        true => (200, SAFE.into()),
     })
 }
 
 #[test]
-fn drain_tells_each_hindrance_once_and_ends_when_it_is_safe() {
+fn drain_reports_each_blocker_once_until_safe() {
     let fake = draining(2);
     let mut progress = Vec::new();
-    let outcome = drain_at(&fake.client(), &args(&["n1"]), &mut progress).expect("drained");
-    assert_eq!(String::from_utf8(progress).expect("text"), "Draining: n1\n   it is the leader [is-leader]\n");
+    let outcome = drain_via(&fake.client(), &args(&["n1"]), &mut progress).expect("drained");
+    assert_eq!(
+        String::from_utf8(progress).expect("valid UTF-8"),
+        "Draining: n1\n   it is the leader [is-leader]\n"
+    );
     assert_eq!(
         (outcome.code, text(&outcome)),
         (0, "Drained: n1 may be stopped; failure tolerance will be 1\n")
@@ -116,17 +119,17 @@ fn drain_tells_each_hindrance_once_and_ends_when_it_is_safe() {
 }
 
 #[test]
-fn a_drain_that_takes_too_long_says_what_is_in_the_way() {
+fn drain_timeout_names_the_blocker() {
     let fake = draining(usize::MAX);
     let args = args(&["n1", "--timeout", "0s"]);
-    let error = drain_at(&fake.client(), &args, &mut Vec::new()).expect_err("too long").to_string();
+    let error = drain_via(&fake.client(), &args, &mut Vec::new()).expect_err("timeout").to_string();
     assert!(error.contains("it is the leader [is-leader]") && error.contains("uncordon n1"), "{error}");
 }
 
 #[test]
-fn bad_durations_are_refused_before_anything_is_sent() {
+fn invalid_durations_are_usage_errors() {
     for line in [&["--for", "30"][..], &["--for=-5m"], &["--in", "soon"], &["--end", "--for", "5m"]] {
-        let parsed = Line::<MaintenanceArgs>::try_parse_from([&["verb"], line].concat());
+        let parsed = TestCli::<MaintenanceArgs>::try_parse_from([&["verb"], line].concat());
         assert_eq!(parsed.expect_err("refused").exit_code(), 2, "{line:?}");
     }
 }

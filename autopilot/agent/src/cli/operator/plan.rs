@@ -7,19 +7,23 @@ use autopilot::plan::{ApplyReport, DryRunPlan};
 use autopilot_operator::api::autopilot::Explained;
 
 use crate::cli::client::{Client, Method, Request};
-use crate::cli::outcome::{Format, Outcome, VerbError};
-use crate::cli::render::{clean, json};
+use crate::cli::outcome::{CommandError, Format, Outcome};
+use crate::cli::render::{json, sanitize};
 
-pub(super) fn explain(client: &Client, server: Option<&str>, format: Format) -> Result<Outcome, VerbError> {
+pub(super) fn explain(
+    client: &Client,
+    server: Option<&str>,
+    format: Format,
+) -> Result<Outcome, CommandError> {
     let request = Request::new(Method::Get, "/operator/autopilot/explain").parameter("server", server);
-    let body = client.expect(&request)?;
+    let body = client.fetch(&request)?;
     if format == Format::Json {
         return Ok(Outcome::text(json(&body)));
     }
-    let explained: Vec<Explained> = client.read(&request, &body)?;
+    let explained: Vec<Explained> = client.decode(&request, &body)?;
     let mut text = String::new();
     for server in explained {
-        text.push_str(&format!("{} ({})\n", clean(&server.id), clean(&server.name)));
+        text.push_str(&format!("{} ({})\n", sanitize(&server.id), sanitize(&server.name)));
         // A policy's reason has two codes.
         let mut facts: Vec<(String, String)> = Vec::new();
         for fact in server.facts {
@@ -29,33 +33,33 @@ pub(super) fn explain(client: &Client, server: Option<&str>, format: Format) -> 
             }
         }
         for (fact, codes) in facts {
-            text.push_str(&format!("   {} [{}]\n", clean(&fact), clean(&codes)));
+            text.push_str(&format!("   {} [{}]\n", sanitize(&fact), sanitize(&codes)));
         }
     }
     Ok(Outcome::text(text))
 }
 
-pub(super) fn plan(client: &Client, format: Format) -> Result<Outcome, VerbError> {
+pub(super) fn plan(client: &Client, format: Format) -> Result<Outcome, CommandError> {
     let request = Request::new(Method::Get, "/operator/autopilot/plan");
-    let body = client.expect(&request)?;
+    let body = client.fetch(&request)?;
     if format == Format::Json {
         return Ok(Outcome::text(json(&body)));
     }
-    let proposal: DryRunPlan = client.read(&request, &body)?;
-    Ok(Outcome::text(lines(&proposal.to_string())))
+    let plan: DryRunPlan = client.decode(&request, &body)?;
+    Ok(Outcome::text(lines(&plan.to_string())))
 }
 
 /// Replaces control characters but keeps line breaks.
 pub(super) fn lines(text: &str) -> String {
-    text.lines().map(|line| clean(line) + "\n").collect()
+    text.lines().map(|line| sanitize(line) + "\n").collect()
 }
 
-pub(super) fn apply(client: &Client, file: &Path, by: &str, format: Format) -> Result<Outcome, VerbError> {
+pub(super) fn apply(client: &Client, file: &Path, by: &str, format: Format) -> Result<Outcome, CommandError> {
     let request = Request::new(Method::Put, "/operator/autopilot/plan")
         .parameter("by", Some(by).filter(|by| !by.is_empty()))
         .body(read(file)?);
-    let body = client.expect(&request)?;
-    let report: ApplyReport = client.read(&request, &body)?;
+    let body = client.fetch(&request)?;
+    let report: ApplyReport = client.decode(&request, &body)?;
     let code = if report.stopped.is_some() { 2 } else { 0 };
     if format == Format::Json {
         return Ok(Outcome::text(json(&body)).with_code(code));
@@ -71,16 +75,16 @@ pub(super) fn apply(client: &Client, file: &Path, by: &str, format: Format) -> R
     Ok(Outcome::text(lines(&text)).with_code(code))
 }
 
-fn read(file: &Path) -> Result<Vec<u8>, VerbError> {
+fn read(file: &Path) -> Result<Vec<u8>, CommandError> {
     let what = || file.display().to_string();
     if file == Path::new("-") {
         let mut bytes = Vec::new();
         let read = io::stdin().lock().read_to_end(&mut bytes);
-        return read.map(|_| bytes).map_err(|error| VerbError::Input { what: what(), error });
+        return read.map(|_| bytes).map_err(|error| CommandError::Input { what: what(), error });
     }
     autopilot_operator::typed::read_text(file)
         .map(String::into_bytes)
-        .map_err(|error| VerbError::Input { what: what(), error })
+        .map_err(|error| CommandError::Input { what: what(), error })
 }
 
 #[cfg(test)]

@@ -9,17 +9,17 @@ use clap::{Args, Subcommand};
 
 use super::recover::{self, RecoverArgs};
 use super::verify;
-use crate::cli::args::AskArgs;
+use crate::cli::args::CommonArgs;
 use crate::cli::client::{Client, Method, Request};
-use crate::cli::members::alone;
-use crate::cli::outcome::{Format, Outcome, VerbError};
+use crate::cli::members::single_server_note;
+use crate::cli::outcome::{CommandError, Format, Outcome};
 use crate::cli::render::{Cell, Palette, Style, Table, json};
 
 /// `operator raft`.
 #[derive(Debug, Clone, Subcommand)]
-pub(crate) enum RaftVerb {
+pub(crate) enum RaftCommand {
     /// List the Raft peers and their replication progress
-    ListPeers(AskArgs),
+    ListPeers(CommonArgs),
     /// Remove a Raft peer, for example one that has failed permanently
     RemovePeer {
         #[command(flatten)]
@@ -31,7 +31,7 @@ pub(crate) enum RaftVerb {
         #[arg(long, value_name = "NAME", default_value = "operator")]
         by: String,
         #[command(flatten)]
-        ask: AskArgs,
+        common: CommonArgs,
     },
     /// Transfer leadership to another voter
     TransferLeader {
@@ -39,10 +39,10 @@ pub(crate) enum RaftVerb {
         #[arg(long)]
         id: Option<String>,
         #[command(flatten)]
-        ask: AskArgs,
+        common: CommonArgs,
     },
     /// Compare the states of all servers now; exit with 2 unless they all agree
-    Verify(AskArgs),
+    Verify(CommonArgs),
     /// Recover from a permanent loss of quorum, using the most complete log of the survivors
     Recover(RecoverArgs),
 }
@@ -60,25 +60,27 @@ pub(crate) struct PeerArgs {
 }
 
 /// Runs a subcommand.
-pub(crate) fn run(verb: &RaftVerb, palette: Palette) -> Result<Outcome, VerbError> {
-    match verb {
-        RaftVerb::ListPeers(ask) => list(&ask.client()?, ask.format(), palette),
-        RaftVerb::RemovePeer { peer, force, by, ask } => {
-            remove(&ask.client()?, peer, *force, by, ask.format())
+pub(crate) fn run(command: &RaftCommand, palette: Palette) -> Result<Outcome, CommandError> {
+    match command {
+        RaftCommand::ListPeers(common) => list(&common.client()?, common.format(), palette),
+        RaftCommand::RemovePeer { peer, force, by, common } => {
+            remove(&common.client()?, peer, *force, by, common.format())
         }
-        RaftVerb::Verify(ask) => verify::run(ask, palette),
-        RaftVerb::Recover(args) => recover::run(args, palette),
-        RaftVerb::TransferLeader { id, ask } => transfer(&ask.client()?, id.as_deref(), ask.format()),
+        RaftCommand::Verify(common) => verify::run(common, palette),
+        RaftCommand::Recover(args) => recover::run(args, palette),
+        RaftCommand::TransferLeader { id, common } => {
+            transfer(&common.client()?, id.as_deref(), common.format())
+        }
     }
 }
 
-fn list(client: &Client, format: Format, palette: Palette) -> Result<Outcome, VerbError> {
+fn list(client: &Client, format: Format, palette: Palette) -> Result<Outcome, CommandError> {
     let request = Request::new(Method::Get, "/operator/raft/configuration");
-    let body = client.expect(&request)?;
+    let body = client.fetch(&request)?;
     if format == Format::Json {
         return Ok(Outcome::text(json(&body)));
     }
-    let configuration: RaftConfiguration = client.read(&request, &body)?;
+    let configuration: RaftConfiguration = client.decode(&request, &body)?;
     let indexes = if configuration.servers.iter().all(|server| server.last_index.is_some()) {
         BTreeMap::new()
     } else {
@@ -86,17 +88,17 @@ fn list(client: &Client, format: Format, palette: Palette) -> Result<Outcome, Ve
     };
     let members = Request::new(Method::Get, "/agent/members");
     let note = match configuration.servers.len() {
-        1 => client.json::<Vec<Member>>(&members).ok().and_then(|members| alone(&members)),
-        _ => silent(&configuration.servers),
+        1 => client.json::<Vec<Member>>(&members).ok().and_then(|members| single_server_note(&members)),
+        _ => unresponsive_note(&configuration.servers),
     };
     Ok(Outcome::text(table(&configuration.servers, &indexes).text(palette)).with_note(note))
 }
 
 /// Lists the peers that do not respond to the leader, with the last error.
-fn silent(servers: &[RaftServer]) -> Option<String> {
+fn unresponsive_note(servers: &[RaftServer]) -> Option<String> {
     let line = |server: &RaftServer| {
-        let why = server.last_failure.as_ref()?;
-        Some(format!("{} ({}) does not respond to the leader: {why}", server.node, server.id))
+        let reason = server.last_failure.as_ref()?;
+        Some(format!("{} ({}) does not respond to the leader: {reason}", server.node, server.id))
     };
     let lines: Vec<String> = servers.iter().filter_map(line).collect();
     (!lines.is_empty()).then(|| lines.join("\n"))
@@ -106,8 +108,8 @@ fn silent(servers: &[RaftServer]) -> Option<String> {
 /// empty map without a leader, so that the peers are still listed.
 fn indexes_from_health(client: &Client) -> BTreeMap<String, u64> {
     let request = Request::new(Method::Get, "/operator/autopilot/health");
-    let answer = client.send(&request).ok().filter(|answer| matches!(answer.status, 200 | 429));
-    let health: Option<Health> = answer.and_then(|answer| client.read(&request, &answer.body).ok());
+    let response = client.send(&request).ok().filter(|response| matches!(response.status, 200 | 429));
+    let health: Option<Health> = response.and_then(|response| client.decode(&request, &response.body).ok());
     health
         .into_iter()
         .flat_map(|health| health.servers)
@@ -122,10 +124,10 @@ fn table(servers: &[RaftServer], indexes: &BTreeMap<String, u64>) -> Table {
         ["Node", "ID", "Address", "State", "Voter", "RaftProtocol", "Commit Index", "Trails Leader By"];
     let mut table = Table::new(&header);
     for server in servers {
-        let own = index(server);
-        let trails = match (server.leader, leader_index, own) {
+        let peer_index = index(server);
+        let trails = match (server.leader, leader_index, peer_index) {
             (true, ..) => "_".to_owned(),
-            (false, Some(leader), Some(own)) => trails(leader, own),
+            (false, Some(leader), Some(peer_index)) => trails(leader, peer_index),
             _ => "unknown".to_owned(),
         };
         table.row([
@@ -135,7 +137,7 @@ fn table(servers: &[RaftServer], indexes: &BTreeMap<String, u64>) -> Table {
             if server.leader { Cell::styled("leader", Style::Strong) } else { "follower".into() },
             server.voter.to_string().into(),
             (&server.protocol_version).into(),
-            own.map_or_else(|| "unknown".to_owned(), |own| own.to_string()).into(),
+            peer_index.map_or_else(|| "unknown".to_owned(), |peer_index| peer_index.to_string()).into(),
             trails.into(),
         ]);
     }
@@ -143,8 +145,8 @@ fn table(servers: &[RaftServer], indexes: &BTreeMap<String, u64>) -> Table {
 }
 
 /// A follower sampled after the leader can be ahead of it; that is not trailing.
-fn trails(leader: u64, own: u64) -> String {
-    match leader.saturating_sub(own) {
+fn trails(leader: u64, peer_index: u64) -> String {
+    match leader.saturating_sub(peer_index) {
         few @ (0 | 1) => format!("{few} commit"),
         many => format!("{many} commits"),
     }
@@ -156,47 +158,48 @@ fn remove(
     force: bool,
     by: &str,
     format: Format,
-) -> Result<Outcome, VerbError> {
+) -> Result<Outcome, CommandError> {
     // An invalid address is passed on for the server to reject.
-    let completed =
+    let normalize =
         |text: &String| Address::parse(text, RAFT_PORT).map_or(text.clone(), |a| a.with_port(RAFT_PORT));
-    let peer = PeerArgs { id: peer.id.clone(), address: peer.address.as_ref().map(completed) };
+    let peer = PeerArgs { id: peer.id.clone(), address: peer.address.as_ref().map(normalize) };
     let request = Request::new(Method::Delete, "/operator/raft/peer")
         .parameter("id", peer.id.as_ref())
         .parameter("address", peer.address.as_ref())
         .parameter("by", Some(by))
         .flag("force", force);
-    let body = client.expect(&request)?;
+    let body = client.fetch(&request)?;
     let line = match (&peer.id, &peer.address) {
         (Some(id), _) => format!("Removed peer with id {id:?}"),
         (None, address) => format!("Removed peer with address {:?}", address.as_deref().unwrap_or_default()),
     };
-    Ok(Outcome::answer(format, &body, line))
+    Ok(Outcome::from_response(format, &body, line))
 }
 
-fn transfer(client: &Client, id: Option<&str>, format: Format) -> Result<Outcome, VerbError> {
+fn transfer(client: &Client, id: Option<&str>, format: Format) -> Result<Outcome, CommandError> {
     let request = Request::new(Method::Post, "/operator/raft/transfer-leader").parameter("id", id);
-    let body = client.expect(&request)?;
-    Ok(Outcome::answer(format, &body, "Success"))
+    let body = client.fetch(&request)?;
+    Ok(Outcome::from_response(format, &body, "Success"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::fake::Fake;
+    use crate::cli::fake::FakeServer;
 
     const CONFIGURATION: &str = r#"{"Index":9,"Servers":[
         {"ID":"id-1","Node":"n1","Address":"127.0.0.1:8300","Leader":false,"ProtocolVersion":"3","Voter":true,"LastIndex":1168},
         {"ID":"id-2","Node":"n2","Address":"127.0.0.2:8300","Leader":true,"ProtocolVersion":"3","Voter":true,"LastIndex":1167},
         {"ID":"id-3","Node":"(unknown)","Address":"127.0.0.3:8300","Leader":false,"ProtocolVersion":"unknown","Voter":false,"LastIndex":1100}]}"#;
 
-    fn listed(fake: &Fake, format: Format) -> String {
-        String::from_utf8(list(&fake.client(), format, Palette::PLAIN).expect("an answer").out).expect("text")
+    fn listed(fake: &FakeServer, format: Format) -> String {
+        String::from_utf8(list(&fake.client(), format, Palette::PLAIN).expect("a response").out)
+            .expect("valid UTF-8")
     }
 
     #[test]
     fn list_peers_has_consuls_columns_and_clamps() {
-        let fake = Fake::start(|_| (200, CONFIGURATION.into()));
+        let fake = FakeServer::start(|_| (200, CONFIGURATION.into()));
         assert_eq!(
             listed(&fake, Format::Pretty),
             "\
@@ -210,17 +213,17 @@ n2         id-2  127.0.0.2:8300  leader    true   3             1167          _
     }
 
     #[test]
-    fn who_does_not_answer_is_noted_with_the_reason() {
-        let why = r#""LastIndex":0,"LastFailure":"cannot reach 127.0.0.3:8300: connection refused""#;
-        let fake = Fake::start(move |_| (200, CONFIGURATION.replace(r#""LastIndex":1100"#, why)));
-        let outcome = list(&fake.client(), Format::Pretty, Palette::PLAIN).expect("an answer");
+    fn unresponsive_peer_is_noted_with_reason() {
+        let failure = r#""LastIndex":0,"LastFailure":"cannot reach 127.0.0.3:8300: connection refused""#;
+        let fake = FakeServer::start(move |_| (200, CONFIGURATION.replace(r#""LastIndex":1100"#, failure)));
+        let outcome = list(&fake.client(), Format::Pretty, Palette::PLAIN).expect("a response");
         let note = "(unknown) (id-3) does not respond to the leader: cannot reach 127.0.0.3:8300: connection refused";
-        assert_eq!(outcome.complaint.as_deref(), Some(note));
+        assert_eq!(outcome.stderr.as_deref(), Some(note));
     }
 
     #[test]
-    fn indexes_come_from_the_health_report_where_needed() {
-        let fake = Fake::start(|request| match request.target.as_str() {
+    fn indexes_fall_back_to_health_report() {
+        let fake = FakeServer::start(|request| match request.target.as_str() {
             "/v1/operator/raft/configuration" => (200, CONFIGURATION.replace(r#","LastIndex":1168"#, "")),
             _ => (429, r#"{"Healthy":false,"Servers":[{"ID":"id-1","LastIndex":1165}]}"#.into()),
         });
@@ -228,13 +231,13 @@ n2         id-2  127.0.0.2:8300  leader    true   3             1167          _
     }
 
     #[test]
-    fn without_a_health_report_members_are_still_listed() {
-        let fake = Fake::start(|request| match request.target.as_str() {
+    fn peers_are_listed_without_health_report() {
+        let fake = FakeServer::start(|request| match request.target.as_str() {
             "/v1/operator/raft/configuration?stale" => (200, CONFIGURATION.replace("LastIndex", "Other")),
             _ => (500, "No cluster leader".into()),
         });
-        let outcome = list(&fake.client().stale(true), Format::Pretty, Palette::PLAIN).expect("an answer");
-        let text = String::from_utf8(outcome.out).expect("text");
+        let outcome = list(&fake.client().stale(true), Format::Pretty, Palette::PLAIN).expect("a response");
+        let text = String::from_utf8(outcome.out).expect("valid UTF-8");
         assert!(
             text.contains(
                 "n1         id-1  127.0.0.1:8300  follower  true   3             unknown       unknown\n"
@@ -244,16 +247,16 @@ n2         id-2  127.0.0.2:8300  leader    true   3             1167          _
     }
 
     #[test]
-    fn json_is_the_servers_answer() {
-        let fake = Fake::start(|_| (200, CONFIGURATION.into()));
+    fn json_output_is_the_server_response() {
+        let fake = FakeServer::start(|_| (200, CONFIGURATION.into()));
         let text = listed(&fake, Format::Json);
-        let value: serde_json::Value = serde_json::from_str(&text).expect("JSON");
-        assert_eq!(value, serde_json::from_str::<serde_json::Value>(CONFIGURATION).expect("JSON"));
+        let value: serde_json::Value = serde_json::from_str(&text).expect("valid JSON");
+        assert_eq!(value, serde_json::from_str::<serde_json::Value>(CONFIGURATION).expect("valid JSON"));
     }
 
     #[test]
     fn remove_peer_and_transfer_leader_send_the_id() {
-        let fake = Fake::start(|request| match request.method.as_str() {
+        let fake = FakeServer::start(|request| match request.method.as_str() {
             "POST" => (200, r#"{"Success":true}"#.into()),
             _ => (200, String::new()),
         });
@@ -261,14 +264,20 @@ n2         id-2  127.0.0.2:8300  leader    true   3             1167          _
         let by_id = PeerArgs { id: Some("a b".into()), address: None };
         let by_address = PeerArgs { id: None, address: Some("h".into()) };
         let (pretty, json) = (Format::Pretty, Format::Json);
-        let removed = remove(&client, &by_id, false, "night", pretty).expect("done");
+        let removed = remove(&client, &by_id, false, "night", pretty).expect("the request succeeds");
         assert_eq!(removed, Outcome::line("Removed peer with id \"a b\""));
-        let removed = remove(&client, &by_address, false, "night", pretty).expect("done");
+        let removed = remove(&client, &by_address, false, "night", pretty).expect("the request succeeds");
         assert_eq!(removed, Outcome::line("Removed peer with address \"h:8300\""));
-        assert_eq!(remove(&client, &by_id, false, "night", json).expect("done"), Outcome::line("true"));
-        assert_eq!(transfer(&client, Some("id-3"), pretty).expect("done"), Outcome::line("Success"));
-        let moved = transfer(&client, None, json).expect("done");
-        assert_eq!(moved, Outcome::text("{\n    \"Success\": true\n}\n"));
+        assert_eq!(
+            remove(&client, &by_id, false, "night", json).expect("the request succeeds"),
+            Outcome::line("true")
+        );
+        assert_eq!(
+            transfer(&client, Some("id-3"), pretty).expect("the request succeeds"),
+            Outcome::line("Success")
+        );
+        let transferred = transfer(&client, None, json).expect("the request succeeds");
+        assert_eq!(transferred, Outcome::text("{\n    \"Success\": true\n}\n"));
         assert_eq!(
             fake.requests(),
             [

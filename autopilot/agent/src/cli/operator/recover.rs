@@ -5,9 +5,9 @@ use std::io::{self, Write};
 use autopilot_operator::api::repair::RecoveryPlan;
 use clap::Args;
 
-use crate::cli::args::AskArgs;
+use crate::cli::args::CommonArgs;
 use crate::cli::client::{Method, Request};
-use crate::cli::outcome::{Format, Outcome, VerbError};
+use crate::cli::outcome::{CommandError, Format, Outcome};
 use crate::cli::render::{Palette, Table, json};
 
 #[derive(Debug, Clone, Args)]
@@ -25,17 +25,17 @@ pub(crate) struct RecoverArgs {
     #[arg(long, value_name = "NAME", default_value = "operator")]
     by: String,
     #[command(flatten)]
-    ask: AskArgs,
+    common: CommonArgs,
 }
 
-pub(super) fn run(args: &RecoverArgs, palette: Palette) -> Result<Outcome, VerbError> {
-    let (client, format) = (args.ask.client()?, args.ask.format());
+pub(super) fn run(args: &RecoverArgs, palette: Palette) -> Result<Outcome, CommandError> {
+    let (client, format) = (args.common.client()?, args.common.format());
     let request = |method| {
         let request = Request::new(method, "/operator/raft/recover");
         args.lost.iter().fold(request, |request, server| request.parameter("lost", Some(server)))
     };
-    let body = client.expect(&request(Method::Get))?;
-    let plan: RecoveryPlan = client.read(&request(Method::Get), &body)?;
+    let body = client.fetch(&request(Method::Get))?;
+    let plan: RecoveryPlan = client.decode(&request(Method::Get), &body)?;
     let text = describe(&plan, palette);
     if args.dry_run {
         return Ok(Outcome::text(if format == Format::Json { json(&body) } else { text }));
@@ -43,13 +43,13 @@ pub(super) fn run(args: &RecoverArgs, palette: Palette) -> Result<Outcome, VerbE
     // Standard output holds only the result.
     let _ = writeln!(io::stderr(), "{text}");
     if !args.yes && !is_confirmed() {
-        return Err(VerbError::Stopped(
+        return Err(CommandError::Stopped(
             "the recovery was not confirmed, and nothing was changed; type yes, or pass --yes".to_owned(),
         ));
     }
     let body = client
-        .expect(&request(Method::Post).parameter("plan", Some(&plan.id)).parameter("by", Some(&args.by)))?;
-    Ok(Outcome::answer(
+        .fetch(&request(Method::Post).parameter("plan", Some(&plan.id)).parameter("by", Some(&args.by)))?;
+    Ok(Outcome::from_response(
         format,
         &body,
         "Recovered the cluster; it accepts writes. Add servers to restore its failure tolerance.",
@@ -58,8 +58,8 @@ pub(super) fn run(args: &RecoverArgs, palette: Palette) -> Result<Outcome, VerbE
 
 fn is_confirmed() -> bool {
     let _ = write!(io::stderr(), "Type yes to recover: ");
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer).is_ok() && answer.trim() == "yes"
+    let mut input = String::new();
+    io::stdin().read_line(&mut input).is_ok() && input.trim() == "yes"
 }
 
 fn describe(plan: &RecoveryPlan, palette: Palette) -> String {

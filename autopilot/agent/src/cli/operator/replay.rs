@@ -20,10 +20,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::configuration::{json_object, overlay};
-use crate::cli::args::AskArgs;
+use crate::cli::args::CommonArgs;
 use crate::cli::client::{Client, Method, Request, RequestError};
-use crate::cli::outcome::{Format, Outcome, VerbError};
-use crate::cli::render::{clean, json};
+use crate::cli::outcome::{CommandError, Format, Outcome};
+use crate::cli::render::{json, sanitize};
 
 /// The rounds to replay and the settings to override. Omitted settings keep their recorded values.
 #[derive(Debug, Clone, Args)]
@@ -57,30 +57,31 @@ pub(crate) struct ReplayArgs {
     #[arg(long, value_enum)]
     promoter: Option<PromoterKind>,
     #[command(flatten)]
-    ask: AskArgs,
+    common: CommonArgs,
 }
 
 impl ReplayArgs {
     /// Splits the overrides into those for [`Config`] and those for [`Rules`].
     fn changes(&self) -> (Map<String, Value>, Map<String, Value>) {
-        let known = serde_json::to_value(Rules::default()).expect("plain numbers and texts are always JSON");
-        let given = self.json.clone().unwrap_or_default().into_iter();
-        let (rules, config): (Map<_, _>, Map<_, _>) = given.partition(|(name, _)| known.get(name).is_some());
+        let rule_keys = serde_json::to_value(Rules::default()).expect("rules serialize to JSON");
+        let values = self.json.clone().unwrap_or_default().into_iter();
+        let (rules, config): (Map<_, _>, Map<_, _>) =
+            values.partition(|(name, _)| rule_keys.get(name).is_some());
         let mut changes = snake_case(config);
-        let given = [
+        let values = [
             ("cleanup_dead_servers", self.cleanup_dead_servers.map(Value::from)),
             ("last_contact_threshold", self.last_contact_threshold.clone().map(Value::from)),
             ("max_trailing_logs", self.max_trailing_logs.map(Value::from)),
             ("min_quorum", self.min_quorum.map(Value::from)),
             ("server_stabilization_time", self.server_stabilization_time.clone().map(Value::from)),
         ];
-        changes.extend(given.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))));
+        changes.extend(values.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))));
         (changes, rules)
     }
 }
 
 /// The configuration and policy for the replay. Both rarely change between rounds, so the last of each is cached.
-struct Under {
+struct ReplaySettings {
     /// The changes, under the names of [`Config`] and of [`Rules`].
     changes: (Map<String, Value>, Map<String, Value>),
     promoter: Option<PromoterKind>,
@@ -88,31 +89,32 @@ struct Under {
     policy: Option<(Rules, ByRules)>,
 }
 
-impl Under {
+impl ReplaySettings {
     fn new(args: &ReplayArgs) -> Self {
         Self { changes: args.changes(), promoter: args.promoter, config: None, policy: None }
     }
 
     /// Applies the overrides to a recorded configuration.
-    fn config(&mut self, recorded: &Config) -> Result<Config, VerbError> {
+    fn config(&mut self, recorded: &Config) -> Result<Config, CommandError> {
         if let Some((_, config)) = self.config.as_ref().filter(|(from, _)| from == recorded) {
             return Ok(config.clone());
         }
-        let config: Config = changed(recorded, &self.changes.0)?;
-        config.validate().map_err(wrong)?;
+        let config: Config = with_changes(recorded, &self.changes.0)?;
+        config.validate().map_err(invalid)?;
         self.config = Some((recorded.clone(), config.clone()));
         Ok(config)
     }
 
-    fn policy(&mut self, recorded: Rules) -> Result<&ByRules, VerbError> {
-        let known = self.policy.take().filter(|(from, _)| *from == recorded);
-        let policy = match known {
-            Some(known) => known,
+    fn policy(&mut self, recorded: Rules) -> Result<&ByRules, CommandError> {
+        let cached = self.policy.take().filter(|(from, _)| *from == recorded);
+        let policy = match cached {
+            Some(cached) => cached,
             None => {
-                let alone = self
+                let only_promoter = self
                     .promoter
                     .map(|promoter| Rules::new(AutopilotSettings::default(), Policy::default(), promoter));
-                let rules: Rules = changed(alone.as_ref().unwrap_or(&recorded), &self.changes.1)?;
+                let rules: Rules =
+                    with_changes(only_promoter.as_ref().unwrap_or(&recorded), &self.changes.1)?;
                 (recorded, rules.promoter())
             }
         };
@@ -121,23 +123,23 @@ impl Under {
 }
 
 /// Returns `settings` with `changes` applied.
-fn changed<T: Serialize + DeserializeOwned>(
+fn with_changes<T: Serialize + DeserializeOwned>(
     settings: &T,
     changes: &Map<String, Value>,
-) -> Result<T, VerbError> {
+) -> Result<T, CommandError> {
     let Ok(Value::Object(mut values)) = serde_json::to_value(settings) else {
         unreachable!("settings are an object in JSON")
     };
     overlay(&mut values, changes.clone());
-    serde_path_to_error::deserialize(Value::Object(values)).map_err(wrong)
+    serde_path_to_error::deserialize(Value::Object(values)).map_err(invalid)
 }
 
-fn wrong(error: impl std::error::Error + Send + Sync + 'static) -> VerbError {
+fn invalid(error: impl std::error::Error + Send + Sync + 'static) -> CommandError {
     unreadable("the configuration changes", io::Error::new(ErrorKind::InvalidData, error))
 }
 
-fn unreadable(what: impl Into<String>, error: io::Error) -> VerbError {
-    VerbError::Input { what: what.into(), error }
+fn unreadable(what: impl Into<String>, error: io::Error) -> CommandError {
+    CommandError::Input { what: what.into(), error }
 }
 
 /// Converts HTTP API names such as `MinQuorum` to library names such as `min_quorum`.
@@ -166,7 +168,7 @@ struct Source {
 }
 
 impl Source {
-    fn open(file: &Path) -> Result<Self, VerbError> {
+    fn open(file: &Path) -> Result<Self, CommandError> {
         let name = file.display().to_string();
         let bytes: Box<dyn Read> = match file == Path::new("-") {
             true => Box::new(io::stdin()),
@@ -176,7 +178,7 @@ impl Source {
     }
 
     /// Opens the files, and those in directories in name order: servers name their files by start time.
-    fn open_all(files: &[PathBuf]) -> Result<Vec<Self>, VerbError> {
+    fn open_all(files: &[PathBuf]) -> Result<Vec<Self>, CommandError> {
         let mut all = Vec::new();
         for file in files {
             if !file.is_dir() {
@@ -195,20 +197,20 @@ impl Source {
 
     /// Yields each line with its position. A truncated file, still open or left by a crash, ends at its last complete
     /// line.
-    fn lines(self) -> impl Iterator<Item = Result<(String, String), VerbError>> {
+    fn lines(self) -> impl Iterator<Item = Result<(String, String), CommandError>> {
         let Self { name, bytes } = self;
         let mut reader = BufReader::new(bytes);
-        let zipped = reader.fill_buf().is_ok_and(|start| start.starts_with(&[0x1f, 0x8b]));
-        let reader: Box<dyn Read> = if zipped { Box::new(GzDecoder::new(reader)) } else { Box::new(reader) };
+        let gzipped = reader.fill_buf().is_ok_and(|start| start.starts_with(&[0x1f, 0x8b]));
+        let reader: Box<dyn Read> = if gzipped { Box::new(GzDecoder::new(reader)) } else { Box::new(reader) };
         let lines = BufReader::new(reader).lines().zip(1..);
         let lines = lines.take_while(|(line, _)| {
             !line.as_ref().is_err_and(|error| error.kind() == ErrorKind::UnexpectedEof)
         });
         lines.map(move |(line, number)| {
-            let place = format!("line {number} of {name}");
+            let location = format!("line {number} of {name}");
             match line {
-                Ok(line) => Ok((place, line)),
-                Err(error) => Err(unreadable(place, error)),
+                Ok(line) => Ok((location, line)),
+                Err(error) => Err(unreadable(location, error)),
             }
         })
     }
@@ -226,19 +228,19 @@ struct Stamp {
 }
 
 /// Fetches the rounds since the given time from all servers, with a warning for each server that fails.
-fn ask(client: &Client, since_unix_ms: u64) -> Result<(Vec<Source>, Vec<String>), VerbError> {
+fn fetch_rounds(client: &Client, since_unix_ms: u64) -> Result<(Vec<Source>, Vec<String>), CommandError> {
     let members: Vec<Member> = client.json(&Request::new(Method::Get, "/agent/members"))?;
     let mut found: Vec<(u64, Source)> = Vec::new();
-    let mut silent = Vec::new();
+    let mut warnings = Vec::new();
     for member in &members {
         let Some(address) = member.tags.get("http_addr") else { continue };
         match rounds_of(client, member, address, since_unix_ms) {
             Ok(sources) => found.extend(sources),
-            Err(error) => silent.push(format!("skipped the rounds of {}: {error}", clean(&member.name))),
+            Err(error) => warnings.push(format!("skipped the rounds of {}: {error}", sanitize(&member.name))),
         }
     }
-    found.sort_by_key(|(begun, _)| *begun);
-    Ok((found.into_iter().map(|(_, source)| source).collect(), silent))
+    found.sort_by_key(|(started, _)| *started);
+    Ok((found.into_iter().map(|(_, source)| source).collect(), warnings))
 }
 
 fn rounds_of(
@@ -247,44 +249,44 @@ fn rounds_of(
     address: &str,
     since_unix_ms: u64,
 ) -> Result<Vec<(u64, Source)>, RequestError> {
-    let client = client.elsewhere(address)?;
+    let client = client.with_address(address)?;
     let parts: Vec<RoundsPart> = client.json(&Request::new(Method::Get, "/agent/autopilot/rounds"))?;
-    let wanted = parts.iter().filter(|part| part.written_unix_ms >= since_unix_ms);
-    wanted
+    let recent = parts.iter().filter(|part| part.written_unix_ms >= since_unix_ms);
+    recent
         .map(|part| {
             let path = format!("/agent/autopilot/rounds/{}", part.begun_unix_ms);
-            let bytes = client.expect(&Request::new(Method::Get, path))?;
-            let name = format!("rounds file {} of {}", part.begun_unix_ms, clean(&member.name));
+            let bytes = client.fetch(&Request::new(Method::Get, path))?;
+            let name = format!("rounds file {} of {}", part.begun_unix_ms, sanitize(&member.name));
             Ok((part.begun_unix_ms, Source { name, bytes: Box::new(Cursor::new(bytes)) }))
         })
         .collect()
 }
 
 /// Replays recorded rounds. Exits with 2 if any would have acted differently, and with 1 if there are no rounds.
-pub(super) fn run(args: &ReplayArgs) -> Result<Outcome, VerbError> {
-    let ago = args.since.unwrap_or(Duration::MAX).as_millis();
-    let since = unix_ms().saturating_sub(u64::try_from(ago).unwrap_or(u64::MAX));
-    let (sources, mut complaints) = match args.since {
-        Some(_) => ask(&args.ask.client()?, since)?,
+pub(super) fn run(args: &ReplayArgs) -> Result<Outcome, CommandError> {
+    let period_ms = args.since.unwrap_or(Duration::MAX).as_millis();
+    let since = unix_ms().saturating_sub(u64::try_from(period_ms).unwrap_or(u64::MAX));
+    let (sources, mut warnings) = match args.since {
+        Some(_) => fetch_rounds(&args.common.client()?, since)?,
         None => (Source::open_all(&args.files)?, Vec::new()),
     };
-    let (rounds, dates) = decide(sources, since, args, &mut complaints)?;
-    let differ = || rounds.iter().zip(&dates).filter(|(round, _)| round.differs());
-    let count = differ().count();
-    let mut outcome = if args.ask.format() == Format::Json {
-        let differ: Vec<&ReplayedRound> = differ().map(|(round, _)| round).collect();
-        let body = serde_json::to_vec(&differ).expect("a round holds nothing that JSON cannot");
+    let (rounds, dates) = decide(sources, since, args, &mut warnings)?;
+    let differing = || rounds.iter().zip(&dates).filter(|(round, _)| round.differs());
+    let count = differing().count();
+    let mut outcome = if args.common.format() == Format::Json {
+        let differing: Vec<&ReplayedRound> = differing().map(|(round, _)| round).collect();
+        let body = serde_json::to_vec(&differing).expect("rounds serialize to JSON");
         Outcome::text(json(&body))
     } else {
-        let begin = rounds.first().map_or(Time::ZERO, |first| first.at);
-        let mut text: String = differ().map(|(round, date)| difference(round, *date, begin)).collect();
+        let start = rounds.first().map_or(Time::ZERO, |first| first.at);
+        let mut text: String = differing().map(|(round, date)| difference(round, *date, start)).collect();
         let _ = writeln!(text, "{} rounds, {count} would have acted differently", rounds.len());
         Outcome::text(super::plan::lines(&text))
     };
     if rounds.is_empty() {
-        complaints.push("no rounds to replay; increase --since, or pass the servers' round files".to_owned());
+        warnings.push("no rounds to replay; increase --since, or pass the servers' round files".to_owned());
     }
-    outcome.complaint = Some(complaints.join("\n")).filter(|complaint| !complaint.is_empty());
+    outcome.stderr = Some(warnings.join("\n")).filter(|stderr| !stderr.is_empty());
     Ok(outcome.with_code(match (rounds.len(), count) {
         (0, _) => 1,
         (_, 0) => 0,
@@ -292,7 +294,7 @@ pub(super) fn run(args: &ReplayArgs) -> Result<Outcome, VerbError> {
     }))
 }
 
-const OWN_PROMOTER: &str =
+const CUSTOM_PROMOTER_WARNING: &str =
     "the application's own promoter decided these rounds, but the replay uses the built-in policies";
 
 /// Replays line by line to limit memory use. Also returns each round's timestamp, if known.
@@ -300,40 +302,40 @@ fn decide(
     sources: Vec<Source>,
     since_unix_ms: u64,
     args: &ReplayArgs,
-    complaints: &mut Vec<String>,
-) -> Result<(Vec<ReplayedRound>, Vec<Option<u64>>), VerbError> {
-    let mut under = Under::new(args);
+    warnings: &mut Vec<String>,
+) -> Result<(Vec<ReplayedRound>, Vec<Option<u64>>), CommandError> {
+    let mut settings = ReplaySettings::new(args);
     let mut replay = Replay::default();
     let (mut rounds, mut dates) = (Vec::new(), Vec::new());
     for line in sources.into_iter().flat_map(Source::lines) {
-        let (place, line) = line?;
+        let (location, line) = line?;
         if line.trim().is_empty() {
             continue;
         }
-        let wrong = |error: serde_json::Error| unreadable(place.clone(), error.into());
-        let Stamp { unix_ms, rules } = serde_json::from_str(&line).map_err(wrong)?;
+        let invalid = |error: serde_json::Error| unreadable(location.clone(), error.into());
+        let Stamp { unix_ms, rules } = serde_json::from_str(&line).map_err(invalid)?;
         if unix_ms.is_some_and(|at| at < since_unix_ms) {
             continue;
         }
-        if !rules.policy.promoter.is_empty() && !complaints.iter().any(|it| it == OWN_PROMOTER) {
-            complaints.push(OWN_PROMOTER.to_owned());
+        if !rules.policy.promoter.is_empty() && !warnings.iter().any(|it| it == CUSTOM_PROMOTER_WARNING) {
+            warnings.push(CUSTOM_PROMOTER_WARNING.to_owned());
         }
-        let record: Record = serde_json::from_str(&line).map_err(wrong)?;
-        let config = record.inputs.config.as_ref().map(|config| under.config(config)).transpose()?;
-        let config = |_: &Config| config.expect("asked for only where one was recorded");
-        rounds.push(replay.decide(&record, config, under.policy(rules)?));
+        let record: Record = serde_json::from_str(&line).map_err(invalid)?;
+        let config = record.inputs.config.as_ref().map(|config| settings.config(config)).transpose()?;
+        let config = |_: &Config| config.expect("only called for a round with a recorded configuration");
+        rounds.push(replay.decide(&record, config, settings.policy(rules)?));
         dates.push(unix_ms);
     }
     Ok((rounds, dates))
 }
 
 /// A round without a timestamp is shown with its offset from the first round.
-fn difference(round: &ReplayedRound, unix_ms: Option<u64>, begin: Time) -> String {
+fn difference(round: &ReplayedRound, unix_ms: Option<u64>, start: Time) -> String {
     let step = |planned: &Option<autopilot::plan::PlannedStep>| {
         planned.as_ref().map_or_else(|| String::from("nothing"), |planned| planned.step.to_string())
     };
     let at = unix_ms.and_then(date_of_unix_ms);
-    let at = at.unwrap_or_else(|| duration::short(round.at.since(begin)));
+    let at = at.unwrap_or_else(|| duration::short(round.at.since(start)));
     let mut text = format!("{at}: recorded: {}; replayed: {}\n", step(&round.then), step(&round.replayed));
     for decision in &round.decisions {
         let _ = writeln!(text, "   {decision}");

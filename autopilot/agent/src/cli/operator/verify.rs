@@ -2,20 +2,20 @@
 
 use autopilot_operator::api::repair::Verification;
 
-use crate::cli::args::AskArgs;
+use crate::cli::args::CommonArgs;
 use crate::cli::client::{Method, Request};
-use crate::cli::outcome::{Format, Outcome, VerbError};
+use crate::cli::outcome::{CommandError, Format, Outcome};
 use crate::cli::render::{Palette, Table, json};
 
-pub(super) fn run(ask: &AskArgs, palette: Palette) -> Result<Outcome, VerbError> {
-    let client = ask.client()?;
+pub(super) fn run(common: &CommonArgs, palette: Palette) -> Result<Outcome, CommandError> {
+    let client = common.client()?;
     // The report must arrive in time even if a server hangs.
-    let wait = format!("{}ms", (ask.timeout() / 2).as_millis());
+    let wait = format!("{}ms", (common.timeout() / 2).as_millis());
     let request = Request::new(Method::Post, "/operator/raft/verify").parameter("wait", Some(wait));
-    let body = client.expect(&request)?;
-    let verification: Verification = client.read(&request, &body)?;
+    let body = client.fetch(&request)?;
+    let verification: Verification = client.decode(&request, &body)?;
     let code = if verification.result.code == "agree" { 0 } else { 2 };
-    if ask.format() == Format::Json {
+    if common.format() == Format::Json {
         return Ok(Outcome::text(json(&body)).with_code(code));
     }
     let mut table = Table::new(&["Node", "Build", "Digest"]);

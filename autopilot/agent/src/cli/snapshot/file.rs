@@ -7,28 +7,28 @@ use autopilot_node::Application;
 use autopilot_node::backup::Meta;
 use autopilot_node::backup::unpack;
 
-use super::watched::{Moved, Moving};
-use crate::cli::outcome::VerbError;
-use crate::kv::archived::{Contents, Share, count};
+use super::watched::{ByteCounter, CountingReader};
+use crate::cli::outcome::CommandError;
+use crate::kv::archived::{Contents, Usage, count};
 
-pub(super) fn open(path: &Path) -> Result<File, VerbError> {
-    File::open(path).map_err(|error| VerbError::Input { what: path.display().to_string(), error })
+pub(super) fn open(path: &Path) -> Result<File, CommandError> {
+    File::open(path).map_err(|error| CommandError::Input { what: path.display().to_string(), error })
 }
 
 /// Reads and verifies a whole snapshot.
 pub(super) fn read(
     path: &Path,
     file: File,
-    moved: &Moved,
+    transferred: &ByteCounter,
     group: impl Fn(&str) -> Option<String>,
-) -> Result<(Meta, Contents), VerbError> {
-    let read = unpack(Moving::new(file, moved), |meta, state| {
+) -> Result<(Meta, Contents), CommandError> {
+    let result = unpack(CountingReader::new(file, transferred), |meta, state| {
         if meta.application() == Application::AGENT {
             return count(state, group);
         }
         // Only the owning application can decode its state. The checksums are still verified.
-        let kinds = [("ApplicationState", Share { count: 1, bytes: meta.size })].into();
+        let kinds = [("ApplicationState", Usage { count: 1, bytes: meta.size })].into();
         Ok(Contents { kinds, ..Contents::default() })
     });
-    read.map_err(|error| VerbError::Snapshot { file: path.display().to_string(), error })
+    result.map_err(|error| CommandError::Snapshot { file: path.display().to_string(), error })
 }

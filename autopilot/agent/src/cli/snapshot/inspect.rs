@@ -13,9 +13,9 @@ use serde_json::json;
 use super::file::{open, read};
 use super::watched::{size, watched};
 use crate::cli::args::FormatArgs;
-use crate::cli::outcome::{Format, Outcome, VerbError};
+use crate::cli::outcome::{CommandError, Format, Outcome};
 use crate::cli::render::{self, Palette, Table};
-use crate::kv::archived::{Contents, Share};
+use crate::kv::archived::{Contents, Usage};
 
 /// Arguments of `snapshot inspect`.
 #[derive(Debug, Clone, Args)]
@@ -36,16 +36,17 @@ pub(crate) struct InspectArgs {
     format: FormatArgs,
 }
 
-pub(super) fn run(args: &InspectArgs) -> Result<Outcome, VerbError> {
+pub(super) fn run(args: &InspectArgs) -> Result<Outcome, CommandError> {
     let file = open(&args.file)?;
-    let wanted = args.clone();
+    let options = args.clone();
     // Local reads have no timeout.
     let inspected = watched(
         "reading",
         |_| Duration::MAX,
-        move |moved| {
-            read(&wanted.file, file, moved, |key| {
-                (wanted.kvdetails && key.starts_with(&wanted.kvfilter)).then(|| prefix(key, wanted.kvdepth))
+        move |transferred| {
+            read(&options.file, file, transferred, |key| {
+                (options.kvdetails && key.starts_with(&options.kvfilter))
+                    .then(|| prefix(key, options.kvdepth))
             })
         },
     );
@@ -61,11 +62,11 @@ fn prefix(key: &str, depth: usize) -> String {
 }
 
 /// Sorts by size, largest first, and returns the total too.
-fn sorted<N: AsRef<str>>(shares: impl IntoIterator<Item = (N, Share)>) -> (Vec<(N, Share)>, u64) {
-    let mut shares: Vec<_> = shares.into_iter().collect();
-    shares.sort_by_key(|(_, share)| Reverse(share.bytes));
-    let total = shares.iter().map(|(_, share)| share.bytes).sum();
-    (shares, total)
+fn sorted<N: AsRef<str>>(usages: impl IntoIterator<Item = (N, Usage)>) -> (Vec<(N, Usage)>, u64) {
+    let mut usages: Vec<_> = usages.into_iter().collect();
+    usages.sort_by_key(|(_, usage)| Reverse(usage.bytes));
+    let total = usages.iter().map(|(_, usage)| usage.bytes).sum();
+    (usages, total)
 }
 
 fn pretty(meta: &Meta, contents: &Contents, details: bool) -> String {
@@ -77,26 +78,27 @@ fn pretty(meta: &Meta, contents: &Contents, details: bool) -> String {
         ("Term", &meta.term.to_string()),
         ("Version", &meta.version.to_string()),
     ] {
-        writeln!(out, "{name:<13}{}", render::clean(value)).expect("memory does not fail");
+        writeln!(out, "{name:<13}{}", render::sanitize(value)).expect("writing to memory cannot fail");
     }
     if meta.application() != Application::AGENT {
-        writeln!(out, "Application  {}", render::clean(meta.application())).expect("memory does not fail");
+        writeln!(out, "Application  {}", render::sanitize(meta.application()))
+            .expect("writing to memory cannot fail");
     }
     out.push('\n');
-    out += &table("Type", sorted(contents.kinds.iter().map(|(kind, share)| (*kind, *share))));
+    out += &table("Type", sorted(contents.kinds.iter().map(|(kind, usage)| (*kind, *usage))));
     if details {
         out.push('\n');
-        out += &table("Key Name", sorted(contents.keys.iter().map(|(key, share)| (key, *share))));
+        out += &table("Key Name", sorted(contents.keys.iter().map(|(key, usage)| (key, *usage))));
     }
     out
 }
 
-fn table<N: AsRef<str>>(what: &'static str, (shares, total): (Vec<(N, Share)>, u64)) -> String {
+fn table<N: AsRef<str>>(what: &'static str, (usages, total): (Vec<(N, Usage)>, u64)) -> String {
     let mut table = Table::new(&[what, "Count", "Size"]);
     let line = || ["----".into(), "----".into(), "----".into()];
     table.row(line());
-    for (name, share) in shares {
-        table.row([name.into(), share.count.to_string().into(), size(share.bytes).into()]);
+    for (name, usage) in usages {
+        table.row([name.into(), usage.count.to_string().into(), size(usage.bytes).into()]);
     }
     table.row(line());
     table.row(["Total".into(), "".into(), size(total).into()]);
@@ -104,12 +106,12 @@ fn table<N: AsRef<str>>(what: &'static str, (shares, total): (Vec<(N, Share)>, u
 }
 
 fn as_json(meta: &Meta, contents: &Contents) -> String {
-    fn list<N: AsRef<str>>(shares: &[(N, Share)]) -> Vec<serde_json::Value> {
-        let one = |(name, share): &(N, Share)| json!({"Name": name.as_ref(), "Sum": share.bytes, "Count": share.count});
-        shares.iter().map(one).collect()
+    fn list<N: AsRef<str>>(usages: &[(N, Usage)]) -> Vec<serde_json::Value> {
+        let row = |(name, usage): &(N, Usage)| json!({"Name": name.as_ref(), "Sum": usage.bytes, "Count": usage.count});
+        usages.iter().map(row).collect()
     }
-    let (kinds, total) = sorted(contents.kinds.iter().map(|(kind, share)| (*kind, *share)));
-    let (keys, total_keys) = sorted(contents.keys.iter().map(|(key, share)| (key, *share)));
+    let (kinds, total) = sorted(contents.kinds.iter().map(|(kind, usage)| (*kind, *usage)));
+    let (keys, total_keys) = sorted(contents.keys.iter().map(|(key, usage)| (key, *usage)));
     let Meta { id, size, index, term, version, .. } = meta;
     let body = json!({
         "Meta": {"ID": id, "Size": size, "Index": index, "Term": term, "Version": version},

@@ -8,11 +8,11 @@ mod watched;
 
 use clap::Subcommand;
 
-use super::outcome::{Outcome, VerbError};
+use super::outcome::{CommandError, Outcome};
 
 /// `snapshot`.
 #[derive(Debug, Clone, Subcommand)]
-pub(crate) enum SnapshotVerb {
+pub(crate) enum SnapshotCommand {
     /// Save a snapshot of the cluster state to a file and verify it
     Save(save::SaveArgs),
     /// Replace the cluster's keys and autopilot configuration with those of a snapshot
@@ -22,11 +22,11 @@ pub(crate) enum SnapshotVerb {
 }
 
 /// Runs a `snapshot` subcommand.
-pub(crate) fn run(verb: &SnapshotVerb) -> Result<Outcome, VerbError> {
-    match verb {
-        SnapshotVerb::Save(args) => save::run(args),
-        SnapshotVerb::Restore(args) => restore::run(args),
-        SnapshotVerb::Inspect(args) => inspect::run(args),
+pub(crate) fn run(command: &SnapshotCommand) -> Result<Outcome, CommandError> {
+    match command {
+        SnapshotCommand::Save(args) => save::run(args),
+        SnapshotCommand::Restore(args) => restore::run(args),
+        SnapshotCommand::Inspect(args) => inspect::run(args),
     }
 }
 

@@ -7,13 +7,13 @@ use std::time::Duration;
 use clap::Args;
 
 use super::file::{open, read};
-use super::watched::{Moved, Moving, watched};
+use super::watched::{ByteCounter, CountingReader, watched};
 use crate::cli::args::ClientArgs;
 use crate::cli::client::{Client, Method, Request};
-use crate::cli::outcome::{Outcome, VerbError};
+use crate::cli::outcome::{CommandError, Outcome};
 
 /// Minimum time to wait for the restore after the upload.
-const RESTORED_WITHIN: Duration = Duration::from_secs(600);
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Arguments of `snapshot restore`.
 #[derive(Debug, Clone, Args)]
@@ -25,29 +25,32 @@ pub(crate) struct RestoreArgs {
     client: ClientArgs,
 }
 
-pub(super) fn run(args: &RestoreArgs) -> Result<Outcome, VerbError> {
+pub(super) fn run(args: &RestoreArgs) -> Result<Outcome, CommandError> {
     let client = args.client.client()?;
     let timeout = args.client.timeout();
     let file = args.file.clone();
     let size = open(&file)?.metadata().map_or(0, |meta| meta.len());
-    let given_up = client.silent(timeout);
+    let timed_out = client.timed_out(timeout);
     // The file is read twice: once to verify it and once to send it.
-    let patience = move |moved| if moved < 2 * size { timeout } else { timeout.max(RESTORED_WITHIN) };
-    let restored = watched("restoring", patience, move |moved| restore(&client, &file, moved));
-    restored.unwrap_or(Err(given_up.into()))?;
+    let stall_timeout =
+        move |transferred| if transferred < 2 * size { timeout } else { timeout.max(RESTORE_TIMEOUT) };
+    let restored =
+        watched("restoring", stall_timeout, move |transferred| restore(&client, &file, transferred));
+    restored.unwrap_or(Err(timed_out.into()))?;
     Ok(Outcome::line("Restored snapshot"))
 }
 
 /// Verifies the file, then uploads it.
-pub(super) fn restore(client: &Client, path: &Path, moved: &Moved) -> Result<(), VerbError> {
-    let failed = |error| VerbError::Input { what: path.display().to_string(), error };
+pub(super) fn restore(client: &Client, path: &Path, transferred: &ByteCounter) -> Result<(), CommandError> {
+    let failed = |error| CommandError::Input { what: path.display().to_string(), error };
     let mut file = open(path)?;
-    read(path, file.try_clone().map_err(failed)?, moved, |_| None)?;
+    read(path, file.try_clone().map_err(failed)?, transferred, |_| None)?;
     file.rewind().map_err(failed)?;
     let size = file.metadata().map_err(failed)?.len();
     let request = Request::new(Method::Put, "/snapshot");
-    let mut answer = client.stream(&request, Some((size, Box::new(Moving::new(file, moved)))))?;
+    let mut response =
+        client.stream(&request, Some((size, Box::new(CountingReader::new(file, transferred)))))?;
     // The response body is empty.
-    let _ = io::copy(&mut answer, &mut io::sink());
+    let _ = io::copy(&mut response, &mut io::sink());
     Ok(())
 }

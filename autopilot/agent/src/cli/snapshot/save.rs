@@ -11,10 +11,10 @@ use clap::{Args, ValueEnum};
 use serde_json::Value;
 
 use super::file::{open, read};
-use super::watched::{Moved, Moving, watched};
+use super::watched::{ByteCounter, CountingReader, watched};
 use crate::cli::args::ClientArgs;
 use crate::cli::client::{Client, Method, Request};
-use crate::cli::outcome::{Outcome, VerbError};
+use crate::cli::outcome::{CommandError, Outcome};
 
 /// Arguments of `snapshot save`.
 #[derive(Debug, Clone, Args)]
@@ -42,13 +42,13 @@ enum Part {
     Status,
 }
 
-pub(super) fn run(args: &SaveArgs) -> Result<Outcome, VerbError> {
+pub(super) fn run(args: &SaveArgs) -> Result<Outcome, CommandError> {
     let client = args.client.client()?;
-    let file = named(&client, &args.file, &args.append_filename)?;
-    let silent = args.client.timeout();
-    let given_up = client.silent(silent);
-    let saved = watched("saving", |_| silent, move |moved| save(&client, &file, moved));
-    let meta = saved.unwrap_or(Err(given_up.into()))?;
+    let file = with_suffixes(&client, &args.file, &args.append_filename)?;
+    let timeout = args.client.timeout();
+    let timed_out = client.timed_out(timeout);
+    let saved = watched("saving", |_| timeout, move |transferred| save(&client, &file, transferred));
+    let meta = saved.unwrap_or(Err(timed_out.into()))?;
     let index = meta.index;
     Ok(Outcome::line(match meta.is_decoded() || meta.application() == Application::AGENT {
         true => format!("Saved and verified snapshot to index {index}"),
@@ -59,18 +59,18 @@ pub(super) fn run(args: &SaveArgs) -> Result<Outcome, VerbError> {
 }
 
 /// Appends the requested fields to the file name, in Consul's order.
-fn named(client: &Client, file: &Path, parts: &[Part]) -> Result<PathBuf, VerbError> {
+fn with_suffixes(client: &Client, file: &Path, parts: &[Part]) -> Result<PathBuf, CommandError> {
     if parts.is_empty() {
         return Ok(file.to_owned());
     }
-    let this: Value = client.json(&Request::new(Method::Get, "/agent/self"))?;
+    let agent: Value = client.json(&Request::new(Method::Get, "/agent/self"))?;
     let mut name = file.file_stem().unwrap_or_default().to_owned();
     for part in Part::value_variants().iter().filter(|part| parts.contains(part)) {
         let text = match part {
-            Part::Version => this["Config"]["Version"].as_str(),
-            Part::Dc => this["Config"]["Datacenter"].as_str(),
-            Part::Node => this["Config"]["NodeName"].as_str(),
-            Part::Status if this["Stats"]["consul"]["leader"] == "true" => Some("leader"),
+            Part::Version => agent["Config"]["Version"].as_str(),
+            Part::Dc => agent["Config"]["Datacenter"].as_str(),
+            Part::Node => agent["Config"]["NodeName"].as_str(),
+            Part::Status if agent["Stats"]["consul"]["leader"] == "true" => Some("leader"),
             Part::Status => Some("follower"),
         };
         name.push("-");
@@ -85,14 +85,14 @@ fn named(client: &Client, file: &Path, parts: &[Part]) -> Result<PathBuf, VerbEr
 }
 
 /// Returns the snapshot's metadata.
-pub(super) fn save(client: &Client, file: &Path, moved: &Moved) -> Result<Meta, VerbError> {
+pub(super) fn save(client: &Client, file: &Path, transferred: &ByteCounter) -> Result<Meta, CommandError> {
     let unverified = Unverified::new(file)?;
-    let failed = |error| VerbError::Output { what: unverified.path.display().to_string(), error };
+    let failed = |error| CommandError::Output { what: unverified.path.display().to_string(), error };
     let request = Request::new(Method::Get, "/snapshot").flag("stale", client.is_stale());
-    let mut answer = Moving::new(client.stream(&request, None)?, moved);
+    let mut response = CountingReader::new(client.stream(&request, None)?, transferred);
     let mut out = &unverified.file;
-    io::copy(&mut answer, &mut out).and_then(|_| out.sync_all()).map_err(failed)?;
-    let (meta, _) = read(&unverified.path, open(&unverified.path)?, moved, |_| None)?;
+    io::copy(&mut response, &mut out).and_then(|_| out.sync_all()).map_err(failed)?;
+    let (meta, _) = read(&unverified.path, open(&unverified.path)?, transferred, |_| None)?;
     unverified.rename(file)?;
     Ok(meta)
 }
@@ -104,9 +104,9 @@ struct Unverified {
 }
 
 impl Unverified {
-    fn new(file: &Path) -> Result<Self, VerbError> {
-        let failed = |path: &Path, error| VerbError::Output { what: path.display().to_string(), error };
-        if file.metadata().is_ok_and(|there| !there.is_file()) {
+    fn new(file: &Path) -> Result<Self, CommandError> {
+        let failed = |path: &Path, error| CommandError::Output { what: path.display().to_string(), error };
+        if file.metadata().is_ok_and(|existing| !existing.is_file()) {
             return Err(failed(file, io::Error::other("it exists and is not a regular file")));
         }
         // Concurrent saves to the same name use separate temporary files; the last rename wins.
@@ -117,11 +117,11 @@ impl Unverified {
         Ok(Self { file: opened.map_err(|error| failed(&path, error))?, path })
     }
 
-    fn rename(&self, file: &Path) -> Result<(), VerbError> {
-        let folder = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    fn rename(&self, file: &Path) -> Result<(), CommandError> {
+        let dir = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
         std::fs::rename(&self.path, file)
-            .and_then(|()| File::open(folder)?.sync_all())
-            .map_err(|error| VerbError::Output { what: file.display().to_string(), error })
+            .and_then(|()| File::open(dir)?.sync_all())
+            .map_err(|error| CommandError::Output { what: file.display().to_string(), error })
     }
 }
 

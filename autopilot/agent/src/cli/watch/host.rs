@@ -71,12 +71,12 @@ impl Host for WatchHost {
     }
 
     fn read_only(&self, autopilot: &Autopilot) -> Option<String> {
-        let duty = self.latest.lock().0.as_ref().map(|report| report.duty.clone());
-        (!autopilot.is_reconciliation_enabled()).then(|| match duty {
+        let mode = self.latest.lock().0.as_ref().map(|report| report.duty.clone());
+        (!autopilot.is_reconciliation_enabled()).then(|| match mode {
             Some(WatcherMode::Watching) => {
                 "this watcher runs without --act, and writes nothing to etcd".to_owned()
             }
-            Some(WatcherMode::Waiting(why)) => format!("this watcher is not the active one: {why}"),
+            Some(WatcherMode::Waiting(reason)) => format!("this watcher is not the active one: {reason}"),
             _ => "this watcher is not the active one".to_owned(),
         })
     }

@@ -21,25 +21,25 @@ use clap::Subcommand;
 use self::host::WatchHost;
 use crate::dev::interrupt::Interrupt;
 use args::EtcdArgs;
-use picture::Picture;
+use picture::PollReport;
 use screen::Screen;
 
 /// Polls to try before startup fails. The first one connects and authenticates, so it may time out.
-const FIRST_LOOKS: usize = 3;
+const STARTUP_POLLS: usize = 3;
 /// How often `--once` checks whether a lagging member has advanced.
 const PROGRESS_POLL: Duration = Duration::from_millis(250);
 
 /// `watch`.
 #[derive(Debug, Subcommand)]
-pub(crate) enum WatchVerb {
+pub(crate) enum WatchCommand {
     /// Show the health of an etcd cluster and autopilot's planned changes; apply them with --act
     Etcd(Box<EtcdArgs>),
 }
 
 /// Watches until a signal arrives, and returns the exit code.
-pub(crate) fn run(WatchVerb::Etcd(args): &WatchVerb) -> ExitCode {
+pub(crate) fn run(WatchCommand::Etcd(args): &WatchCommand) -> ExitCode {
     watch(args).unwrap_or_else(|error| {
-        let _ = writeln!(std::io::stderr(), "Error: {}", super::render::clean(&format!("{error:#}")));
+        let _ = writeln!(std::io::stderr(), "Error: {}", super::render::sanitize(&format!("{error:#}")));
         ExitCode::FAILURE
     })
 }
@@ -56,35 +56,35 @@ fn watch(args: &EtcdArgs) -> anyhow::Result<ExitCode> {
     let host = WatchHost::new(watcher.runs(), config);
     let api = runtime.block_on(serve::start(args, &host))?;
     let interrupt = Interrupt::listen()?;
-    let mut look = runtime.block_on(watcher.poll());
-    for _ in 1..FIRST_LOOKS {
-        look = look.or_else(|_| runtime.block_on(watcher.poll()));
+    let mut poll = runtime.block_on(watcher.poll());
+    for _ in 1..STARTUP_POLLS {
+        poll = poll.or_else(|_| runtime.block_on(watcher.poll()));
     }
     if args.once {
-        look = look.and_then(|first| runtime.block_on(await_progress(&mut watcher, first, stall_wait)));
+        poll = poll.and_then(|first| runtime.block_on(await_progress(&mut watcher, first, stall_wait)));
     }
     let mut screen = Screen::new(args.format.format, args.once);
-    let ended = look.map(|first| {
-        let mut look = Ok(first);
+    let exit_code = poll.map(|first| {
+        let mut poll = Ok(first);
         loop {
             let events = watcher.events();
-            let mut picture = Picture::new(&look, &events);
-            picture.state.notes.extend(reload(args, &watcher, api.as_ref()));
-            host.update(look.ok(), picture.state.notes.clone());
+            let mut report = PollReport::new(&poll, &events);
+            report.state.notes.extend(reload(args, &watcher, api.as_ref()));
+            host.update(poll.ok(), report.state.notes.clone());
             // With `--act`, keep running after standard output is closed.
-            let unread = screen.show(&picture).is_err() && !args.act;
-            if args.once && !picture.state.healthy {
+            let output_closed = screen.show(&report).is_err() && !args.act;
+            if args.once && !report.state.healthy {
                 return ExitCode::from(2);
             }
-            if args.once || unread || interrupt.wait(pause) {
+            if args.once || output_closed || interrupt.wait(pause) {
                 return ExitCode::SUCCESS;
             }
-            look = runtime.block_on(watcher.poll());
+            poll = runtime.block_on(watcher.poll());
         }
     });
     runtime.block_on(watcher.stop());
     runtime.shutdown_timeout(Duration::ZERO);
-    Ok(ended?)
+    Ok(exit_code?)
 }
 
 /// Reads the zones, tokens and certificates again, and returns a note for each file that is rejected.
@@ -107,7 +107,8 @@ async fn await_progress(
     let (first, deadline) = (report.state.clone(), tokio::time::Instant::now() + limit);
     let stuck = |server: &ServerState| {
         let index = server.stats.last_index;
-        index < first.last.index && first.server(&server.id).is_some_and(|was| was.stats.last_index == index)
+        index < first.last.index
+            && first.server(&server.id).is_some_and(|earlier| earlier.stats.last_index == index)
     };
     while report.state.healthy
         && report.state.servers.values().any(stuck)

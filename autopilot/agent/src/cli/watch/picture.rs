@@ -8,18 +8,18 @@ use autopilot_operator::api::autopilot::{AutopilotState, ServerState};
 use autopilot_operator::duration::{GoDuration, short};
 use serde::Serialize;
 
-use crate::cli::render::{Cell, Palette, Style, Table, clean, cut};
+use crate::cli::render::{Cell, Palette, Style, Table, sanitize, truncate};
 use crate::dev::view::quorum_at_risk;
 
 /// The agent's autopilot state, with additional keys.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub(super) struct Picture {
+pub(super) struct PollReport {
     duty: Reason,
     #[serde(flatten)]
     pub(super) state: AutopilotState,
     steps: Vec<Step>,
-    pub(super) events: Vec<Happened>,
+    pub(super) events: Vec<EventRecord>,
 }
 
 #[derive(Serialize)]
@@ -33,24 +33,24 @@ struct Step {
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub(super) struct Happened {
+pub(super) struct EventRecord {
     pub(super) kind: String,
     pub(super) server: String,
     pub(super) reason: Reason,
 }
 
-impl Picture {
-    pub(super) fn new(look: &Result<Report, ClusterError>, events: &[Event]) -> Self {
+impl PollReport {
+    pub(super) fn new(poll: &Result<Report, ClusterError>, events: &[Event]) -> Self {
         // Refusals are already listed as decisions. The health in a watcher's ledger is usually stale, by design.
         let events = events.iter().filter(|event| {
             !matches!(event.what, EventKind::Refused | EventKind::LedgerTaken | EventKind::LedgerRefused)
         });
-        let events = events.map(|Event { what, server, reason, .. }| Happened {
+        let events = events.map(|Event { what, server, reason, .. }| EventRecord {
             kind: what.to_string(),
             server: server.to_string(),
             reason: Reason::new(reason.code(), reason),
         });
-        let report = match look {
+        let report = match poll {
             Ok(report) => report,
             Err(error) => {
                 let state = AutopilotState::new(&State::default(), &Plan::default(), autopilot::Time::ZERO);
@@ -68,7 +68,7 @@ impl Picture {
         let duty = match &report.duty {
             WatcherMode::Watching => Reason::new("watching", &"nothing is changed without --act"),
             WatcherMode::Acting => Reason::new("acting", &"this watcher holds the lock"),
-            WatcherMode::Waiting(why) => Reason::new("waiting", why),
+            WatcherMode::Waiting(reason) => Reason::new("waiting", reason),
         };
         let steps = report.proposal.iter().flat_map(|proposal| &proposal.steps).map(|step| Step {
             action: step.planned.step.action().to_string(),
@@ -80,7 +80,7 @@ impl Picture {
     }
 
     /// A summary without counters and timers. Non-terminal output is printed only when this changes.
-    pub(super) fn gist(&self) -> Vec<String> {
+    pub(super) fn summary(&self) -> Vec<String> {
         let servers = self.state.servers.values().map(|it| format!("{} {} {}", it.id, it.status, it.healthy));
         let steps = self.steps.iter().map(|step| format!("{} {}", step.action, step.server));
         let notes = self.state.notes.iter().chain([&self.duty]).map(|note| {
@@ -129,7 +129,7 @@ impl Picture {
             ]);
         }
         let mut head = vec![format!("etcd: {severity}, failure tolerance {failure_tolerance}")];
-        head.extend(quorum_at_risk(&self.state).map(|line| cut(&line, width)));
+        head.extend(quorum_at_risk(&self.state).map(|line| truncate(&line, width)));
         [head, vec![String::new()], table.lines(palette, width), vec![String::new()]].concat()
     }
 
@@ -145,9 +145,11 @@ impl Picture {
             } else if let Some(reason) = server.blocked_by.as_ref().filter(|_| !is_planned(&server.id)) {
                 lines.push(format!("{name} does not vote: {}", reason.text));
             }
-            let kept = self.state.decisions.iter().find(|it| it.server == server.id && it.action == "remove");
+            let removal =
+                self.state.decisions.iter().find(|it| it.server == server.id && it.action == "remove");
             lines.extend(
-                kept.filter(|_| !is_planned(&server.id))
+                removal
+                    .filter(|_| !is_planned(&server.id))
                     .map(|it| format!("{name} is not removed: {}", it.reason.text)),
             );
         }
@@ -158,6 +160,6 @@ impl Picture {
             lines.push(format!("{will} {action} {} {when}: {}", self.name(server), reason.text));
         }
         lines.extend(self.state.notes.iter().map(|note| format!("note: {}", note.text)));
-        lines.iter().map(|line| clean(line)).collect()
+        lines.iter().map(|line| sanitize(line)).collect()
     }
 }

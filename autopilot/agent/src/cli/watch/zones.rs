@@ -45,15 +45,15 @@ fn entries(line: &str) -> Vec<&str> {
 /// Refuses what may be a remark or a typing error: two spellings of one zone would overstate the zone tolerance.
 fn add(zones: &mut BTreeMap<String, String>, entry: &str) -> Result<(), String> {
     let (member, zone) = pair(entry)?;
-    for (written, name) in entry.splitn(2, '=').zip([&member, &zone]) {
-        let is_quoted = written.trim() != name;
-        let is_usual = |c: char| {
+    for (raw, name) in entry.splitn(2, '=').zip([&member, &zone]) {
+        let is_quoted = raw.trim() != name;
+        let is_allowed = |c: char| {
             c.is_alphanumeric()
                 || "-_./:@+".contains(c)
                 || (is_quoted && c.is_ascii_graphic())
                 || (is_quoted && c == ' ')
         };
-        if let Some(c) = name.chars().find(|c| !is_usual(*c)) {
+        if let Some(c) = name.chars().find(|c| !is_allowed(*c)) {
             return Err(format!("{name:?} contains {c:?}; begin a remark with #, or put the name in quotes"));
         }
     }
@@ -94,7 +94,7 @@ mod tests {
     use super::parse;
 
     #[test]
-    fn remarks_commas_and_line_endings_are_not_names() {
+    fn parser_handles_comments_commas_and_line_endings() {
         for text in [
             "# zones\r\nn1 = \"east\" # rack 4\r\n\r\nn2=west",
             "n1=east ; Ann's rack, row 4\nn2=west // new",
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn doubtful_entries_are_refused_with_their_line() {
+    fn ambiguous_entries_are_rejected_with_line_number() {
         for (second, problem) in [
             ("n2", "not MEMBER=ZONE"),
             ("n2=east (rack 4)", "begin a remark with #"),

@@ -1,32 +1,32 @@
 //! The failover scenario: a cluster loses its leader and recovers.
 
-use super::phase::{Bound, Phase, PhaseError, Story};
-use super::steps::no_answer;
-use crate::dev::observe::{about_removal, members};
-use crate::dev::view::Voice;
+use super::phase::{Phase, PhaseError, PhaseTimeout, Scenario};
+use super::steps::no_response;
+use crate::dev::observe::{members, removal_explanation};
+use crate::dev::view::Origin;
 
 pub(super) const PHASES: &[Phase] = &[
-    ("three servers form a cluster", 30, |story, bound| story.form(bound, &[None; 3])),
-    ("two more join and are promoted", 40, |story, bound| story.join(bound, &[None; 2])),
-    ("keys are written through every server", 30, Story::write_keys),
+    ("three servers form a cluster", 30, |scenario, timeout| scenario.form(timeout, &[None; 3])),
+    ("two more join and are promoted", 40, |scenario, timeout| scenario.join(timeout, &[None; 2])),
+    ("keys are written through every server", 30, Scenario::write_keys),
     ("the leader is killed and a new one is elected", 20, kill_leader),
-    ("autopilot removes the dead server", 40, dead_is_removed),
-    ("a replacement joins and is promoted", 40, |story, bound| story.join(bound, &[None])),
-    ("every key is read from every server", 30, Story::read_keys),
-    ("all servers shut down cleanly", 20, Story::stop),
+    ("autopilot removes the dead server", 40, wait_for_removal),
+    ("a replacement joins and is promoted", 40, |scenario, timeout| scenario.join(timeout, &[None])),
+    ("every key is read from every server", 30, Scenario::read_keys),
+    ("all servers shut down cleanly", 20, Scenario::stop),
 ];
 
-fn kill_leader(story: &mut Story, bound: Bound) -> Result<String, PhaseError> {
-    let leader = story.leader(bound)?;
-    story.take_over(bound, &[leader])
+fn kill_leader(scenario: &mut Scenario, timeout: PhaseTimeout) -> Result<String, PhaseError> {
+    let leader = scenario.leader(timeout)?;
+    scenario.fail_over(timeout, &[leader])
 }
 
-fn dead_is_removed(story: &mut Story, bound: Bound) -> Result<String, PhaseError> {
-    let (dead, gone) = story.session.killed().pop().expect("the phase before killed a server");
-    explain_removal(story, bound, &dead)?;
-    story.until(bound, |session, seen| {
+fn wait_for_removal(scenario: &mut Scenario, timeout: PhaseTimeout) -> Result<String, PhaseError> {
+    let (dead, killed_at) = scenario.session.killed().pop().expect("the previous phase killed a server");
+    explain_removal(scenario, timeout, &dead)?;
+    scenario.wait_for(timeout, |session, observation| {
         let name = session.name(&dead);
-        let Some(state) = &seen.state else { return Err(no_answer(seen)) };
+        let Some(state) = &observation.state else { return Err(no_response(observation)) };
         if state.servers.contains_key(&dead) {
             return Err(format!("{name} is still a member"));
         }
@@ -39,25 +39,33 @@ fn dead_is_removed(story: &mut Story, bound: Bound) -> Result<String, PhaseError
         }
         Ok(())
     })?;
-    Ok(format!("{} removed {:.2}s after the kill", story.session.name(&dead), gone.elapsed().as_secs_f64()))
+    Ok(format!(
+        "{} removed {:.2}s after the kill",
+        scenario.session.name(&dead),
+        killed_at.elapsed().as_secs_f64()
+    ))
 }
 
 /// Waits until autopilot explains why the dead server is not removed yet, or has removed it, and logs the explanation.
-fn explain_removal(story: &mut Story, bound: Bound, dead: &str) -> Result<(), PhaseError> {
-    let mut said = None;
-    story.until(bound, |session, seen| {
-        let Some(state) = &seen.state else { return Err(no_answer(seen)) };
+fn explain_removal(scenario: &mut Scenario, timeout: PhaseTimeout, dead: &str) -> Result<(), PhaseError> {
+    let mut explanation = None;
+    scenario.wait_for(timeout, |session, observation| {
+        let Some(state) = &observation.state else { return Err(no_response(observation)) };
         if !state.servers.contains_key(dead) {
             return Ok(());
         }
         let leader = session.running().find(|process| process.id == state.leader);
         let leader = leader.ok_or_else(|| "no leader".to_owned())?;
-        said = about_removal(&leader.addresses.http, dead).map_err(|error| error.to_string())?;
-        if said.is_some() { Ok(()) } else { Err("autopilot has not detected the dead server".to_owned()) }
+        explanation = removal_explanation(&leader.addresses.http, dead).map_err(|error| error.to_string())?;
+        if explanation.is_some() {
+            Ok(())
+        } else {
+            Err("autopilot has not detected the dead server".to_owned())
+        }
     })?;
-    if let Some(text) = said {
-        let name = story.session.name(dead);
-        story.session.screen.note(Voice::Dev, format!("why is {name} not removed yet? {text}"));
+    if let Some(text) = explanation {
+        let name = scenario.session.name(dead);
+        scenario.session.screen.note(Origin::Dev, format!("why is {name} not removed yet? {text}"));
     }
     Ok(())
 }

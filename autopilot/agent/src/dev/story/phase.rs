@@ -6,7 +6,7 @@ use crate::dev::keys::{Acknowledged, Consistency};
 use crate::dev::process::StartError;
 use crate::dev::report::{PhaseReport, Report};
 use crate::dev::session::{Interrupted, Session};
-use crate::dev::view::Voice;
+use crate::dev::view::Origin;
 
 /// Why a phase failed. The first failure aborts the scenario.
 #[derive(Debug, thiserror::Error)]
@@ -18,16 +18,16 @@ pub(super) enum PhaseError {
     #[error(transparent)]
     Interrupted(#[from] Interrupted),
     /// The phase timed out.
-    #[error("timed out after {bound:?}: {waiting_for}")]
-    NotInTime {
+    #[error("timed out after {timeout:?}: {waiting_for}")]
+    TimedOut {
         /// The timeout of the phase.
-        bound: Duration,
+        timeout: Duration,
         /// The unmet condition at the last poll.
         waiting_for: String,
     },
     /// A server exited unexpectedly.
     #[error("{0}")]
-    Died(String),
+    UnexpectedExit(String),
     /// Servers were promoted without an observed stabilization period.
     #[error("these servers were promoted without an observed stabilization period: {0}")]
     NoProbation(String),
@@ -54,49 +54,49 @@ pub(super) enum PhaseError {
 
 /// The timeout of one phase.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Bound {
+pub(super) struct PhaseTimeout {
     limit: Duration,
     pub(super) deadline: Instant,
 }
 
-impl Bound {
+impl PhaseTimeout {
     /// Fails with the unmet condition once the deadline has passed.
     pub(super) fn check(self, waiting_for: impl FnOnce() -> String) -> Result<(), PhaseError> {
         if Instant::now() < self.deadline {
             return Ok(());
         }
-        Err(PhaseError::NotInTime { bound: self.limit, waiting_for: waiting_for() })
+        Err(PhaseError::TimedOut { timeout: self.limit, waiting_for: waiting_for() })
     }
 }
 
 /// A phase: its name, its timeout in seconds, and a function that returns a summary.
-pub(super) type Phase = (&'static str, u64, fn(&mut Story, Bound) -> Result<String, PhaseError>);
+pub(super) type Phase = (&'static str, u64, fn(&mut Scenario, PhaseTimeout) -> Result<String, PhaseError>);
 
 /// State shared between phases.
-pub(super) struct Story {
+pub(super) struct Scenario {
     pub(super) session: Session,
     pub(super) keys: Acknowledged,
     /// The phase that failed.
     pub(super) failed: Option<String>,
 }
 
-impl Story {
+impl Scenario {
     pub(super) fn new(session: Session) -> Self {
         Self { session, keys: Acknowledged::new(), failed: None }
     }
 
     /// Runs the phases until one fails.
-    pub(super) fn tell(&mut self, phases: &[Phase], report: &mut Report) -> Result<(), PhaseError> {
+    pub(super) fn run(&mut self, phases: &[Phase], report: &mut Report) -> Result<(), PhaseError> {
         for (number, &(name, seconds, body)) in phases.iter().enumerate() {
             let limit = Duration::from_secs(seconds);
-            let begun = Instant::now();
-            self.session.screen.note(Voice::Dev, format!("== {}. {name}", number + 1));
-            let result = body(self, Bound { limit, deadline: begun + limit });
+            let started = Instant::now();
+            self.session.screen.note(Origin::Dev, format!("== {}. {name}", number + 1));
+            let result = body(self, PhaseTimeout { limit, deadline: started + limit });
             report.phases.push(PhaseReport {
                 name,
-                took: begun.elapsed(),
-                bound: limit,
-                seen: result.as_ref().map_or_else(ToString::to_string, Clone::clone),
+                elapsed: started.elapsed(),
+                timeout: limit,
+                summary: result.as_ref().map_or_else(ToString::to_string, Clone::clone),
                 ok: result.is_ok(),
             });
             if result.is_err() {

@@ -2,88 +2,90 @@
 //!
 //! All servers run the same binary, so the version is a metadata tag that autopilot is configured to read.
 
-use super::phase::{Bound, Phase, PhaseError, Story};
-use super::steps::{all_voters, no_answer};
+use super::phase::{Phase, PhaseError, PhaseTimeout, Scenario};
+use super::steps::{all_voters, no_response};
 use crate::dev::observe::Observation;
-use crate::dev::view::{Label, Voice};
+use crate::dev::view::{Label, Origin};
 
 const OLD: Option<Label> = Some(Label::Version("1.3.0"));
 const NEW: Option<Label> = Some(Label::Version("1.4.0"));
 const NEXT: Option<Label> = Some(Label::Version("1.5.0"));
 
 pub(super) const PHASES: &[Phase] = &[
-    ("three servers on 1.3.0 form a cluster", 30, |story, bound| story.form(bound, &[OLD; 3])),
-    ("keys are written through every server", 30, Story::write_keys),
+    ("three servers on 1.3.0 form a cluster", 30, |scenario, timeout| scenario.form(timeout, &[OLD; 3])),
+    ("keys are written through every server", 30, Scenario::write_keys),
     ("three on 1.4.0 join, are promoted and take leadership", 60, migrate),
     ("the old servers leave", 60, leave),
     ("rolling restart to 1.5.0, in autopilot's order", 60, restart),
-    ("every key is read from every server", 30, Story::read_keys),
-    ("all servers shut down cleanly", 20, Story::stop),
+    ("every key is read from every server", 30, Scenario::read_keys),
+    ("all servers shut down cleanly", 20, Scenario::stop),
 ];
 
-fn migrate(story: &mut Story, bound: Bound) -> Result<String, PhaseError> {
-    story.command(bound, &["operator", "autopilot", "set-config", "--upgrade-version-tag", "version"])?;
-    let old = story.session.facts().remove(0).id;
-    story.while_writing("migration", &[], |story, writer| {
-        let new = [NEW; 3].map(|label| story.session.start(label));
+fn migrate(scenario: &mut Scenario, timeout: PhaseTimeout) -> Result<String, PhaseError> {
+    scenario
+        .command(timeout, &["operator", "autopilot", "set-config", "--upgrade-version-tag", "version"])?;
+    let old = scenario.session.server_infos().remove(0).id;
+    scenario.while_writing("migration", &[], |scenario, writer| {
+        let new = [NEW; 3].map(|label| scenario.session.start(label));
         let new = new.into_iter().collect::<Result<Vec<_>, _>>()?;
-        story.until(bound, |_, seen| only_these_vote(seen, &new))?;
-        story.explain_vote(bound, &old)?;
-        story.read_meanwhile(bound, writer)?;
-        let leader = story.leader(bound)?;
-        Ok(format!("{} vote, {} leads", story.session.names(&new), story.session.name(&leader)))
+        scenario.wait_for(timeout, |_, observation| check_voters(observation, &new))?;
+        scenario.explain_vote(timeout, &old)?;
+        scenario.verify_while_writing(timeout, writer)?;
+        let leader = scenario.leader(timeout)?;
+        Ok(format!("{} vote, {} leads", scenario.session.names(&new), scenario.session.name(&leader)))
     })
 }
 
-fn leave(story: &mut Story, bound: Bound) -> Result<String, PhaseError> {
-    let mut old = story.session.facts();
+fn leave(scenario: &mut Scenario, timeout: PhaseTimeout) -> Result<String, PhaseError> {
+    let mut old = scenario.session.server_infos();
     old.retain(|server| server.label == OLD);
-    story.while_writing("departures", &[], |story, writer| {
+    scenario.while_writing("departures", &[], |scenario, writer| {
         for server in &old {
-            story.session.screen.note(Voice::Dev, format!("{} was replaced and leaves", server.name));
-            story.command(bound, &["leave", "--http-addr", &server.http])?;
-            story.end(bound, |id| id == server.id)?;
-            writer.through(story.session.addresses(&[]));
-            story.read_meanwhile(bound, writer)?;
+            scenario.session.screen.note(Origin::Dev, format!("{} was replaced and leaves", server.name));
+            scenario.command(timeout, &["leave", "--http-addr", &server.http])?;
+            scenario.stop_servers(timeout, |id| id == server.id)?;
+            writer.set_servers(scenario.session.addresses(&[]));
+            scenario.verify_while_writing(timeout, writer)?;
         }
-        story.until(bound, |session, seen| all_voters(seen, session.running().count()))?;
-        Ok(format!("{} left", story.session.names(old.iter().map(|server| &server.id))))
+        scenario
+            .wait_for(timeout, |session, observation| all_voters(observation, session.running().count()))?;
+        Ok(format!("{} left", scenario.session.names(old.iter().map(|server| &server.id))))
     })
 }
 
-fn restart(story: &mut Story, bound: Bound) -> Result<String, PhaseError> {
+fn restart(scenario: &mut Scenario, timeout: PhaseTimeout) -> Result<String, PhaseError> {
     let rolling = r#"{"Policy":{"Upgrade":{"Mode":"rolling"}}}"#;
-    story.command(bound, &["operator", "autopilot", "set-config", "--json", rolling])?;
-    story.while_writing("restarts", &[], |story, writer| {
-        let servers = story.session.running().count();
+    scenario.command(timeout, &["operator", "autopilot", "set-config", "--json", rolling])?;
+    scenario.while_writing("restarts", &[], |scenario, writer| {
+        let servers = scenario.session.running().count();
         let mut restarted = Vec::new();
         while restarted.len() < servers {
             let mut next = String::new();
-            story.until(bound, |_, seen| {
-                all_voters(seen, servers)?;
-                next = may_restart(seen, &restarted)?;
+            scenario.wait_for(timeout, |_, observation| {
+                all_voters(observation, servers)?;
+                next = next_to_restart(observation, &restarted)?;
                 Ok(())
             })?;
-            let name = story.session.name(&next);
-            story.session.screen.note(Voice::Dev, format!("restarting {name} on the next version"));
-            story.end(bound, |id| id == next)?;
-            story.session.start_again(&next, NEXT)?;
-            writer.through(story.session.addresses(&[]));
-            story.read_meanwhile(bound, writer)?;
+            let name = scenario.session.name(&next);
+            scenario.session.screen.note(Origin::Dev, format!("restarting {name} on the next version"));
+            scenario.stop_servers(timeout, |id| id == next)?;
+            scenario.session.restart(&next, NEXT)?;
+            writer.set_servers(scenario.session.addresses(&[]));
+            scenario.verify_while_writing(timeout, writer)?;
             restarted.push(next);
         }
-        story.until(bound, |_, seen| all_voters(seen, servers))?;
-        Ok(format!("{} restarted in this order", story.session.names(&restarted)))
+        scenario.wait_for(timeout, |_, observation| all_voters(observation, servers))?;
+        Ok(format!("{} restarted in this order", scenario.session.names(&restarted)))
     })
 }
 
 /// Checks that exactly these servers are voters. The error names the first mismatch.
-fn only_these_vote(seen: &Observation, wanted: &[String]) -> Result<(), String> {
-    let Some(state) = &seen.state else { return Err(no_answer(seen)) };
-    if !wanted.iter().all(|id| state.servers.contains_key(id)) {
+fn check_voters(observation: &Observation, expected: &[String]) -> Result<(), String> {
+    let Some(state) = &observation.state else { return Err(no_response(observation)) };
+    if !expected.iter().all(|id| state.servers.contains_key(id)) {
         return Err("not all new servers are members yet".to_owned());
     }
-    match state.servers.values().find(|server| server.is_voter() != wanted.contains(&server.id)) {
+    match state.servers.values().find(|server| server.is_voter() != expected.contains(&server.id)) {
         Some(server) if server.is_voter() => Err(format!("{} is still a voter", server.name)),
         Some(server) => Err(format!("{} is not a voter yet", server.name)),
         None => Ok(()),
@@ -92,8 +94,8 @@ fn only_these_vote(seen: &Observation, wanted: &[String]) -> Result<(), String> 
 
 /// Returns the next server to restart, or what blocks it. Autopilot does not know a version until a server runs it, so
 /// the first one is any follower.
-fn may_restart(seen: &Observation, restarted: &[String]) -> Result<String, String> {
-    let Some(state) = &seen.state else { return Err(no_answer(seen)) };
+fn next_to_restart(observation: &Observation, restarted: &[String]) -> Result<String, String> {
+    let Some(state) = &observation.state else { return Err(no_response(observation)) };
     if restarted.is_empty() {
         return state.servers.keys().find(|id| **id != state.leader).cloned().ok_or("no follower".to_owned());
     }

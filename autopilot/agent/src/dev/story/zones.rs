@@ -1,55 +1,58 @@
 //! The zones scenario: each of three zones has a voter and a standby. A voter fails, then a whole zone.
 
-use super::phase::{Bound, Phase, PhaseError, Story};
-use super::steps::no_answer;
+use super::phase::{Phase, PhaseError, PhaseTimeout, Scenario};
+use super::steps::no_response;
 use crate::dev::observe::Observation;
-use crate::dev::view::{Facts, Label};
+use crate::dev::view::{Label, ServerInfo};
 
 const ZONES: [Option<Label>; 3] = [Some(Label::Zone("a")), Some(Label::Zone("b")), Some(Label::Zone("c"))];
 
 pub(super) const PHASES: &[Phase] = &[
-    ("a server in each of three zones forms a cluster", 30, |story, bound| story.form(bound, &ZONES)),
-    ("one more joins in each zone and is promoted", 40, |story, bound| story.join(bound, &ZONES)),
+    ("a server in each of three zones forms a cluster", 30, |scenario, timeout| {
+        scenario.form(timeout, &ZONES)
+    }),
+    ("one more joins in each zone and is promoted", 40, |scenario, timeout| scenario.join(timeout, &ZONES)),
     ("each zone has one voter and one standby", 60, use_zones),
-    ("keys are written through every server", 60, Story::write_keys),
-    ("a voter is killed, the standby of its zone takes over", 60, lose_voter),
-    ("the dead server returns as a standby", 60, come_back),
-    ("a whole zone is killed, another gets a second voter", 60, lose_zone),
-    ("the zone returns, each zone has one voter again", 60, come_back),
-    ("every key is read from every server", 30, Story::read_keys),
-    ("all servers shut down cleanly", 20, Story::stop),
+    ("keys are written through every server", 60, Scenario::write_keys),
+    ("a voter is killed, the standby of its zone takes over", 60, kill_voter),
+    ("the dead server returns as a standby", 60, restart_killed),
+    ("a whole zone is killed, another gets a second voter", 60, kill_zone),
+    ("the zone returns, each zone has one voter again", 60, restart_killed),
+    ("every key is read from every server", 30, Scenario::read_keys),
+    ("all servers shut down cleanly", 20, Scenario::stop),
 ];
 
-fn use_zones(story: &mut Story, bound: Bound) -> Result<String, PhaseError> {
-    story.command(bound, &["operator", "autopilot", "set-config", "--redundancy-zone-tag", "zone"])?;
-    let seen = one_voter_each(story, bound)?;
-    let state = story.session.screen.state().expect("it names the voters");
+fn use_zones(scenario: &mut Scenario, timeout: PhaseTimeout) -> Result<String, PhaseError> {
+    scenario.command(timeout, &["operator", "autopilot", "set-config", "--redundancy-zone-tag", "zone"])?;
+    let summary = wait_for_zone_voters(scenario, timeout)?;
+    let state = scenario.session.screen.state().expect("the state with the voters was just observed");
     let standby = state.servers.iter().find(|(_, server)| !server.is_voter()).map(|(id, _)| id.clone());
-    story.explain_vote(bound, &standby.expect("three stand by"))?;
-    Ok(seen)
+    scenario.explain_vote(timeout, &standby.expect("each zone has a standby"))?;
+    Ok(summary)
 }
 
 /// Waits until each zone has a voter and a standby, all of them healthy.
-fn one_voter_each(story: &mut Story, bound: Bound) -> Result<String, PhaseError> {
+fn wait_for_zone_voters(scenario: &mut Scenario, timeout: PhaseTimeout) -> Result<String, PhaseError> {
     let mut voters = Vec::new();
-    story.until(bound, |_, seen| {
-        voters = voter_of_each(seen)?;
+    scenario.wait_for(timeout, |_, observation| {
+        voters = zone_voters(observation)?;
         Ok(())
     })?;
-    Ok(format!("{} vote", story.session.names(&voters)))
+    Ok(format!("{} vote", scenario.session.names(&voters)))
 }
 
-fn lose_voter(story: &mut Story, bound: Bound) -> Result<String, PhaseError> {
-    let leader = story.leader(bound)?;
-    let servers = story.session.facts();
-    let state = story.session.screen.state().expect("it names the leader");
-    let votes = |server: &&Facts| state.servers.get(&server.id).is_some_and(|server| server.is_voter());
-    let voter = servers.iter().filter(votes).find(|server| server.id != leader).expect("three vote");
+fn kill_voter(scenario: &mut Scenario, timeout: PhaseTimeout) -> Result<String, PhaseError> {
+    let leader = scenario.leader(timeout)?;
+    let servers = scenario.session.server_infos();
+    let state = scenario.session.screen.state().expect("the state with the leader was just observed");
+    let votes = |server: &&ServerInfo| state.servers.get(&server.id).is_some_and(|server| server.is_voter());
+    let voter =
+        servers.iter().filter(votes).find(|server| server.id != leader).expect("there are three voters");
     let standby = servers.iter().find(|server| server.label == voter.label && server.id != voter.id);
-    let standby = standby.expect("two are in each zone");
-    let gone = story.session.kill(&voter.id);
-    story.until(bound, |_, seen| {
-        let Some(state) = &seen.state else { return Err(no_answer(seen)) };
+    let standby = standby.expect("each zone has two servers");
+    let killed_at = scenario.session.kill(&voter.id);
+    scenario.wait_for(timeout, |_, observation| {
+        let Some(state) = &observation.state else { return Err(no_response(observation)) };
         let votes = state.servers.get(&standby.id).is_some_and(|server| server.is_voter());
         match state.failure_tolerance {
             _ if !votes => Err(format!("{} is not a voter yet", standby.name)),
@@ -57,36 +60,41 @@ fn lose_voter(story: &mut Story, bound: Bound) -> Result<String, PhaseError> {
             _ => Ok(()),
         }
     })?;
-    Ok(format!("{} replaced voter {} after {:.2}s", standby.name, voter.name, gone.elapsed().as_secs_f64()))
+    Ok(format!(
+        "{} replaced voter {} after {:.2}s",
+        standby.name,
+        voter.name,
+        killed_at.elapsed().as_secs_f64()
+    ))
 }
 
-fn come_back(story: &mut Story, bound: Bound) -> Result<String, PhaseError> {
-    for (id, _) in story.session.killed() {
-        story.session.start_again(&id, None)?;
+fn restart_killed(scenario: &mut Scenario, timeout: PhaseTimeout) -> Result<String, PhaseError> {
+    for (id, _) in scenario.session.killed() {
+        scenario.session.restart(&id, None)?;
     }
-    one_voter_each(story, bound)
+    wait_for_zone_voters(scenario, timeout)
 }
 
 /// Kills the leader's zone, which is the worst case.
-fn lose_zone(story: &mut Story, bound: Bound) -> Result<String, PhaseError> {
-    let leader = story.leader(bound)?;
-    let servers = story.session.facts();
+fn kill_zone(scenario: &mut Scenario, timeout: PhaseTimeout) -> Result<String, PhaseError> {
+    let leader = scenario.leader(timeout)?;
+    let servers = scenario.session.server_infos();
     let zone = servers.iter().find(|server| server.id == leader).and_then(|server| server.label);
     let victims = servers.into_iter().filter(|server| server.label == zone).map(|server| server.id);
-    let seen = story.take_over(bound, &victims.collect::<Vec<_>>())?;
+    let summary = scenario.fail_over(timeout, &victims.collect::<Vec<_>>())?;
     let mut extra = String::new();
-    story.until(bound, |_, seen| {
-        let Some(state) = &seen.state else { return Err(no_answer(seen)) };
+    scenario.wait_for(timeout, |_, observation| {
+        let Some(state) = &observation.state else { return Err(no_response(observation)) };
         let found = state.servers.values().find(|server| server.node_type == "zone-extra-voter");
         extra = found.ok_or("no zone has a second voter yet")?.name.clone();
         if state.failure_tolerance == 0 { Err("failure tolerance is still 0".to_owned()) } else { Ok(()) }
     })?;
-    Ok(format!("{seen}; {extra} replaces the lost zone's voter"))
+    Ok(format!("{summary}; {extra} replaces the lost zone's voter"))
 }
 
 /// Returns the voters if each zone has one voter and one standby. The error says what is missing.
-fn voter_of_each(seen: &Observation) -> Result<Vec<String>, String> {
-    let Some(state) = &seen.state else { return Err(no_answer(seen)) };
+fn zone_voters(observation: &Observation) -> Result<Vec<String>, String> {
+    let Some(state) = &observation.state else { return Err(no_response(observation)) };
     let zones = &state.redundancy_zones;
     if zones.len() != ZONES.len() {
         return Err(format!("autopilot knows {} of {} zones", zones.len(), ZONES.len()));
@@ -109,7 +117,7 @@ mod tests {
     use autopilot_operator::api::autopilot::{AutopilotState, Zone};
 
     #[test]
-    fn each_zone_needs_one_voter_and_a_standby() {
+    fn each_zone_needs_voter_and_standby() {
         let zone = |name: &str, voters: usize, servers: usize| {
             let ids = |count| (0..count).map(|number| format!("{name}{number}")).collect();
             (name.to_owned(), filled!(Zone { servers: ids(servers), voters: ids(voters) }))
@@ -117,7 +125,7 @@ mod tests {
         let check = |healthy, zones: &[(String, Zone)], expected: Result<&[&str], &str>| {
             let redundancy_zones = zones.iter().cloned().collect();
             let state = filled!(AutopilotState { healthy, redundancy_zones });
-            let found = voter_of_each(&Observation { state: Some(state), ..Observation::default() });
+            let found = zone_voters(&Observation { state: Some(state), ..Observation::default() });
             let expected = expected.map(|ids| ids.iter().map(|id| (*id).to_owned()).collect());
             assert_eq!(found, expected.map_err(str::to_owned));
         };

@@ -8,31 +8,31 @@ use super::{Entries, Entry, Link, Node, join};
 #[derive(Default)]
 pub(in crate::kv) struct InOrder {
     /// Each node has a perfect left subtree of this height, and no right subtree yet.
-    waiting: Vec<(Node, u32)>,
+    stack: Vec<(Node, u32)>,
 }
 
 impl InOrder {
     /// Adds a key. Returns `false` and changes nothing unless it sorts after the previous key.
     pub(in crate::kv) fn push(&mut self, key: &str, entry: Entry) -> bool {
-        if self.waiting.last().is_some_and(|(last, _)| *last.key >= *key) {
+        if self.stack.last().is_some_and(|(last, _)| *last.key >= *key) {
             return false;
         }
         let (mut full, mut height): (Link, u32) = (None, 0);
         // Two perfect trees of equal height and a middle node form a taller one.
-        while let Some((mut node, _)) = self.waiting.pop_if(|(_, left)| *left == height) {
+        while let Some((mut node, _)) = self.stack.pop_if(|(_, left)| *left == height) {
             node.right = full;
-            node.sum_up();
+            node.update_summary();
             full = Some(Arc::new(node));
             height += 1;
         }
         let node = Node { key: key.into(), entry, left: full, right: None, count: 0, newest: 0 };
-        self.waiting.push((node, height));
+        self.stack.push((node, height));
         true
     }
 
     /// Returns the finished tree.
     pub(in crate::kv) fn finish(self) -> Entries {
-        let rest = self.waiting.into_iter().rev();
+        let rest = self.stack.into_iter().rev();
         Entries { root: rest.fold(None, |right, (mut node, _)| Some(join(node.left.take(), &node, right))) }
     }
 }
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_in_balance_however_many_come() {
+    fn tree_is_balanced_for_any_key_count() {
         let mut all = Vec::new();
         for count in 0..400 {
             let mut keys = InOrder::default();
@@ -56,10 +56,10 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_is_not_behind_the_last_one_is_left_out() {
+    fn out_of_order_key_is_rejected() {
         let mut keys = InOrder::default();
-        let taken = ["b", "b", "a", "c"].map(|key| keys.push(key, entry(1)));
-        assert_eq!(taken, [true, false, false, true]);
+        let accepted = ["b", "b", "a", "c"].map(|key| keys.push(key, entry(1)));
+        assert_eq!(accepted, [true, false, false, true]);
         assert_eq!(keys.finish().iter().map(|(key, _)| key).collect::<Vec<_>>(), ["b", "c"]);
     }
 }

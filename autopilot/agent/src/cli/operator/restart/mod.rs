@@ -11,8 +11,8 @@ pub(crate) use self::args::RestartArgs;
 use self::step::{Run, name, state_request};
 use crate::cli::args::http_client;
 use crate::cli::failover::Failover;
-use crate::cli::outcome::{Outcome, VerbError};
-use crate::cli::render::clean;
+use crate::cli::outcome::{CommandError, Outcome};
+use crate::cli::render::sanitize;
 
 /// Longer than a server waits for a leader.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -30,11 +30,11 @@ fn in_order(state: &AutopilotState, ids: &[String]) -> Vec<ServerState> {
 /// Returns the ids of the servers to skip and of the others.
 fn select(state: &AutopilotState, skip: &[String]) -> Result<(Vec<String>, Vec<String>), String> {
     let mut skipped = Vec::new();
-    for asked in skip {
-        let named = state.servers.values().filter(|server| server.name == *asked).collect::<Vec<_>>();
-        match (state.servers.get(asked), named.as_slice()) {
+    for selector in skip {
+        let named = state.servers.values().filter(|server| server.name == *selector).collect::<Vec<_>>();
+        match (state.servers.get(selector), named.as_slice()) {
             (Some(server), _) | (None, &[server]) => skipped.push(server.id.clone()),
-            _ => return Err(format!("--skip {asked:?} is not the id or unique name of a member")),
+            _ => return Err(format!("--skip {selector:?} is not the id or unique name of a member")),
         }
     }
     let pending: Vec<_> = state.servers.keys().filter(|id| !skipped.contains(id)).cloned().collect();
@@ -44,18 +44,18 @@ fn select(state: &AutopilotState, skip: &[String]) -> Result<(Vec<String>, Vec<S
     Ok((skipped, pending))
 }
 
-pub(super) fn run(args: &RestartArgs) -> Result<Outcome, VerbError> {
+pub(super) fn run(args: &RestartArgs) -> Result<Outcome, CommandError> {
     let client = http_client(args.http_addr.as_deref(), REQUEST_TIMEOUT, &args.access)?;
     let mut state: AutopilotState = client.json(&state_request())?;
     let selected = select(&state, &args.skip);
     let (mut done, mut pending) =
-        selected.map_err(|why| VerbError::Stopped(format!("nothing was run: {why}")))?;
+        selected.map_err(|reason| CommandError::Stopped(format!("nothing was run: {reason}")))?;
     let total = pending.len();
     if args.dry_run {
         let lines = in_order(&state, &pending).into_iter().zip(1..).map(|(server, number)| {
             let health = if server.healthy { "" } else { ", unhealthy" };
             let transfer = if server.id == state.leader { ", after a leadership transfer" } else { "" };
-            format!("{number}. {} ({}{health}){transfer}\n", name(&server), clean(&server.status))
+            format!("{number}. {} ({}{health}){transfer}\n", name(&server), sanitize(&server.status))
         });
         return Ok(Outcome::text(lines.chain(["Dry run: nothing was run\n".to_owned()]).collect::<String>()));
     }
@@ -64,14 +64,14 @@ pub(super) fn run(args: &RestartArgs) -> Result<Outcome, VerbError> {
     // The order is decided again for each server, because leadership may move.
     while let Some(server) = in_order(&state, &pending).into_iter().next() {
         let label = format!("[{}/{total}] {}", finished + 1, name(&server));
-        if let Err(why) = run.restart(&server, label) {
-            let left_behind = run.release_all();
+        if let Err(reason) = run.restart(&server, label) {
+            let release_warning = run.release_all();
             let state = run.state().unwrap_or(state);
-            let report = report(&state, &done, left_behind, run.cluster.fallback().as_deref());
-            return Err(VerbError::Stopped(format!(
+            let report = report(&state, &done, release_warning, run.cluster.fallback().as_deref());
+            return Err(CommandError::Stopped(format!(
                 "stopped at {}: {}\n{report}",
                 name(&server),
-                clean(&why)
+                sanitize(&reason)
             )));
         }
         pending.retain(|id| *id != server.id);
@@ -79,30 +79,30 @@ pub(super) fn run(args: &RestartArgs) -> Result<Outcome, VerbError> {
         finished += 1;
         state = run.state().unwrap_or(state);
     }
-    let left_behind = run.release_all();
-    Ok(Outcome::line(format!("Done: {finished} of {total} servers")).with_note(left_behind))
+    let release_warning = run.release_all();
+    Ok(Outcome::line(format!("Done: {finished} of {total} servers")).with_note(release_warning))
 }
 
 /// Describes the last known state after a failure, and how to resume.
 fn report(
     state: &AutopilotState,
     done: &[String],
-    left_behind: Option<String>,
+    release_warning: Option<String>,
     address: Option<&str>,
 ) -> String {
     let mut lines = vec![format!("Failure tolerance: {}", state.failure_tolerance)];
     lines.extend(state.servers.values().map(|server| {
         let health = server.reasons.first().map_or("healthy", |reason| reason.sentence());
         let progress = if done.contains(&server.id) { "done" } else { "not done" };
-        format!("   {}: {progress}; {}, {}", name(server), clean(&server.status), clean(health))
+        format!("   {}: {progress}; {}, {}", name(server), sanitize(&server.status), sanitize(health))
     }));
-    lines.extend(left_behind);
+    lines.extend(release_warning);
     let flags = [
         ("--skip", Some(done.join(",")).filter(|ids| !ids.is_empty())),
         ("--http-addr", address.map(str::to_owned)),
     ];
     let quoted = |(flag, value): (&str, Option<String>)| {
-        Some(format!(" {flag} '{}'", clean(&value?).replace('\'', r"'\''")))
+        Some(format!(" {flag} '{}'", sanitize(&value?).replace('\'', r"'\''")))
     };
     let flags: String = flags.into_iter().filter_map(quoted).collect();
     let with = if flags.is_empty() { "" } else { " with:" };

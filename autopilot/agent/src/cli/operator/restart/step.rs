@@ -12,8 +12,8 @@ use super::args::RestartArgs;
 use crate::cli::child::{self, Child};
 use crate::cli::client::{Method, Request, RequestError};
 use crate::cli::failover::{Failover, is_final};
-use crate::cli::outcome::VerbError;
-use crate::cli::render::clean;
+use crate::cli::outcome::CommandError;
+use crate::cli::render::sanitize;
 use crate::dev::interrupt::Interrupt;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -22,7 +22,7 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(15);
 /// How long to retry the release of a claim, which covers a failover.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Shorter waits are normal during a restart or a leadership transfer, and are not shown.
-const QUIET: Duration = Duration::from_secs(5);
+const REPORT_AFTER: Duration = Duration::from_secs(5);
 /// How long an interrupted command has to exit.
 const STOP_GRACE: Duration = Duration::from_secs(5);
 
@@ -67,15 +67,15 @@ pub(super) struct Run<'a> {
     id: String,
     /// The servers that this run may have claimed. The last one is the current server.
     claimed: Vec<String>,
-    renewed: Instant,
+    renewed_at: Instant,
     deadline: Instant,
     label: String,
 }
 
 impl<'a> Run<'a> {
-    pub(super) fn new(args: &'a RestartArgs, cluster: Failover) -> Result<Self, VerbError> {
-        let interrupt =
-            Interrupt::listen().map_err(|error| VerbError::Stopped(format!("nothing was run: {error}")))?;
+    pub(super) fn new(args: &'a RestartArgs, cluster: Failover) -> Result<Self, CommandError> {
+        let interrupt = Interrupt::listen()
+            .map_err(|error| CommandError::Stopped(format!("nothing was run: {error}")))?;
         let (id, now) = (format!("{:016x}", rand::random::<u64>()), Instant::now());
         Ok(Self {
             args,
@@ -83,7 +83,7 @@ impl<'a> Run<'a> {
             interrupt,
             id,
             claimed: Vec::new(),
-            renewed: now,
+            renewed_at: now,
             deadline: now,
             label: String::new(),
         })
@@ -95,20 +95,20 @@ impl<'a> Run<'a> {
 
     /// Handles one server. Its claim lasts until the next one is claimed, so that no other run can start in between.
     pub(super) fn restart(&mut self, server: &ServerState, label: String) -> Result<(), String> {
-        let (id, began) = (server.id.as_str(), Instant::now());
-        (self.label, self.deadline, self.renewed) =
-            (label, began + self.args.timeout.min(Duration::from_secs(1 << 30)), began);
-        self.cluster.learn();
+        let (id, started) = (server.id.as_str(), Instant::now());
+        (self.label, self.deadline, self.renewed_at) =
+            (label, started + self.args.timeout.min(Duration::from_secs(1 << 30)), started);
+        self.cluster.refresh();
         self.claimed.push(id.to_owned());
-        self.until("the claim", |run| Ok(run.claim(id)?))?;
-        self.until("the release of the previous server", |run| Ok(run.release_but(1)?))?;
-        let generation = self.until("approval", |run| run.approve(id))?;
-        self.say("running the command");
+        self.wait_for("the claim", |run| Ok(run.claim(id)?))?;
+        self.wait_for("the release of the previous server", |run| Ok(run.release_all_but(1)?))?;
+        let generation = self.wait_for("approval", |run| run.approve(id))?;
+        self.log("running the command");
         self.execute(server)?;
         let mut marker = None;
-        self.until("recovery", |run| run.recovered(id, generation, &mut marker))?;
+        self.wait_for("recovery", |run| run.recovered(id, generation, &mut marker))?;
         let verb = if self.args.no_restart { "healthy" } else { "restarted and healthy" };
-        self.say(&format!("{verb} after {}", short(began.elapsed())));
+        self.log(&format!("{verb} after {}", short(started.elapsed())));
         Ok(())
     }
 
@@ -116,7 +116,7 @@ impl<'a> Run<'a> {
     pub(super) fn release_all(&mut self) -> Option<String> {
         let deadline = Instant::now() + RELEASE_TIMEOUT;
         loop {
-            let error = self.release_but(0).err()?;
+            let error = self.release_all_but(0).err()?;
             if is_final(&error) || Instant::now() >= deadline {
                 // A final refusal means that the claim was refused too.
                 return (!is_final(&error))
@@ -134,12 +134,12 @@ impl<'a> Run<'a> {
 
     fn claim(&mut self, server: &str) -> Result<(), RequestError> {
         self.cluster.send(&self.request(Method::Put, "restart", server), None)?;
-        self.renewed = Instant::now();
+        self.renewed_at = Instant::now();
         Ok(())
     }
 
     /// Releases the oldest claims, until `kept` remain.
-    fn release_but(&mut self, kept: usize) -> Result<(), RequestError> {
+    fn release_all_but(&mut self, kept: usize) -> Result<(), RequestError> {
         while self.claimed.len() > kept {
             self.cluster.send(&self.request(Method::Delete, "restart", &self.claimed[0]), None)?;
             self.claimed.remove(0);
@@ -154,26 +154,27 @@ impl<'a> Run<'a> {
     fn safe_to_stop(&self, server: &str) -> Result<Stop, RequestError> {
         let request = self.request(Method::Put, "safe-to-stop", server);
         let response = self.cluster.send(&request, Some(409))?;
-        self.cluster.read(&request, &response)
+        self.cluster.decode(&request, &response)
     }
 
     /// Succeeds, with the server's generation, once no other voter is down and the leader has approved the stop.
     fn approve(&mut self, id: &str) -> Result<Option<u64>, Pending> {
         let state = self.state()?;
-        let orders: Orders = self.cluster.json(&Request::new(Method::Get, "/operator/autopilot/orders"))?;
+        let overrides: Orders =
+            self.cluster.json(&Request::new(Method::Get, "/operator/autopilot/orders"))?;
         for other in state.servers.values().filter(|other| other.is_voter() && other.id != id) {
             if let Some(problem) = other.reasons.iter().chain(&other.doubts).next() {
                 return Err(Pending::Waiting(format!("voter {}: {}", name(other), problem.sentence())));
             }
-            if orders.leaving.iter().any(|hold| hold.server == other.id) {
+            if overrides.leaving.iter().any(|hold| hold.server == other.id) {
                 return Err(Pending::Waiting(format!("voter {} is approved to stop", name(other))));
             }
         }
         let status = self.status(id)?;
         // A server that is down has no known generation, so any generation proves its restart.
         if status.generation.is_none() && status.problems.is_empty() && !self.args.no_restart {
-            let why = "its restart could not be verified, because its start time is unknown; if the command itself waits for the restart, use --no-restart";
-            return Err(Pending::Failed(why.to_owned()));
+            let reason = "its restart could not be verified, because its start time is unknown; if the command itself waits for the restart, use --no-restart";
+            return Err(Pending::Failed(reason.to_owned()));
         }
         let stop = self.safe_to_stop(id)?;
         if stop.safe {
@@ -185,7 +186,7 @@ impl<'a> Run<'a> {
             let transfer = Request::new(Method::Post, "/operator/raft/transfer-leader")
                 .parameter("by", Some(&self.args.by));
             self.cluster.send(&transfer, None)?;
-            self.say("transferred leadership");
+            self.log("transferred leadership");
             return Err(Pending::Waiting(String::new()));
         }
         waiting(&stop.reasons)
@@ -214,14 +215,14 @@ impl<'a> Run<'a> {
             let prompt = child
                 .wants_terminal()
                 .then(|| "the command wants terminal input, such as a password".to_owned());
-            if let Some(why) = prompt.or_else(|| self.pause(child::POLL_INTERVAL).err()) {
+            if let Some(reason) = prompt.or_else(|| self.pause(child::POLL_INTERVAL).err()) {
                 child.stop(STOP_GRACE);
                 return Err(format!(
-                    "{why}; the command was stopped, so check whether the server is running"
+                    "{reason}; the command was stopped, so check whether the server is running"
                 ));
             }
             // Stopping a restart halfway does more harm than a lost claim, which the next phase reports.
-            if self.renewed.elapsed() >= RENEW_INTERVAL && self.claim(&server.id).is_ok() {
+            if self.renewed_at.elapsed() >= RENEW_INTERVAL && self.claim(&server.id).is_ok() {
                 let _ = self.safe_to_stop(&server.id);
             }
         }
@@ -264,31 +265,32 @@ impl<'a> Run<'a> {
     }
 
     /// Repeats an attempt until it succeeds, and shows what it waits for.
-    fn until<T>(
+    fn wait_for<T>(
         &mut self,
         what: &str,
         mut attempt: impl FnMut(&mut Self) -> Result<T, Pending>,
     ) -> Result<T, String> {
         // Without their numbers, so that a countdown is shown once.
-        let gist = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
-        let (mut last, mut shown, began) = (String::new(), String::new(), Instant::now());
+        let without_digits = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
+        let (mut last, mut last_logged, started) = (String::new(), String::new(), Instant::now());
         self.pause(Duration::ZERO)?;
         loop {
-            let due = self.claimed.last().cloned().filter(|_| self.renewed.elapsed() >= RENEW_INTERVAL);
-            let renewed = due.map_or(Ok(()), |server| self.claim(&server));
-            match renewed.map_err(Pending::from).and_then(|()| attempt(self)) {
+            let due = self.claimed.last().cloned().filter(|_| self.renewed_at.elapsed() >= RENEW_INTERVAL);
+            let renewal = due.map_or(Ok(()), |server| self.claim(&server));
+            match renewal.map_err(Pending::from).and_then(|()| attempt(self)) {
                 Ok(done) => return Ok(done),
-                Err(Pending::Failed(why)) => return Err(why),
-                Err(Pending::Waiting(why)) if why.is_empty() => {}
-                Err(Pending::Waiting(why)) => {
-                    if gist(&why) != shown && began.elapsed() >= QUIET {
-                        self.say(&format!("waiting for {what}: {why}"));
-                        shown = gist(&why);
+                Err(Pending::Failed(reason)) => return Err(reason),
+                Err(Pending::Waiting(reason)) if reason.is_empty() => {}
+                Err(Pending::Waiting(reason)) => {
+                    if without_digits(&reason) != last_logged && started.elapsed() >= REPORT_AFTER {
+                        self.log(&format!("waiting for {what}: {reason}"));
+                        last_logged = without_digits(&reason);
                     }
-                    last = why;
+                    last = reason;
                 }
             }
-            self.pause(POLL_INTERVAL).map_err(|why| format!("{why} while waiting for {what}: {last}"))?;
+            self.pause(POLL_INTERVAL)
+                .map_err(|reason| format!("{reason} while waiting for {what}: {last}"))?;
         }
     }
 
@@ -302,8 +304,8 @@ impl<'a> Run<'a> {
     }
 
     /// A closed standard output does not stop the run.
-    fn say(&self, text: &str) {
-        let _ = writeln!(std::io::stdout(), "{}: {}", self.label, clean(text));
+    fn log(&self, text: &str) {
+        let _ = writeln!(std::io::stdout(), "{}: {}", self.label, sanitize(text));
     }
 }
 
@@ -312,13 +314,13 @@ pub(super) fn state_request() -> Request {
 }
 
 pub(super) fn name(server: &ServerState) -> String {
-    clean(if server.name.is_empty() { &server.id } else { &server.name })
+    sanitize(if server.name.is_empty() { &server.id } else { &server.name })
 }
 
 #[cfg(test)]
 mod tests {
     #[test]
-    fn hosts_are_found_in_addresses_and_peer_urls() {
+    fn host_is_extracted_from_addresses_and_urls() {
         for (address, host) in [
             ("10.0.0.1:8300", "10.0.0.1"),
             ("[fd00::2]:8300", "fd00::2"),
