@@ -71,7 +71,7 @@ mod tests {
     use raft::storage::DataDirectory;
     use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 
-    use super::super::fake::FakeServer;
+    use super::super::fake_server::FakeServer;
     use super::*;
     use autopilot_node::security::ca::{make, write};
 

@@ -526,7 +526,7 @@ fn base(text: &str, tls: bool) -> Result<String, RequestError> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::fake::FakeServer;
+    use super::super::fake_server::FakeServer;
     use super::*;
 
     #[test]

@@ -5,7 +5,7 @@ use autopilot_operator::api::autopilot::Stop;
 use autopilot_operator::http::params::encode;
 use clap::Args;
 
-use super::operator::orders::sentence;
+use super::operator::overrides::sentence;
 use super::render::{json, sanitize};
 use crate::cli::args::CommonArgs;
 use crate::cli::client::{Client, Method, Request};
@@ -133,7 +133,7 @@ fn refusal_text(stop: &Stop) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::fake::FakeServer;
+    use super::super::fake_server::FakeServer;
     use super::*;
 
     fn join(addresses: &[&str]) -> (Result<Outcome, CommandError>, Vec<String>) {

@@ -210,7 +210,7 @@ fn import_into(client: &Client, entries: &[Exported]) -> Outcome {
 
 #[cfg(test)]
 mod tests {
-    use super::super::fake::FakeServer;
+    use super::super::fake_server::FakeServer;
     use super::*;
 
     fn entries(count: usize, bytes: usize) -> Vec<Exported> {

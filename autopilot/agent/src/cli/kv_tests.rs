@@ -2,7 +2,7 @@
 
 use clap::Parser;
 
-use super::super::fake::FakeServer;
+use super::super::fake_server::FakeServer;
 use super::*;
 
 #[derive(Debug, Parser)]

@@ -154,7 +154,7 @@ fn or<'a>(text: &'a str, otherwise: &'a str) -> &'a str {
 
 #[cfg(test)]
 mod tests {
-    use super::super::fake::FakeServer;
+    use super::super::fake_server::FakeServer;
     use super::*;
     use clap::Parser;
 

@@ -16,7 +16,7 @@ pub(crate) mod client;
 mod cluster;
 mod failover;
 #[cfg(test)]
-pub(crate) mod fake;
+pub(crate) mod fake_server;
 mod keygen;
 mod kv;
 mod kv_json;

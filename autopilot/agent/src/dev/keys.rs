@@ -185,7 +185,7 @@ fn lock(progress: &Mutex<Progress>) -> MutexGuard<'_, Progress> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::fake::FakeServer;
+    use crate::cli::fake_server::FakeServer;
 
     fn entry(key: &str, value: &str) -> KvEntry {
         KvEntry { key: key.to_owned(), value: Some(STANDARD.encode(value)), ..KvEntry::default() }

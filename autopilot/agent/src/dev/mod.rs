@@ -9,9 +9,9 @@ mod keys;
 mod observe;
 mod process;
 mod report;
+mod scenario;
 mod screen;
 mod session;
-mod story;
 pub(crate) mod view;
 
 use std::path::PathBuf;
@@ -23,9 +23,9 @@ use clap::Args;
 use directory::{Directory, DirectoryError};
 use interrupt::Interrupt;
 use process::StartError;
+use scenario::ScenarioKind;
 use screen::Screen;
 use session::{ADDED_SERVERS, INITIAL_VOTERS, INTERRUPTED, Interrupted, Session};
-use story::ScenarioKind;
 use view::Origin;
 
 /// Refresh interval of the table.
@@ -71,7 +71,7 @@ enum DevError {
 /// Runs `dev` and returns the exit code.
 pub(crate) fn run(args: &DevArgs) -> ExitCode {
     let result = create_session(args).and_then(|session| match args.story {
-        Some(kind) => Ok(story::run(session, kind, args.json.as_deref())),
+        Some(kind) => Ok(scenario::run(session, kind, args.json.as_deref())),
         None => watch(session),
     });
     result.unwrap_or_else(|error| {

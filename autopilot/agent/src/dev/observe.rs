@@ -274,7 +274,7 @@ pub(crate) fn changes(before: Option<&AutopilotState>, now: &AutopilotState) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::fake::FakeServer;
+    use crate::cli::fake_server::FakeServer;
     use crate::tests::filled;
     use autopilot_operator::api::Reason;
     use autopilot_operator::api::autopilot::Upgrade;

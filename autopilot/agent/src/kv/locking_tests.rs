@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::super::session::{SESSIONS_MAX, Session};
 use super::super::session_command::Step;
-use super::super::{Operation, TransactionOutcome, archived, snapshot};
+use super::super::{Operation, TransactionOutcome, backup, snapshot};
 use super::*;
 
 const TERM: u64 = 7;
@@ -140,7 +140,7 @@ fn snapshots_and_backups_keep_sessions_locks_and_delays() {
     log.destroy("a");
     let (mut written, mut staged) = (Vec::new(), Vec::new());
     snapshot::write(log.state.clone(), &mut written).expect("write succeeds");
-    let backup = archived::stage(&mut written.as_slice(), &mut staged).expect("accepted");
+    let backup = backup::stage(&mut written.as_slice(), &mut staged).expect("accepted");
     staged.extend(backup.frame(&log.state.control).expect("framed").1);
     for bytes in [written, staged] {
         let restored = snapshot::read(&mut bytes.as_slice()).expect("read");

@@ -1,11 +1,11 @@
 //! The replicated state: keys and values, sessions, the autopilot configuration and the autopilot ledger.
 //!
 //! [`command`] defines the log entries, `state` applies them to `entries`, and [`transaction`] groups operations.
-//! [`store`] holds the state machine and its read handle, `snapshot` encodes the state, and `archived` reads backups.
+//! [`store`] holds the state machine and its read handle, `snapshot` encodes the state, and `backup` reads backups.
 //! `session` holds sessions and locks, `session_command` their log entries, and `locking` applies those.
 //! `deletions` tells blocking queries where keys were deleted.
 
-pub(crate) mod archived;
+pub(crate) mod backup;
 pub mod command;
 mod deletions;
 mod entries;

@@ -165,7 +165,7 @@ impl ControlStore for KvStore {
         snapshot: &mut dyn Read,
         out: &mut dyn io::Write,
     ) -> Result<StagedBackup, StateError> {
-        super::archived::stage(snapshot, out)
+        super::backup::stage(snapshot, out)
     }
 }
 

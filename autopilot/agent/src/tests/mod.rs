@@ -1,13 +1,13 @@
 //! Whole servers in one process, over loopback sockets and real files.
 
+mod cert_expiry;
+mod dead_voters;
 mod embedded;
-mod ending;
 mod leaving;
 mod many_voters;
 mod metrics;
 mod policies;
-mod reunion;
-mod shrinking;
+mod rejoin;
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -4,8 +4,8 @@ use autopilot_operator::api::autopilot::{AutopilotState, Health, LockedOut, Serv
 use autopilot_operator::duration;
 use clap::Subcommand;
 
-use super::orders::{AuditArgs, DrainArgs, MaintenanceArgs, StopArgs};
-use super::{configuration, events, orders, plan, replay, restart};
+use super::overrides::{AuditArgs, DrainArgs, MaintenanceArgs, StopArgs};
+use super::{configuration, events, overrides, plan, replay, restart};
 use crate::cli::args::CommonArgs;
 use crate::cli::client::{Client, Method, Request};
 use crate::cli::outcome::{CommandError, Format, Outcome};
@@ -135,27 +135,27 @@ pub(crate) fn run(command: &AutopilotCommand, palette: Palette) -> Result<Outcom
         }
         AutopilotCommand::Replay(args) => replay::run(args),
         AutopilotCommand::Events(args) => events::events(args),
-        AutopilotCommand::Orders(common) => orders::list(&common.client()?, common.format()),
+        AutopilotCommand::Orders(common) => overrides::list(&common.client()?, common.format()),
         AutopilotCommand::Cordon { server, audit, common } => {
-            orders::cordon(&common.client()?, server, audit, common.format())
+            overrides::cordon(&common.client()?, server, audit, common.format())
         }
         AutopilotCommand::Uncordon { server, audit, common } => {
-            orders::uncordon(&common.client()?, server, audit, common.format())
+            overrides::uncordon(&common.client()?, server, audit, common.format())
         }
-        AutopilotCommand::Drain(args) => orders::drain(args),
+        AutopilotCommand::Drain(args) => overrides::drain(args),
         AutopilotCommand::Pause { lasts, audit, common } => {
-            orders::pause(&common.client()?, lasts, audit, common.format())
+            overrides::pause(&common.client()?, lasts, audit, common.format())
         }
         AutopilotCommand::Resume { audit, common } => {
-            orders::resume(&common.client()?, audit, common.format())
+            overrides::resume(&common.client()?, audit, common.format())
         }
-        AutopilotCommand::Maintenance(args) => orders::maintenance(args),
-        AutopilotCommand::SafeToStop(args) => orders::safe_to_stop(args),
+        AutopilotCommand::Maintenance(args) => overrides::maintenance(args),
+        AutopilotCommand::SafeToStop(args) => overrides::safe_to_stop(args),
         AutopilotCommand::Tombstones(common) => {
-            orders::tombstones(&common.client()?, common.format(), palette)
+            overrides::tombstones(&common.client()?, common.format(), palette)
         }
         AutopilotCommand::Readmit { server, audit, common } => {
-            orders::readmit(&common.client()?, server, audit, common.format())
+            overrides::readmit(&common.client()?, server, audit, common.format())
         }
     }
 }

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::configuration::{ConfigChanges, get_config, set_config};
 use super::*;
-use crate::cli::fake::FakeServer;
+use crate::cli::fake_server::FakeServer;
 
 const CONFIG: &str = r#"{"CleanupDeadServers":true,"LastContactThreshold":"200ms","MaxTrailingLogs":250,
     "MinQuorum":0,"ServerStabilizationTime":"10s","RedundancyZoneTag":"zone","DisableUpgradeMigration":false,

@@ -122,7 +122,7 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::cli::fake::FakeServer;
+    use crate::cli::fake_server::FakeServer;
 
     #[derive(Debug, Parser)]
     struct TestCli {

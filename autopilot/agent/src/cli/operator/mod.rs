@@ -3,7 +3,7 @@
 mod autopilot;
 mod configuration;
 mod events;
-pub(super) mod orders;
+pub(super) mod overrides;
 mod plan;
 mod raft;
 mod recover;

@@ -4,7 +4,7 @@ use autopilot::testing::Situation;
 use autopilot::{Config, StablePromoter};
 
 use super::*;
-use crate::cli::fake::FakeServer;
+use crate::cli::fake_server::FakeServer;
 
 fn text(outcome: &Outcome) -> &str {
     std::str::from_utf8(&outcome.out).expect("valid UTF-8")

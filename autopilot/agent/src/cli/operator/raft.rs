@@ -185,7 +185,7 @@ fn transfer(client: &Client, id: Option<&str>, format: Format) -> Result<Outcome
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::fake::FakeServer;
+    use crate::cli::fake_server::FakeServer;
 
     const CONFIGURATION: &str = r#"{"Index":9,"Servers":[
         {"ID":"id-1","Node":"n1","Address":"127.0.0.1:8300","Leader":false,"ProtocolVersion":"3","Voter":true,"LastIndex":1168},

@@ -10,7 +10,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 
 use super::*;
-use crate::cli::fake::FakeServer;
+use crate::cli::fake_server::FakeServer;
 
 fn text(outcome: &Outcome) -> &str {
     std::str::from_utf8(&outcome.out).expect("valid UTF-8")

@@ -7,9 +7,9 @@ use autopilot_node::Application;
 use autopilot_node::backup::Meta;
 use autopilot_node::backup::unpack;
 
-use super::watched::{ByteCounter, CountingReader};
+use super::progress::{ByteCounter, CountingReader};
 use crate::cli::outcome::CommandError;
-use crate::kv::archived::{Contents, Usage, count};
+use crate::kv::backup::{Contents, Usage, count};
 
 pub(super) fn open(path: &Path) -> Result<File, CommandError> {
     File::open(path).map_err(|error| CommandError::Input { what: path.display().to_string(), error })

@@ -11,11 +11,11 @@ use clap::Args;
 use serde_json::json;
 
 use super::file::{open, read};
-use super::watched::{size, watched};
+use super::progress::{size, with_progress};
 use crate::cli::args::FormatArgs;
 use crate::cli::outcome::{CommandError, Format, Outcome};
 use crate::cli::render::{self, Palette, Table};
-use crate::kv::archived::{Contents, Usage};
+use crate::kv::backup::{Contents, Usage};
 
 /// Arguments of `snapshot inspect`.
 #[derive(Debug, Clone, Args)]
@@ -40,7 +40,7 @@ pub(super) fn run(args: &InspectArgs) -> Result<Outcome, CommandError> {
     let file = open(&args.file)?;
     let options = args.clone();
     // Local reads have no timeout.
-    let inspected = watched(
+    let inspected = with_progress(
         "reading",
         |_| Duration::MAX,
         move |transferred| {

@@ -2,9 +2,9 @@
 
 mod file;
 mod inspect;
+mod progress;
 mod restore;
 mod save;
-mod watched;
 
 use clap::Subcommand;
 

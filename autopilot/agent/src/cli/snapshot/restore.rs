@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Args;
 
 use super::file::{open, read};
-use super::watched::{ByteCounter, CountingReader, watched};
+use super::progress::{ByteCounter, CountingReader, with_progress};
 use crate::cli::args::ClientArgs;
 use crate::cli::client::{Client, Method, Request};
 use crate::cli::outcome::{CommandError, Outcome};
@@ -35,7 +35,7 @@ pub(super) fn run(args: &RestoreArgs) -> Result<Outcome, CommandError> {
     let stall_timeout =
         move |transferred| if transferred < 2 * size { timeout } else { timeout.max(RESTORE_TIMEOUT) };
     let restored =
-        watched("restoring", stall_timeout, move |transferred| restore(&client, &file, transferred));
+        with_progress("restoring", stall_timeout, move |transferred| restore(&client, &file, transferred));
     restored.unwrap_or(Err(timed_out.into()))?;
     Ok(Outcome::line("Restored snapshot"))
 }

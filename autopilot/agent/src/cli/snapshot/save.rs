@@ -11,7 +11,7 @@ use clap::{Args, ValueEnum};
 use serde_json::Value;
 
 use super::file::{open, read};
-use super::watched::{ByteCounter, CountingReader, watched};
+use super::progress::{ByteCounter, CountingReader, with_progress};
 use crate::cli::args::ClientArgs;
 use crate::cli::client::{Client, Method, Request};
 use crate::cli::outcome::{CommandError, Outcome};
@@ -47,7 +47,7 @@ pub(super) fn run(args: &SaveArgs) -> Result<Outcome, CommandError> {
     let file = with_suffixes(&client, &args.file, &args.append_filename)?;
     let timeout = args.client.timeout();
     let timed_out = client.timed_out(timeout);
-    let saved = watched("saving", |_| timeout, move |transferred| save(&client, &file, transferred));
+    let saved = with_progress("saving", |_| timeout, move |transferred| save(&client, &file, transferred));
     let meta = saved.unwrap_or(Err(timed_out.into()))?;
     let index = meta.index;
     Ok(Outcome::line(match meta.is_decoded() || meta.application() == Application::AGENT {

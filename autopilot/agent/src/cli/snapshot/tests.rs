@@ -1,8 +1,8 @@
 //! Tests of file handling on errors. The live tests cover valid snapshots from real servers.
 
-use super::super::fake::FakeServer;
+use super::super::fake_server::FakeServer;
 use super::super::outcome::CommandError;
-use super::watched::ByteCounter;
+use super::progress::ByteCounter;
 use super::{restore, save};
 
 #[test]

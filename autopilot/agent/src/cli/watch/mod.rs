@@ -3,7 +3,7 @@
 mod args;
 mod host;
 mod metrics;
-mod picture;
+mod report;
 mod screen;
 mod serve;
 mod zones;
@@ -21,7 +21,7 @@ use clap::Subcommand;
 use self::host::WatchHost;
 use crate::dev::interrupt::Interrupt;
 use args::EtcdArgs;
-use picture::PollReport;
+use report::PollReport;
 use screen::Screen;
 
 /// Polls to try before startup fails. The first one connects and authenticates, so it may time out.

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 
 use autopilot_operator::clock::{date_of_unix_ms, unix_ms};
 
-use super::picture::{EventRecord, PollReport};
+use super::report::{EventRecord, PollReport};
 use crate::cli::outcome::Format;
 use crate::cli::render::{self, Palette};
 use crate::dev::view::redraw;

@@ -308,5 +308,5 @@ pub(super) fn readmit(
 }
 
 #[cfg(test)]
-#[path = "orders_tests.rs"]
+#[path = "overrides_tests.rs"]
 mod tests;

@@ -36,7 +36,7 @@ impl<R: Read> Read for CountingReader<R> {
 
 /// Runs `work`, and returns `None` if it stalls for `stall_timeout(bytes so far)`. The thread may then keep running
 /// until the process exits.
-pub(super) fn watched<T: Send + 'static>(
+pub(super) fn with_progress<T: Send + 'static>(
     label: &str,
     stall_timeout: impl Fn(u64) -> Duration,
     work: impl FnOnce(&ByteCounter) -> T + Send + 'static,
@@ -87,8 +87,8 @@ mod tests {
     #[test]
     fn stalled_work_times_out() {
         let short = |_| Duration::from_millis(1);
-        assert_eq!(watched("waiting", short, |_| std::thread::sleep(Duration::from_secs(3600))), None);
-        assert_eq!(watched("waiting", |_| Duration::from_secs(60), |_| 7), Some(7));
+        assert_eq!(with_progress("waiting", short, |_| std::thread::sleep(Duration::from_secs(3600))), None);
+        assert_eq!(with_progress("waiting", |_| Duration::from_secs(60), |_| 7), Some(7));
     }
 
     #[test]

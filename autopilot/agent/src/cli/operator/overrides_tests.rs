@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use clap::Parser;
 
 use super::*;
-use crate::cli::fake::FakeServer;
+use crate::cli::fake_server::FakeServer;
 
 fn text(outcome: &Outcome) -> &str {
     std::str::from_utf8(&outcome.out).expect("valid UTF-8")
