@@ -36,6 +36,7 @@ mod agent;
 mod cli;
 mod deprecated;
 mod dev;
+mod dispatch;
 
 #[cfg(test)]
 mod tests;
@@ -44,4 +45,4 @@ pub use agent::{Agent, log_to_stderr, run, run_with, run_with_reloads};
 pub use autopilot_node::gossip as members;
 pub use autopilot_node::{Addresses, Setup, StartError, address, config, gossip};
 pub use autopilot_operator::{duration, typed};
-pub use cli::command_line;
+pub use dispatch::command_line;

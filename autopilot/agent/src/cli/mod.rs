@@ -1,173 +1,32 @@
 //! The command line: subcommands, flags and output.
 //!
 //! Names, output and exit codes follow Consul where it has the same subcommand. Additional subcommands also support
-//! `--format json`. A subcommand turns arguments and a [`client::Client`] into an [`Outcome`]; only [`command_line`]
-//! prints.
+//! `--format json`. A subcommand turns arguments and a [`client::Client`] into an [`outcome::Outcome`], which
+//! [`crate::command_line`] prints.
 //!
 //! Exit codes: 0 for success, 1 for any error, 2 for a usage error. `members` also exits with 2 if nothing matches (as
 //! in Consul), `operator autopilot health` if the cluster is unhealthy, `apply` if a step could not be performed, and
 //! `replay` if a round would have acted differently. `safe-to-stop` exits with 1 if the server must not be stopped.
 
-mod about;
+pub(crate) mod about;
 mod access;
-mod args;
+pub(crate) mod args;
 mod child;
 pub(crate) mod client;
-mod cluster;
+pub(crate) mod cluster;
 mod failover;
 #[cfg(test)]
 pub(crate) mod fake_server;
-mod keygen;
-mod kv;
+pub(crate) mod interrupt;
+pub(crate) mod keygen;
+pub(crate) mod kv;
 mod kv_json;
-mod lock;
-mod members;
-mod operator;
-mod outcome;
+pub(crate) mod lock;
+pub(crate) mod members;
+pub(crate) mod operator;
+pub(crate) mod outcome;
+pub(crate) mod quorum;
 pub(crate) mod render;
-mod security;
-mod snapshot;
-mod watch;
-
-use std::io::{self, Write};
-use std::process::ExitCode;
-
-use autopilot_node::process;
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-
-use crate::dev;
-use outcome::Outcome;
-use render::Palette;
-
-/// Automatic health monitoring, promotion and dead server cleanup for Raft clusters.
-///
-/// Long flags also accept a single dash, as in Consul: -format=json.
-#[derive(Debug, Parser)]
-#[command(name = "autopilot", version, propagate_version = true)]
-struct CommandLine {
-    #[command(subcommand)]
-    command: Command,
-}
-
-#[derive(Debug, Subcommand)]
-enum Command {
-    /// Run a server
-    Agent(Box<process::Args>),
-    /// Run a local demo cluster, or a scripted scenario with --story
-    Dev(dev::DevArgs),
-    /// Monitor and manage an external cluster (etcd)
-    #[command(subcommand)]
-    Watch(watch::WatchCommand),
-    /// List the gossip members
-    Members(members::MembersArgs),
-    /// Inspect and manage autopilot and Raft
-    #[command(subcommand)]
-    Operator(operator::OperatorCommand),
-    /// Read and write the replicated key-value store
-    #[command(subcommand)]
-    Kv(kv::KvCommand),
-    /// Run a command while holding a lock, and stop it if the lock is lost
-    Lock(lock::LockArgs),
-    /// Save, restore and inspect backups
-    #[command(subcommand)]
-    Snapshot(snapshot::SnapshotCommand),
-    /// Join a server to a cluster
-    Join(cluster::JoinArgs),
-    /// Gracefully leave the cluster and shut down
-    Leave(cluster::LeaveArgs),
-    /// Mark a failed server as permanently left
-    ForceLeave(cluster::ForceLeaveArgs),
-    /// Reload a server's configuration
-    Reload(args::CommonArgs),
-    /// Show server statistics
-    Info(args::CommonArgs),
-    /// Validate a configuration file
-    Validate(about::ValidateArgs),
-    /// Print the version
-    Version,
-    /// Generate a gossip key, to be shared by all servers of a cluster
-    Keygen,
-    /// Create TLS certificates
-    #[command(subcommand)]
-    Tls(security::TlsCommand),
-    /// Create ACL tokens
-    #[command(subcommand)]
-    Token(security::TokenCommand),
-    /// Generate a shell completion script
-    Completions {
-        /// Shell to generate the script for
-        #[arg(value_enum)]
-        shell: clap_complete::Shell,
-    },
-}
-
-/// Runs the `autopilot` command line with the arguments of this process.
-#[must_use]
-pub fn command_line() -> ExitCode {
-    // Consul's flag spelling is accepted.
-    let args = process::go_flags(std::env::args_os(), &mut CommandLine::command());
-    let matches =
-        CommandLine::command().mut_subcommand("agent", process::with_environment).get_matches_from(args);
-    let palette = Palette::for_stdout();
-    let outcome = match &CommandLine::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command
-    {
-        Command::Agent(args) => return crate::agent::builder().run(args),
-        Command::Dev(args) => return dev::run(args),
-        Command::Watch(command) => return watch::run(command),
-        Command::Members(args) => members::run(args, palette),
-        Command::Operator(command) => operator::run(command, palette),
-        Command::Kv(command) => kv::run(command),
-        Command::Lock(args) => lock::run(args),
-        Command::Snapshot(command) => snapshot::run(command),
-        Command::Join(args) => cluster::join(args),
-        Command::Leave(args) => cluster::leave(args),
-        Command::ForceLeave(args) => cluster::force_leave(args),
-        Command::Reload(common) => cluster::reload(common),
-        Command::Info(common) => about::info(common),
-        Command::Validate(args) => about::validate(args),
-        Command::Version => Ok(about::version()),
-        Command::Keygen => keygen::run(),
-        Command::Tls(command) => security::tls(command),
-        Command::Token(command) => security::token(command),
-        Command::Completions { shell } => Ok(completions(*shell)),
-    };
-    match outcome {
-        Ok(outcome) => finish(&outcome),
-        Err(error) => {
-            eprintln!("Error: {error}");
-            ExitCode::FAILURE
-        }
-    }
-}
-
-fn completions(shell: clap_complete::Shell) -> Outcome {
-    let mut outcome = Outcome::default();
-    clap_complete::generate(shell, &mut CommandLine::command(), "autopilot", &mut outcome.out);
-    outcome
-}
-
-fn finish(outcome: &Outcome) -> ExitCode {
-    if let Some(stderr) = &outcome.stderr {
-        eprintln!("{stderr}");
-    }
-    let mut stdout = io::stdout().lock();
-    match stdout.write_all(&outcome.out).and_then(|()| stdout.flush()) {
-        // The reader closed the pipe, as in `autopilot members | head -1`.
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::from(outcome.code),
-        Err(error) => {
-            eprintln!("Error: cannot write to standard output: {error}");
-            ExitCode::FAILURE
-        }
-        Ok(()) => ExitCode::from(outcome.code),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn command_line_definition_is_valid() {
-        CommandLine::command().debug_assert();
-    }
-}
+pub(crate) mod security;
+pub(crate) mod snapshot;
+pub(crate) mod watch;

@@ -172,6 +172,21 @@ pub(crate) fn json(body: &[u8]) -> String {
     }
 }
 
+/// Returns the terminal output that replaces the previous `drawn` lines with `lines`.
+pub(crate) fn redraw(drawn: usize, lines: &[String]) -> String {
+    let mut out = String::new();
+    if drawn > 0 {
+        out.push_str(&format!("\x1b[{drawn}A\r"));
+    }
+    for line in lines {
+        out.push_str("\x1b[2K");
+        out.push_str(line);
+        out.push_str("\r\n");
+    }
+    out.push_str("\x1b[J");
+    out
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -211,5 +226,12 @@ mod tests {
     fn json_is_indented_by_four() {
         assert_eq!(json(br#"{"A":[1]}"#), "{\n    \"A\": [\n        1\n    ]\n}\n");
         assert_eq!(json(b"not json"), "not json");
+    }
+
+    #[test]
+    fn redraw_moves_up_and_clears_the_rest() {
+        let lines = ["a".to_owned(), "b".to_owned()];
+        assert_eq!(redraw(0, &lines), "\x1b[2Ka\r\n\x1b[2Kb\r\n\x1b[J");
+        assert_eq!(redraw(3, &lines[..1]), "\x1b[3A\r\x1b[2Ka\r\n\x1b[J");
     }
 }

@@ -4,7 +4,6 @@
 //! long each phase took. Everything runs on loopback, in a directory that is removed on exit.
 
 mod directory;
-pub(crate) mod interrupt;
 mod keys;
 mod observe;
 mod process;
@@ -12,7 +11,7 @@ mod report;
 mod scenario;
 mod screen;
 mod session;
-pub(crate) mod view;
+mod view;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -20,8 +19,8 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 
+use crate::cli::interrupt::Interrupt;
 use directory::{Directory, DirectoryError};
-use interrupt::Interrupt;
 use process::StartError;
 use scenario::ScenarioKind;
 use screen::Screen;

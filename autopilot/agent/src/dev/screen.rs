@@ -7,7 +7,7 @@ use autopilot_operator::api::autopilot::AutopilotState;
 
 use super::observe::Observation;
 use super::view::{self, FrameInput, Origin, ServerInfo, TimelineEntry};
-use crate::cli::render::Palette;
+use crate::cli::render::{Palette, redraw};
 
 /// Maximum number of timeline entries kept.
 const TIMELINE_MAX: usize = 200;
@@ -102,7 +102,7 @@ impl Screen {
             hints: &self.hints,
         };
         let lines = view::frame(&input, self.palette, width, height);
-        write(&view::redraw(self.drawn_lines.min(height.saturating_sub(1)), &lines));
+        write(&redraw(self.drawn_lines.min(height.saturating_sub(1)), &lines));
         self.drawn_lines = lines.len();
     }
 

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use autopilot_operator::api::autopilot::Event;
 
 use super::directory::Directory;
-use super::interrupt::Interrupt;
 use super::observe::{Observation, Observer, Source, changes, followed_leader};
 use super::process::{ServerProcess, Spec, StartError};
 use super::screen::Screen;
 use super::view::{Label, Origin, ProcessStatus, ServerInfo};
+use crate::cli::interrupt::Interrupt;
 
 /// The stabilization time: long enough to notice, short enough for a demo.
 const STABILIZATION: &str = "3s";

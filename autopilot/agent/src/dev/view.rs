@@ -7,6 +7,7 @@ use autopilot_operator::api::autopilot::{AutopilotState, ServerState};
 use autopilot_operator::duration;
 
 use super::observe::NOT_WANTED;
+use crate::cli::quorum::quorum_at_risk;
 use crate::cli::render::{Cell, Palette, Style, Table, sanitize, truncate};
 
 /// The state of a server's process.
@@ -160,21 +161,6 @@ fn headline(input: &FrameInput<'_>, palette: Palette, width: usize) -> String {
     palette.paint(&start, Style::Strong) + &palette.paint(&truncate(&verdict, left), style)
 }
 
-/// Names the unhealthy voters if one more failure would lose the quorum.
-pub(crate) fn quorum_at_risk(state: &AutopilotState) -> Option<String> {
-    let failed: Vec<&ServerState> =
-        state.servers.values().filter(|it| it.is_voter() && !it.healthy).collect();
-    // Without a leader every server counts as unhealthy.
-    if failed.is_empty() || state.failure_tolerance > 0 || state.leader.is_empty() {
-        return None;
-    }
-    let names: Vec<String> =
-        failed.iter().map(|it| sanitize(if it.name.is_empty() { &it.id } else { &it.name })).collect();
-    let verb = if names.len() == 1 { "is" } else { "are" };
-    let condition = if failed.iter().any(|it| it.node_status == "alive") { "unhealthy" } else { "down" };
-    Some(format!("Quorum at risk: {} {verb} {condition}, failure tolerance is 0", names.join(", ")))
-}
-
 /// Builds the server table. Labelled servers are not meant to be killed by hand, so the label replaces the PID column.
 pub(crate) fn table(server_infos: &[ServerInfo], state: Option<&AutopilotState>) -> Table {
     let mut table = Table::new(&match server_infos.first().and_then(|server| server.label) {
@@ -317,21 +303,6 @@ fn wrapped(label: &str, text: &str, palette: Palette, style: Style, width: usize
         label + &palette.paint(&part, style)
     };
     parts.into_iter().enumerate().map(line).collect()
-}
-
-/// Returns the terminal output that replaces the previous `drawn` lines with `lines`.
-pub(crate) fn redraw(drawn: usize, lines: &[String]) -> String {
-    let mut out = String::new();
-    if drawn > 0 {
-        out.push_str(&format!("\x1b[{drawn}A\r"));
-    }
-    for line in lines {
-        out.push_str("\x1b[2K");
-        out.push_str(line);
-        out.push_str("\r\n");
-    }
-    out.push_str("\x1b[J");
-    out
 }
 
 #[cfg(test)]

@@ -217,28 +217,6 @@ fn headline_reports_missing_leader() {
 }
 
 #[test]
-fn quorum_warning_names_unhealthy_voters() {
-    let (_, mut state) = sample();
-    state.leader = "id-n2".to_owned();
-    assert_eq!(quorum_at_risk(&state), None);
-    state.failure_tolerance = 0;
-    for (status, condition) in [("failed", "down"), ("alive", "unhealthy")] {
-        state.servers.get_mut("id-n3").expect("a member").node_status = status.to_owned();
-        let expected = format!("Quorum at risk: n3 is {condition}, failure tolerance is 0");
-        assert_eq!(quorum_at_risk(&state), Some(expected));
-    }
-    state.leader.clear();
-    assert_eq!(quorum_at_risk(&state), None);
-}
-
-#[test]
-fn redraw_moves_up_and_clears_the_rest() {
-    let lines = ["a".to_owned(), "b".to_owned()];
-    assert_eq!(redraw(0, &lines), "\x1b[2Ka\r\n\x1b[2Kb\r\n\x1b[J");
-    assert_eq!(redraw(3, &lines[..1]), "\x1b[3A\r\x1b[2Ka\r\n\x1b[J");
-}
-
-#[test]
 fn autopilot_events_are_prefixed() {
     let entry = TimelineEntry {
         at: Duration::from_millis(1_500),

@@ -12,9 +12,9 @@ use super::args::LockArgs;
 use super::session::{self, RETRY_PAUSE, Session};
 use crate::cli::client::{Method, Request, RequestError};
 use crate::cli::failover::{Failover, is_final};
+use crate::cli::interrupt::Interrupt;
 use crate::cli::kv;
 use crate::cli::render::sanitize;
-use crate::dev::interrupt::Interrupt;
 use crate::http::entry::KvEntry;
 
 /// The flags by which Consul's clients recognize a lock and a semaphore.

@@ -24,13 +24,13 @@ use super::child::POLL_INTERVAL;
 use super::failover::Failover;
 use super::outcome::{CommandError, Outcome};
 
-use crate::dev::interrupt::Interrupt;
+use crate::cli::interrupt::Interrupt;
 
 /// Short enough for several attempts within the shortest TTL.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Exits with the command's exit code, or with 1 if the lock was not acquired or was lost.
-pub(super) fn run(args: &LockArgs) -> Result<Outcome, CommandError> {
+pub(crate) fn run(args: &LockArgs) -> Result<Outcome, CommandError> {
     if let Some(parent) = supervisor::parent() {
         return Ok(
             Outcome::default().with_code(supervisor::run(args, parent).map_err(CommandError::Stopped)?)

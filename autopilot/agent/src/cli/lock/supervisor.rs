@@ -15,7 +15,7 @@ use rustix::process::{Pid, WaitOptions, WaitStatus, getppid, wait};
 use super::args::LockArgs;
 use super::descendants::{self, Descendants};
 use crate::cli::child::POLL_INTERVAL;
-use crate::dev::interrupt::Interrupt;
+use crate::cli::interrupt::Interrupt;
 
 /// Marks the supervisor. Its value is the process id of `lock`.
 const PARENT_ENV: &str = "AUTOPILOT_LOCK_PARENT";

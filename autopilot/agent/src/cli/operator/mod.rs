@@ -28,7 +28,7 @@ pub(crate) enum OperatorCommand {
 }
 
 /// Runs a subcommand.
-pub(super) fn run(command: &OperatorCommand, palette: Palette) -> Result<Outcome, CommandError> {
+pub(crate) fn run(command: &OperatorCommand, palette: Palette) -> Result<Outcome, CommandError> {
     match command {
         OperatorCommand::Autopilot(command) => autopilot::run(command, palette),
         OperatorCommand::Raft(command) => raft::run(command, palette),

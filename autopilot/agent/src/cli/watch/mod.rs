@@ -19,7 +19,7 @@ use autopilot_operator::api::Reason;
 use clap::Subcommand;
 
 use self::host::WatchHost;
-use crate::dev::interrupt::Interrupt;
+use crate::cli::interrupt::Interrupt;
 use args::EtcdArgs;
 use report::PollReport;
 use screen::Screen;

@@ -8,8 +8,8 @@ use autopilot_operator::api::autopilot::{AutopilotState, ServerState};
 use autopilot_operator::duration::{GoDuration, short};
 use serde::Serialize;
 
+use crate::cli::quorum::quorum_at_risk;
 use crate::cli::render::{Cell, Palette, Style, Table, sanitize, truncate};
-use crate::dev::view::quorum_at_risk;
 
 /// The agent's autopilot state, with additional keys.
 #[derive(Serialize)]

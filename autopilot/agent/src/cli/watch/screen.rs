@@ -7,8 +7,7 @@ use autopilot_operator::clock::{date_of_unix_ms, unix_ms};
 
 use super::report::{EventRecord, PollReport};
 use crate::cli::outcome::Format;
-use crate::cli::render::{self, Palette};
-use crate::dev::view::redraw;
+use crate::cli::render::{self, Palette, redraw};
 
 pub(super) struct Screen {
     format: Format,

@@ -12,9 +12,9 @@ use super::args::RestartArgs;
 use crate::cli::child::{self, Child};
 use crate::cli::client::{Method, Request, RequestError};
 use crate::cli::failover::{Failover, is_final};
+use crate::cli::interrupt::Interrupt;
 use crate::cli::outcome::CommandError;
 use crate::cli::render::sanitize;
-use crate::dev::interrupt::Interrupt;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A claim and an approval each last a minute.
