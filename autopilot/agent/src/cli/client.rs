@@ -584,7 +584,7 @@ mod tests {
     fn unresponsive_server_times_out() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = listener.local_addr().expect("an address").to_string();
-        let client = Client::new(&address, Duration::from_millis(50)).expect("a client");
+        let client = Client::new(&address, Duration::from_millis(500)).expect("a client");
         let error =
             client.send(&Request::new(Method::Get, "/status/leader")).expect_err("server never responds");
         assert!(matches!(error, RequestError::TimedOut { .. }), "{error:?}");

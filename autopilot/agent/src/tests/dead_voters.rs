@@ -25,8 +25,8 @@ async fn returning_voter_restores_quorum_of_five() {
     let stopped = agents.pop().expect("five agents");
     let name = stopped.id().as_str().trim_start_matches("id-").to_owned();
     stopped.stop().await;
-    wait_for(&agents[0], "/v1/operator/raft/configuration", |response| voters(response) == 4).await;
-    let report = wait_for(&agents[0], health, |response| response.json()["Notes"].is_array()).await.json();
+    wait_for_json(&agents[0], "/v1/operator/raft/configuration", |body| voters(body) == 4).await;
+    let report = wait_for_json(&agents[0], health, |body| body["Notes"].is_array()).await;
     assert_eq!(report["Notes"][0]["Code"], "fewer-voters");
     let text = format!("the cluster has 4 voters, down from 5; restart {name}, or add a server");
     assert_eq!(report["Notes"][0]["Text"], text.as_str());
@@ -34,8 +34,8 @@ async fn returning_voter_restores_quorum_of_five() {
     let mut restarted = config(dir.path(), &name, 5, &[&agents[0]]);
     restarted.autopilot.server_stabilization_time = Duration::from_secs(3_600);
     let restarted = Agent::start(restarted).await.expect("the agent starts");
-    wait_for(&agents[0], "/v1/operator/raft/configuration", |response| voters(response) == 5).await;
-    wait_for(&agents[0], health, |response| response.json()["Notes"].is_null()).await;
+    wait_for_json(&agents[0], "/v1/operator/raft/configuration", |body| voters(body) == 5).await;
+    wait_for_json(&agents[0], health, |body| body["Notes"].is_null()).await;
     for _ in 0..2 {
         agents.pop().expect("four agents").stop().await;
     }
@@ -58,8 +58,8 @@ async fn two_of_three_form_quorum_after_long_outage() {
     let (id, name) = (stopped.id().to_string(), stopped.id().as_str().trim_start_matches("id-").to_owned());
     stopped.stop().await;
     // The server has been dead long enough for removal, but the floor keeps it.
-    wait_for(&agents[0], "/v1/operator/autopilot/state", |response| {
-        let decisions = response.json()["Decisions"].as_array().cloned().unwrap_or_default();
+    wait_for_json(&agents[0], "/v1/operator/autopilot/state", |body| {
+        let decisions = body["Decisions"].as_array().cloned().unwrap_or_default();
         decisions.iter().any(|d| d["Server"] == id.as_str() && d["Reason"]["Code"] == "floor")
     })
     .await;

@@ -109,9 +109,8 @@ async fn left_server_is_removed_and_shown_as_left() {
     let new_leader = agents.iter().find(|agent| agent.raft().current_metrics().role == raft::Role::Leader);
     assert!(!members(new_leader.expect("a new leader")).contains(&id));
     for agent in &agents {
-        wait_for(agent, "/v1/agent/members", |response| {
-            let members = response.json();
-            let mut list = members.as_array().expect("a JSON array").iter();
+        wait_for_json(agent, "/v1/agent/members", |body| {
+            let mut list = body.as_array().expect("a JSON array").iter();
             list.any(|member| member["Name"] == name.as_str() && member["Status"] == 3)
         })
         .await;
@@ -135,8 +134,7 @@ async fn last_voter_leaves_after_promoting_a_new_server() {
     assert_eq!(call(&first, "PUT", "/v1/kv/k", "v").await.text(), "true");
     // The first server leaves immediately, before the second is a Raft member.
     let second = start(dir.path(), "b", 0, &[&first]).await;
-    wait_for(&first, "/v1/agent/members", |response| response.json().as_array().map(Vec::len) == Some(2))
-        .await;
+    wait_for_json(&first, "/v1/agent/members", |body| body.as_array().map(Vec::len) == Some(2)).await;
     let left = leave(&first).await;
     assert_eq!(left.status, StatusCode::OK, "{}", left.text());
     first.leave().await;

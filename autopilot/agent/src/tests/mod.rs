@@ -27,6 +27,7 @@ use crate::{Agent, StartError};
 
 /// Ends a test that hangs; nothing is expected to take that long.
 const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(crate) fn config(dir: &Path, name: &str, expect: u32, join: &[&Agent]) -> AgentConfig {
     let any_port = "127.0.0.1:0".parse().expect("address");
@@ -136,17 +137,37 @@ pub(crate) async fn wait_for(agent: &Agent, path: &str, predicate: impl Fn(&Resp
             return response;
         }
         assert!(tokio::time::Instant::now() < deadline, "{path}: {} {}", response.status, response.text());
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Like [`wait_for`], for a JSON body. Retries after a plain-text error, such as "No cluster leader".
+pub(crate) async fn wait_for_json(agent: &Agent, path: &str, predicate: impl Fn(&Value) -> bool) -> Value {
+    let matches =
+        |response: &Response| serde_json::from_slice(&response.body).is_ok_and(|body| predicate(&body));
+    wait_for(agent, path, matches).await.json()
+}
+
+/// Returns the first JSON body that `path` serves.
+pub(crate) async fn get_json(agent: &Agent, path: &str) -> Value {
+    wait_for_json(agent, path, |_| true).await
 }
 
 /// Waits until all servers agree on a leader, and returns its position in `agents`.
 pub(crate) async fn wait_for_leader(agents: &[Agent]) -> usize {
-    let leader = wait_for(&agents[0], "/v1/status/leader", |response| response.text() != "\"\"").await;
-    let address = leader.json().as_str().expect("an address").to_owned();
-    for agent in agents {
-        wait_for(agent, "/v1/status/leader", |response| response.json() == address.as_str()).await;
-    }
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
+    // Leadership may move between two requests, so every attempt queries all servers.
+    let address = loop {
+        let mut leaders = Vec::new();
+        for agent in agents {
+            leaders.push(get_json(agent, "/v1/status/leader").await);
+        }
+        if leaders[0] != "" && leaders.iter().all(|leader| *leader == leaders[0]) {
+            break leaders[0].as_str().expect("an address").to_owned();
+        }
+        assert!(tokio::time::Instant::now() < deadline, "the servers agree on no leader: {leaders:?}");
+        tokio::time::sleep(POLL_INTERVAL).await;
+    };
     let found = agents.iter().position(|agent| agent.addresses().raft.to_string() == address);
     found.expect("the leader is one of the agents")
 }
@@ -159,9 +180,8 @@ pub(crate) async fn wait_for_healthy(agent: &Agent, servers: usize) -> Response 
     .await
 }
 
-/// Counts the voters in a response of `operator/raft/configuration`.
-fn voters(response: &Response) -> usize {
-    let body = response.json();
+/// Counts the voters in the body of `operator/raft/configuration`.
+fn voters(body: &Value) -> usize {
     let servers = body["Servers"].as_array().into_iter().flatten();
     servers.filter(|server| server["Voter"] == true).count()
 }
@@ -213,8 +233,10 @@ async fn check_read_consistency_headers(leader: &Agent, follower: &Agent) {
     ] {
         // The first term's lease begins with its first acknowledged heartbeat, and a pause of this machine ends it.
         let path = format!("/v1/kv/a/b{query}");
-        let response =
-            wait_for(agent, &path, |response| response.headers["x-autopilot-read-by"] == read_by).await;
+        let response = wait_for(agent, &path, |response| {
+            response.headers.get("x-autopilot-read-by").is_some_and(|value| value == read_by)
+        })
+        .await;
         assert_eq!(response.headers["x-consul-effective-consistency"], consistency, "{path}");
     }
 }
@@ -332,8 +354,8 @@ async fn server_joins_is_promoted_and_leaves() {
     let joined = start(dir.path(), "d", 0, &[]).await;
     let path = format!("/v1/agent/join/{}", agents[1].addresses().gossip);
     assert_eq!(call(&joined, "PUT", &path, "").await.status, StatusCode::OK);
-    let voter = |response: &Response| response.json()["Servers"]["id-d"]["Status"] == "voter";
-    wait_for(&agents[0], "/v1/operator/autopilot/state", voter).await;
+    let voter = |body: &Value| body["Servers"]["id-d"]["Status"] == "voter";
+    wait_for_json(&agents[0], "/v1/operator/autopilot/state", voter).await;
     let promoted = |event: &Value| event["Kind"] == "promoted" && event["Server"] == "id-d";
     wait_for(&agents[0], "/v1/agent/autopilot/events", |response| {
         response.status == StatusCode::OK
@@ -345,13 +367,9 @@ async fn server_joins_is_promoted_and_leaves() {
     joined.leave_requested().await;
     joined.leave().await;
     // This server may learn of the removal slightly later.
-    wait_for(&agents[0], "/v1/status/peers", |response| response.json().as_array().map(Vec::len) == Some(3))
-        .await;
-    wait_for(&agents[2], "/v1/agent/members", |response| {
-        response
-            .json()
-            .as_array()
-            .is_some_and(|list| list.iter().any(|m| m["Name"] == "d" && m["Status"] == 3))
+    wait_for_json(&agents[0], "/v1/status/peers", |body| body.as_array().map(Vec::len) == Some(3)).await;
+    wait_for_json(&agents[2], "/v1/agent/members", |body| {
+        body.as_array().is_some_and(|list| list.iter().any(|m| m["Name"] == "d" && m["Status"] == 3))
     })
     .await;
     for agent in agents {
@@ -382,8 +400,7 @@ async fn cluster_continues_after_the_leader_leaves() {
     assert!(removal["DecidedOn"].is_u64() && removal["Inputs"].is_string(), "{removal}");
     for agent in &agents {
         assert_eq!(get(agent, "/v1/kv/k?raw").await.text(), "v");
-        wait_for(agent, "/v1/status/peers", |response| response.json().as_array().map(Vec::len) == Some(2))
-            .await;
+        wait_for_json(agent, "/v1/status/peers", |body| body.as_array().map(Vec::len) == Some(2)).await;
     }
     for agent in agents {
         agent.stop().await;
@@ -408,8 +425,8 @@ async fn removal_waits_for_enough_witnesses() {
     assert_eq!(get(&agents[0], &witness_path).await.text(), "true");
     let id = failed.id().to_string();
     failed.stop().await;
-    wait_for(&agents[0], "/v1/operator/autopilot/state", |response| {
-        let decisions = response.json()["Decisions"].as_array().cloned().unwrap_or_default();
+    wait_for_json(&agents[0], "/v1/operator/autopilot/state", |body| {
+        let decisions = body["Decisions"].as_array().cloned().unwrap_or_default();
         decisions.iter().any(|d| d["Server"] == id.as_str() && d["Reason"]["Code"] == "not-corroborated")
     })
     .await;
@@ -421,8 +438,8 @@ async fn removal_waits_for_enough_witnesses() {
     let response =
         call(&agents[0], "PUT", "/v1/operator/autopilot/configuration", settings.to_string()).await;
     assert_eq!(response.text(), "true");
-    wait_for(&agents[0], "/v1/operator/raft/configuration", |response| {
-        response.json()["Servers"].as_array().is_some_and(|servers| servers.len() == 2)
+    wait_for_json(&agents[0], "/v1/operator/raft/configuration", |body| {
+        body["Servers"].as_array().is_some_and(|servers| servers.len() == 2)
     })
     .await;
     for agent in agents {
@@ -436,20 +453,20 @@ async fn failed_server_is_removed_and_rejoins_with_data() {
     let mut agents = Vec::from(start_three(dir.path()).await);
     agents.push(start(dir.path(), "d", 3, &[&agents[0]]).await);
     let leader = wait_for_leader(&agents).await;
-    wait_for(&agents[0], "/v1/operator/raft/configuration", |response| voters(response) == 4).await;
+    wait_for_json(&agents[0], "/v1/operator/raft/configuration", |body| voters(body) == 4).await;
     let failed = agents.remove((leader + 1) % 4);
     let name = failed.id().as_str().trim_start_matches("id-").to_owned();
     failed.stop().await;
     // Autopilot removes it without a request.
-    wait_for(&agents[0], "/v1/operator/raft/configuration", |response| {
-        response.json()["Servers"].as_array().is_some_and(|servers| servers.len() == 3)
+    wait_for_json(&agents[0], "/v1/operator/raft/configuration", |body| {
+        body["Servers"].as_array().is_some_and(|servers| servers.len() == 3)
     })
     .await;
     assert_eq!(call(&agents[0], "PUT", "/v1/kv/k", "while away").await.text(), "true");
     let restarted = start(dir.path(), &name, 3, &[&agents[0]]).await;
     let id = restarted.id().to_string();
-    wait_for(&agents[0], "/v1/operator/autopilot/state", |response| {
-        response.json()["Servers"][&id]["Status"] == "voter"
+    wait_for_json(&agents[0], "/v1/operator/autopilot/state", |body| {
+        body["Servers"][&id]["Status"] == "voter"
     })
     .await;
     assert_eq!(get(&restarted, "/v1/kv/k?raw").await.text(), "while away");
@@ -597,18 +614,17 @@ async fn operator_removal_lasts_until_the_server_restarts() {
     // The next leader knows of the removal only from the replicated state.
     let transfer = call(&agents[0], "POST", "/v1/operator/raft/transfer-leader", "").await;
     assert_eq!(transfer.text(), "{\"Success\":true}");
-    let members =
-        |response: &Response| response.json()["Servers"].as_array().map_or(0, |servers| servers.len());
+    let members = |body: &Value| body["Servers"].as_array().map_or(0, |servers| servers.len());
     wait_for(&agents[0], "/v1/agent/autopilot/events", |response| response.status == StatusCode::OK).await;
     for _ in 0..20 {
         tokio::time::sleep(Duration::from_millis(100)).await;
-        assert_eq!(members(&get(&agents[0], "/v1/operator/raft/configuration").await), 2);
+        assert_eq!(members(&get_json(&agents[0], "/v1/operator/raft/configuration").await), 2);
     }
     assert_eq!(call(&agents[0], "PUT", "/v1/kv/k", "v").await.text(), "true");
     assert_eq!(get(&removed, "/v1/kv/k?raw").await.text(), "v", "a removed server forwards to a member");
     removed.stop().await;
     let restarted = start(dir.path(), &name, 0, &[&agents[0]]).await;
-    wait_for(&agents[0], "/v1/operator/raft/configuration", |response| members(response) == 3).await;
+    wait_for_json(&agents[0], "/v1/operator/raft/configuration", |body| members(body) == 3).await;
     agents.push(restarted);
     for agent in agents {
         agent.stop().await;
@@ -627,32 +643,30 @@ async fn force_left_server_is_not_removed_while_paused() {
     let paused = call(&agents[0], "PUT", "/v1/operator/autopilot/pause?why=work", "").await;
     assert_eq!(paused.status, StatusCode::OK, "{}", paused.text());
     joined.stop().await;
-    let status = |response: &Response| {
-        let members = response.json();
-        let members = members.as_array().expect("a JSON array").iter();
+    let status = |body: &Value| {
+        let members = body.as_array().expect("a JSON array").iter();
         members.filter(|member| member["Name"] == "d").find_map(|member| member["Status"].as_u64())
     };
-    wait_for(&agents[0], "/v1/agent/members", |response| status(response) == Some(4)).await;
+    wait_for_json(&agents[0], "/v1/agent/members", |body| status(body) == Some(4)).await;
     assert_eq!(call(&agents[0], "PUT", "/v1/agent/force-leave/d", "").await.status, StatusCode::OK);
     for agent in &agents {
-        wait_for(agent, "/v1/agent/members", |response| status(response) == Some(3)).await;
+        wait_for_json(agent, "/v1/agent/members", |body| status(body) == Some(3)).await;
     }
-    let members =
-        |response: &Response| response.json()["Servers"].as_array().map_or(0, |servers| servers.len());
+    let members = |body: &Value| body["Servers"].as_array().map_or(0, |servers| servers.len());
     for _ in 0..30 {
         tokio::time::sleep(Duration::from_millis(100)).await;
         assert_eq!(
-            members(&get(&agents[0], "/v1/operator/raft/configuration").await),
+            members(&get_json(&agents[0], "/v1/operator/raft/configuration").await),
             4,
             "autopilot is paused"
         );
     }
     assert_eq!(call(&agents[0], "DELETE", "/v1/operator/autopilot/pause", "").await.status, StatusCode::OK);
-    wait_for(&agents[0], "/v1/operator/raft/configuration", |response| members(response) == 3).await;
+    wait_for_json(&agents[0], "/v1/operator/raft/configuration", |body| members(body) == 3).await;
     let pruned = call(&agents[1], "PUT", "/v1/agent/force-leave/d?prune", "").await;
     assert_eq!(pruned.status, StatusCode::OK, "{}", pruned.text());
     for agent in &agents {
-        wait_for(agent, "/v1/agent/members", |response| status(response).is_none()).await;
+        wait_for_json(agent, "/v1/agent/members", |body| status(body).is_none()).await;
     }
     for agent in agents {
         agent.stop().await;
@@ -709,7 +723,7 @@ async fn leader_removed_by_operator_stays_removed() {
     assert_eq!(tombstones.json()[0]["By"], "night");
     for _ in 0..20 {
         tokio::time::sleep(Duration::from_millis(100)).await;
-        let members = get(&agents[0], "/v1/operator/raft/configuration").await.json();
+        let members = get_json(&agents[0], "/v1/operator/raft/configuration").await;
         assert_eq!(members["Servers"].as_array().map(Vec::len), Some(2), "{members}");
     }
     agents.push(removed);
@@ -916,7 +930,10 @@ async fn quorum_loss_fails_requests_but_allows_stale_reads() {
     wait_for(&a, "/v1/agent/members", |response| response.text().matches(r#""Status":4"#).count() == 2).await;
     let refused = wait_for(&a, "/v1/kv/k", |response| response.text().contains("No cluster leader: ")).await;
     assert!(refused.text().contains("autopilot operator raft recover"), "{}", refused.text());
-    let old = wait_for(&a, "/v1/kv/k?raw&stale", |response| last_contact_ms(response) >= 1000).await;
+    let old = wait_for(&a, "/v1/kv/k?raw&stale", |response| {
+        response.status == StatusCode::OK && last_contact_ms(response) >= 1000
+    })
+    .await;
     assert_eq!(old.text(), "v");
     assert_eq!(get(&a, "/v1/kv/k?raw&stale&max_stale=1h").await.text(), "v");
     let too_old = get(&a, "/v1/kv/k?raw&stale&max_stale=10ms").await;

@@ -10,13 +10,13 @@ const STATE: &str = "/v1/operator/autopilot/state";
 
 /// Updates the given configuration keys and keeps the others.
 async fn update_config(agent: &Agent, keys: Value) -> Response {
-    let mut settings = get(agent, CONFIGURATION).await.json();
+    let mut settings = get_json(agent, CONFIGURATION).await;
     settings.as_object_mut().expect("a JSON object").extend(keys.as_object().expect("a JSON object").clone());
     call(agent, "PUT", CONFIGURATION, settings.to_string()).await
 }
 
-fn note_codes(response: &Response) -> Vec<String> {
-    let notes = response.json()["Notes"].as_array().cloned().unwrap_or_default();
+fn note_codes(state: &Value) -> Vec<String> {
+    let notes = state["Notes"].as_array().cloned().unwrap_or_default();
     notes.iter().filter_map(|note| note["Code"].as_str()).map(str::to_owned).collect()
 }
 
@@ -29,19 +29,19 @@ async fn standby_replaces_zone_voter_while_zones_are_enabled() {
         config.zone = zone.to_owned();
         agents.push(Agent::start(config).await.expect("the agent starts"));
     }
-    wait_for(&agents[0], "/v1/operator/raft/configuration", |response| voters(response) == 4).await;
-    assert_eq!(get(&agents[0], STATE).await.json()["Promoter"], "stable");
+    wait_for_json(&agents[0], "/v1/operator/raft/configuration", |body| voters(body) == 4).await;
+    assert_eq!(get_json(&agents[0], STATE).await["Promoter"], "stable");
 
     assert_eq!(update_config(&agents[0], json!({"RedundancyZoneTag": "zone"})).await.text(), "true");
-    let north = |response: &Response| response.json()["RedundancyZones"]["north"]["Voters"].clone();
-    let settled = wait_for(&agents[0], STATE, |response| {
-        north(response).as_array().is_some_and(|voters| voters.len() == 1)
-            && response.json()["Voters"].as_array().is_some_and(|voters| voters.len() == 3)
+    let north = |body: &Value| body["RedundancyZones"]["north"]["Voters"].clone();
+    let settled = wait_for_json(&agents[0], STATE, |body| {
+        north(body).as_array().is_some_and(|voters| voters.len() == 1)
+            && body["Voters"].as_array().is_some_and(|voters| voters.len() == 3)
     })
     .await;
     let voter = north(&settled)[0].as_str().expect("an id").to_owned();
     let standby = if voter == "id-c" { "id-d" } else { "id-c" };
-    assert_eq!(settled.json()["Servers"][standby]["NodeType"], "zone-standby");
+    assert_eq!(settled["Servers"][standby]["NodeType"], "zone-standby");
     let path = format!("/v1/operator/autopilot/explain?server={standby}");
     let explained = get(&agents[0], &path).await;
     assert!(explained.text().contains(&format!("Standby for {voter}")), "{}", explained.text());
@@ -50,20 +50,20 @@ async fn standby_replaces_zone_voter_while_zones_are_enabled() {
         agents.iter().position(|agent| agent.id().as_str() == voter).expect("the voter is one of the agents"),
     );
     dead.stop().await;
-    wait_for(&agents[0], STATE, |response| north(response) == json!([standby])).await;
+    wait_for_json(&agents[0], STATE, |body| north(body) == json!([standby])).await;
     let name = voter.trim_start_matches("id-");
     let mut restarted = config(dir.path(), name, 4, &[&agents[0]]);
     restarted.zone = "north".to_owned();
     agents.push(Agent::start(restarted).await.expect("the agent starts"));
-    wait_for(&agents[0], STATE, |response| {
-        let server = response.json()["Servers"][&voter].clone();
+    wait_for_json(&agents[0], STATE, |body| {
+        let server = body["Servers"][&voter].clone();
         server["Healthy"] == true && server["NodeType"] == "zone-standby"
     })
     .await;
 
     assert_eq!(update_config(&agents[0], json!({"RedundancyZoneTag": ""})).await.text(), "true");
-    wait_for(&agents[0], "/v1/operator/raft/configuration", |response| voters(response) == 4).await;
-    let state = get(&agents[0], STATE).await.json();
+    wait_for_json(&agents[0], "/v1/operator/raft/configuration", |body| voters(body) == 4).await;
+    let state = get_json(&agents[0], STATE).await;
     assert_eq!((&state["Promoter"], &state["RedundancyZones"]), (&"stable".into(), &Value::Null));
     for agent in agents {
         agent.stop().await;
@@ -86,8 +86,7 @@ async fn unsatisfiable_policy_is_accepted_with_notes() {
         (&stored["Policy"]["Target"], &stored["Policy"]["Leader"]["Settle"]),
         (&9.into(), &"10m0s".into())
     );
-    let codes =
-        note_codes(&wait_for(&agent, STATE, |response| response.json()["Promoter"] == "policies").await);
+    let codes = note_codes(&wait_for_json(&agent, STATE, |body| body["Promoter"] == "policies").await);
     for code in ["target-above-servers", "zone-unknown", "spread-unknown", "leader-contradiction"] {
         assert!(codes.iter().any(|found| found == code), "{code}: {codes:?}");
     }
@@ -158,9 +157,8 @@ async fn old_server_and_policy_exclude_each_other() {
     // The server is excluded even after the policy is unset, because the policy remains in the log.
     assert_eq!(update_config(&agent, json!({"Policy": null})).await.text(), "true");
     let old = Agent::start(old_version_config(dir.path(), "p", &[&agent])).await.expect("the agent starts");
-    let health =
-        wait_for(&agent, "/v1/operator/autopilot/health", |response| response.json()["LockedOut"].is_array());
-    let health = health.await.json();
+    let health = wait_for_json(&agent, "/v1/operator/autopilot/health", |body| body["LockedOut"].is_array());
+    let health = health.await;
     let reason = health["LockedOut"][0]["Reason"].as_str().expect("a reason");
     assert!(reason.contains("cannot read this cluster's policy"), "{reason}");
     assert_eq!(health["Servers"].as_array().map(Vec::len), Some(1), "{health}");
@@ -184,11 +182,11 @@ async fn canary_halt_survives_removal_and_failover() {
         config.meta.insert("ver".to_owned(), version.to_owned());
         agents.push(Agent::start(config).await.expect("the agent starts"));
     }
-    wait_for(&agents[0], "/v1/operator/raft/configuration", |response| voters(response) == 4).await;
+    wait_for_json(&agents[0], "/v1/operator/raft/configuration", |body| voters(body) == 4).await;
     agents.remove(3).stop().await;
     wait_for_healthy(&agents[0], 3).await;
 
-    let leader = get(&agents[0], STATE).await.json()["Leader"].clone();
+    let leader = get_json(&agents[0], STATE).await["Leader"].clone();
     let at = agents.iter().position(|agent| leader == agent.id().as_str()).expect("a leader");
     agents.remove(at).stop().await;
     let state = wait_for(&agents[0], STATE, |response| {
@@ -196,7 +194,7 @@ async fn canary_halt_survives_removal_and_failover() {
     })
     .await;
     assert_eq!(state.json()["Upgrade"]["Status"], "halted");
-    assert!(note_codes(&state).contains(&"upgrade-halted".to_owned()));
+    assert!(note_codes(&state.json()).contains(&"upgrade-halted".to_owned()));
     for agent in agents {
         agent.stop().await;
     }

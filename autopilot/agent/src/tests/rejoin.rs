@@ -29,10 +29,7 @@ async fn cluster_recovers_after_full_outage_without_join_addresses() {
     wait_for_leader(&agents).await;
     assert_eq!(call(&agents[0], "PUT", "/v1/kv/k", "v").await.text(), "true");
     for agent in &agents {
-        wait_for(agent, "/v1/agent/members", |response| {
-            response.json().as_array().is_some_and(|m| m.len() == 3)
-        })
-        .await;
+        wait_for_json(agent, "/v1/agent/members", |body| body.as_array().is_some_and(|m| m.len() == 3)).await;
     }
     let addresses = stop_all(agents).await;
     let mut agents = Vec::new();
@@ -41,9 +38,8 @@ async fn cluster_recovers_after_full_outage_without_join_addresses() {
     }
     for agent in &agents {
         wait_for(agent, "/v1/kv/k?raw", |response| response.text() == "v").await;
-        wait_for(agent, "/v1/agent/members", |response| {
-            let members = response.json();
-            members.as_array().is_some_and(|m| m.len() == 3 && m.iter().all(|member| member["Status"] == 1))
+        wait_for_json(agent, "/v1/agent/members", |body| {
+            body.as_array().is_some_and(|m| m.len() == 3 && m.iter().all(|member| member["Status"] == 1))
         })
         .await;
     }
@@ -56,10 +52,7 @@ async fn voter_down_after_full_outage_keeps_its_name() {
     let agents = start_three(dir.path()).await;
     wait_for_healthy(&agents[wait_for_leader(&agents).await], 3).await;
     for agent in &agents {
-        wait_for(agent, "/v1/agent/members", |response| {
-            response.json().as_array().is_some_and(|m| m.len() == 3)
-        })
-        .await;
+        wait_for_json(agent, "/v1/agent/members", |body| body.as_array().is_some_and(|m| m.len() == 3)).await;
     }
     let addresses = stop_all(agents).await;
     let mut agents = Vec::new();
@@ -91,10 +84,7 @@ async fn server_without_gossip_peers_forwards_to_its_leader() {
     let leader = wait_for_leader(&agents).await;
     wait_for_healthy(&agents[leader], 3).await;
     let isolated = agents.remove((leader + 1) % 3);
-    wait_for(&isolated, "/v1/agent/members", |response| {
-        response.json().as_array().is_some_and(|m| m.len() == 3)
-    })
-    .await;
+    wait_for_json(&isolated, "/v1/agent/members", |body| body.as_array().is_some_and(|m| m.len() == 3)).await;
     let name = isolated.id().as_str().trim_start_matches("id-").to_owned();
     let previous = isolated.addresses();
     for agent in &agents {
@@ -126,10 +116,8 @@ async fn gossip_and_http_reject_another_clusters_server() {
         let info = get(agent, "/v1/agent/self").await.json();
         let cluster = info["Stats"]["consul"]["cluster"].as_str().expect("a JSON string").to_owned();
         assert_eq!(cluster.len(), 16, "{info}");
-        wait_for(agent, "/v1/agent/self", |response| {
-            response.json()["Member"]["Tags"]["cluster"] == cluster.as_str()
-        })
-        .await;
+        wait_for_json(agent, "/v1/agent/self", |body| body["Member"]["Tags"]["cluster"] == cluster.as_str())
+            .await;
         clusters.push(cluster);
     }
     assert_ne!(clusters[0], clusters[1]);
