@@ -2,7 +2,7 @@
 
 use autopilot_node::security::ca::make;
 
-use super::{bootstrap, config, wait_for, wait_for_healthy};
+use super::fixtures::{bootstrap, config, wait_for, wait_for_healthy};
 use crate::Agent;
 use crate::config::{AgentConfig, RaftTls};
 

@@ -1,6 +1,14 @@
 //! Removal of unresponsive voters, and the quorum of the remaining servers.
 
-use super::*;
+use std::path::Path;
+use std::time::Duration;
+
+use axum::http::StatusCode;
+
+use super::fixtures::{
+    call, config, start, start_three, voters, wait_for, wait_for_healthy, wait_for_json, wait_for_leader,
+};
+use crate::Agent;
 
 /// Starts five voters. The stabilization time is an hour, so no server is promoted by waiting it out.
 async fn start_five(dir: &Path) -> Vec<Agent> {

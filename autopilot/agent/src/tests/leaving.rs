@@ -4,11 +4,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use axum::http::StatusCode;
+use serde_json::Value;
 
-use crate::Agent;
-use crate::tests::{
-    Response, bootstrap, call, config, get, start, start_three, wait_for, wait_for_healthy, wait_for_leader,
+use super::fixtures::{
+    Response, bootstrap, call, config, get, start, start_three, wait_for, wait_for_healthy, wait_for_json,
+    wait_for_leader,
 };
+use crate::Agent;
 
 /// Starts three servers with dead server cleanup disabled.
 async fn start_three_without_cleanup(dir: &Path) -> Vec<Agent> {
@@ -33,7 +35,7 @@ fn members(agent: &Agent) -> Vec<String> {
 }
 
 /// Returns the gossip status of the named member, as this server sees it.
-async fn gossip_status(agent: &Agent, name: &str) -> serde_json::Value {
+async fn gossip_status(agent: &Agent, name: &str) -> Value {
     let members = get(agent, "/v1/agent/members").await.json();
     let list = members.as_array().expect("a JSON array").iter();
     list.clone().find(|member| member["Name"] == name).expect("a known member")["Status"].clone()
@@ -206,24 +208,53 @@ async fn forced_leave_ignores_the_quorum() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn reload_applies_only_reloadable_settings() {
+async fn cluster_continues_after_the_leader_leaves() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let initial = config(dir.path(), "a", 1, &[]);
-    let agent = Agent::start(initial.clone()).await.expect("the agent starts");
-    let mut updated = initial.clone();
-    updated.raft.trailing_logs = 77;
-    updated.raft.election_timeout *= 2;
-    "elsewhere".clone_into(&mut updated.zone);
-    agent.reload(&updated).await.expect("reload");
-    let reloaded = agent.raft().reloadable_config();
-    assert_eq!(reloaded.trailing_logs, 77);
-    assert_eq!(
-        reloaded.election_timeout, initial.raft.election_timeout,
-        "leases depend on the election timeout"
-    );
-    updated.raft.trailing_logs = 78;
-    updated.raft.heartbeat_interval = Duration::from_secs(3_600);
-    agent.reload(&updated).await.expect_err("the heartbeat interval exceeds the election timeout");
-    assert_eq!(agent.raft().reloadable_config(), reloaded, "a failed reload changes nothing");
-    agent.stop().await;
+    let mut agents = Vec::from(start_three(dir.path()).await);
+    let leader = wait_for_leader(&agents).await;
+    wait_for_healthy(&agents[0], 3).await;
+    assert_eq!(call(&agents[leader], "PUT", "/v1/kv/k", "v").await.text(), "true");
+    let leaver = agents.remove(leader);
+    let id = leaver.id().to_string();
+    leaver.leave().await;
+    wait_for_leader(&agents).await;
+    let removal = |event: &&Value| event["Kind"] == "removed" && event["Server"] == id.as_str();
+    let events = wait_for(&agents[0], "/v1/agent/autopilot/events?audit", |response| {
+        response.status == StatusCode::OK
+            && response.json().as_array().expect("a JSON array").iter().any(|event| removal(&event))
+    })
+    .await
+    .json();
+    let removal = events.as_array().and_then(|list| list.iter().find(removal)).expect("the removal event");
+    assert_eq!(removal["By"], id.trim_start_matches("id-"), "the server requested its own removal");
+    assert!(removal["DecidedOn"].is_u64() && removal["Inputs"].is_string(), "{removal}");
+    for agent in &agents {
+        assert_eq!(get(agent, "/v1/kv/k?raw").await.text(), "v");
+        wait_for_json(agent, "/v1/status/peers", |body| body.as_array().map(Vec::len) == Some(2)).await;
+    }
+    for agent in agents {
+        agent.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leave_without_quorum_observes_the_stop_signal() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let [a, b, c] = start_three(dir.path()).await;
+    wait_for_healthy(&a, 3).await;
+    b.stop().await;
+    c.stop().await;
+    let (stop, stop_signal) = tokio::sync::oneshot::channel::<()>();
+    let observed = std::sync::atomic::AtomicBool::new(false);
+    let shutdown = async {
+        let _ = stop_signal.await;
+        observed.store(true, std::sync::atomic::Ordering::Relaxed);
+    };
+    tokio::join!(a.node().leave_until(shutdown), async {
+        while !a.node().is_leaving() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        stop.send(()).expect("the receiver is alive");
+    });
+    assert!(observed.into_inner());
 }

@@ -1,6 +1,9 @@
 //! The note about a voter count that slows down writes.
 
-use super::*;
+use axum::http::StatusCode;
+
+use super::fixtures::{Response, get, start, wait_for};
+use crate::Agent;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn eighth_voter_is_reported_but_not_demoted() {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{config, get, start, start_three, wait_for, wait_for_healthy};
+use super::fixtures::{config, get, start, start_three, wait_for, wait_for_healthy};
 use crate::{Agent, Setup};
 
 const PAGES: [&str; 2] =

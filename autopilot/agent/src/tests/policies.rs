@@ -1,8 +1,15 @@
 //! Changes to the policy of a running cluster.
 
-use serde_json::json;
+use std::path::Path;
 
-use super::*;
+use axum::http::StatusCode;
+use serde_json::{Value, json};
+
+use super::fixtures::{
+    Response, call, config, get, get_json, start_single, voters, wait_for, wait_for_healthy, wait_for_json,
+};
+use crate::Agent;
+use crate::config::AgentConfig;
 use crate::gossip::{IDENTITY_BYTES_MAX, Identity, Profile};
 
 const CONFIGURATION: &str = "/v1/operator/autopilot/configuration";

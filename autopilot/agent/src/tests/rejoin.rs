@@ -1,9 +1,21 @@
 //! Servers that rejoin after an outage, and servers of different clusters.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
-use super::*;
-use crate::Addresses;
+use axum::http::{Request, StatusCode};
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full};
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::TokioExecutor;
+
+use super::fixtures::{
+    bootstrap, call, config, get, start, start_three, wait_for, wait_for_healthy, wait_for_json,
+    wait_for_leader,
+};
+use crate::config::AgentConfig;
+use crate::{Addresses, Agent};
 
 /// Restarts a server at its previous addresses, without any address to join.
 async fn restart_at(dir: &Path, name: &str, previous: Addresses) -> Agent {

@@ -1,0 +1,229 @@
+//! The HTTP API: every endpoint on every server, and the errors for bad requests.
+
+use axum::http::StatusCode;
+use bytes::Bytes;
+use serde_json::Value;
+
+use super::fixtures::{
+    Response, call, get, start_single, start_three, wait_for, wait_for_healthy, wait_for_leader,
+};
+use crate::Agent;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn three_servers_form_a_cluster_and_serve_requests() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let agents = start_three(dir.path()).await;
+    let leader = wait_for_leader(&agents).await;
+    let follower = (leader + 1) % 3;
+    assert_eq!(call(&agents[follower], "PUT", "/v1/kv/a/b?flags=7", "hello").await.text(), "true");
+    for agent in &agents {
+        assert_eq!(get(agent, "/v1/kv/a/b?raw").await.text(), "hello", "on {}", agent.id());
+        wait_for_healthy(agent, 3).await;
+    }
+
+    let entry = get(&agents[follower], "/v1/kv/a/b").await;
+    let index = entry.index();
+    assert_eq!(entry.json()[0]["Value"], "aGVsbG8=");
+    assert_eq!(entry.json()[0]["Flags"], 7);
+    assert_eq!(entry.json()[0]["ModifyIndex"], index);
+    assert_eq!(entry.headers["x-consul-knownleader"], "true");
+    let cas = |index: u64| format!("/v1/kv/a/b?cas={index}");
+    assert_eq!(call(&agents[follower], "PUT", &cas(index + 1), "no").await.text(), "false");
+    assert_eq!(call(&agents[leader], "PUT", &cas(index), "yes").await.text(), "true");
+    assert_eq!(get(&agents[follower], "/v1/kv/a/b?raw&consistent").await.text(), "yes");
+
+    check_read_consistency_headers(&agents[leader], &agents[follower]).await;
+    check_raw_value_security_headers(&agents).await;
+    check_transactions_are_atomic(&agents[follower]).await;
+    for agent in &agents {
+        check_all_endpoints(agent).await;
+    }
+    for agent in agents {
+        agent.stop().await;
+    }
+}
+
+/// Checks the consistency headers of reads, including those that a follower forwards to the leader.
+async fn check_read_consistency_headers(leader: &Agent, follower: &Agent) {
+    for (agent, query, consistency, read_by) in [
+        (leader, "", "leader", "lease"),
+        (follower, "", "leader", "lease"),
+        (follower, "?recurse", "leader", "lease"),
+        (leader, "?index=1", "leader", "lease"),
+        (leader, "?consistent", "consistent", "read-index"),
+        (follower, "?consistent", "consistent", "read-index"),
+        (follower, "?stale", "stale", "local"),
+    ] {
+        // The first term's lease begins with its first acknowledged heartbeat, and a pause of this machine ends it.
+        let path = format!("/v1/kv/a/b{query}");
+        let response = wait_for(agent, &path, |response| {
+            response.headers.get("x-autopilot-read-by").is_some_and(|value| value == read_by)
+        })
+        .await;
+        assert_eq!(response.headers["x-consul-effective-consistency"], consistency, "{path}");
+    }
+}
+
+async fn check_raw_value_security_headers(agents: &[Agent]) {
+    for agent in agents {
+        let response = get(agent, "/v1/kv/a/b?raw").await;
+        assert_eq!(response.headers["x-content-type-options"], "nosniff", "{}", agent.id());
+        assert_eq!(response.headers["content-security-policy"], "sandbox", "{}", agent.id());
+    }
+}
+
+/// Deletes the key that it writes.
+async fn check_transactions_are_atomic(agent: &Agent) {
+    let run = async |body: &str| call(agent, "PUT", "/v1/txn", body.to_owned()).await;
+    let done = run(r#"[{"KV": {"Verb": "set", "Key": "t", "Value": "aGVsbG8=", "Flags": 7}},
+            {"KV": {"Verb": "get", "Key": "t"}},
+            {"KV": {"Verb": "get-or-empty", "Key": "nothing"}}]"#)
+    .await;
+    assert_eq!(done.status, StatusCode::OK, "{}", done.text());
+    assert_eq!(done.headers["x-autopilot-read-by"], "log");
+    let done = done.json();
+    let index = &done["Results"][0]["KV"]["ModifyIndex"];
+    let entry = serde_json::json!({
+        "LockIndex": 0, "Key": "t", "Flags": 7, "Value": "aGVsbG8=", "CreateIndex": index, "ModifyIndex": index,
+    });
+    assert_eq!(done["Results"][0]["KV"]["Value"], Value::Null);
+    assert_eq!(done["Results"][1]["KV"], entry);
+    assert_eq!(done["Results"][2]["KV"]["Value"], Value::Null);
+    assert_eq!(done["Errors"], Value::Null);
+
+    let rolled_back = run(r#"[{"KV": {"Verb": "delete", "Key": "t"}},
+            {"KV": {"Verb": "get", "Key": "t"}},
+            {"KV": {"Verb": "check-not-exists", "Key": "a/b"}}]"#)
+    .await;
+    assert_eq!(rolled_back.status, StatusCode::CONFLICT, "{}", rolled_back.text());
+    let rolled_back = rolled_back.json();
+    assert_eq!(rolled_back["Results"], Value::Null);
+    let failed: Vec<_> = rolled_back["Errors"]
+        .as_array()
+        .expect("a JSON array")
+        .iter()
+        .map(|e| e["OpIndex"].clone())
+        .collect();
+    assert_eq!(failed, [1, 2]);
+    assert!(
+        rolled_back["Errors"][0]["What"].as_str().is_some_and(|text| text.contains("doesn't exist")),
+        "{rolled_back}"
+    );
+
+    assert_eq!(get(agent, "/v1/kv/t").await.json()[0], entry, "the deletion was rolled back");
+    let deleted =
+        run(&format!(r#"[{{"KV": {{"Verb": "delete-cas", "Key": "t", "Index": {index}}}}}]"#)).await;
+    assert_eq!((deleted.status, &deleted.json()["Results"]), (StatusCode::OK, &serde_json::json!([])));
+}
+
+async fn check_all_endpoints(agent: &Agent) {
+    let ok = |response: Response| {
+        assert_eq!(response.status, StatusCode::OK, "{}", response.text());
+        response
+    };
+    let text = |value: &Value| value.as_str().expect("a JSON string").to_owned();
+    assert_eq!(ok(get(agent, "/v1/status/peers").await).json().as_array().map(Vec::len), Some(3));
+    let state = ok(get(agent, "/v1/operator/autopilot/state?pretty").await).json();
+    assert_eq!(state["Voters"].as_array().map(Vec::len), Some(3));
+    assert_eq!(state["FailureTolerance"], 1);
+    let leader = text(&state["Leader"]);
+    assert_eq!(state["Servers"][&leader]["Status"], "leader");
+    assert_eq!(state["Servers"][&leader]["RedundancyZone"], "z1");
+    let configuration = ok(get(agent, "/v1/operator/autopilot/configuration").await).json();
+    assert_eq!(configuration["LastContactThreshold"], "2s");
+    let raft = ok(get(agent, "/v1/operator/raft/configuration").await).json();
+    assert_eq!(raft["Servers"].as_array().map(Vec::len), Some(3));
+    assert!(raft["Servers"][0]["LastIndex"].as_u64().is_some_and(|index| index > 0), "{raft}");
+    ok(get(agent, "/v1/operator/raft/configuration?stale").await);
+    let members = ok(get(agent, "/v1/agent/members").await).json();
+    let names: Vec<_> = members.as_array().expect("a JSON array").iter().map(|m| text(&m["Name"])).collect();
+    assert_eq!(names, ["a", "b", "c"]);
+    assert!(
+        members
+            .as_array()
+            .expect("a JSON array")
+            .iter()
+            .all(|m| m["Status"] == 1 && m["Tags"]["role"] == "consul")
+    );
+    let info = ok(get(agent, "/v1/agent/self").await).json();
+    assert_eq!(info["Config"]["NodeID"], agent.id().as_str());
+    assert!(info["Stats"]["raft"]["commit_index"].as_str().is_some_and(|index| index != "0"));
+    ok(get(agent, "/v1/agent/autopilot/events").await);
+    assert_eq!(ok(get(agent, "/v1/kv/?keys").await).json(), serde_json::json!(["a/b"]));
+    assert_eq!(ok(get(agent, "/v1/kv/a?recurse").await).json()[0]["Key"], "a/b");
+    let missing = get(agent, "/v1/kv/missing").await;
+    assert_eq!((missing.status, missing.body.len()), (StatusCode::NOT_FOUND, 0));
+    assert!(missing.index() > 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bad_requests_return_status_and_reason() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let agent = start_single(dir.path()).await;
+    let check = async |method: &str, path: &str, body: Bytes, status: u16, expected: &str| {
+        let response = call(&agent, method, path, body).await;
+        assert_eq!(response.status.as_u16(), status, "{method} {path}: {}", response.text());
+        assert!(response.text().contains(expected), "{method} {path}: {}", response.text());
+    };
+    let none = Bytes::new;
+    let large = |size: usize| Bytes::from(vec![b'x'; size]);
+    check("PUT", "/v1/kv/full", large(512 * 1024), 200, "true").await;
+    check("PUT", "/v1/kv/large", large(512 * 1024 + 1), 413, "524288").await;
+    check("PUT", "/v1/operator/autopilot/configuration", large(65 * 1024), 413, "65536").await;
+    check("PUT", "/v1/operator/autopilot/configuration", "{".into(), 400, "autopilot config").await;
+    check("PUT", "/v1/operator/autopilot/configuration", r#"{"MinQuorom":3}"#.into(), 400, "MinQuorom").await;
+    let soon = r#"{"ServerStabilizationTime":"soon"}"#;
+    check("PUT", "/v1/operator/autopilot/configuration", soon.into(), 400, "soon").await;
+    check("PUT", "/v1/operator/autopilot/configuration?cas=x", "{}".into(), 400, "cas").await;
+    check("PUT", "/v1/operator/autopilot/configuration?cas=1", "{}".into(), 200, "false").await;
+    check("PUT", "/v1/kv/", "x".into(), 400, "Missing key name").await;
+    check("PUT", "/v1/txn", "[".into(), 400, "Failed to parse the transaction").await;
+    check("PUT", "/v1/txn", r#"[{"KV":{"Verb":"lock","Key":"a"}}]"#.into(), 409, "invalid session").await;
+    check("PUT", "/v1/txn", large((1 << 20) + 1), 413, "1048576").await;
+    let escaped = format!(r#"[{{"KV":{{"Verb":"get","Key":"{}"}}}}]"#, r"\\".repeat(700));
+    check("PUT", "/v1/txn", escaped.into(), 409, "doesn't exist").await;
+    check("PUT", "/v1/kv/a?acquire=s", "x".into(), 500, "invalid session").await;
+    check("PUT", "/v1/kv/a?acquire=s&cas=0", "x".into(), 400, "Conflicting flags").await;
+    check("PUT", "/v1/session/renew/s", none(), 404, "not found").await;
+    check("PUT", "/v1/kv/a?cas=-1", "x".into(), 400, "cas").await;
+    check("PUT", &format!("/v1/kv/{}", "k".repeat(8193)), "x".into(), 400, "8192").await;
+    check("DELETE", "/v1/kv/a?recurse&cas=1", none(), 400, "recurse").await;
+    check("GET", "/v1/kv/a?stale&consistent", none(), 400, "conflicting").await;
+    check("GET", "/v1/kv/a?index=1&wait=soon", none(), 400, "Invalid wait time").await;
+    check("GET", "/v1/kv/a?index=1&wait=30", none(), 400, "write 30s").await;
+    check("PUT", "/v1/operator/autopilot/pause?for=5M", none(), 400, "write 5m").await;
+    let configuration = "/v1/operator/autopilot/configuration";
+    check("PUT", configuration, r#"{"ServerStabilizationTime":"30"}"#.into(), 400, "write 30s").await;
+    let old = format!("{configuration}?cas=1");
+    check("PUT", &old, r#"{"LastContactThreshold":null}"#.into(), 200, "false").await;
+    check("GET", "/v1/kv/a?index=x", none(), 400, "Invalid index").await;
+    check("GET", "/v1/kv/%ff", none(), 400, "UTF-8").await;
+    check("GET", "/v1/kv/a?dc=elsewhere", none(), 500, "No path to datacenter").await;
+    check("GET", "/v1/operator/autopilot/health?severity=bad", none(), 400, "quorum-at-risk").await;
+    check("PUT", "/v1/operator/autopilot/safe-to-stop?server=a&by=a%0Ab", none(), 400, "Invalid by").await;
+    check("DELETE", "/v1/operator/raft/peer?id=id-a&by=a%0Ab", none(), 400, "Invalid by").await;
+    check("DELETE", "/v1/operator/raft/peer", none(), 400, "Must specify").await;
+    check("DELETE", "/v1/operator/raft/peer?id=a&address=b", none(), 400, "only one").await;
+    check("DELETE", "/v1/operator/raft/peer?id=nobody", none(), 500, "\"nobody\" was not found").await;
+    check("DELETE", "/v1/operator/raft/peer?id=id-a", none(), 500, "no voter").await;
+    check("POST", "/v1/operator/raft/transfer-leader?id=nobody", none(), 404, "nobody").await;
+    check("POST", "/v1/operator/raft/transfer-leader", none(), 500, "voter").await;
+    check("PUT", "/v1/agent/force-leave/nobody", none(), 500, "nobody").await;
+    check("PUT", "/v1/agent/join/127.0.0.1:port", none(), 400, "10.0.0.1:8301").await;
+    check("PUT", "/v1/agent/join/a,b", none(), 400, "one server").await;
+    check("GET", "/v1/nothing", none(), 404, "/v1/nothing").await;
+    for path in ["/v1/status/leader", "/v1/kv/a", "/"] {
+        let response = call(&agent, "OPTIONS", path, "").await;
+        assert_eq!(response.status, StatusCode::OK, "{path}");
+        assert!(
+            response.headers["allow"].to_str().expect("valid UTF-8").contains("GET"),
+            "{:?}",
+            response.headers
+        );
+    }
+    let wrong = call(&agent, "POST", "/v1/status/leader", "").await;
+    assert_eq!(wrong.status, StatusCode::METHOD_NOT_ALLOWED);
+    assert!(wrong.headers["allow"].to_str().expect("valid UTF-8").contains("GET"), "{:?}", wrong.headers);
+    assert_eq!(get(&agent, "/v1/kv/full?raw").await.body.len(), 512 * 1024, "nothing was lost");
+    agent.stop().await;
+}

@@ -1,0 +1,29 @@
+//! Reloading the configuration of a running server.
+
+use std::time::Duration;
+
+use super::fixtures::config;
+use crate::Agent;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reload_applies_only_reloadable_settings() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let initial = config(dir.path(), "a", 1, &[]);
+    let agent = Agent::start(initial.clone()).await.expect("the agent starts");
+    let mut updated = initial.clone();
+    updated.raft.trailing_logs = 77;
+    updated.raft.election_timeout *= 2;
+    "elsewhere".clone_into(&mut updated.zone);
+    agent.reload(&updated).await.expect("reload");
+    let reloaded = agent.raft().reloadable_config();
+    assert_eq!(reloaded.trailing_logs, 77);
+    assert_eq!(
+        reloaded.election_timeout, initial.raft.election_timeout,
+        "leases depend on the election timeout"
+    );
+    updated.raft.trailing_logs = 78;
+    updated.raft.heartbeat_interval = Duration::from_secs(3_600);
+    agent.reload(&updated).await.expect_err("the heartbeat interval exceeds the election timeout");
+    assert_eq!(agent.raft().reloadable_config(), reloaded, "a failed reload changes nothing");
+    agent.stop().await;
+}
