@@ -1,7 +1,7 @@
 //! Reads the state in a backup record by record, to inspect it or to restore it into a running cluster.
 //!
-//! A restore replaces the keys, the sessions and the autopilot configuration. The cluster keeps its own operator overrides,
-//! tombstones and removal records, because those in the backup describe other machines or an earlier time.
+//! A restore replaces the keys, the sessions and the autopilot configuration. The cluster keeps its own operator
+//! overrides, tombstones and removal records, because those in the backup describe other machines or an earlier time.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};

@@ -152,8 +152,8 @@ impl Entries {
         self.after(|_| false)
     }
 
-    /// Visits all keys in order, and releases those that it has passed. A value that a clone has overwritten is then freed
-    /// early.
+    /// Visits all keys in order, and releases those that it has passed. A value that a clone has overwritten is then
+    /// freed early.
     pub(super) fn consume<E>(self, visit: &mut impl FnMut(&str, &Entry) -> Result<(), E>) -> Result<(), E> {
         if self.len() <= CONSUME_IN_PLACE_MAX {
             return self.iter().try_for_each(|(key, entry)| visit(key, entry));

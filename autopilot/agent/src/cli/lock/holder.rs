@@ -178,8 +178,9 @@ impl<'a> Holder<'a> {
         Ok(AcquireError::Temporary(reason))
     }
 
-    /// Deleting or force-releasing a key starts no lock delay. Another instance of this program destroys its session once
-    /// its command has stopped, and gets half a TTL for that. Other clients may keep theirs, so they are not waited for.
+    /// Deleting or force-releasing a key starts no lock delay. Another instance of this program destroys its session
+    /// once its command has stopped, and gets half a TTL for that. Other clients may keep theirs, so they are not
+    /// waited for.
     fn check_previous_holder_stopped(&self) -> Result<(), AcquireError> {
         if let Some(OtherHolder { entry, observed_at, .. }) = &self.other_holder
             && entry.value == Some(BASE64.encode(OWN_VALUE))

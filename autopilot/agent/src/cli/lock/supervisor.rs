@@ -37,7 +37,8 @@ pub(super) fn parent() -> Option<Pid> {
     Pid::from_raw(std::env::var(PARENT_ENV).ok()?.parse().ok()?)
 }
 
-/// How long the command has between SIGTERM and SIGKILL. The session lasts at least half a TTL longer than `lock` trusts it.
+/// How long the command has between SIGTERM and SIGKILL. The session lasts at least half a TTL longer than `lock`
+/// trusts it.
 pub(super) fn grace(args: &LockArgs) -> Duration {
     args.ttl / 3
 }
