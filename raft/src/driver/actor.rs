@@ -1,203 +1,44 @@
-//! The one task that owns the core.
+//! The event loop of the actor, the one task that owns the core.
 //!
 //! Each iteration waits for input, drains every queue in batches, steps the core and performs the effects.
 //! The disk and the state machine get one batch at a time; work that arrives meanwhile forms the next.
 
-use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
 use raft_types::{EntryId, LogIndex, Time};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info, warn};
 
-use super::apply::{Apply, ReentryGuard, Replay, is_from_state_machine};
-use super::batches::Backlog;
-use super::disk::Disk;
-use super::executor::Jobs;
-use super::foreign_peers::ForeignPeers;
-use super::log_age::LogAge;
-use super::metrics::{Leadership, LeadershipSource, metrics_of};
-use super::observe::observers::{Observation, Observers};
-use super::observe::views::{Membership, Views};
-use super::observe::watchers::Publisher;
-use super::proposals::HeldBack;
+use super::apply::is_from_state_machine;
+use super::metrics::Leadership;
+use super::observe::observers::Observation;
 use super::queues::{Command, Report};
-use super::reads::{Reader, Reads};
-use super::repair::Repair;
-use super::requests::pending::Pending;
+use super::reads::{Lease, LeaseRead, Reader};
 use super::requests::waiters::{Client, Waiter};
-use super::restores::Storing;
-use super::resume::Storage;
-use super::shared_lease::LeaseSource;
-use super::snapshot_schedule::Schedule;
-use super::snapshots::{Arriving, SnapshotDuty};
-use super::{Lease, LeaseRead};
-use crate::config::{Config, ReloadableConfig};
+use super::state::snapshots::Arriving;
+use super::state::{Actor, Membership, REPORTS};
+use crate::config::{ConfigError, ReloadableConfig};
 use crate::core::{
-    Effect, ExpectedPeer, Input, Outcome, Peer, RaftCore, Refusal, ReplyToken, Request, RequestId, Response,
-    Role, SnapshotMeta, Write,
+    Effect, ExpectedPeer, Input, Outcome, Peer, Refusal, ReplyToken, Request, RequestId, Response, Role,
 };
 use crate::error::{ChangeError, ProposeError, ReadError};
-use crate::state_machine::StateMachine;
-use crate::state_machine::persistence::Persistence;
-use crate::storage::{LogStore, SnapshotStore, StorageError};
+use crate::storage::StorageError;
 use crate::telemetry::{self, Saturation};
-use crate::transport::{Incoming, Responder, SendError, Transport};
+use crate::transport::{Incoming, Responder, SendError};
 
 /// Items taken from a queue per iteration.
 const BATCH: usize = 1024;
 /// How long stopping waits for a thread that is stuck in a system call.
 const STOP_LIMIT: Duration = Duration::from_secs(5);
-/// Capacity of the report queue.
-const REPORTS: usize = 64;
 
 type LeaseReply = oneshot::Sender<Result<LeaseRead, ReadError>>;
 
-pub(super) struct Actor {
-    pub(super) core: RaftCore,
-    pub(super) config: Config,
-    now: Time,
-    pub(super) effects: Vec<Effect>,
-    /// A reusable buffer for the next effects.
-    spare: Vec<Effect>,
-    pub(super) transport: Arc<dyn Transport>,
-    pub(super) snapshots: Arc<dyn SnapshotStore>,
-    pub(super) jobs: Jobs,
-    pub(super) disk: Disk,
-    pub(super) disk_busy: bool,
-    pub(super) writes: Vec<Write>,
-    pub(super) repair: Repair,
-    pub(super) apply: Apply,
-    pub(super) persistence: Persistence,
-    pub(super) apply_busy: bool,
-    /// When the state machine was given entries or a snapshot request, or when its stall was last handled.
-    pub(super) applying_since: Option<Time>,
-    /// When delayed entries are passed to the state machine; never if there are none.
-    pub(super) apply_due: Time,
-    /// The last entry handed to the state machine, or the end of the snapshot it was told to restore.
-    pub(super) handed: LogIndex,
-    pub(super) restore: Option<SnapshotMeta>,
-    /// The entries up to `handed` that are still to be applied from the disk.
-    pub(super) replay: Option<Replay>,
-    pub(super) schedule: Schedule,
-    pub(super) duty: SnapshotDuty,
-    pub(super) log_age: LogAge,
-    /// Whether this server is or was a member, and when it was removed.
-    pub(super) membership: Membership,
-    next_id: u64,
-    pub(super) replies: BTreeMap<ReplyToken, Responder>,
-    pub(super) waiters: BTreeMap<RequestId, Waiter>,
-    pub(super) foreign_peers: ForeignPeers,
-    /// The external snapshot that is being stored, and its request.
-    pub(super) storing: Option<Storing>,
-    pub(super) pending: Pending,
-    pub(super) held_back: HeldBack,
-    pub(super) backlog: Backlog,
-    pub(super) reads: Reads,
-    pub(super) lease: LeaseSource,
-    reports: mpsc::Receiver<Report>,
-    pub(super) report_sender: mpsc::Sender<Report>,
-    pub(super) metrics: Publisher,
-    pub(super) metrics_due: Time,
-    pub(super) polled_metrics_due: Time,
-    pub(super) metrics_now: bool,
-    pub(super) leadership: LeadershipSource,
-    pub(super) reloadable: watch::Sender<ReloadableConfig>,
-    pub(super) observers: Observers,
-}
-
-/// The components of a server.
-pub(super) struct Parts {
-    pub(super) log_store: Box<dyn LogStore>,
-    pub(super) state_machine: Box<dyn StateMachine>,
-    pub(super) storage: Storage,
-    pub(super) snapshots: Arc<dyn SnapshotStore>,
-    pub(super) transport: Arc<dyn Transport>,
-    pub(super) jobs: Jobs,
-}
-
 impl Actor {
-    pub(super) fn new(
-        core: RaftCore,
-        config: Config,
-        seed: u64,
-        parts: Parts,
-    ) -> Result<(Self, Views), StorageError> {
-        let within = ReentryGuard::new();
-        let Parts { log_store, state_machine, storage, snapshots, transport, jobs } = parts;
-        let Storage { persistence, replay, is_log_lazy } = storage;
-        let (report_sender, reports) = mpsc::channel(REPORTS);
-        let now = jobs.clock().now();
-        let (observers, observations) = Observers::new(core.configuration());
-        let metrics = Publisher::new(metrics_of(&core, &observers, None), jobs.are_tasks());
-        let watchers = metrics.watchers();
-        let (leadership, leadership_receiver) = LeadershipSource::new();
-        let (reloadable, reloadable_receiver) = watch::channel(ReloadableConfig::from(&config));
-        let (store, sender) = (Arc::clone(&snapshots), report_sender.clone());
-        let apply = Apply::start(state_machine, persistence, store, sender, &jobs, within)?;
-        let actor = Self {
-            now,
-            effects: Vec::new(),
-            spare: Vec::new(),
-            disk: Disk::start(log_store, report_sender.clone(), &jobs)?,
-            disk_busy: false,
-            writes: Vec::new(),
-            repair: Repair::default(),
-            apply,
-            persistence,
-            apply_busy: false,
-            applying_since: None,
-            apply_due: Time::NEVER,
-            handed: replay.as_ref().map_or(core.applied_index(), |evicted| evicted.last.index),
-            restore: None,
-            replay: replay.map(|evicted| Arc::new(evicted.into())),
-            schedule: Schedule::new(is_log_lazy, persistence),
-            duty: SnapshotDuty::new(now, config.snapshot_interval, seed),
-            log_age: LogAge::default(),
-            membership: Membership::Unknown,
-            next_id: 0,
-            replies: BTreeMap::new(),
-            waiters: BTreeMap::new(),
-            foreign_peers: ForeignPeers::default(),
-            storing: None,
-            pending: Pending::default(),
-            held_back: HeldBack::default(),
-            backlog: Backlog::default(),
-            reads: Reads::default(),
-            lease: LeaseSource::default(),
-            reports,
-            report_sender,
-            metrics,
-            metrics_due: Time::ZERO,
-            polled_metrics_due: Time::ZERO,
-            metrics_now: false,
-            leadership,
-            reloadable,
-            observers,
-            core,
-            config,
-            snapshots,
-            transport,
-            jobs,
-        };
-        let views = Views {
-            metrics: watchers,
-            leadership: leadership_receiver,
-            reloadable: reloadable_receiver,
-            observations,
-            lease: actor.lease.subscribe(),
-            digests: actor.apply.digests.subscribe(),
-            within,
-        };
-        Ok((actor, views))
-    }
-
     pub(super) async fn run(
         mut self,
         effects: Vec<Effect>,
@@ -276,12 +117,6 @@ impl Actor {
         self.stop().await;
     }
 
-    /// The start of this iteration. It is later than the sending of every input and earlier than every output,
-    /// which is what leases need.
-    pub(super) const fn now(&self) -> Time {
-        self.now
-    }
-
     /// The deadline of the next iteration if no input arrives.
     fn wake(&self) -> Time {
         if self.waits_for_state_machine() && !self.apply.request_report() {
@@ -297,17 +132,6 @@ impl Actor {
             .min(self.foreign_peers.wake())
             .min(self.backlog.wake())
             .min(far)
-    }
-
-    pub(super) fn step(&mut self, input: Input) {
-        let now = self.now();
-        self.core.step(now, input, &mut self.effects);
-        self.lease.check(&self.core);
-    }
-
-    pub(super) fn take_id(&mut self) -> u64 {
-        self.next_id += 1;
-        self.next_id
     }
 
     pub(super) fn on_report(&mut self, report: Report) {
@@ -419,16 +243,6 @@ impl Actor {
         let reply = ReplyToken(self.take_id());
         self.replies.insert(reply, responder);
         self.step(Input::Request { from, request, reply, regard });
-    }
-
-    pub(super) fn take_request(&mut self) -> RequestId {
-        RequestId(self.take_id())
-    }
-
-    pub(super) fn wait(&mut self, waiter: Waiter) -> RequestId {
-        let request = self.take_request();
-        self.waiters.insert(request, waiter);
-        request
     }
 
     pub(super) fn on_command(&mut self, command: Command) {
@@ -631,6 +445,36 @@ impl Actor {
         self.lease.offer(&read, &self.core);
         self.reads.wait(index, Reader::Lease(read, reply));
         self.serve_reads();
+    }
+
+    /// Whether to stop for [`crate::Config::shutdown_on_remove`]. Waits an election timeout after the
+    /// removal, so that a leader can send its last messages.
+    fn has_been_removed(&mut self) -> bool {
+        let core = &self.core;
+        let member = core.configuration().server(&core.me().id).is_some();
+        let committed = core.configuration_index() <= core.commit_index();
+        let now = self.now();
+        self.membership = match self.membership {
+            _ if member => Membership::Member,
+            Membership::Member if committed => Membership::Removed { since: now },
+            same => same,
+        };
+        let Membership::Removed { since } = self.membership else { return false };
+        self.config.shutdown_on_remove && now.since(since) >= self.config.election_timeout
+    }
+
+    fn reload(&mut self, reloadable: &ReloadableConfig) -> Result<(), ConfigError> {
+        let config = reloadable.applied_to(&self.config);
+        config.validate()?;
+        if config.lease_reads && config.election_timeout != self.config.election_timeout {
+            let bound = "unchanged while lease_reads is on: leases need the same value on every member";
+            return Err(ConfigError { name: "election_timeout", bound });
+        }
+        self.core.reload(&config);
+        self.config = config;
+        self.reloadable.send_replace(reloadable.clone());
+        info!(?reloadable, "reloaded the settings");
+        Ok(())
     }
 
     fn feed_disk(&mut self) {

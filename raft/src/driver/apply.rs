@@ -10,12 +10,10 @@ use bytes::Bytes;
 use raft_types::LogIndex;
 use tokio::sync::mpsc;
 
-use super::Applied;
-use super::actor::Actor;
-use super::digests::{self, Digests};
+use super::digest_worker::{self, Digests};
 use super::executor::{Jobs, Operation, catch_panic, catch_panic_async};
 use super::queues::Report;
-use super::requests::replies::ApplyReply;
+use super::requests::replies::{Applied, ApplyReply};
 use crate::core::{Entry, EntryKind, SnapshotMeta};
 use crate::state_machine::persistence::{self, Persistence, RestoreFailure};
 use crate::state_machine::{SnapshotWriter, StateMachine};
@@ -84,21 +82,6 @@ impl ReentryGuard {
         }
         let _before = Before(RUNNING.replace(self.0));
         work()
-    }
-}
-
-impl Actor {
-    /// Fails the pending requests once the stall limit is exceeded. This breaks a deadlock in which the state
-    /// machine waits for one of them through another thread.
-    pub(super) fn handle_apply_stall(&mut self) {
-        let (Some(since), Some(limit)) = (self.applying_since, self.config.apply_stall_limit) else { return };
-        let now = self.now();
-        if self.apply_busy && now.since(since) > limit.max(self.config.election_timeout) {
-            self.applying_since = Some(now);
-            self.pending.abandon_from(LogIndex::ZERO);
-            self.reads.overtaken(self.core.commit_index());
-            self.duty.state_machine_hangs();
-        }
     }
 }
 
@@ -267,7 +250,7 @@ impl Apply {
         more: bool,
     ) -> Result<(), StorageError> {
         self.release.0.replace(replies);
-        if !self.inline || more || entries.iter().any(digests::is_request) {
+        if !self.inline || more || entries.iter().any(digest_worker::is_request) {
             self.submit(Work::Entries(entries));
         } else if let Done::Entries(through) = run(&self.worker, Work::Entries(entries))? {
             self.reached.note(through);
@@ -383,8 +366,8 @@ impl ApplyWorker {
                 EntryKind::Barrier => {
                     // A replay passes many old requests.
                     if are_recent
-                        && digests::is_request(&run[0])
-                        && !entries[position + 1..].iter().any(digests::is_request)
+                        && digest_worker::is_request(&run[0])
+                        && !entries[position + 1..].iter().any(digest_worker::is_request)
                     {
                         self.digests.begin(id.index, &*self.state_machine, &self.jobs);
                     }

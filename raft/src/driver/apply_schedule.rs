@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use raft_types::{LogIndex, Time};
 
-use super::actor::Actor;
 use super::apply::Work;
+use super::state::Actor;
 use crate::core::{Input, Role};
 use crate::state_machine::persistence::Persistence;
 use crate::storage::StorageError;
@@ -69,6 +69,19 @@ impl Actor {
             if let Err(error) = self.apply.submit_entries(entries, replies, self.applicable() > self.handed) {
                 self.on_storage_failed(&error);
             }
+        }
+    }
+
+    /// Fails the pending requests once the stall limit is exceeded. This breaks a deadlock in which the state
+    /// machine waits for one of them through another thread.
+    pub(super) fn handle_apply_stall(&mut self) {
+        let (Some(since), Some(limit)) = (self.applying_since, self.config.apply_stall_limit) else { return };
+        let now = self.now();
+        if self.apply_busy && now.since(since) > limit.max(self.config.election_timeout) {
+            self.applying_since = Some(now);
+            self.pending.abandon_from(LogIndex::ZERO);
+            self.reads.overtaken(self.core.commit_index());
+            self.duty.state_machine_hangs();
         }
     }
 

@@ -3,59 +3,26 @@
 //! A batch is cut into pieces. The core appends a piece whole or not at all, and the next piece is proposed
 //! only after the previous one was applied. So the applied commands are a prefix, whatever fails.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_types::Time;
-use tokio::sync::OwnedSemaphorePermit;
 
-use super::actor::Actor;
+use super::handle::Raft;
 use super::proposals::Gathered;
-use super::queues::Command;
-use super::requests::replies::{Answer, ApplyReply, Batch};
+use super::queues::{Command, Piece};
+use super::requests::replies::{Answer, Applied, ApplyReply, Batch};
 use super::requests::waiters::Client;
-use super::{Applied, Raft};
+use super::state::Actor;
 use crate::error::ProposeError;
 
 /// How long batches wait for a leader that frees no capacity, for example because it cannot take a snapshot.
 const CAPACITY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Consecutive commands of a batch.
-pub(super) struct Piece {
-    commands: Vec<Bytes>,
-    reply: ApplyReply,
-    /// Its share of [`Config::proposal_queue`](crate::Config::proposal_queue).
-    _permit: OwnedSemaphorePermit,
-}
-
 impl Piece {
-    pub(super) fn refuse(self, error: &ProposeError) {
-        self.reply.fail(error.clone());
-    }
-
     fn add_to(self, gathered: &mut Gathered) {
         let commands = self.commands.into_iter().map(|data| (data, Bytes::new()));
         gathered.add(commands, [Client { placed: None, done: self.reply, term: None }]);
-    }
-}
-
-/// Pieces that wait for capacity in the leader's log, oldest first.
-#[derive(Default)]
-pub(super) struct Backlog {
-    pieces: VecDeque<Piece>,
-    /// When they are refused, unless one is appended before.
-    deadline: Time,
-}
-
-impl Backlog {
-    pub(super) fn wake(&self) -> Time {
-        if self.pieces.is_empty() { Time::NEVER } else { self.deadline }
-    }
-
-    pub(super) fn refuse(&mut self, error: &ProposeError) {
-        self.pieces.drain(..).for_each(|piece| piece.refuse(error));
     }
 }
 

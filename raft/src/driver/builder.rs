@@ -8,10 +8,10 @@ use rand::RngExt;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::actor::{Actor, Parts};
 use super::executor::{Executor, Jobs};
+use super::handle::{Inner, Raft};
 use super::resume::{Resumed, gap, resume};
-use super::{INBOX, Inner, Raft};
+use super::state::{Actor, Parts};
 use crate::config::Config;
 use crate::core::{Input, Peer, RaftCore};
 use crate::error::StartError;
@@ -19,6 +19,9 @@ use crate::state_machine::StateMachine;
 use crate::storage::{LogStore, SnapshotStore};
 use crate::telemetry;
 use crate::transport::Transport;
+
+/// Capacity of the queue of requests from other servers.
+const INBOX: usize = 1024;
 
 /// Builds a server. A log store, a snapshot store and a transport are required.
 pub struct RaftBuilder {

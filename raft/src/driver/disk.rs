@@ -11,7 +11,7 @@ use tracing::{info, warn};
 
 use super::executor::{Jobs, Operation, catch_panic};
 use super::queues::Report;
-use super::repair::RepairReply;
+use super::requests::repair::RepairReply;
 use crate::core::{Write, WriteId};
 use crate::storage::{LogStore, Recovered, StorageError};
 use crate::telemetry;

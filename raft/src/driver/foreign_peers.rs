@@ -4,14 +4,13 @@
 //! A server is probed with a harmless request before it is added. If it belongs to another cluster, the
 //! change is refused. If it does not respond in time, it is added anyway, because it may not be running yet.
 
-use std::collections::BTreeMap;
-
-use raft_types::{ClusterId, ConfigurationChange, ServerAddress, ServerId, Term, Time};
+use raft_types::{ClusterId, ConfigurationChange, ServerAddress, ServerId, Term};
 use tracing::warn;
 
-use super::actor::Actor;
 use super::observe::observers::Observation;
 use super::requests::waiters::Waiter;
+use super::state::Actor;
+use super::state::foreign_peers::Probe;
 use crate::core::{ExpectedPeer, Input, Peer, Request, RequestId, Role, Sequence};
 use crate::error::ChangeError;
 use crate::transport::{Responder, SendError};
@@ -20,32 +19,6 @@ use crate::transport::{Responder, SendError};
 const KNOWN_MAX: usize = 64;
 /// Sequence numbers from here on belong to probes, which the core does not see.
 const PROBE_SEQUENCES: u64 = 1 << 63;
-
-/// Known servers of other clusters, and the probes in flight.
-#[derive(Default)]
-pub(super) struct ForeignPeers {
-    known: BTreeMap<ServerId, Option<ClusterId>>,
-    /// When each member without a cluster id was first rejected. A member that got its state from a leader
-    /// without an id learns the id from the rejection.
-    learning: BTreeMap<ServerId, Time>,
-    /// Membership changes that wait for a probe response.
-    probes: BTreeMap<Sequence, Probe>,
-}
-
-struct Probe {
-    until: Time,
-    change: Input,
-    to: ServerId,
-    /// The servers already probed.
-    probed: Vec<ServerId>,
-}
-
-impl ForeignPeers {
-    /// The earliest probe deadline.
-    pub(super) fn wake(&self) -> Time {
-        self.probes.values().map(|probe| probe.until).min().unwrap_or(Time::NEVER)
-    }
-}
 
 impl Actor {
     /// Rejects a request from a server that is not of this cluster.

@@ -3,7 +3,7 @@
 use raft_types::{Configuration, ConfigurationChange, LogIndex, ServerAddress, ServerId};
 use tokio::sync::oneshot;
 
-use super::Raft;
+use super::handle::Raft;
 use super::queues::{Command, NoAnswer};
 use crate::error::ChangeError;
 

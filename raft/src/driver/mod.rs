@@ -3,6 +3,14 @@
 //! Only the actor steps the core. Everything else reaches it through three bounded queues: client requests,
 //! messages from the transport, and reports from the disk and the state machine. This is the only part of the
 //! crate that reads a clock or starts tasks.
+//!
+//! No two files import each other, even indirectly. From the bottom up:
+//!
+//! 1. Messages and shared types: `requests`, `reads`, `queues`.
+//! 2. The workers, `disk` and `apply`, and what the handle reads: `metrics` and the channels in `observe`.
+//! 3. The actor's `state`, and the `handle`.
+//! 4. One module per feature, such as `proposals` or `repair`, which adds methods to both.
+//! 5. The event loop in `actor`, and the `builder` that starts it.
 #![allow(clippy::disallowed_methods, reason = "the driver is where clock, tasks and threads belong")]
 
 mod actor;
@@ -10,10 +18,12 @@ mod apply;
 mod apply_schedule;
 mod batches;
 mod builder;
+mod digest_worker;
 mod digests;
 mod disk;
 mod executor;
 mod foreign_peers;
+mod handle;
 mod log_age;
 mod members;
 mod metrics;
@@ -29,326 +39,21 @@ mod resume;
 mod shared_lease;
 mod snapshot_schedule;
 mod snapshots;
+mod state;
 mod stats;
 mod weak_handle;
-
-use std::fmt;
-use std::sync::{Arc, Weak};
-
-use raft_types::{Clock, Configuration, EntryId, LogIndex, ServerAddress, ServerId, Time};
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
-use tokio_util::sync::CancellationToken;
-
-use crate::config::ReloadableConfig;
-use crate::core::{Peer, SnapshotMeta};
-use crate::error::{BootstrapError, ReadError, ReloadError, SnapshotError, TransferError};
-use crate::storage::{SnapshotStore, StorageError};
-use crate::transport::SnapshotState;
 
 pub use self::metrics::{Leadership, LeadershipWatch, Metrics, PeerMetrics};
 pub use self::observe::observers::{Observation, Observer};
 pub use builder::{RaftBuilder, StartFailure};
 pub use executor::{Executor, Operation};
+pub use handle::Raft;
 pub use members::ConfigurationState;
-pub use proposals::{Applied, Proposed};
+pub use proposals::Proposed;
+pub use reads::LeaseRead;
 pub use repair::Rebuild;
+pub use requests::replies::Applied;
 pub use stats::Stats;
 pub use weak_handle::WeakRaft;
 
 pub(crate) use foreign_peers::shown;
-
-use self::observe::views::Views;
-use queues::{Command, NoAnswer};
-
-/// Capacity of the queue of requests from other servers.
-const INBOX: usize = 1024;
-
-/// A handle to a running server. Cheap to clone and usable from any task. The server stops when the last
-/// handle is dropped or [`Raft::shutdown`] is called; a [`WeakRaft`] does not count.
-#[derive(Clone)]
-pub struct Raft {
-    inner: Arc<Inner>,
-}
-
-struct Inner {
-    me: Peer,
-    command_bytes_max: usize,
-    /// Released when the server stops, so that its directory can be reopened.
-    snapshots: Weak<dyn SnapshotStore>,
-    commands: mpsc::Sender<Command>,
-    /// Commands that may wait in batches.
-    batched: Arc<Semaphore>,
-    batch_max: usize,
-    /// The bytes of a batch that are appended at once.
-    piece_bytes: usize,
-    clock: Clock,
-    views: Views,
-    stop: CancellationToken,
-    stopped: watch::Receiver<bool>,
-}
-
-impl Drop for Inner {
-    fn drop(&mut self) {
-        self.stop.cancel();
-    }
-}
-
-/// Permission to read the state machine, see [`Raft::lease_read`].
-#[derive(Clone, Debug)]
-pub struct LeaseRead {
-    /// The state machine has applied everything up to here.
-    pub index: LogIndex,
-    lease: Option<Lease>,
-}
-
-/// The validity period of a lease, and the clock that measures it.
-#[derive(Clone, Debug)]
-struct Lease {
-    since: Time,
-    until: Time,
-    clock: Clock,
-}
-
-impl LeaseRead {
-    /// Whether the lease is still valid. Call it after reading the state, because the process may have been
-    /// paused or the machine suspended meanwhile. It only covers reads that began before the call of
-    /// [`Raft::lease_read`]: leadership may have been transferred since, so a later read needs its own call.
-    ///
-    /// Returns false if the clock went back to before the read was granted.
-    #[must_use]
-    pub fn is_valid(&self) -> bool {
-        self.lease.as_ref().is_none_or(|lease| (lease.since..lease.until).contains(&lease.clock.now()))
-    }
-}
-
-impl Raft {
-    /// This server's id.
-    #[must_use]
-    pub fn id(&self) -> &ServerId {
-        &self.inner.me.id
-    }
-
-    /// The address at which other servers reach this one.
-    #[must_use]
-    pub fn address(&self) -> &ServerAddress {
-        &self.inner.me.address
-    }
-
-    /// Writes the first configuration of a new cluster. Call it on one server; the other members receive it.
-    ///
-    /// Calling it on several servers with the same members also creates one cluster. Different members may
-    /// create several clusters, whose servers reject each other and report [`Observation::OtherCluster`]. A
-    /// server's data must be cleared before it can join another cluster.
-    ///
-    /// # Errors
-    /// See [`BootstrapError`]. Dropping the future does not undo the call.
-    pub async fn bootstrap(&self, configuration: Configuration) -> Result<(), BootstrapError> {
-        self.ask(|reply| Command::Bootstrap { configuration, reply })
-            .await
-            .unwrap_or(Err(BootstrapError::Stopped))
-    }
-
-    /// Whether this server has a term, a log or a snapshot: it was bootstrapped, or joined a cluster.
-    #[must_use]
-    pub fn has_state(&self) -> bool {
-        let metrics = self.inner.views.metrics.newest();
-        metrics.term.0 > 0 || metrics.last.index.0 > 0
-    }
-
-    /// Waits until reads of the local state machine see every command that was acknowledged before the call
-    /// (`ReadIndex`). Works on any server, voter or not: the leader confirms its leadership with a quorum;
-    /// another server asks the leader to do so, then waits until it has applied the leader's commit index.
-    /// Reads are therefore monotonic, even across servers. Writes nothing, and costs one round trip on the
-    /// leader, two elsewhere. Concurrent reads share rounds, so many cost little more than one.
-    ///
-    /// On a follower, this returns within two election timeouts, or once the confirmed index is applied.
-    ///
-    /// # Errors
-    /// See [`ReadError`]. If the leader runs another implementation, only the leader can serve reads. Cancel
-    /// safe.
-    pub async fn linearizable_read(&self) -> Result<LogIndex, ReadError> {
-        if self.inner.views.within.is_caller() {
-            return Err(ReadError::WithinStateMachine);
-        }
-        self.ask_now(|reply| Command::Read { reply }, ReadError::Overloaded, ReadError::Stopped).await
-    }
-
-    /// Confirms with a quorum that this server is still the leader. Unlike [`Raft::linearizable_read`] it
-    /// does not wait for the state machine.
-    ///
-    /// # Errors
-    /// See [`ReadError`]. Cancel safe.
-    pub async fn verify_leader(&self) -> Result<(), ReadError> {
-        self.ask_now(|reply| Command::Verify { reply }, ReadError::Overloaded, ReadError::Stopped).await
-    }
-
-    /// Returns the current values of the reloadable settings.
-    #[must_use]
-    pub fn reloadable_config(&self) -> ReloadableConfig {
-        self.inner.views.reloadable.borrow().clone()
-    }
-
-    /// Changes settings without a restart, until the process exits. The election timeout cannot be changed
-    /// while [`Config::lease_reads`](crate::Config::lease_reads) is on.
-    ///
-    /// # Errors
-    /// See [`ReloadError`]. Dropping the future does not undo the call.
-    pub async fn reload_config(&self, config: ReloadableConfig) -> Result<(), ReloadError> {
-        let reload = self.ask(|reply| Command::Reload { config, reply });
-        Ok(reload.await.map_err(|_| ReloadError::Stopped)??)
-    }
-
-    /// Like [`Raft::linearizable_read`], but sends no message if this server holds a lease
-    /// ([`Config::lease_reads`](crate::Config::lease_reads)). Read the state, then call
-    /// [`LeaseRead::is_valid`]; if it returns false, the read may be stale and must be repeated.
-    ///
-    /// # Errors
-    /// See [`ReadError`]. Cancel safe.
-    pub async fn lease_read(&self) -> Result<LeaseRead, ReadError> {
-        if self.inner.views.within.is_caller() {
-            return Err(ReadError::WithinStateMachine);
-        }
-        // Without this, a loop of shared reads would never yield.
-        tokio::task::coop::consume_budget().await;
-        if let Some(read) = self.inner.views.lease.get() {
-            return Ok(read);
-        }
-        self.ask_now(|reply| Command::LeaseRead { reply }, ReadError::Overloaded, ReadError::Stopped).await
-    }
-
-    /// Transfers leadership to a voter, by default the one with the longest log. Proposals wait during the
-    /// transfer and then fail with the name of the new leader, or proceed if this server remains the leader.
-    ///
-    /// # Errors
-    /// See [`TransferError`]. Dropping the future does not undo the call.
-    pub async fn transfer_leadership(&self, to: Option<ServerId>) -> Result<(), TransferError> {
-        let transfer = self.ask(|reply| Command::Transfer { to, reply });
-        transfer.await.unwrap_or(Err(TransferError::Stopped))
-    }
-
-    /// Takes a snapshot of everything applied so far, and compacts the log.
-    ///
-    /// # Errors
-    /// See [`SnapshotError`]. Dropping the future does not undo the call.
-    pub async fn snapshot(&self) -> Result<SnapshotMeta, SnapshotError> {
-        if self.inner.views.within.is_caller() {
-            return Err(SnapshotError::StateMachineBusy);
-        }
-        self.ask(|reply| Command::Snapshot { reply }).await.unwrap_or(Err(SnapshotError::Stopped))
-    }
-
-    /// Discards the log up to the newest snapshot, including the [trailing entries](crate::Config::trailing_logs). A
-    /// follower that needs one of them gets the snapshot, so it does not apply old commands with newer code.
-    ///
-    /// Does nothing on a server that has stopped.
-    pub async fn compact_log(&self) {
-        let _ = self.ask(|reply| Command::Compact { reply }).await;
-    }
-
-    /// Opens a stored snapshot for reading from blocking code: one that [`Raft::snapshot`] returned, or the
-    /// newest, whose last entry is in the [`Metrics`]. It stays readable even if the store removes it. Cancel
-    /// safe.
-    ///
-    /// # Errors
-    /// The snapshot was removed or cannot be read, or the server has stopped. Nothing was changed.
-    pub async fn open_snapshot(&self, last: EntryId) -> Result<(SnapshotMeta, SnapshotState), StorageError> {
-        let failed = |error: Box<dyn std::error::Error + Send + Sync>| {
-            StorageError::io("open", "a snapshot", std::io::Error::other(error))
-        };
-        let snapshots =
-            self.inner.snapshots.upgrade().ok_or_else(|| failed("the server has stopped".into()))?;
-        let open = tokio::task::spawn_blocking(move || snapshots.open(last)).await;
-        open.unwrap_or_else(|error| Err(failed(error.into())))
-    }
-
-    /// Returns the current time of this server's clock, which the times in its [`Metrics`] also use.
-    #[must_use]
-    pub fn now(&self) -> Time {
-        self.inner.clock.now()
-    }
-
-    /// Watches this server's state. Updates are at least 20 ms apart, except that changes of role, leader and
-    /// configuration are published immediately, before the call that caused them returns.
-    ///
-    /// Holding a borrow does not block the server or other callers of this method. Only the same receiver and
-    /// its clones get no updates meanwhile.
-    #[must_use]
-    pub fn metrics(&self) -> watch::Receiver<Arc<Metrics>> {
-        self.inner.views.metrics.watch()
-    }
-
-    /// Returns the latest value of [`Raft::metrics`]. This is much cheaper than subscribing to read it once.
-    #[must_use]
-    pub fn current_metrics(&self) -> Arc<Metrics> {
-        self.inner.views.metrics.newest()
-    }
-
-    /// Returns this server's statistics, under the names used by hashicorp/raft.
-    #[must_use]
-    pub fn stats(&self) -> Stats {
-        let stopped = *self.inner.stopped.borrow();
-        Stats::new(&self.inner.views.metrics.newest(), self.id(), self.now(), stopped)
-    }
-
-    /// Subscribes to this server's future events that pass `filter`. An observer that is 256 observations
-    /// behind loses the oldest and can query how many; the server never waits for it.
-    #[must_use]
-    pub fn observe(&self, filter: impl FnMut(&Observation) -> bool + Send + 'static) -> Observer {
-        self.inner.views.observations.observe(Box::new(filter))
-    }
-
-    /// Returns a stream of leadership changes, starting with the current state.
-    #[must_use]
-    pub fn leadership(&self) -> LeadershipWatch {
-        LeadershipWatch::new(self.inner.views.leadership.clone())
-    }
-
-    /// Stops the server without a leadership transfer; call [`Raft::transfer_leadership`] first for a
-    /// graceful shutdown. Resolves when all its tasks have exited, or after five seconds if the disk or the
-    /// state machine hangs. Pending requests fail as stopped. The stores are released by then and can be
-    /// reopened. May be called more than once. Dropping the future does not undo the call.
-    pub async fn shutdown(&self) {
-        self.inner.stop.cancel();
-        let mut stopped = self.inner.stopped.clone();
-        let _ = stopped.wait_for(|stopped| *stopped).await;
-        self.inner.views.metrics.shown().await;
-    }
-
-    /// Queues a request, waiting for capacity.
-    async fn ask<T>(&self, command: impl FnOnce(oneshot::Sender<T>) -> Command) -> Result<T, NoAnswer> {
-        let (sender, receiver) = oneshot::channel();
-        self.inner.commands.send(command(sender)).await.map_err(|_| NoAnswer::Unsent)?;
-        let answer = receiver.await.map_err(|_| NoAnswer::Unanswered);
-        self.inner.views.metrics.shown().await;
-        answer
-    }
-
-    /// Delays an error until the metrics show its cause, such as lost leadership or a shutdown.
-    async fn answer<T, E>(&self, answer: Result<T, E>) -> Result<T, E> {
-        if answer.is_err() {
-            self.inner.views.metrics.shown().await;
-        }
-        answer
-    }
-
-    /// Queues a request, or fails immediately if the queue is full.
-    async fn ask_now<T, E>(
-        &self,
-        command: impl FnOnce(oneshot::Sender<Result<T, E>>) -> Command,
-        full: E,
-        stopped: E,
-    ) -> Result<T, E> {
-        let (sender, receiver) = oneshot::channel();
-        match self.inner.commands.try_send(command(sender)) {
-            Ok(()) => self.answer(receiver.await.unwrap_or(Err(stopped))).await,
-            Err(mpsc::error::TrySendError::Full(_)) => Err(full),
-            Err(mpsc::error::TrySendError::Closed(_)) => Err(stopped),
-        }
-    }
-}
-
-impl fmt::Debug for Raft {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Raft").field("id", &self.inner.me.id).finish_non_exhaustive()
-    }
-}

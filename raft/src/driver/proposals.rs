@@ -1,27 +1,18 @@
 //! The proposal API of [`Raft`], and the actor's handling of proposals.
 
 use bytes::Bytes;
-use raft_types::{EntryId, Term, Time};
+use raft_types::{EntryId, Term};
 use tokio::sync::{mpsc, oneshot};
 
-use super::Raft;
-use super::actor::Actor;
 use super::apply::ReentryGuard;
+use super::handle::Raft;
 use super::queues::Command;
-use super::requests::replies::{Answer, ApplyReply};
+use super::requests::replies::{Answer, Applied, ApplyReply};
 use super::requests::waiters::{Client, Waiter};
+use super::state::Actor;
 use crate::core::{Input, Role};
 use crate::error::ProposeError;
 use crate::telemetry;
-
-/// A command that was committed and applied.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Applied {
-    /// Its entry.
-    pub id: EntryId,
-    /// The state machine's response.
-    pub response: Bytes,
-}
 
 /// A command that is in the leader's log, see [`Raft::submit`]. Dropping it changes nothing.
 #[derive(Debug)]
@@ -43,22 +34,6 @@ impl Proposed {
             return self.done.try_recv().unwrap_or(Err(ProposeError::OutcomeUnknown));
         }
         self.done.await.unwrap_or(Err(ProposeError::OutcomeUnknown))
-    }
-}
-
-/// Proposals that arrived during a leadership transfer, held until the next leader is known.
-#[derive(Default)]
-pub(super) struct HeldBack {
-    commands: Vec<Command>,
-    bytes: usize,
-    /// The deadline for learning the next leader.
-    until: Time,
-}
-
-impl HeldBack {
-    /// Fails all of them as stopped and not applied.
-    pub(super) fn reject_as_stopped(&mut self) {
-        std::mem::take(&mut self.commands).into_iter().for_each(Command::reject_as_stopped);
     }
 }
 

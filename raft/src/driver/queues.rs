@@ -2,21 +2,20 @@
 
 use bytes::Bytes;
 use raft_types::{Configuration, ConfigurationChange, EntryId, LogIndex, ServerAddress, ServerId};
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use super::LeaseRead;
-use super::batches::Piece;
-use super::repair::{RepairCommand, RepairReply};
+use super::reads::LeaseRead;
+use super::requests::repair::{RepairCommand, RepairReply};
 use super::requests::replies::ApplyReply;
+use super::requests::restore::ExternalSnapshot;
 use super::requests::waiters::Client;
-use super::restores::{ExternalSnapshot, Stored};
-use super::snapshots::Received;
 use crate::config::{ConfigError, ReloadableConfig};
-use crate::core::{RequestId, Sequence, SnapshotMeta, WriteId};
+use crate::core::{ExpectedPeer, Peer, Request, RequestId, Sequence, SnapshotMeta, WriteId};
 use crate::error::{
     BootstrapError, ChangeError, ProposeError, ReadError, RestoreError, SnapshotError, TransferError,
 };
 use crate::storage::StorageError;
+use crate::transport::Responder;
 
 /// A client request.
 pub(super) enum Command {
@@ -123,6 +122,20 @@ impl Command {
     }
 }
 
+/// Consecutive commands of a batch.
+pub(super) struct Piece {
+    pub(super) commands: Vec<Bytes>,
+    pub(super) reply: ApplyReply,
+    /// Its share of [`Config::proposal_queue`](crate::Config::proposal_queue).
+    pub(super) _permit: OwnedSemaphorePermit,
+}
+
+impl Piece {
+    pub(super) fn refuse(self, error: &ProposeError) {
+        self.reply.fail(error.clone());
+    }
+}
+
 /// Why a request got no reply.
 pub(super) enum NoAnswer {
     /// The server never got it.
@@ -198,6 +211,26 @@ pub(super) enum Report {
         last: EntryId,
         error: StorageError,
     },
+}
+
+/// The result of storing an external snapshot.
+pub(super) enum Stored {
+    /// It is durable.
+    Durable(SnapshotMeta),
+    /// It was cancelled first.
+    GivenUp,
+    /// It could not be stored. It may still be on disk until it is removed.
+    Failed(RestoreError),
+}
+
+/// A leader's snapshot once its state was read.
+pub(super) struct Received {
+    pub(super) from: Peer,
+    pub(super) request: Request,
+    pub(super) regard: Option<ExpectedPeer>,
+    pub(super) last: EntryId,
+    pub(super) responder: Responder,
+    pub(super) result: Result<(), StorageError>,
 }
 
 /// The origin of a discarded snapshot.

@@ -2,13 +2,39 @@
 
 use std::collections::BTreeMap;
 
-use raft_types::LogIndex;
+use raft_types::{Clock, LogIndex, Time};
 use tokio::sync::oneshot;
 
-use super::LeaseRead;
 use crate::error::ReadError;
 
+/// Permission to read the state machine, see [`Raft::lease_read`](crate::Raft::lease_read).
+#[derive(Clone, Debug)]
+pub struct LeaseRead {
+    /// The state machine has applied everything up to here.
+    pub index: LogIndex,
+    pub(super) lease: Option<Lease>,
+}
+
+/// The validity period of a lease, and the clock that measures it.
+#[derive(Clone, Debug)]
+pub(super) struct Lease {
+    pub(super) since: Time,
+    pub(super) until: Time,
+    pub(super) clock: Clock,
+}
+
 impl LeaseRead {
+    /// Whether the lease is still valid. Call it after reading the state, because the process may have been
+    /// paused or the machine suspended meanwhile. It only covers reads that began before the call of
+    /// [`Raft::lease_read`](crate::Raft::lease_read): leadership may have been transferred since, so a later
+    /// read needs its own call.
+    ///
+    /// Returns false if the clock went back to before the read was granted.
+    #[must_use]
+    pub fn is_valid(&self) -> bool {
+        self.lease.as_ref().is_none_or(|lease| (lease.since..lease.until).contains(&lease.clock.now()))
+    }
+
     /// Whether the read relies on a lease. Otherwise a quorum confirmed it, and it stays valid.
     #[must_use]
     pub const fn is_by_lease(&self) -> bool {

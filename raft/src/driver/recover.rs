@@ -11,28 +11,18 @@ use rand::RngExt;
 use tokio::sync::oneshot;
 use tracing::warn;
 
-use super::Raft;
-use super::actor::Actor;
 use super::disk::{self, SharedLog};
-use super::observe::views::Membership;
-use super::repair::{self, Action, RepairReply};
+use super::foreign_peers::shown;
+use super::handle::Raft;
+use super::repair;
+use super::requests::repair::{Action, Recovery, RepairReply, Source};
+use super::state::{Actor, Membership};
 use crate::core::{HardState, Persisted, Refusal, SnapshotMeta, Write};
 use crate::error::{RepairError, SnapshotError};
 use crate::recovery;
 use crate::state_machine::StateMachine;
 use crate::state_machine::persistence::RestoreFailure;
 use crate::storage::StorageError;
-
-pub(super) struct Recovery {
-    /// The last entry that the caller saw.
-    expected: EntryId,
-    source: Source,
-}
-
-enum Source {
-    OwnLog(Configuration),
-    Snapshot { meta: SnapshotMeta, state: Box<dyn Read + Send>, is_founder: bool },
-}
 
 /// Blocking work that returns the snapshot to continue from.
 type Work = Box<dyn FnOnce(&mut dyn StateMachine) -> Result<SnapshotMeta, StorageError> + Send>;
@@ -158,7 +148,7 @@ impl Actor {
         (self.handed, self.membership) = (last.index, Membership::Unknown);
         (self.repair.is_quarantined, self.repair.pause) = (false, None);
         self.apply.digests.replaced(last.index);
-        warn!(%last, cluster = %super::shown(self.core.cluster()), "continuing in a recovered cluster");
+        warn!(%last, cluster = %shown(self.core.cluster()), "continuing in a recovered cluster");
         Ok(())
     }
 

@@ -8,80 +8,15 @@ use std::sync::Arc;
 use raft_types::{EntryId, LogIndex};
 use tokio::sync::oneshot;
 
-use super::Raft;
-use super::actor::Actor;
 use super::executor::catch_panic;
+use super::handle::Raft;
 use super::queues::{Command, Report};
-use super::recover::Recovery;
+use super::requests::repair::{Action, RepairCommand, RepairReply};
+use super::state::Actor;
+use super::state::repair::{NO_CHECKPOINTS, OVERTAKEN};
 use crate::core::{Input, SnapshotMeta};
 use crate::error::{ProposeError, RepairError, SnapshotError};
 use crate::storage::{Recovered, SnapshotStore, StorageError};
-
-pub(super) type RepairReply = oneshot::Sender<Result<(), RepairError>>;
-
-pub(super) struct RepairCommand {
-    action: Action,
-    reply: RepairReply,
-}
-
-pub(super) enum Action {
-    Quarantine(bool),
-    /// Stops applying until the receiver is dropped.
-    Pause(oneshot::Sender<()>),
-    Replace {
-        last: EntryId,
-        state: Box<dyn Read + Send>,
-    },
-    DistrustSnapshot,
-    Checkpoint,
-    RewriteLog,
-    Recover(Recovery),
-}
-
-/// The actor's state.
-#[derive(Default)]
-pub(super) struct Repair {
-    pub(super) is_quarantined: bool,
-    pub(super) pause: Option<oneshot::Sender<()>>,
-    /// The replacement that the state machine is restoring.
-    restoring: Option<(EntryId, RepairReply)>,
-    /// A rewrite that waits until all writes are submitted, and a snapshot covers the evicted entries.
-    rewrite: Option<RepairReply>,
-    pub(super) is_rewriting: bool,
-    /// Runs at the end of this iteration.
-    pub(super) recovery: Option<Box<(Recovery, RepairReply)>>,
-}
-
-impl Repair {
-    pub(super) fn is_paused(&self) -> bool {
-        self.pause.as_ref().is_some_and(|pause| !pause.is_closed())
-    }
-
-    pub(super) fn restored(&mut self, last: EntryId) {
-        match self.restoring.take_if(|(wanted, _)| wanted.index <= last.index) {
-            Some((wanted, reply)) if wanted == last => drop(reply.send(Ok(()))),
-            Some((_, reply)) => drop(reply.send(Err(OVERTAKEN))),
-            None => {}
-        }
-    }
-
-    pub(super) const fn is_rewrite_waiting(&self) -> bool {
-        self.rewrite.is_some()
-    }
-
-    pub(super) fn cancel_rewrite(&mut self) -> Option<RepairReply> {
-        self.rewrite.take().inspect(|_| self.is_rewriting = false)
-    }
-
-    pub(super) fn log_rewritten(&mut self, result: Result<(), StorageError>, reply: RepairReply) {
-        self.is_rewriting = false;
-        let _ = reply.send(result.map_err(RepairError::from));
-    }
-}
-
-pub(super) const NO_CHECKPOINTS: RepairError =
-    RepairError::Refused("this server compacts its log with snapshots");
-const OVERTAKEN: RepairError = RepairError::Refused("the snapshot is not newer than this server's state");
 
 /// A server that applies no entries and takes no snapshots while it waits for a sound state. Dropping this resumes both.
 #[derive(Debug)]

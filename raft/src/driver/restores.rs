@@ -6,56 +6,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use raft_types::{EntryId, LogIndex, Term};
-use tokio::sync::oneshot;
 use tracing::{info, warn};
 
-use super::Raft;
-use super::actor::Actor;
 use super::executor::{Operation, catch_panic_async};
-use super::queues::{Command, Discarded, Report};
+use super::handle::Raft;
+use super::queues::{Command, Discarded, Report, Stored};
+use super::requests::restore::ExternalSnapshot;
 use super::requests::waiters::Waiter;
+use super::state::Actor;
+use super::state::snapshots::Storing;
 use crate::core::{Input, RequestId, Role, SnapshotMeta};
 use crate::error::RestoreError;
 use crate::storage::{SnapshotStore, StorageError};
 use crate::telemetry;
-
-/// The reply channel of a restore.
-pub(super) type RestoreReply = oneshot::Sender<Result<EntryId, RestoreError>>;
-
-/// An external snapshot.
-pub(super) struct ExternalSnapshot {
-    /// Its metadata in the cluster that it came from.
-    pub(super) meta: SnapshotMeta,
-    pub(super) state: Box<dyn Read + Send>,
-    pub(super) reply: RestoreReply,
-}
-
-/// An external snapshot that is being stored.
-pub(super) struct Storing {
-    /// The request that waits for the restore to finish.
-    request: RequestId,
-    last: EntryId,
-    /// The first to set this flag wins: if the storing job, the snapshot becomes durable; if the actor, it
-    /// never does.
-    decided: Arc<AtomicBool>,
-}
-
-impl Storing {
-    /// Cancels storing, so that the snapshot never becomes durable. Returns false if it is too late.
-    pub(super) fn give_up(&self) -> bool {
-        !self.decided.swap(true, Ordering::AcqRel)
-    }
-}
-
-/// The result of storing an external snapshot.
-pub(super) enum Stored {
-    /// It is durable.
-    Durable(SnapshotMeta),
-    /// It was cancelled first.
-    GivenUp,
-    /// It could not be stored. It may still be on disk until it is removed.
-    Failed(RestoreError),
-}
 
 const CHUNK: usize = 64 << 10;
 /// The highest index accepted, so that the log can continue after it.

@@ -8,7 +8,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use raft_types::{LogIndex, Time};
 
-use super::LeaseRead;
+use super::reads::LeaseRead;
 use crate::core::RaftCore;
 
 /// The handle's side.

@@ -6,9 +6,8 @@
 
 use raft_types::LogIndex;
 
-use super::actor::Actor;
+use super::state::Actor;
 use crate::config::{SNAPSHOT_THRESHOLD, SNAPSHOT_THRESHOLD_BYTES};
-use crate::state_machine::persistence::Persistence;
 
 /// How long a restart may apply the log, per byte of state: about as long as a restore takes. Small commands reach this
 /// before the log is as large as the state.
@@ -21,19 +20,6 @@ pub(super) enum Due {
     Checkpoint,
     /// Free the memory of the applied entries.
     Eviction,
-}
-
-/// What the stores and the state machine support.
-pub(super) struct Schedule {
-    is_log_lazy: bool,
-    /// Cleared once the snapshot store turns out to keep none.
-    pub(super) has_checkpoints: bool,
-}
-
-impl Schedule {
-    pub(super) fn new(is_log_lazy: bool, persistence: Persistence) -> Self {
-        Self { is_log_lazy, has_checkpoints: persistence == Persistence::Checkpointed }
-    }
 }
 
 /// The entries applied since the last snapshot.

@@ -5,172 +5,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_types::{ClusterId, EntryId, LogIndex, Term, Time};
-use rand::rngs::Xoshiro256PlusPlus;
-use rand::{RngExt, SeedableRng};
-use tokio::sync::{mpsc, oneshot};
+use raft_types::{EntryId, LogIndex};
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-use super::actor::Actor;
 use super::apply::Work;
 use super::executor::{Operation, catch_panic_async};
 use super::observe::observers::Observation;
-use super::queues::{Discarded, Report};
-use super::repair::{NO_CHECKPOINTS, RepairReply};
+use super::queues::{Discarded, Received, Report};
 use super::snapshot_schedule::Due;
+use super::state::Actor;
+use super::state::repair::NO_CHECKPOINTS;
+use super::state::snapshots::{Arriving, Receiving, SnapshotReply, SnapshotWaiter};
 use crate::core::{ExpectedPeer, Input, Peer, Request, Sequence, SnapshotMeta};
 use crate::error::SnapshotError;
 use crate::storage::{SnapshotStore, StorageError};
-use crate::transport::{Responder, ResumeOffset, SnapshotState};
+use crate::transport::{ResumeOffset, SnapshotState};
 
 /// The delay before an automatic snapshot after a failed one, since retrying does not free a full disk.
 const RETRY: Duration = Duration::from_secs(5);
-
-type SnapshotReply = oneshot::Sender<Result<SnapshotMeta, SnapshotError>>;
-
-/// The actor's snapshot state.
-pub(super) struct SnapshotDuty {
-    /// Whether a snapshot is being written.
-    pub(super) taking: bool,
-    /// The entry threshold triggers no snapshot before this time.
-    pub(super) after: Time,
-    /// After a failure, no automatic snapshot starts before this time.
-    pub(super) retry: Time,
-    /// Why the last snapshot failed.
-    pub(super) failure: Option<String>,
-    /// Staggers the snapshots of a cluster's servers.
-    jitter: Xoshiro256PlusPlus,
-    /// The newest snapshot is corrupt or missing, so another is taken even without new entries.
-    pub(super) lost: bool,
-    waiters: Vec<SnapshotWaiter>,
-    /// A request for a checkpoint that replaces all snapshots.
-    pub(super) checkpoint: Option<RepairReply>,
-    receiving: Option<Receiving>,
-    /// A snapshot from a newer leader, waiting for the current transfer to end.
-    next: Option<Arriving>,
-    /// Cancels transfers to followers when this server loses leadership.
-    sending: CancellationToken,
-}
-
-/// A pending snapshot request.
-struct SnapshotWaiter {
-    /// The snapshot must include this index, the last one passed to the state machine before the request.
-    needs: LogIndex,
-    reply: SnapshotReply,
-}
-
-/// A leader's snapshot that is being stored, or removed because it is outdated.
-struct Receiving {
-    term: Term,
-    given_up: CancellationToken,
-}
-
-/// A leader's snapshot whose state is still to be read.
-pub(super) struct Arriving {
-    pub(super) from: Peer,
-    pub(super) request: Request,
-    pub(super) regard: Option<ExpectedPeer>,
-    pub(super) meta: SnapshotMeta,
-    pub(super) state: mpsc::Receiver<io::Result<Bytes>>,
-    pub(super) wanted: Option<ResumeOffset>,
-    pub(super) responder: Responder,
-}
-
-/// A leader's snapshot once its state was read.
-pub(super) struct Received {
-    pub(super) from: Peer,
-    pub(super) request: Request,
-    pub(super) regard: Option<ExpectedPeer>,
-    pub(super) last: EntryId,
-    pub(super) responder: Responder,
-    pub(super) result: Result<(), StorageError>,
-}
-
-impl Arriving {
-    /// A leader of another implementation omits the cluster id. The stored snapshot must distinguish that
-    /// from a cluster without an id.
-    fn mark_unlearned(&mut self) {
-        let Request::InstallSnapshot { meta, .. } = &mut self.request else { return };
-        if self.regard.is_none() && meta.configuration.raw_cluster_id() == 0 {
-            let configuration = std::mem::take(&mut meta.configuration);
-            meta.configuration = configuration.with_raw_cluster_id(ClusterId::UNKNOWN.0);
-            self.meta.configuration = meta.configuration.clone();
-        }
-    }
-}
-
-impl SnapshotDuty {
-    pub(super) fn new(now: Time, interval: Duration, seed: u64) -> Self {
-        let mut duty = Self {
-            taking: false,
-            after: Time::ZERO,
-            retry: Time::ZERO,
-            failure: None,
-            jitter: Xoshiro256PlusPlus::seed_from_u64(seed),
-            lost: false,
-            waiters: Vec::new(),
-            checkpoint: None,
-            receiving: None,
-            next: None,
-            sending: CancellationToken::new(),
-        };
-        duty.pause(now, interval);
-        duty
-    }
-
-    fn pause(&mut self, now: Time, interval: Duration) {
-        self.after = now + interval.mul_f64(self.jitter.random_range(1.0..2.0));
-    }
-
-    pub(super) const fn is_storing(&self) -> bool {
-        self.taking || self.receiving.is_some()
-    }
-
-    pub(super) const fn is_receiving(&self) -> bool {
-        self.receiving.is_some()
-    }
-
-    pub(super) fn is_snapshot_requested(&self) -> bool {
-        !self.waiters.is_empty()
-    }
-
-    pub(super) fn is_asked_for(&self) -> bool {
-        self.is_snapshot_requested() || self.checkpoint.is_some()
-    }
-
-    /// Drops all requests and cancels all transfers.
-    pub(super) fn give_up(&mut self) {
-        self.waiters.clear();
-        self.checkpoint = None;
-        self.next = None;
-        if let Some(receiving) = &self.receiving {
-            receiving.given_up.cancel();
-        }
-        self.stop_sending();
-    }
-
-    /// Cancels transfers to followers, after leadership was lost or a restore replaced the state.
-    pub(super) fn stop_sending(&mut self) {
-        std::mem::take(&mut self.sending).cancel();
-    }
-
-    /// Fails the waiting requests, because the state machine is stalled.
-    pub(super) fn state_machine_hangs(&mut self) {
-        if !self.taking {
-            for waiter in self.waiters.drain(..) {
-                let _ = waiter.reply.send(Err(SnapshotError::StateMachineBusy));
-            }
-        }
-    }
-
-    /// Fails the waiting requests, because another snapshot replaced the state.
-    pub(super) fn overtaken(&mut self) {
-        for waiter in self.waiters.drain(..) {
-            let _ = waiter.reply.send(Err(SnapshotError::NothingNew));
-        }
-    }
-}
 
 impl Actor {
     /// Whether the sender can be the leader: of a newer term, or the one that is known.

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::{Arc, Weak};
 
-use super::{Inner, Raft};
+use super::handle::{Inner, Raft};
 
 /// A handle that does not keep the server running, and can be upgraded while a [`Raft`] exists. Use it in
 /// components that must stop with the server, such as a control loop or a transport. Cheap to clone and

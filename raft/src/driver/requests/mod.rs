@@ -1,5 +1,7 @@
 //! The requests of clients that wait for the core or the state machine, and their replies.
 
 pub(super) mod pending;
+pub(super) mod repair;
 pub(super) mod replies;
+pub(super) mod restore;
 pub(super) mod waiters;

@@ -94,10 +94,9 @@ mod tests {
 
     use bytes::Bytes;
 
-    use super::super::replies::Batch;
+    use super::super::replies::{Applied, Batch};
     use super::*;
     use crate::core::EntryKind;
-    use crate::driver::Applied;
 
     fn apply(pending: &mut Pending, ids: &[(u64, u64)]) {
         let entry = |&(term, index)| Entry::new(EntryId::new(term, index), EntryKind::Command, Bytes::new());

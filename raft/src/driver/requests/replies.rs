@@ -3,10 +3,20 @@
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use bytes::Bytes;
+use raft_types::EntryId;
 use tokio::sync::oneshot;
 
-use crate::driver::Applied;
 use crate::error::ProposeError;
+
+/// A command that was committed and applied.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Applied {
+    /// Its entry.
+    pub id: EntryId,
+    /// The state machine's response.
+    pub response: Bytes,
+}
 
 /// The result of a command.
 pub(in crate::driver) type Answer = Result<Applied, ProposeError>;

@@ -4,9 +4,9 @@ use raft_types::{EntryId, LogIndex, Term};
 use tokio::sync::oneshot;
 
 use super::replies::ApplyReply;
+use super::restore::{ExternalSnapshot, RestoreReply};
 use crate::core::Refusal;
-use crate::driver::LeaseRead;
-use crate::driver::restores::{ExternalSnapshot, RestoreReply};
+use crate::driver::reads::LeaseRead;
 use crate::error::{BootstrapError, ChangeError, ProposeError, ReadError, RestoreError, TransferError};
 
 /// A client of one request to the core.

@@ -1,0 +1,41 @@
+//! Requests to repair or recover a running server.
+
+use std::io::Read;
+
+use raft_types::{Configuration, EntryId};
+use tokio::sync::oneshot;
+
+use crate::core::SnapshotMeta;
+use crate::error::RepairError;
+
+pub(in crate::driver) type RepairReply = oneshot::Sender<Result<(), RepairError>>;
+
+pub(in crate::driver) struct RepairCommand {
+    pub(in crate::driver) action: Action,
+    pub(in crate::driver) reply: RepairReply,
+}
+
+pub(in crate::driver) enum Action {
+    Quarantine(bool),
+    /// Stops applying until the receiver is dropped.
+    Pause(oneshot::Sender<()>),
+    Replace {
+        last: EntryId,
+        state: Box<dyn Read + Send>,
+    },
+    DistrustSnapshot,
+    Checkpoint,
+    RewriteLog,
+    Recover(Recovery),
+}
+
+pub(in crate::driver) struct Recovery {
+    /// The last entry that the caller saw.
+    pub(in crate::driver) expected: EntryId,
+    pub(in crate::driver) source: Source,
+}
+
+pub(in crate::driver) enum Source {
+    OwnLog(Configuration),
+    Snapshot { meta: SnapshotMeta, state: Box<dyn Read + Send>, is_founder: bool },
+}

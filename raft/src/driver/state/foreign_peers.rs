@@ -1,0 +1,33 @@
+//! The known servers of other clusters, and the membership changes that wait for a probe.
+
+use std::collections::BTreeMap;
+
+use raft_types::{ClusterId, ServerId, Time};
+
+use crate::core::{Input, Sequence};
+
+/// Known servers of other clusters, and the probes in flight.
+#[derive(Default)]
+pub(in crate::driver) struct ForeignPeers {
+    pub(in crate::driver) known: BTreeMap<ServerId, Option<ClusterId>>,
+    /// When each member without a cluster id was first rejected. A member that got its state from a leader
+    /// without an id learns the id from the rejection.
+    pub(in crate::driver) learning: BTreeMap<ServerId, Time>,
+    /// Membership changes that wait for a probe response.
+    pub(in crate::driver) probes: BTreeMap<Sequence, Probe>,
+}
+
+pub(in crate::driver) struct Probe {
+    pub(in crate::driver) until: Time,
+    pub(in crate::driver) change: Input,
+    pub(in crate::driver) to: ServerId,
+    /// The servers already probed.
+    pub(in crate::driver) probed: Vec<ServerId>,
+}
+
+impl ForeignPeers {
+    /// The earliest probe deadline.
+    pub(in crate::driver) fn wake(&self) -> Time {
+        self.probes.values().map(|probe| probe.until).min().unwrap_or(Time::NEVER)
+    }
+}

@@ -1,0 +1,219 @@
+//! The state that the actor owns. The modules that handle its inputs add their methods to [`Actor`].
+
+pub(super) mod foreign_peers;
+pub(super) mod proposals;
+pub(super) mod repair;
+pub(super) mod snapshots;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use raft_types::{LogIndex, Time};
+use tokio::sync::{mpsc, watch};
+
+use self::foreign_peers::ForeignPeers;
+use self::proposals::{Backlog, HeldBack};
+use self::repair::Repair;
+use self::snapshots::{Schedule, SnapshotDuty, Storing};
+use super::apply::{Apply, ReentryGuard, Replay};
+use super::disk::Disk;
+use super::executor::Jobs;
+use super::log_age::LogAge;
+use super::metrics::{LeadershipSource, metrics_of};
+use super::observe::observers::Observers;
+use super::observe::views::Views;
+use super::observe::watchers::Publisher;
+use super::queues::Report;
+use super::reads::Reads;
+use super::requests::pending::Pending;
+use super::requests::waiters::Waiter;
+use super::resume::Storage;
+use super::shared_lease::LeaseSource;
+use crate::config::{Config, ReloadableConfig};
+use crate::core::{Effect, Input, RaftCore, ReplyToken, RequestId, SnapshotMeta, Write};
+use crate::state_machine::StateMachine;
+use crate::state_machine::persistence::Persistence;
+use crate::storage::{LogStore, SnapshotStore, StorageError};
+use crate::transport::{Responder, Transport};
+
+/// Capacity of the report queue.
+pub(super) const REPORTS: usize = 64;
+
+pub(super) struct Actor {
+    pub(super) core: RaftCore,
+    pub(super) config: Config,
+    pub(super) now: Time,
+    pub(super) effects: Vec<Effect>,
+    /// A reusable buffer for the next effects.
+    pub(super) spare: Vec<Effect>,
+    pub(super) transport: Arc<dyn Transport>,
+    pub(super) snapshots: Arc<dyn SnapshotStore>,
+    pub(super) jobs: Jobs,
+    pub(super) disk: Disk,
+    pub(super) disk_busy: bool,
+    pub(super) writes: Vec<Write>,
+    pub(super) repair: Repair,
+    pub(super) apply: Apply,
+    pub(super) persistence: Persistence,
+    pub(super) apply_busy: bool,
+    /// When the state machine was given entries or a snapshot request, or when its stall was last handled.
+    pub(super) applying_since: Option<Time>,
+    /// When delayed entries are passed to the state machine; never if there are none.
+    pub(super) apply_due: Time,
+    /// The last entry handed to the state machine, or the end of the snapshot it was told to restore.
+    pub(super) handed: LogIndex,
+    pub(super) restore: Option<SnapshotMeta>,
+    /// The entries up to `handed` that are still to be applied from the disk.
+    pub(super) replay: Option<Replay>,
+    pub(super) schedule: Schedule,
+    pub(super) duty: SnapshotDuty,
+    pub(super) log_age: LogAge,
+    /// Whether this server is or was a member, and when it was removed.
+    pub(super) membership: Membership,
+    next_id: u64,
+    pub(super) replies: BTreeMap<ReplyToken, Responder>,
+    pub(super) waiters: BTreeMap<RequestId, Waiter>,
+    pub(super) foreign_peers: ForeignPeers,
+    /// The external snapshot that is being stored, and its request.
+    pub(super) storing: Option<Storing>,
+    pub(super) pending: Pending,
+    pub(super) held_back: HeldBack,
+    pub(super) backlog: Backlog,
+    pub(super) reads: Reads,
+    pub(super) lease: LeaseSource,
+    pub(super) reports: mpsc::Receiver<Report>,
+    pub(super) report_sender: mpsc::Sender<Report>,
+    pub(super) metrics: Publisher,
+    pub(super) metrics_due: Time,
+    pub(super) polled_metrics_due: Time,
+    pub(super) metrics_now: bool,
+    pub(super) leadership: LeadershipSource,
+    pub(super) reloadable: watch::Sender<ReloadableConfig>,
+    pub(super) observers: Observers,
+}
+
+/// Whether a server belongs to the cluster, as far as it knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Membership {
+    /// It has never been a member, as far as it knows, and waits to join.
+    Unknown,
+    Member,
+    /// Its removal is committed, and it has known that since this time.
+    Removed {
+        since: Time,
+    },
+}
+
+/// The components of a server.
+pub(super) struct Parts {
+    pub(super) log_store: Box<dyn LogStore>,
+    pub(super) state_machine: Box<dyn StateMachine>,
+    pub(super) storage: Storage,
+    pub(super) snapshots: Arc<dyn SnapshotStore>,
+    pub(super) transport: Arc<dyn Transport>,
+    pub(super) jobs: Jobs,
+}
+
+impl Actor {
+    pub(super) fn new(
+        core: RaftCore,
+        config: Config,
+        seed: u64,
+        parts: Parts,
+    ) -> Result<(Self, Views), StorageError> {
+        let within = ReentryGuard::new();
+        let Parts { log_store, state_machine, storage, snapshots, transport, jobs } = parts;
+        let Storage { persistence, replay, is_log_lazy } = storage;
+        let (report_sender, reports) = mpsc::channel(REPORTS);
+        let now = jobs.clock().now();
+        let (observers, observations) = Observers::new(core.configuration());
+        let metrics = Publisher::new(metrics_of(&core, &observers, None), jobs.are_tasks());
+        let watchers = metrics.watchers();
+        let (leadership, leadership_receiver) = LeadershipSource::new();
+        let (reloadable, reloadable_receiver) = watch::channel(ReloadableConfig::from(&config));
+        let (store, sender) = (Arc::clone(&snapshots), report_sender.clone());
+        let apply = Apply::start(state_machine, persistence, store, sender, &jobs, within)?;
+        let actor = Self {
+            now,
+            effects: Vec::new(),
+            spare: Vec::new(),
+            disk: Disk::start(log_store, report_sender.clone(), &jobs)?,
+            disk_busy: false,
+            writes: Vec::new(),
+            repair: Repair::default(),
+            apply,
+            persistence,
+            apply_busy: false,
+            applying_since: None,
+            apply_due: Time::NEVER,
+            handed: replay.as_ref().map_or(core.applied_index(), |evicted| evicted.last.index),
+            restore: None,
+            replay: replay.map(|evicted| Arc::new(evicted.into())),
+            schedule: Schedule::new(is_log_lazy, persistence),
+            duty: SnapshotDuty::new(now, config.snapshot_interval, seed),
+            log_age: LogAge::default(),
+            membership: Membership::Unknown,
+            next_id: 0,
+            replies: BTreeMap::new(),
+            waiters: BTreeMap::new(),
+            foreign_peers: ForeignPeers::default(),
+            storing: None,
+            pending: Pending::default(),
+            held_back: HeldBack::default(),
+            backlog: Backlog::default(),
+            reads: Reads::default(),
+            lease: LeaseSource::default(),
+            reports,
+            report_sender,
+            metrics,
+            metrics_due: Time::ZERO,
+            polled_metrics_due: Time::ZERO,
+            metrics_now: false,
+            leadership,
+            reloadable,
+            observers,
+            core,
+            config,
+            snapshots,
+            transport,
+            jobs,
+        };
+        let views = Views {
+            metrics: watchers,
+            leadership: leadership_receiver,
+            reloadable: reloadable_receiver,
+            observations,
+            lease: actor.lease.subscribe(),
+            digests: actor.apply.digests.subscribe(),
+            within,
+        };
+        Ok((actor, views))
+    }
+
+    /// The start of this iteration. It is later than the sending of every input and earlier than every output,
+    /// which is what leases need.
+    pub(super) const fn now(&self) -> Time {
+        self.now
+    }
+
+    pub(super) fn step(&mut self, input: Input) {
+        let now = self.now();
+        self.core.step(now, input, &mut self.effects);
+        self.lease.check(&self.core);
+    }
+
+    pub(super) fn take_id(&mut self) -> u64 {
+        self.next_id += 1;
+        self.next_id
+    }
+
+    pub(super) fn take_request(&mut self) -> RequestId {
+        RequestId(self.take_id())
+    }
+
+    pub(super) fn wait(&mut self, waiter: Waiter) -> RequestId {
+        let request = self.take_request();
+        self.waiters.insert(request, waiter);
+        request
+    }
+}

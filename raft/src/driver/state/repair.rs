@@ -1,0 +1,54 @@
+//! The repairs in progress.
+
+use raft_types::EntryId;
+use tokio::sync::oneshot;
+
+use crate::driver::requests::repair::{Recovery, RepairReply};
+use crate::error::RepairError;
+use crate::storage::StorageError;
+
+pub(in crate::driver) const NO_CHECKPOINTS: RepairError =
+    RepairError::Refused("this server compacts its log with snapshots");
+pub(in crate::driver) const OVERTAKEN: RepairError =
+    RepairError::Refused("the snapshot is not newer than this server's state");
+
+/// The actor's repair state.
+#[derive(Default)]
+pub(in crate::driver) struct Repair {
+    pub(in crate::driver) is_quarantined: bool,
+    pub(in crate::driver) pause: Option<oneshot::Sender<()>>,
+    /// The replacement that the state machine is restoring.
+    pub(in crate::driver) restoring: Option<(EntryId, RepairReply)>,
+    /// A rewrite that waits until all writes are submitted, and a snapshot covers the evicted entries.
+    pub(in crate::driver) rewrite: Option<RepairReply>,
+    pub(in crate::driver) is_rewriting: bool,
+    /// Runs at the end of this iteration.
+    pub(in crate::driver) recovery: Option<Box<(Recovery, RepairReply)>>,
+}
+
+impl Repair {
+    pub(in crate::driver) fn is_paused(&self) -> bool {
+        self.pause.as_ref().is_some_and(|pause| !pause.is_closed())
+    }
+
+    pub(in crate::driver) fn restored(&mut self, last: EntryId) {
+        match self.restoring.take_if(|(wanted, _)| wanted.index <= last.index) {
+            Some((wanted, reply)) if wanted == last => drop(reply.send(Ok(()))),
+            Some((_, reply)) => drop(reply.send(Err(OVERTAKEN))),
+            None => {}
+        }
+    }
+
+    pub(in crate::driver) const fn is_rewrite_waiting(&self) -> bool {
+        self.rewrite.is_some()
+    }
+
+    pub(in crate::driver) fn cancel_rewrite(&mut self) -> Option<RepairReply> {
+        self.rewrite.take().inspect(|_| self.is_rewriting = false)
+    }
+
+    pub(in crate::driver) fn log_rewritten(&mut self, result: Result<(), StorageError>, reply: RepairReply) {
+        self.is_rewriting = false;
+        let _ = reply.send(result.map_err(RepairError::from));
+    }
+}
