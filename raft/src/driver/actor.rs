@@ -20,7 +20,7 @@ use super::observe::observers::Observation;
 use super::queues::{Command, Report};
 use super::reads::{Lease, LeaseRead, Reader};
 use super::requests::waiters::{Client, Waiter};
-use super::state::snapshots::Arriving;
+use super::state::snapshots::IncomingSnapshot;
 use super::state::{Actor, Membership, REPORTS};
 use crate::config::{ConfigError, ReloadableConfig};
 use crate::core::{
@@ -48,9 +48,9 @@ impl Actor {
     ) {
         self.effects = effects;
         self.perform();
-        let mut arrived = Vec::with_capacity(BATCH);
-        let mut asked = Vec::with_capacity(BATCH);
-        let mut reported = Vec::with_capacity(REPORTS);
+        let mut message_batch = Vec::with_capacity(BATCH);
+        let mut command_batch = Vec::with_capacity(BATCH);
+        let mut report_batch = Vec::with_capacity(REPORTS);
         let mut saturation = Saturation::new(telemetry::MAIN_SATURATION);
         let mut timer = pin!(tokio::time::sleep_until(Instant::now()));
         let mut stopped = pin!(stop.cancelled());
@@ -66,9 +66,9 @@ impl Actor {
             saturation.idle();
             let running = poll_fn(|context| {
                 // Drain every queue, whichever one caused the wake-up.
-                let reports = self.reports.poll_recv_many(context, &mut reported, REPORTS);
-                let messages = inbox.poll_recv_many(context, &mut arrived, BATCH);
-                let requests = commands.poll_recv_many(context, &mut asked, BATCH);
+                let reports = self.reports.poll_recv_many(context, &mut report_batch, REPORTS);
+                let messages = inbox.poll_recv_many(context, &mut message_batch, BATCH);
+                let requests = commands.poll_recv_many(context, &mut command_batch, BATCH);
                 let closed = messages == Poll::Ready(0) || requests == Poll::Ready(0);
                 if closed || stopped.as_mut().poll(context).is_ready() {
                     Poll::Ready(false)
@@ -83,19 +83,19 @@ impl Actor {
             }
             saturation.busy();
             self.now = self.jobs.clock().now();
-            for report in reported.drain(..) {
+            for report in report_batch.drain(..) {
                 self.on_report(report);
             }
-            self.note_applied();
-            for incoming in arrived.drain(..) {
+            self.poll_applied();
+            for incoming in message_batch.drain(..) {
                 self.on_incoming(incoming);
             }
-            self.on_commands(&mut asked);
-            self.cancel_unwanted_restore();
+            self.on_commands(&mut command_batch);
+            self.cancel_abandoned_restore();
             self.expire_probes();
             self.handle_apply_stall();
             self.step(Input::Tick);
-            self.take_held_back();
+            self.resubmit_deferred();
             self.drain_backlog();
             self.perform();
             self.publish();
@@ -109,11 +109,11 @@ impl Actor {
         }
         // Fail queued commands now, so that their clients need not wait for the threads to exit.
         commands.close();
-        asked
+        command_batch
             .into_iter()
             .chain(std::iter::from_fn(|| commands.try_recv().ok()))
             .for_each(Command::reject_as_stopped);
-        drop((commands, inbox, arrived, reported));
+        drop((commands, inbox, message_batch, report_batch));
         self.stop().await;
     }
 
@@ -122,16 +122,17 @@ impl Actor {
         if self.waits_for_state_machine() && !self.apply.request_report() {
             return Time::ZERO;
         }
-        let waits = self.applicable() > self.handed && !self.apply_busy && !self.core.storage_failed();
-        let apply = if waits { self.apply_due } else { Time::NEVER };
-        let far = self.now() + Duration::from_secs(3600);
+        let has_unapplied =
+            self.applicable() > self.dispatched_index && !self.apply_busy && !self.core.storage_failed();
+        let apply_due = if has_unapplied { self.apply_due } else { Time::NEVER };
+        let latest = self.now() + Duration::from_secs(3600);
         self.core
             .next_wake()
-            .min(apply)
+            .min(apply_due)
             .min(self.metrics_due)
             .min(self.foreign_peers.wake())
             .min(self.backlog.wake())
-            .min(far)
+            .min(latest)
     }
 
     pub(super) fn on_report(&mut self, report: Report) {
@@ -146,7 +147,7 @@ impl Actor {
             Report::Restored { last } => {
                 self.apply_busy = false;
                 self.step(Input::Applied { index: last.index });
-                self.observers.tell(Observation::SnapshotInstalled { last });
+                self.observers.notify(Observation::SnapshotInstalled { last });
                 self.repair.restored(last);
                 self.serve_reads();
             }
@@ -164,7 +165,7 @@ impl Actor {
             Report::ReplacementStored { result, reply } => self.on_replacement_stored(result, reply),
             Report::LogRewritten { result, reply } => self.repair.log_rewritten(result, reply),
             Report::SnapshotReceived(received) => self.on_snapshot_received(*received),
-            Report::SnapshotDiscarded { last, what, removed } => self.on_discarded(last, what, &removed),
+            Report::SnapshotDiscarded { last, origin, removed } => self.on_discarded(last, origin, &removed),
             Report::RestoreStored { request, last, stored } => {
                 self.on_restore_stored(request, last, stored);
                 self.publish_now();
@@ -179,28 +180,44 @@ impl Actor {
 
     pub(super) fn on_storage_failed(&mut self, error: &StorageError) {
         if !self.core.storage_failed() {
-            let part = if is_from_state_machine(error) { "the state machine" } else { "storage" };
-            error!(%error, "{part} failed; this server takes no part in the cluster until it is restarted");
+            let component = if is_from_state_machine(error) { "the state machine" } else { "storage" };
+            error!(%error, "{component} failed; this server takes no part in the cluster until it is restarted");
             self.step(Input::StorageFailed);
-            self.metrics_now = true;
-            self.observers.tell(Observation::StorageFailed { reason: error.to_string() });
+            self.metrics_changed = true;
+            self.observers.notify(Observation::StorageFailed { reason: error.to_string() });
             // Nothing more will be applied, so fail the requests that wait for it. The state machine may
             // still complete the entries that it has.
             self.reads.abandon();
-            self.duty.give_up();
+            self.snapshot_tasks.cancel_all();
             drop(self.repair.cancel_rewrite());
-            self.settle();
+            self.drain_effects();
             self.pending.abandon_from(LogIndex::ZERO);
         }
     }
 
     fn on_incoming(&mut self, incoming: Incoming) {
         match incoming {
-            Incoming::Request { from, request, regard, responder } => {
-                self.on_request(from, request, regard, responder);
+            Incoming::Request { from, request, regard: expected_peer, responder } => {
+                self.on_request(from, request, expected_peer, responder);
             }
-            Incoming::Snapshot { from, request, regard, meta, state, wanted, responder } => {
-                self.receive_snapshot(Arriving { from, request, regard, meta, state, wanted, responder });
+            Incoming::Snapshot {
+                from,
+                request,
+                regard: expected_peer,
+                meta,
+                state,
+                wanted: resume,
+                responder,
+            } => {
+                self.receive_snapshot(IncomingSnapshot {
+                    from,
+                    request,
+                    expected_peer,
+                    meta,
+                    state,
+                    resume,
+                    responder,
+                });
             }
             Incoming::Response { from, sequence, response } => {
                 if self.on_probe_response(sequence) {
@@ -208,7 +225,7 @@ impl Actor {
                 }
                 self.observers.contact(&from);
                 if matches!(response, Response::InstallSnapshot { success: true, .. }) {
-                    self.observers.tell(Observation::SnapshotSent { to: from.clone() });
+                    self.observers.notify(Observation::SnapshotSent { to: from.clone() });
                 }
                 self.step(Input::Response { from, sequence, response });
             }
@@ -217,8 +234,8 @@ impl Actor {
                 if self.on_send_failed(&to, sequence, &reason) {
                     return;
                 }
-                let full = matches!(reason, SendError::QueueFull { .. });
-                if self.core.role() == Role::Leader && !full {
+                let is_queue_full = matches!(reason, SendError::QueueFull { .. });
+                if self.core.role() == Role::Leader && !is_queue_full {
                     self.observers.contact_failed(&to, &reason);
                 }
                 self.step(Input::SendFailed { to, sequence });
@@ -230,19 +247,19 @@ impl Actor {
         &mut self,
         from: Peer,
         request: Request,
-        regard: Option<ExpectedPeer>,
+        expected_peer: Option<ExpectedPeer>,
         responder: Responder,
     ) {
-        if !self.core.accepts_peer(&from, regard) {
-            return self.reject_foreign_peer(from, regard, responder);
+        if !self.core.accepts_peer(&from, expected_peer) {
+            return self.reject_foreign_peer(from, expected_peer, responder);
         }
         if let Request::Vote { term, .. } | Request::PreVote { term, .. } = &request {
             let pre_vote = matches!(request, Request::PreVote { .. });
-            self.observers.tell(Observation::VoteRequested { from: from.clone(), term: *term, pre_vote });
+            self.observers.notify(Observation::VoteRequested { from: from.clone(), term: *term, pre_vote });
         }
-        let reply = ReplyToken(self.take_id());
+        let reply = ReplyToken(self.allocate_id());
         self.replies.insert(reply, responder);
-        self.step(Input::Request { from, request, reply, regard });
+        self.step(Input::Request { from, request, reply, regard: expected_peer });
     }
 
     pub(super) fn on_command(&mut self, command: Command) {
@@ -250,39 +267,41 @@ impl Actor {
             // These are batched in `on_commands`.
             Command::Propose { .. } | Command::ProposeAll { .. } => return,
             Command::Barrier { .. } if self.core.is_transferring_leadership() => {
-                return self.hold_back(command);
+                return self.defer(command);
             }
             Command::Barrier { extensions, reply } => {
                 metrics::counter!(telemetry::BARRIER).increment(1);
-                let client = Client { placed: None, done: reply, term: None };
-                let request = self.wait(Waiter::Proposals(vec![client]));
+                let client = Client { appended: None, done: reply, term: None };
+                let request = self.add_waiter(Waiter::Proposals(vec![client]));
                 if !extensions.is_empty() {
                     self.core.step_marked_barrier(self.now, request, extensions, &mut self.effects);
                     self.lease.check(&self.core);
-                    return self.settle();
+                    return self.drain_effects();
                 }
                 Input::Barrier { request }
             }
             Command::Repair(command) => return self.on_repair(*command),
-            Command::Read { reply } => Input::Read { request: self.wait(Waiter::Read(reply)) },
+            Command::Read { reply } => Input::Read { request: self.add_waiter(Waiter::Read(reply)) },
             Command::Verify { reply } => {
                 metrics::counter!(telemetry::VERIFY_LEADER).increment(1);
-                Input::VerifyLeader { request: self.wait(Waiter::Verify(reply)) }
+                Input::VerifyLeader { request: self.add_waiter(Waiter::Verify(reply)) }
             }
             Command::Reload { config, reply } => {
                 let _ = reply.send(self.reload(&config));
                 return;
             }
-            Command::LeaseRead { reply } => Input::LeaseRead { request: self.wait(Waiter::LeaseRead(reply)) },
+            Command::LeaseRead { reply } => {
+                Input::LeaseRead { request: self.add_waiter(Waiter::LeaseRead(reply)) }
+            }
             Command::Bootstrap { configuration, reply } => {
-                Input::Bootstrap { request: self.wait(Waiter::Bootstrap(reply)), configuration }
+                Input::Bootstrap { request: self.add_waiter(Waiter::Bootstrap(reply)), configuration }
             }
             Command::AddVoter { id, address, expected, reply } => {
-                let request = self.wait(Waiter::Change(reply));
+                let request = self.add_waiter(Waiter::Change(reply));
                 return self.change_members(Input::AddVoter { request, id, address, expected });
             }
             Command::Change { change, expected, reply } => {
-                let request = self.wait(Waiter::Change(reply));
+                let request = self.add_waiter(Waiter::Change(reply));
                 return self.change_members(Input::Change { request, change, expected });
             }
             Command::ChangeMembership { changes, expected, unchecked, reply } => {
@@ -292,17 +311,17 @@ impl Actor {
                     let _ = reply.send(Err(ChangeError::NotCaughtUp { server, behind }));
                     return;
                 }
-                let request = self.wait(Waiter::Change(reply));
+                let request = self.add_waiter(Waiter::Change(reply));
                 return self.change_members(Input::ChangeMembership { request, changes, expected });
             }
             Command::Transfer { to, reply } => {
-                Input::Transfer { request: self.wait(Waiter::Transfer(reply)), to }
+                Input::Transfer { request: self.add_waiter(Waiter::Transfer(reply)), to }
             }
-            Command::Restore(outside) => {
-                self.begin_restore(outside);
-                return self.settle();
+            Command::Restore(external) => {
+                self.begin_restore(external);
+                return self.drain_effects();
             }
-            Command::Snapshot { reply } => return self.ask_for_snapshot(reply),
+            Command::Snapshot { reply } => return self.request_snapshot(reply),
             Command::Compact { reply } => {
                 self.core.compact_to_snapshot();
                 let _ = reply.send(());
@@ -310,24 +329,24 @@ impl Actor {
             }
         };
         self.step(input);
-        self.settle();
+        self.drain_effects();
     }
 
     /// Performs effects until none is left, and keeps disk and state machine busy.
     pub(super) fn perform(&mut self) {
-        self.settle();
+        self.drain_effects();
         self.feed_disk();
         self.feed_state_machine();
         if self.apply.is_inline() {
-            self.note_applied();
-            self.settle();
+            self.poll_applied();
+            self.drain_effects();
             self.feed_disk();
         }
     }
 
-    pub(super) fn settle(&mut self) {
+    pub(super) fn drain_effects(&mut self) {
         while !self.effects.is_empty() {
-            let mut effects = std::mem::replace(&mut self.effects, std::mem::take(&mut self.spare));
+            let mut effects = std::mem::replace(&mut self.effects, std::mem::take(&mut self.spare_effects));
             if effects.iter().any(|effect| matches!(effect, Effect::Notify(_))) {
                 // Publish before any observer is notified or any caller gets a reply.
                 self.publish_now();
@@ -335,20 +354,20 @@ impl Actor {
             for effect in effects.drain(..) {
                 self.perform_one(effect);
             }
-            self.spare = effects;
+            self.spare_effects = effects;
         }
     }
 
     fn perform_one(&mut self, effect: Effect) {
         match effect {
             Effect::Persist(write) => self.writes.push(write),
-            Effect::Send { to, sequence, request, regard } => {
+            Effect::Send { to, sequence, request, regard: expected_peer } => {
                 if !matches!(request, Request::InstallSnapshot { .. }) {
-                    self.transport.send(&to, sequence, request, regard);
+                    self.transport.send(&to, sequence, request, expected_peer);
                 } else if self.repair.is_quarantined {
                     self.step(Input::SendFailed { to: to.id, sequence });
                 } else {
-                    self.send_snapshot(&to, sequence, &request, regard);
+                    self.send_snapshot(&to, sequence, &request, expected_peer);
                 }
             }
             Effect::Respond { reply, response } => {
@@ -361,17 +380,17 @@ impl Actor {
             Effect::Commit { .. } => {}
             Effect::Restore { meta } => {
                 let by_operator = self.core.role() == Role::Leader;
-                let why =
+                let error =
                     if by_operator { ProposeError::AbortedByRestore } else { ProposeError::OutcomeUnknown };
-                self.pending.fail_through(meta.last.index, &why);
-                self.reads.overtaken(meta.last.index);
-                self.duty.overtaken();
+                self.pending.fail_through(meta.last.index, &error);
+                self.reads.fail_through(meta.last.index);
+                self.snapshot_tasks.fail_superseded_requests();
                 if by_operator {
                     // Cancel transfers of older snapshots: the followers need the restored one.
-                    self.duty.stop_sending();
+                    self.snapshot_tasks.stop_sending();
                 }
                 // The snapshot may end before the state machine's position.
-                self.handed = self.handed.min(meta.last.index);
+                self.dispatched_index = self.dispatched_index.min(meta.last.index);
                 self.restore = Some(meta);
             }
             Effect::Resolve { request, outcome } => self.resolve(request, outcome),
@@ -392,10 +411,10 @@ impl Actor {
             (Outcome::Proposed { first, .. }, Waiter::Proposals(replies)) => {
                 let mut index = first.index;
                 let since = Instant::now().into_std();
-                for Client { placed, done: reply, .. } in replies {
+                for Client { appended, done: reply, .. } in replies {
                     let id = EntryId { term: first.term, index };
-                    if let Some(placed) = placed {
-                        let _ = placed.send(id);
+                    if let Some(appended) = appended {
+                        let _ = appended.send(id);
                     }
                     index = LogIndex(index.0 + reply.len() as u64);
                     self.pending.push(id, since, reply);
@@ -420,8 +439,8 @@ impl Actor {
                 let _ = reply.send(Ok(()));
             }
             (Outcome::Transferred, Waiter::Transfer(reply)) => drop(reply.send(Ok(()))),
-            (Outcome::RestoreBegun { meta }, Waiter::BeginRestore(outside)) => {
-                self.store_restore(meta, *outside);
+            (Outcome::RestoreBegun { meta }, Waiter::BeginRestore(external)) => {
+                self.store_restore(meta, *external);
             }
             (Outcome::Restored { last }, Waiter::Restore(reply)) => drop(reply.send(Ok(last))),
             (Outcome::Refused(refusal), waiter) => {
@@ -482,7 +501,7 @@ impl Actor {
             self.disk_busy = true;
             if let Some(report) = self.disk.submit(std::mem::take(&mut self.writes)) {
                 self.on_report(report);
-                self.settle();
+                self.drain_effects();
             }
         }
         self.begin_rewrite();
@@ -492,22 +511,22 @@ impl Actor {
         let metrics = self.current_metrics().stopped();
         drop(self.lease);
         // Stopping may take a while, so report immediately that this server is neither leader nor follower.
-        self.leadership.tell(Leadership::Follower { leader: None });
+        self.leadership.notify(Leadership::Follower { leader: None });
         self.metrics.publish(metrics, true);
-        self.held_back.reject_as_stopped();
+        self.deferred.reject_as_stopped();
         self.backlog.refuse(&ProposeError::Stopped);
         self.transport.shutdown();
-        self.duty.give_up();
-        if let Some(storing) = &self.storing {
-            storing.give_up();
+        self.snapshot_tasks.cancel_all();
+        if let Some(storing) = &self.pending_restore {
+            storing.cancel();
         }
         let Self { disk, apply, jobs, reports, pending, waiters, reads, replies, repair, .. } = self;
         // Dropping the replies tells the callers that the server has stopped.
         drop((reports, pending, waiters, reads, replies, repair, disk));
-        let unanswered = apply.close();
-        if tokio::time::timeout(STOP_LIMIT, jobs.ended()).await.is_err() {
+        let reply_guard = apply.close();
+        if tokio::time::timeout(STOP_LIMIT, jobs.join()).await.is_err() {
             warn!("timed out waiting for the disk or state machine thread; detaching it");
         }
-        drop(unanswered);
+        drop(reply_guard);
     }
 }

@@ -20,11 +20,11 @@ use crate::state_machine::{SnapshotWriter, StateMachine};
 use crate::storage::{Evicted, SnapshotStore, StorageError, remove_newest_while};
 use crate::telemetry::{self, Saturation};
 
-/// After this many single entries, each within [`STAY_AWAKE`] of the previous one, the thread spins instead
+/// After this many single entries, each within [`SPIN_TIMEOUT`] of the previous one, the thread spins instead
 /// of sleeping: a single client is writing at full speed, and waking the thread would take half of its time.
 /// With several clients, spinning would waste CPU.
-const STREAK: u32 = 8;
-const STAY_AWAKE: Duration = Duration::from_micros(100);
+const SPIN_AFTER_ENTRIES: u32 = 8;
+const SPIN_TIMEOUT: Duration = Duration::from_micros(100);
 
 /// The actions in the errors of the state machine.
 const RUN: &str = "run";
@@ -74,13 +74,13 @@ impl ReentryGuard {
 
     /// Runs the state machine.
     fn run<T>(self, work: impl FnOnce() -> T) -> T {
-        struct Before(u64);
-        impl Drop for Before {
+        struct RestoreOnDrop(u64);
+        impl Drop for RestoreOnDrop {
             fn drop(&mut self) {
                 RUNNING.set(self.0);
             }
         }
-        let _before = Before(RUNNING.replace(self.0));
+        let _guard = RestoreOnDrop(RUNNING.replace(self.0));
         work()
     }
 }
@@ -88,36 +88,36 @@ impl ReentryGuard {
 /// The replies for the entries being applied, by position. Kept outside the thread, so that a hung state
 /// machine blocks no client after the server has stopped.
 #[derive(Clone, Default)]
-struct Waiting(Arc<Mutex<VecDeque<(usize, ApplyReply)>>>);
+struct InFlightReplies(Arc<Mutex<VecDeque<(usize, ApplyReply)>>>);
 
-impl Waiting {
+impl InFlightReplies {
     fn replace(&self, replies: VecDeque<(usize, ApplyReply)>) {
         let old = std::mem::replace(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner), replies);
         drop(old);
     }
 
     /// Sends the replies for these entries, the first of which is at `position`.
-    fn answer(&self, position: usize, entries: &[Entry], responses: &mut [Bytes]) {
-        let taken = {
+    fn complete(&self, position: usize, entries: &[Entry], responses: &mut [Bytes]) {
+        let completed = {
             let mut replies = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             match replies.partition_point(|(first, _)| *first < position + entries.len()) {
                 all if all == replies.len() => std::mem::take(&mut *replies),
                 some => replies.drain(..some).collect(),
             }
         };
-        for (first, reply) in taken {
-            let own = entries[first - position..].iter().zip(&mut responses[first - position..]);
-            reply.answer(
-                own.map(|(entry, response)| Applied { id: entry.id, response: std::mem::take(response) }),
+        for (first, reply) in completed {
+            let covered = entries[first - position..].iter().zip(&mut responses[first - position..]);
+            reply.complete(
+                covered.map(|(entry, response)| Applied { id: entry.id, response: std::mem::take(response) }),
             );
         }
     }
 }
 
 /// Fails the remaining replies when dropped, because the server has stopped.
-pub(super) struct Release(Waiting);
+pub(super) struct ReplyGuard(InFlightReplies);
 
-impl Drop for Release {
+impl Drop for ReplyGuard {
     fn drop(&mut self) {
         self.0.replace(VecDeque::new());
     }
@@ -126,26 +126,26 @@ impl Drop for Release {
 /// The last applied index of the current batch; zero until the batch is done. The thread wakes the actor only
 /// if the actor asked for it.
 #[derive(Default)]
-struct Reached {
+struct ApplyProgress {
     index: AtomicU64,
-    wanted: AtomicBool,
+    report_requested: AtomicBool,
     /// The nanoseconds spent on commands since the last snapshot or restore.
     busy_nanos: AtomicU64,
 }
 
-impl Reached {
+impl ApplyProgress {
     /// Records that the entries are applied. Returns true if the actor must be woken.
-    fn note(&self, index: LogIndex) -> bool {
+    fn record(&self, index: LogIndex) -> bool {
         self.index.store(index.0, Ordering::SeqCst);
-        self.wanted.swap(false, Ordering::SeqCst)
+        self.report_requested.swap(false, Ordering::SeqCst)
     }
 }
 
 /// The handle of the apply thread, which takes one work item at a time.
 pub(super) struct Apply {
     work: mpsc::Sender<Work>,
-    release: Release,
-    reached: Arc<Reached>,
+    reply_guard: ReplyGuard,
+    progress: Arc<ApplyProgress>,
     /// The lock is uncontended, because one work item runs at a time.
     worker: Arc<Mutex<ApplyWorker>>,
     /// Whether the state machine never blocks.
@@ -159,11 +159,11 @@ struct ApplyWorker {
     persistence: Persistence,
     snapshots: Arc<dyn SnapshotStore>,
     reports: mpsc::Sender<Report>,
-    waiting: Waiting,
+    in_flight: InFlightReplies,
     jobs: Jobs,
-    within: ReentryGuard,
+    reentry_guard: ReentryGuard,
     digests: Digests,
-    reached: Arc<Reached>,
+    progress: Arc<ApplyProgress>,
 }
 
 impl Apply {
@@ -173,32 +173,32 @@ impl Apply {
         snapshots: Arc<dyn SnapshotStore>,
         reports: mpsc::Sender<Report>,
         jobs: &Jobs,
-        within: ReentryGuard,
+        reentry_guard: ReentryGuard,
     ) -> Result<Self, StorageError> {
         let (work, receiver) = mpsc::channel(1);
-        let waiting = Waiting::default();
-        let reached = Arc::new(Reached::default());
+        let in_flight = InFlightReplies::default();
+        let progress = Arc::new(ApplyProgress::default());
         // A test may inject an apply delay.
         let inline =
             state_machine.never_blocks() && persistence != Persistence::Checkpointed && !jobs.are_tasks();
         let digests = Digests::new();
         let worker = ApplyWorker {
             digests: digests.clone(),
-            reached: Arc::clone(&reached),
+            progress: Arc::clone(&progress),
             state_machine,
             persistence,
             snapshots,
             reports: reports.clone(),
-            waiting: waiting.clone(),
+            in_flight: in_flight.clone(),
             jobs: jobs.clone(),
-            within,
+            reentry_guard,
         };
         let worker = Arc::new(Mutex::new(worker));
         jobs.start(
             "raft-apply",
-            serve(Arc::clone(&worker), receiver, Arc::clone(&reached), reports, jobs.clone()),
+            serve(Arc::clone(&worker), receiver, Arc::clone(&progress), reports, jobs.clone()),
         )?;
-        Ok(Self { work, release: Release(waiting), reached, worker, inline, digests })
+        Ok(Self { work, reply_guard: ReplyGuard(in_flight), progress, worker, inline, digests })
     }
 
     pub(super) const fn is_inline(&self) -> bool {
@@ -213,27 +213,27 @@ impl Apply {
         let worker = Arc::clone(&self.worker);
         move || {
             let mut worker = worker.lock().unwrap_or_else(PoisonError::into_inner);
-            let within = worker.within;
-            catch_panic(RUN, "the state machine", || within.run(|| work(&mut *worker.state_machine)))
+            let reentry_guard = worker.reentry_guard;
+            catch_panic(RUN, "the state machine", || reentry_guard.run(|| work(&mut *worker.state_machine)))
                 .flatten()
         }
     }
 
     /// Takes the last index of the submitted entries, if they are applied.
-    pub(super) fn take_reached(&self) -> Option<LogIndex> {
-        let index = self.reached.index.swap(0, Ordering::SeqCst);
+    pub(super) fn take_applied_index(&self) -> Option<LogIndex> {
+        let index = self.progress.index.swap(0, Ordering::SeqCst);
         (index > 0).then_some(LogIndex(index))
     }
 
     /// Estimates how long a restart would take to apply the log, by how long that took before.
     pub(super) fn replay_time(&self) -> Duration {
-        Duration::from_nanos(self.reached.busy_nanos.load(Ordering::Relaxed))
+        Duration::from_nanos(self.progress.busy_nanos.load(Ordering::Relaxed))
     }
 
     /// Asks the thread to report when it is done. Returns false if it already is.
     pub(super) fn request_report(&self) -> bool {
-        self.reached.wanted.store(true, Ordering::SeqCst);
-        self.reached.index.load(Ordering::SeqCst) == 0
+        self.progress.report_requested.store(true, Ordering::SeqCst);
+        self.progress.index.load(Ordering::SeqCst) == 0
     }
 
     /// Submits work. The actor sends the next item only after this one is done, so the channel is never full.
@@ -241,30 +241,30 @@ impl Apply {
         let _ = self.work.try_send(work);
     }
 
-    /// Submits entries with their replies, or applies them if it can. `more` says that a backlog follows, which must
-    /// not keep the actor from its messages.
+    /// Submits entries with their replies, or applies them if it can. `has_backlog` says that a backlog follows,
+    /// which must not keep the actor from its messages.
     pub(super) fn submit_entries(
         &self,
         entries: Vec<Entry>,
         replies: VecDeque<(usize, ApplyReply)>,
-        more: bool,
+        has_backlog: bool,
     ) -> Result<(), StorageError> {
-        self.release.0.replace(replies);
-        if !self.inline || more || entries.iter().any(digest_worker::is_request) {
+        self.reply_guard.0.replace(replies);
+        if !self.inline || has_backlog || entries.iter().any(digest_worker::is_request) {
             self.submit(Work::Entries(entries));
-        } else if let Done::Entries(through) = run(&self.worker, Work::Entries(entries))? {
-            self.reached.note(through);
+        } else if let WorkResult::Entries(through) = run(&self.worker, Work::Entries(entries))? {
+            self.progress.record(through);
         }
         Ok(())
     }
 
     /// Lets the thread finish its work. The remaining replies fail when the returned value is dropped.
-    pub(super) fn close(self) -> Release {
-        self.release
+    pub(super) fn close(self) -> ReplyGuard {
+        self.reply_guard
     }
 }
 
-enum Done {
+enum WorkResult {
     /// The entries through this one are applied.
     Entries(LogIndex),
     Other(Report),
@@ -274,7 +274,7 @@ enum Done {
 async fn serve(
     worker: Arc<Mutex<ApplyWorker>>,
     mut work: mpsc::Receiver<Work>,
-    reached: Arc<Reached>,
+    progress: Arc<ApplyProgress>,
     reports: mpsc::Sender<Report>,
     jobs: Jobs,
 ) {
@@ -282,23 +282,23 @@ async fn serve(
     let mut saturation = Saturation::new(telemetry::FSM_SATURATION);
     loop {
         saturation.idle();
-        let idle = Instant::now();
-        while streak >= STREAK && work.is_empty() && idle.elapsed() < STAY_AWAKE {
+        let idle_since = Instant::now();
+        while streak >= SPIN_AFTER_ENTRIES && work.is_empty() && idle_since.elapsed() < SPIN_TIMEOUT {
             std::thread::yield_now();
         }
         let Some(work) = work.recv().await else { break };
         let single = matches!(&work, Work::Entries(entries) if entries.len() == 1);
-        let brisk = single && idle.elapsed() < STAY_AWAKE && !jobs.are_tasks();
-        streak = if brisk { STREAK.min(streak + 1) } else { 0 };
+        let is_back_to_back = single && idle_since.elapsed() < SPIN_TIMEOUT && !jobs.are_tasks();
+        streak = if is_back_to_back { SPIN_AFTER_ENTRIES.min(streak + 1) } else { 0 };
         saturation.busy();
-        jobs.pause(Operation::Apply).await;
-        let done = run(&worker, work);
-        jobs.pause(Operation::Applied).await;
-        let failed = done.is_err();
-        let report = match done {
-            Ok(Done::Entries(through)) if !reached.note(through) => continue,
-            Ok(Done::Entries(_)) => Report::Applied,
-            Ok(Done::Other(report)) => report,
+        jobs.inject_delay(Operation::Apply).await;
+        let result = run(&worker, work);
+        jobs.inject_delay(Operation::Applied).await;
+        let failed = result.is_err();
+        let report = match result {
+            Ok(WorkResult::Entries(through)) if !progress.record(through) => continue,
+            Ok(WorkResult::Entries(_)) => Report::Applied,
+            Ok(WorkResult::Other(report)) => report,
             Err(error) => Report::StorageFailed { error },
         };
         if reports.send(report).await.is_err() || failed {
@@ -308,35 +308,40 @@ async fn serve(
 }
 
 /// Performs one work item. A failure also fails the remaining replies.
-fn run(worker: &Mutex<ApplyWorker>, work: Work) -> Result<Done, StorageError> {
+fn run(worker: &Mutex<ApplyWorker>, work: Work) -> Result<WorkResult, StorageError> {
     let mut worker = worker.lock().unwrap_or_else(PoisonError::into_inner);
-    let within = worker.within;
-    let done = catch_panic(RUN, "the state machine", || within.run(|| worker.perform(work))).flatten();
-    done.inspect_err(|_| worker.waiting.replace(VecDeque::new()))
+    let reentry_guard = worker.reentry_guard;
+    let result =
+        catch_panic(RUN, "the state machine", || reentry_guard.run(|| worker.perform(work))).flatten();
+    result.inspect_err(|_| worker.in_flight.replace(VecDeque::new()))
 }
 
 impl ApplyWorker {
-    fn perform(&mut self, work: Work) -> Result<Done, StorageError> {
+    fn perform(&mut self, work: Work) -> Result<WorkResult, StorageError> {
         if matches!(work, Work::Restore(_) | Work::Snapshot(_)) {
-            self.reached.busy_nanos.store(0, Ordering::Relaxed);
+            self.progress.busy_nanos.store(0, Ordering::Relaxed);
         }
         Ok(match work {
             Work::Entries(entries) => self.apply(&entries, true)?,
             Work::Replay(evicted) => match evicted.lock().unwrap_or_else(PoisonError::into_inner).read() {
                 Ok(entries) => self.apply(&entries, false)?,
-                Err(error) => Done::Other(Report::ReplayFailed { error }),
+                Err(error) => WorkResult::Other(Report::ReplayFailed { error }),
             },
             Work::Checkpoint(meta, removed_before) => {
                 self.commit(&meta)?;
-                Done::Other(Report::SnapshotStarted { started: self.write_checkpoint(meta, removed_before) })
+                WorkResult::Other(Report::SnapshotStarted {
+                    started: self.write_checkpoint(meta, removed_before),
+                })
             }
-            Work::Restore(meta) => Done::Other(self.restore(&meta)?),
+            Work::Restore(meta) => WorkResult::Other(self.restore(&meta)?),
             Work::Snapshot(meta) => {
-                let began = Instant::now();
+                let started_at = Instant::now();
                 self.commit(&meta)?;
                 let writer = self.state_machine.snapshot();
-                telemetry::took(telemetry::FSM_SNAPSHOT, began);
-                Done::Other(Report::SnapshotStarted { started: self.write_snapshot(writer, began, meta) })
+                telemetry::took(telemetry::FSM_SNAPSHOT, started_at);
+                WorkResult::Other(Report::SnapshotStarted {
+                    started: self.write_snapshot(writer, started_at, meta),
+                })
             }
         })
     }
@@ -349,7 +354,7 @@ impl ApplyWorker {
     }
 
     /// Only recent entries can hold a digest request that a leader still waits for.
-    fn apply(&mut self, entries: &[Entry], are_recent: bool) -> Result<Done, StorageError> {
+    fn apply(&mut self, entries: &[Entry], are_recent: bool) -> Result<WorkResult, StorageError> {
         let is_command = |entry: &Entry| matches!(entry.kind, EntryKind::Command);
         let mut position = 0;
         for run in entries.chunk_by(|one, next| is_command(one) && is_command(next)) {
@@ -357,7 +362,7 @@ impl ApplyWorker {
             match &run[0].kind {
                 EntryKind::Command => {
                     let mut responses = self.apply_commands(run)?;
-                    self.waiting.answer(position, run, &mut responses);
+                    self.in_flight.complete(position, run, &mut responses);
                 }
                 EntryKind::Configuration(configuration) => {
                     self.state_machine.configuration_committed(id.index, configuration);
@@ -371,12 +376,12 @@ impl ApplyWorker {
                     {
                         self.digests.begin(id.index, &*self.state_machine, &self.jobs);
                     }
-                    self.waiting.answer(position, run, &mut [Bytes::new()]);
+                    self.in_flight.complete(position, run, &mut [Bytes::new()]);
                 }
             }
             position += run.len();
         }
-        Ok(Done::Entries(entries.last().map_or(LogIndex::ZERO, |entry| entry.id.index)))
+        Ok(WorkResult::Entries(entries.last().map_or(LogIndex::ZERO, |entry| entry.id.index)))
     }
 
     fn apply_commands(&mut self, commands: &[Entry]) -> Result<Vec<Bytes>, StorageError> {
@@ -385,10 +390,12 @@ impl ApplyWorker {
         let failed = |error| StorageError::io(APPLY, last, error);
         let responses = persistence::apply(machine, commands).map_err(failed)?;
         self.persistence.commit(machine, last).map_err(failed)?;
-        let took = since.elapsed();
-        metrics::histogram!(telemetry::FSM_APPLY).record(telemetry::millis(took));
+        let elapsed = since.elapsed();
+        metrics::histogram!(telemetry::FSM_APPLY).record(telemetry::millis(elapsed));
         if self.persistence != Persistence::Checkpointed {
-            self.reached.busy_nanos.fetch_add(u64::try_from(took.as_nanos()).unwrap_or(0), Ordering::Relaxed);
+            self.progress
+                .busy_nanos
+                .fetch_add(u64::try_from(elapsed.as_nanos()).unwrap_or(0), Ordering::Relaxed);
         }
         metrics::histogram!(telemetry::FSM_APPLY_NUM).record(telemetry::count(commands.len()));
         Ok(responses)
@@ -408,10 +415,10 @@ impl ApplyWorker {
     }
 
     fn write_checkpoint(&self, meta: SnapshotMeta, removed_before: LogIndex) -> Result<(), StorageError> {
-        let (snapshots, reports, pace) =
+        let (snapshots, reports, jobs) =
             (Arc::clone(&self.snapshots), self.reports.clone(), self.jobs.clone());
         self.jobs.start("raft-snapshot", async move {
-            pace.pause(Operation::Store).await;
+            jobs.inject_delay(Operation::Store).await;
             let store = || {
                 let stored = snapshots.store_checkpoint(&meta)?;
                 if stored
@@ -430,14 +437,14 @@ impl ApplyWorker {
     fn write_snapshot(
         &self,
         writer: SnapshotWriter,
-        began: Instant,
+        started_at: Instant,
         meta: SnapshotMeta,
     ) -> Result<(), StorageError> {
-        let (snapshots, reports, pace) =
+        let (snapshots, reports, jobs) =
             (Arc::clone(&self.snapshots), self.reports.clone(), self.jobs.clone());
         let persistence = self.persistence;
         self.jobs.start("raft-snapshot", async move {
-            pace.pause(Operation::Store).await;
+            jobs.inject_delay(Operation::Store).await;
             let store = async {
                 let since = Instant::now();
                 let mut sink = snapshots.create(&meta)?;
@@ -447,7 +454,7 @@ impl ApplyWorker {
                 let stored = sink.finish()?;
                 persistence.mark_applied(&*snapshots, stored.last);
                 telemetry::took(telemetry::SNAPSHOT_PERSIST, since);
-                telemetry::took(telemetry::SNAPSHOT_TAKE, began);
+                telemetry::took(telemetry::SNAPSHOT_TAKE, started_at);
                 Ok(stored)
             };
             let result = catch_panic_async("write", "the snapshot", store).await.flatten();

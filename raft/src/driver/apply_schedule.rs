@@ -24,7 +24,7 @@ impl Actor {
     /// the next start can check its checkpoint against the log.
     pub(super) fn applicable(&self) -> LogIndex {
         match self.persistence {
-            _ if self.repair.is_paused() => self.handed,
+            _ if self.repair.is_paused() => self.dispatched_index,
             Persistence::Checkpointed => self.core.commit_index().min(self.core.durable_index()),
             Persistence::Memory | Persistence::Unreported => self.core.commit_index(),
         }
@@ -33,16 +33,17 @@ impl Actor {
     /// Whether work is waiting for the state machine to finish its entries. Otherwise its progress can be
     /// checked at the next wake-up.
     pub(super) fn waits_for_state_machine(&self) -> bool {
-        let more = self.applicable() > self.handed || self.restore.is_some() || self.replay.is_some();
-        let asked = !self.reads.is_empty() || self.duty.is_asked_for();
-        self.apply_busy && (more || asked || self.jobs.are_tasks())
+        let has_more_work =
+            self.applicable() > self.dispatched_index || self.restore.is_some() || self.replay.is_some();
+        let has_requests = !self.reads.is_empty() || self.snapshot_tasks.has_requests();
+        self.apply_busy && (has_more_work || has_requests || self.jobs.are_tasks())
     }
 
-    pub(super) fn note_applied(&mut self) {
-        if let Some(index) = self.apply.take_reached() {
+    pub(super) fn poll_applied(&mut self) {
+        if let Some(index) = self.apply.take_applied_index() {
             self.apply_busy = false;
             self.step(Input::Applied { index });
-            self.replay.take_if(|_| index >= self.handed);
+            self.replay.take_if(|_| index >= self.dispatched_index);
             self.serve_reads();
         }
     }
@@ -52,21 +53,26 @@ impl Actor {
             return;
         }
         if let Some(meta) = self.restore.take() {
-            (self.handed, self.replay) = (meta.last.index, None);
-            self.give(Work::Restore(meta));
+            (self.dispatched_index, self.replay) = (meta.last.index, None);
+            self.submit_work(Work::Restore(meta));
         } else if let Some(replay) = self.replay.clone() {
-            self.give(Work::Replay(replay));
-        } else if !self.begin_compaction() && self.applicable() > self.handed && !self.may_apply_later() {
-            let entries = self.core.entries(self.handed.next(), self.applicable(), APPLY_BYTES);
-            self.handed = entries.last().map_or(self.handed, |entry| entry.id.index);
-            if let Some(since) = self.pending.oldest(self.handed) {
+            self.submit_work(Work::Replay(replay));
+        } else if !self.begin_compaction()
+            && self.applicable() > self.dispatched_index
+            && !self.may_apply_later()
+        {
+            let entries = self.core.entries(self.dispatched_index.next(), self.applicable(), APPLY_BYTES);
+            self.dispatched_index = entries.last().map_or(self.dispatched_index, |entry| entry.id.index);
+            if let Some(since) = self.pending.oldest(self.dispatched_index) {
                 telemetry::took(telemetry::COMMIT_TIME, since);
             }
             telemetry::batch_size(telemetry::COMMIT_BATCH, entries.len());
             let replies = self.pending.take_for(&entries);
             self.apply_busy = true;
             self.applying_since = Some(self.now());
-            if let Err(error) = self.apply.submit_entries(entries, replies, self.applicable() > self.handed) {
+            if let Err(error) =
+                self.apply.submit_entries(entries, replies, self.applicable() > self.dispatched_index)
+            {
                 self.on_storage_failed(&error);
             }
         }
@@ -80,8 +86,8 @@ impl Actor {
         if self.apply_busy && now.since(since) > limit.max(self.config.election_timeout) {
             self.applying_since = Some(now);
             self.pending.abandon_from(LogIndex::ZERO);
-            self.reads.overtaken(self.core.commit_index());
-            self.duty.state_machine_hangs();
+            self.reads.fail_through(self.core.commit_index());
+            self.snapshot_tasks.fail_stalled_requests();
         }
     }
 
@@ -101,21 +107,22 @@ impl Actor {
 
     /// Whether applying can be delayed: there are few entries, and no local request waits for them.
     fn may_apply_later(&mut self) -> bool {
-        let few = self.core.commit_index().ahead_of(self.handed) < APPLY_FEW;
-        let follows = self.core.role() == Role::Follower && self.pending.is_empty();
-        let asked = !self.reads.is_empty() || self.duty.is_asked_for() || self.jobs.are_tasks();
+        let is_small_batch = self.core.commit_index().ahead_of(self.dispatched_index) < APPLY_FEW;
+        let is_idle_follower = self.core.role() == Role::Follower && self.pending.is_empty();
+        let has_requests =
+            !self.reads.is_empty() || self.snapshot_tasks.has_requests() || self.jobs.are_tasks();
         let now = self.now();
         if self.apply_due == Time::NEVER {
             self.apply_due = now + APPLY_WAIT.min(self.config.heartbeat_interval);
         }
-        let later = few && follows && !asked && now < self.apply_due;
-        if !later {
+        let can_delay = is_small_batch && is_idle_follower && !has_requests && now < self.apply_due;
+        if !can_delay {
             self.apply_due = Time::NEVER;
         }
-        later
+        can_delay
     }
 
-    pub(super) fn give(&mut self, work: Work) {
+    pub(super) fn submit_work(&mut self, work: Work) {
         self.apply_busy = true;
         // Restores are exempt from the stall limit, because the state may be large.
         self.applying_since = (!matches!(work, Work::Restore(_))).then(|| self.now());

@@ -1,6 +1,6 @@
 //! [`Raft::propose_all`]: batches that wait for capacity and leave no gaps.
 //!
-//! A batch is cut into pieces. The core appends a piece whole or not at all, and the next piece is proposed
+//! A batch is split into chunks. The core appends a chunk whole or not at all, and the next chunk is proposed
 //! only after the previous one was applied. So the applied commands are a prefix, whatever fails.
 
 use std::sync::Arc;
@@ -9,9 +9,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::handle::Raft;
-use super::proposals::Gathered;
-use super::queues::{Command, Piece};
-use super::requests::replies::{Answer, Applied, ApplyReply, Batch};
+use super::proposals::ProposalBatch;
+use super::queues::{Chunk, Command};
+use super::requests::replies::{Applied, ApplyReply, Batch, ProposalResult};
 use super::requests::waiters::Client;
 use super::state::Actor;
 use crate::error::ProposeError;
@@ -19,44 +19,44 @@ use crate::error::ProposeError;
 /// How long batches wait for a leader that frees no capacity, for example because it cannot take a snapshot.
 const CAPACITY_TIMEOUT: Duration = Duration::from_secs(30);
 
-impl Piece {
-    fn add_to(self, gathered: &mut Gathered) {
+impl Chunk {
+    fn add_to(self, batch: &mut ProposalBatch) {
         let commands = self.commands.into_iter().map(|data| (data, Bytes::new()));
-        gathered.add(commands, [Client { placed: None, done: self.reply, term: None }]);
+        batch.add(commands, [Client { appended: None, done: self.reply, term: None }]);
     }
 }
 
 impl Actor {
-    /// Gathers a piece, or keeps it until the core can take it.
-    pub(super) fn on_piece(&mut self, gathered: &mut Gathered, piece: Piece) {
-        self.reserve(gathered, piece.commands.iter().map(Bytes::len).sum());
+    /// Adds a chunk to the batch, or keeps it until the core can take it.
+    pub(super) fn on_chunk(&mut self, batch: &mut ProposalBatch, chunk: Chunk) {
+        self.flush_if_full(batch, chunk.commands.iter().map(Bytes::len).sum());
         if self.core.is_transferring_leadership() {
-            self.hold_back(Command::ProposeAll(piece));
-        } else if !self.backlog.pieces.is_empty() {
-            self.backlog.pieces.push_back(piece);
+            self.defer(Command::ProposeAll(chunk));
+        } else if !self.backlog.chunks.is_empty() {
+            self.backlog.chunks.push_back(chunk);
         } else if self.core.is_overloaded() {
             self.backlog.deadline = self.now() + CAPACITY_TIMEOUT;
-            self.backlog.pieces.push_back(piece);
+            self.backlog.chunks.push_back(chunk);
         } else {
-            piece.add_to(gathered);
+            chunk.add_to(batch);
         }
     }
 
-    /// Proposes waiting pieces while there is capacity. A server that no longer leads refuses them.
+    /// Proposes waiting chunks while there is capacity. A server that no longer leads refuses them.
     pub(super) fn drain_backlog(&mut self) {
         while !self.core.is_overloaded()
-            && let Some(piece) = self.backlog.pieces.pop_front()
+            && let Some(chunk) = self.backlog.chunks.pop_front()
         {
             self.backlog.deadline = self.now() + CAPACITY_TIMEOUT;
             if self.core.is_transferring_leadership() {
-                self.hold_back(Command::ProposeAll(piece));
+                self.defer(Command::ProposeAll(chunk));
                 continue;
             }
-            let mut gathered = Gathered::default();
-            piece.add_to(&mut gathered);
-            self.propose(gathered);
+            let mut batch = ProposalBatch::default();
+            chunk.add_to(&mut batch);
+            self.propose(batch);
         }
-        if !self.backlog.pieces.is_empty() && self.now() >= self.backlog.deadline {
+        if !self.backlog.chunks.is_empty() && self.now() >= self.backlog.deadline {
             self.backlog.refuse(&ProposeError::Overloaded);
         }
     }
@@ -82,12 +82,12 @@ impl Raft {
     ) -> Vec<Result<Applied, ProposeError>> {
         let limit = self.inner.command_bytes_max;
         let mut commands = commands.into_iter().map(Into::into);
-        let mut answers = Vec::new();
-        let mut failure = self.refuse_state_machine().err();
+        let mut results = Vec::new();
+        let mut failure = self.reject_reentrant_call().err();
         loop {
-            let (mut piece, mut bytes, mut too_large) = (Vec::new(), 0, None);
-            while piece.len() < self.inner.batch_max
-                && bytes < self.inner.piece_bytes
+            let (mut chunk, mut bytes, mut too_large) = (Vec::new(), 0, None);
+            while chunk.len() < self.inner.batch_max
+                && bytes < self.inner.chunk_bytes
                 && let Some(command) = commands.next()
             {
                 let size = Bytes::len(&command);
@@ -96,38 +96,38 @@ impl Raft {
                     break;
                 }
                 bytes += size;
-                piece.push(command);
+                chunk.push(command);
             }
-            if piece.is_empty() && too_large.is_none() {
+            if chunk.is_empty() && too_large.is_none() {
                 break;
             }
-            let mut results = match &failure {
-                Some(error) => vec![Err(error.clone()); piece.len()],
-                None if piece.is_empty() => Vec::new(),
-                None => self.propose_piece(piece).await,
+            let mut chunk_results = match &failure {
+                Some(error) => vec![Err(error.clone()); chunk.len()],
+                None if chunk.is_empty() => Vec::new(),
+                None => self.propose_chunk(chunk).await,
             };
-            if let Some(error) = results.iter().find_map(|result| result.as_ref().err()) {
+            if let Some(error) = chunk_results.iter().find_map(|result| result.as_ref().err()) {
                 failure = Some(if error.may_be_applied() { ProposeError::Skipped } else { error.clone() });
             }
-            results.extend(too_large);
-            if answers.is_empty() { answers = results } else { answers.append(&mut results) }
+            chunk_results.extend(too_large);
+            if results.is_empty() { results = chunk_results } else { results.append(&mut chunk_results) }
         }
-        if answers.iter().any(Result::is_err) {
-            self.inner.views.metrics.shown().await;
+        if results.iter().any(Result::is_err) {
+            self.inner.views.metrics.wait_until_visible().await;
         }
-        answers
+        results
     }
 
-    async fn propose_piece(&self, commands: Vec<Bytes>) -> Vec<Answer> {
+    async fn propose_chunk(&self, commands: Vec<Bytes>) -> Vec<ProposalResult> {
         let count = commands.len();
-        let wanted = u32::try_from(count).expect("the proposal queue is smaller");
-        let permit = Arc::clone(&self.inner.batched).acquire_many_owned(wanted).await;
+        let permits = u32::try_from(count).expect("the proposal queue is smaller");
+        let permit = Arc::clone(&self.inner.batched).acquire_many_owned(permits).await;
         let (Ok(permit), Ok(slot)) = (permit, self.inner.commands.reserve().await) else {
             return vec![Err(ProposeError::Stopped); count];
         };
-        let (batch, done) = Batch::new(count);
-        let reply = ApplyReply::Of(Arc::new(batch), 0..count);
-        slot.send(Command::ProposeAll(Piece { commands, reply, _permit: permit }));
-        done.await.unwrap_or_else(|_| vec![Err(ProposeError::OutcomeUnknown); count])
+        let (batch, receiver) = Batch::new(count);
+        let reply = ApplyReply::Batch(Arc::new(batch), 0..count);
+        slot.send(Command::ProposeAll(Chunk { commands, reply, _permit: permit }));
+        receiver.await.unwrap_or_else(|_| vec![Err(ProposeError::OutcomeUnknown); count])
     }
 }

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::executor::{Executor, Jobs};
 use super::handle::{Inner, Raft};
-use super::resume::{Resumed, gap, resume};
+use super::resume::{Resumed, log_gap_error, resume};
 use super::state::{Actor, Parts};
 use crate::config::Config;
 use crate::core::{Input, Peer, RaftCore};
@@ -145,7 +145,7 @@ impl RaftBuilder {
         let loaded = resumed.and_then(|Resumed { persisted, applied, storage }| {
             let mut core =
                 RaftCore::restore_with(me.clone(), &self.config, seed, clock.now(), persisted, &mut effects)
-                    .map_err(gap)?;
+                    .map_err(log_gap_error)?;
             if applied > core.applied_index() {
                 core.step(clock.now(), Input::Applied { index: applied }, &mut effects);
             }
@@ -181,7 +181,7 @@ impl RaftBuilder {
                 commands,
                 batched: Arc::new(Semaphore::new(batch_max)),
                 batch_max,
-                piece_bytes: self.config.append_bytes_max.max(self.config.uncommitted_bytes_max / 8),
+                chunk_bytes: self.config.append_bytes_max.max(self.config.uncommitted_bytes_max / 8),
                 clock,
                 views,
                 stop,

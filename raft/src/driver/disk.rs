@@ -17,7 +17,7 @@ use crate::storage::{LogStore, Recovered, StorageError};
 use crate::telemetry;
 
 /// The retry interval on a full disk.
-const FULL_PAUSE: Duration = Duration::from_millis(250);
+const DISK_FULL_RETRY: Duration = Duration::from_millis(250);
 
 pub(super) type SharedLog = Arc<Mutex<Box<dyn LogStore>>>;
 
@@ -62,11 +62,11 @@ impl Disk {
             let _ = thread.try_send(Job::Write(batch));
             return None;
         }
-        let through = last_of(&batch);
+        let through = record_batch(&batch);
         let since = std::time::Instant::now();
         let result = catch_panic("write to", "the log", || lock(&self.store).take(batch)).flatten();
         telemetry::took(telemetry::DISPATCH_LOG, since);
-        Some(written(through, result))
+        Some(write_report(through, result))
     }
 
     /// Like [`Disk::submit`], for the state after all submitted batches.
@@ -78,10 +78,10 @@ impl Disk {
 }
 
 /// The loop of the disk thread.
-async fn serve(store: SharedLog, mut jobs: mpsc::Receiver<Job>, reports: mpsc::Sender<Report>, pace: Jobs) {
-    while let Some(job) = jobs.recv().await {
+async fn serve(store: SharedLog, mut queue: mpsc::Receiver<Job>, reports: mpsc::Sender<Report>, jobs: Jobs) {
+    while let Some(job) = queue.recv().await {
         let report = match job {
-            Job::Write(batch) => write(&store, &batch, &jobs, &pace).await,
+            Job::Write(batch) => write(&store, &batch, &queue, &jobs).await,
             Job::Rewrite(state, reply) => rewrite(&store, &state, reply),
         };
         let failed = matches!(report, Report::StorageFailed { .. });
@@ -91,26 +91,26 @@ async fn serve(store: SharedLog, mut jobs: mpsc::Receiver<Job>, reports: mpsc::S
     }
 }
 
-async fn write(store: &SharedLog, batch: &[Write], jobs: &mpsc::Receiver<Job>, pace: &Jobs) -> Report {
-    let through = last_of(batch);
-    pace.pause(Operation::Write).await;
+async fn write(store: &SharedLog, batch: &[Write], queue: &mpsc::Receiver<Job>, jobs: &Jobs) -> Report {
+    let through = record_batch(batch);
+    jobs.inject_delay(Operation::Write).await;
     let since = std::time::Instant::now();
-    let mut full = false;
+    let mut was_full = false;
     let result = loop {
         let result = catch_panic("write to", "the log", || lock(store).write(batch)).flatten();
-        let may_try_again = result.is_err() && lock(store).may_try_again() && !jobs.is_closed();
+        let may_try_again = result.is_err() && lock(store).may_try_again() && !queue.is_closed();
         let Some(error) = result.as_ref().err().filter(|_| may_try_again) else { break result };
-        if !std::mem::replace(&mut full, true) {
+        if !std::mem::replace(&mut was_full, true) {
             warn!(%error, "the disk is full: retrying the write until space is available");
         }
-        pace.wait(FULL_PAUSE).await;
+        jobs.sleep(DISK_FULL_RETRY).await;
     };
-    if full && result.is_ok() {
+    if was_full && result.is_ok() {
         info!("disk space is available again");
     }
     telemetry::took(telemetry::DISPATCH_LOG, since);
-    pace.pause(Operation::Written).await;
-    written(through, result)
+    jobs.inject_delay(Operation::Written).await;
+    write_report(through, result)
 }
 
 fn rewrite(store: &SharedLog, state: &Recovered, reply: RepairReply) -> Report {
@@ -121,13 +121,13 @@ fn rewrite(store: &SharedLog, state: &Recovered, reply: RepairReply) -> Report {
 }
 
 /// Records the batch size and returns the id of its last write.
-fn last_of(batch: &[Write]) -> WriteId {
+fn record_batch(batch: &[Write]) -> WriteId {
     let entries = batch.iter().map(|write| write.entries.len()).sum();
     telemetry::batch_size(telemetry::DISPATCH_BATCH, entries);
     batch.last().map(|write| write.id).unwrap_or_default()
 }
 
-fn written(through: WriteId, result: Result<(), StorageError>) -> Report {
+fn write_report(through: WriteId, result: Result<(), StorageError>) -> Report {
     match result {
         Ok(()) => Report::Persisted { through },
         Err(error) => Report::StorageFailed { error },

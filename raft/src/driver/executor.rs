@@ -129,20 +129,20 @@ impl Executor {
 
     /// Sleeps on the current thread, or on the runtime's clock in a test.
     #[allow(clippy::disallowed_methods, reason = "the thread has nothing else to do, and no runtime")]
-    async fn wait(&self, time: Duration) {
+    async fn sleep(&self, duration: Duration) {
         match &self.kind {
-            Kind::Threads => thread::sleep(time),
-            Kind::Tasks(_) => tokio::time::sleep(time).await,
+            Kind::Threads => thread::sleep(duration),
+            Kind::Tasks(_) => tokio::time::sleep(duration).await,
         }
     }
 
     /// Waits for the delay that a test injects.
-    async fn pause(&self, at: Operation) {
+    async fn inject_delay(&self, operation: Operation) {
         if let Kind::Tasks(delay) = &self.kind {
-            match delay(at) {
+            match delay(operation) {
                 Duration::ZERO => {}
                 Duration::MAX => pending().await,
-                time => tokio::time::sleep(time).await,
+                duration => tokio::time::sleep(duration).await,
             }
         }
     }
@@ -200,17 +200,17 @@ impl Jobs {
     }
 
     /// Sleeps on the current thread, or on the runtime's clock in a test.
-    pub(super) async fn wait(&self, time: Duration) {
-        self.executor.wait(time).await;
+    pub(super) async fn sleep(&self, duration: Duration) {
+        self.executor.sleep(duration).await;
     }
 
     /// Waits for the delay that a test injects.
-    pub(super) async fn pause(&self, at: Operation) {
-        self.executor.pause(at).await;
+    pub(super) async fn inject_delay(&self, operation: Operation) {
+        self.executor.inject_delay(operation).await;
     }
 
     /// Waits until all jobs have exited and released their resources. No job may be started afterwards.
-    pub(super) async fn ended(&self) {
+    pub(super) async fn join(&self) {
         self.running.close();
         self.running.wait().await;
     }
@@ -220,7 +220,7 @@ impl Jobs {
 /// actor would wait forever for its report.
 pub(super) fn catch_panic<T>(
     action: &'static str,
-    on: &'static str,
+    target: &'static str,
     work: impl FnOnce() -> T,
 ) -> Result<T, StorageError> {
     // The state that it leaves after a panic is never used again.
@@ -230,18 +230,18 @@ pub(super) fn catch_panic<T>(
             .map(|text| (*text).to_owned())
             .or_else(|| panic.downcast_ref::<String>().cloned())
             .unwrap_or_default();
-        StorageError::io(action, on, io::Error::other(format!("it panicked: {text}")))
+        StorageError::io(action, target, io::Error::other(format!("it panicked: {text}")))
     })
 }
 
 /// The same for a future.
 pub(super) async fn catch_panic_async<T>(
     action: &'static str,
-    on: &'static str,
+    target: &'static str,
     work: impl Future<Output = T>,
 ) -> Result<T, StorageError> {
     let mut work = pin!(work);
-    let step = |context: &mut Context<'_>| match catch_panic(action, on, || work.as_mut().poll(context)) {
+    let step = |context: &mut Context<'_>| match catch_panic(action, target, || work.as_mut().poll(context)) {
         Ok(poll) => poll.map(Ok),
         Err(error) => Poll::Ready(Err(error)),
     };

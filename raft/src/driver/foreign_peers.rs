@@ -25,17 +25,18 @@ impl Actor {
     pub(super) fn reject_foreign_peer(
         &mut self,
         from: Peer,
-        regard: Option<ExpectedPeer>,
+        expected_peer: Option<ExpectedPeer>,
         responder: Responder,
     ) {
-        let theirs = regard.and_then(|regard| (regard.epoch != 0).then_some(ClusterId(regard.epoch)));
+        let theirs = expected_peer
+            .and_then(|expected_peer| (expected_peer.epoch != 0).then_some(ClusterId(expected_peer.epoch)));
         responder.refuse(self.core.cluster());
-        if theirs.is_some() || !self.may_learn(&from.id) {
+        if theirs.is_some() || !self.is_learning_cluster_id(&from.id) {
             self.report_foreign_peer(from, theirs);
         }
     }
 
-    fn may_learn(&mut self, server: &ServerId) -> bool {
+    fn is_learning_cluster_id(&mut self, server: &ServerId) -> bool {
         let (now, members) = (self.now(), self.core.configuration());
         self.foreign_peers.learning.retain(|id, _| members.server(id).is_some());
         members.server(server).is_some() && {
@@ -64,29 +65,30 @@ impl Actor {
             "peer belongs to another cluster, so requests are rejected in both directions: correct its \
                 address, or clear the data directory of the server that should join the other cluster"
         );
-        self.observers.tell(Observation::OtherCluster { server, own, theirs });
+        self.observers.notify(Observation::OtherCluster { server, own, theirs });
     }
 
     /// Handles a failed request. Returns true if it was a probe.
     pub(super) fn on_send_failed(&mut self, to: &ServerId, sequence: Sequence, reason: &SendError) -> bool {
-        let other = match reason {
+        let foreign_cluster = match reason {
             SendError::OtherCluster { cluster } => Some(*cluster),
             _ => None,
         };
         let probe = self.foreign_peers.probes.remove(&sequence);
-        if let Some(theirs) = other
+        if let Some(theirs) = foreign_cluster
             && !self.core.learn_from_refusal(to, theirs)
             && theirs != self.core.cluster()
         {
-            let known = self.core.configuration().server(to).map(|server| server.address.clone());
-            let address = known.or_else(|| probe.as_ref().and_then(|probe| address_in(&probe.change, to)));
+            let member_address = self.core.configuration().server(to).map(|server| server.address.clone());
+            let address =
+                member_address.or_else(|| probe.as_ref().and_then(|probe| address_in(&probe.change, to)));
             self.report_foreign_peer(
                 Peer { id: to.clone(), address: address.unwrap_or_else(|| "".into()) },
                 theirs,
             );
         }
         if let Some(probe) = probe {
-            match other {
+            match foreign_cluster {
                 Some(theirs) => self.refuse_member(&probe, theirs),
                 None => self.probe_next(probe),
             }
@@ -121,22 +123,23 @@ impl Actor {
     }
 
     fn probe_next(&mut self, mut probe: Probe) {
-        let leads = self.core.role() == Role::Leader && probe.until > self.now();
+        let can_probe = self.core.role() == Role::Leader && probe.until > self.now();
         let members = self.core.configuration();
-        let new =
+        let is_new =
             |(id, _): &(ServerId, ServerAddress)| members.server(id).is_none() && !probe.probed.contains(id);
-        let Some((id, address)) = added_by(&probe.change).into_iter().find(new).filter(|_| leads) else {
+        let Some((id, address)) = added_by(&probe.change).into_iter().find(is_new).filter(|_| can_probe)
+        else {
             self.step(probe.change);
-            return self.settle();
+            return self.drain_effects();
         };
-        let regard = ExpectedPeer { epoch: members.raw_cluster_id(), ..ExpectedPeer::default() };
-        let sequence = Sequence(PROBE_SEQUENCES | self.take_id());
+        let expected_peer = ExpectedPeer { epoch: members.raw_cluster_id(), ..ExpectedPeer::default() };
+        let sequence = Sequence(PROBE_SEQUENCES | self.allocate_id());
         // A pre-vote for term 0 changes nothing, and every implementation knows it.
         let pre_vote = Request::PreVote { term: Term(0), last: raft_types::EntryId::default() };
         probe.probed.push(id.clone());
         probe.to = id.clone();
         self.foreign_peers.probes.insert(sequence, probe);
-        self.transport.send(&Peer { id, address }, sequence, pre_vote, regard);
+        self.transport.send(&Peer { id, address }, sequence, pre_vote, expected_peer);
     }
 
     fn refuse_member(&mut self, probe: &Probe, theirs: Option<ClusterId>) {
@@ -172,7 +175,7 @@ fn added_by(change: &Input) -> Vec<(ServerId, ServerAddress)> {
 }
 
 fn address_in(change: &Input, id: &ServerId) -> Option<ServerAddress> {
-    added_by(change).into_iter().find(|(new, _)| new == id).map(|(_, address)| address)
+    added_by(change).into_iter().find(|(added_id, _)| added_id == id).map(|(_, address)| address)
 }
 
 const fn request_of(change: &Input) -> Option<RequestId> {

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use super::metrics::{LeadershipWatch, Metrics};
 use super::observe::observers::{Observation, Observer};
 use super::observe::views::Views;
-use super::queues::{Command, NoAnswer};
+use super::queues::{Command, NoReply};
 use super::reads::LeaseRead;
 use super::stats::Stats;
 use crate::config::ReloadableConfig;
@@ -36,7 +36,7 @@ pub(super) struct Inner {
     pub(super) batched: Arc<Semaphore>,
     pub(super) batch_max: usize,
     /// The bytes of a batch that are appended at once.
-    pub(super) piece_bytes: usize,
+    pub(super) chunk_bytes: usize,
     pub(super) clock: Clock,
     pub(super) views: Views,
     pub(super) stop: CancellationToken,
@@ -71,7 +71,7 @@ impl Raft {
     /// # Errors
     /// See [`BootstrapError`]. Dropping the future does not undo the call.
     pub async fn bootstrap(&self, configuration: Configuration) -> Result<(), BootstrapError> {
-        self.ask(|reply| Command::Bootstrap { configuration, reply })
+        self.request(|reply| Command::Bootstrap { configuration, reply })
             .await
             .unwrap_or(Err(BootstrapError::Stopped))
     }
@@ -95,10 +95,10 @@ impl Raft {
     /// See [`ReadError`]. If the leader runs another implementation, only the leader can serve reads. Cancel
     /// safe.
     pub async fn linearizable_read(&self) -> Result<LogIndex, ReadError> {
-        if self.inner.views.within.is_caller() {
+        if self.inner.views.reentry_guard.is_caller() {
             return Err(ReadError::WithinStateMachine);
         }
-        self.ask_now(|reply| Command::Read { reply }, ReadError::Overloaded, ReadError::Stopped).await
+        self.try_request(|reply| Command::Read { reply }, ReadError::Overloaded, ReadError::Stopped).await
     }
 
     /// Confirms with a quorum that this server is still the leader. Unlike [`Raft::linearizable_read`] it
@@ -107,7 +107,7 @@ impl Raft {
     /// # Errors
     /// See [`ReadError`]. Cancel safe.
     pub async fn verify_leader(&self) -> Result<(), ReadError> {
-        self.ask_now(|reply| Command::Verify { reply }, ReadError::Overloaded, ReadError::Stopped).await
+        self.try_request(|reply| Command::Verify { reply }, ReadError::Overloaded, ReadError::Stopped).await
     }
 
     /// Returns the current values of the reloadable settings.
@@ -122,7 +122,7 @@ impl Raft {
     /// # Errors
     /// See [`ReloadError`]. Dropping the future does not undo the call.
     pub async fn reload_config(&self, config: ReloadableConfig) -> Result<(), ReloadError> {
-        let reload = self.ask(|reply| Command::Reload { config, reply });
+        let reload = self.request(|reply| Command::Reload { config, reply });
         Ok(reload.await.map_err(|_| ReloadError::Stopped)??)
     }
 
@@ -133,7 +133,7 @@ impl Raft {
     /// # Errors
     /// See [`ReadError`]. Cancel safe.
     pub async fn lease_read(&self) -> Result<LeaseRead, ReadError> {
-        if self.inner.views.within.is_caller() {
+        if self.inner.views.reentry_guard.is_caller() {
             return Err(ReadError::WithinStateMachine);
         }
         // Without this, a loop of shared reads would never yield.
@@ -141,7 +141,8 @@ impl Raft {
         if let Some(read) = self.inner.views.lease.get() {
             return Ok(read);
         }
-        self.ask_now(|reply| Command::LeaseRead { reply }, ReadError::Overloaded, ReadError::Stopped).await
+        self.try_request(|reply| Command::LeaseRead { reply }, ReadError::Overloaded, ReadError::Stopped)
+            .await
     }
 
     /// Transfers leadership to a voter, by default the one with the longest log. Proposals wait during the
@@ -150,7 +151,7 @@ impl Raft {
     /// # Errors
     /// See [`TransferError`]. Dropping the future does not undo the call.
     pub async fn transfer_leadership(&self, to: Option<ServerId>) -> Result<(), TransferError> {
-        let transfer = self.ask(|reply| Command::Transfer { to, reply });
+        let transfer = self.request(|reply| Command::Transfer { to, reply });
         transfer.await.unwrap_or(Err(TransferError::Stopped))
     }
 
@@ -159,10 +160,10 @@ impl Raft {
     /// # Errors
     /// See [`SnapshotError`]. Dropping the future does not undo the call.
     pub async fn snapshot(&self) -> Result<SnapshotMeta, SnapshotError> {
-        if self.inner.views.within.is_caller() {
+        if self.inner.views.reentry_guard.is_caller() {
             return Err(SnapshotError::StateMachineBusy);
         }
-        self.ask(|reply| Command::Snapshot { reply }).await.unwrap_or(Err(SnapshotError::Stopped))
+        self.request(|reply| Command::Snapshot { reply }).await.unwrap_or(Err(SnapshotError::Stopped))
     }
 
     /// Discards the log up to the newest snapshot, including the [trailing entries](crate::Config::trailing_logs). A
@@ -170,7 +171,7 @@ impl Raft {
     ///
     /// Does nothing on a server that has stopped.
     pub async fn compact_log(&self) {
-        let _ = self.ask(|reply| Command::Compact { reply }).await;
+        let _ = self.request(|reply| Command::Compact { reply }).await;
     }
 
     /// Opens a stored snapshot for reading from blocking code: one that [`Raft::snapshot`] returned, or the
@@ -239,31 +240,31 @@ impl Raft {
         self.inner.stop.cancel();
         let mut stopped = self.inner.stopped.clone();
         let _ = stopped.wait_for(|stopped| *stopped).await;
-        self.inner.views.metrics.shown().await;
+        self.inner.views.metrics.wait_until_visible().await;
     }
 
     /// Queues a request, waiting for capacity.
-    pub(super) async fn ask<T>(
+    pub(super) async fn request<T>(
         &self,
         command: impl FnOnce(oneshot::Sender<T>) -> Command,
-    ) -> Result<T, NoAnswer> {
+    ) -> Result<T, NoReply> {
         let (sender, receiver) = oneshot::channel();
-        self.inner.commands.send(command(sender)).await.map_err(|_| NoAnswer::Unsent)?;
-        let answer = receiver.await.map_err(|_| NoAnswer::Unanswered);
-        self.inner.views.metrics.shown().await;
-        answer
+        self.inner.commands.send(command(sender)).await.map_err(|_| NoReply::Unsent)?;
+        let result = receiver.await.map_err(|_| NoReply::Dropped);
+        self.inner.views.metrics.wait_until_visible().await;
+        result
     }
 
     /// Delays an error until the metrics show its cause, such as lost leadership or a shutdown.
-    pub(super) async fn answer<T, E>(&self, answer: Result<T, E>) -> Result<T, E> {
-        if answer.is_err() {
-            self.inner.views.metrics.shown().await;
+    pub(super) async fn sync_metrics_on_error<T, E>(&self, result: Result<T, E>) -> Result<T, E> {
+        if result.is_err() {
+            self.inner.views.metrics.wait_until_visible().await;
         }
-        answer
+        result
     }
 
     /// Queues a request, or fails immediately if the queue is full.
-    async fn ask_now<T, E>(
+    async fn try_request<T, E>(
         &self,
         command: impl FnOnce(oneshot::Sender<Result<T, E>>) -> Command,
         full: E,
@@ -271,7 +272,7 @@ impl Raft {
     ) -> Result<T, E> {
         let (sender, receiver) = oneshot::channel();
         match self.inner.commands.try_send(command(sender)) {
-            Ok(()) => self.answer(receiver.await.unwrap_or(Err(stopped))).await,
+            Ok(()) => self.sync_metrics_on_error(receiver.await.unwrap_or(Err(stopped))).await,
             Err(mpsc::error::TrySendError::Full(_)) => Err(full),
             Err(mpsc::error::TrySendError::Closed(_)) => Err(stopped),
         }

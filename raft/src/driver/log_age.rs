@@ -8,7 +8,7 @@ use raft_types::{LogIndex, Time};
 use crate::telemetry::SATURATION_INTERVAL;
 
 /// Beyond this many samples, every other one is dropped, which bounds memory if the log is never compacted.
-const MARKS_MAX: usize = 1024;
+const SAMPLES_MAX: usize = 1024;
 
 /// Samples of the last index and their times, oldest first.
 #[derive(Debug, Default)]
@@ -16,11 +16,11 @@ pub(super) struct LogAge(VecDeque<(LogIndex, Time)>);
 
 impl LogAge {
     /// Records the current log range and returns the age of its first entry.
-    pub(super) fn note(&mut self, now: Time, first: LogIndex, last: LogIndex) -> Duration {
+    pub(super) fn record(&mut self, now: Time, first: LogIndex, last: LogIndex) -> Duration {
         if self.0.back().is_none_or(|(_, at)| now.since(*at) >= SATURATION_INTERVAL) {
             self.0.push_back((last, now));
         }
-        if self.0.len() > MARKS_MAX {
+        if self.0.len() > SAMPLES_MAX {
             let mut keep = false;
             self.0.retain(|_| {
                 keep = !keep;
@@ -42,18 +42,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_entry_ages_until_it_is_compacted() {
+    fn oldest_entry_ages_until_compacted() {
         let at = |seconds: u64| Time::from_nanos(seconds * 1_000_000_000);
-        let note =
-            |age: &mut LogAge, now, first, last| age.note(at(now), LogIndex(first), LogIndex(last)).as_secs();
+        let record = |age: &mut LogAge, now, first, last| {
+            age.record(at(now), LogIndex(first), LogIndex(last)).as_secs()
+        };
         let mut age = LogAge::default();
-        assert_eq!(note(&mut age, 10, 1, 5), 0);
-        assert_eq!(note(&mut age, 12, 1, 9), 2);
-        assert_eq!(note(&mut age, 15, 6, 9), 3, "entry 6 came at 12 at the latest");
-        assert_eq!(note(&mut age, 16, 10, 9), 0, "an empty log");
+        assert_eq!(record(&mut age, 10, 1, 5), 0);
+        assert_eq!(record(&mut age, 12, 1, 9), 2);
+        assert_eq!(record(&mut age, 15, 6, 9), 3, "entry 6 was appended no later than second 12");
+        assert_eq!(record(&mut age, 16, 10, 9), 0, "an empty log has no age");
         for second in 20..5_000 {
-            assert_eq!(note(&mut age, second, 10, second), second - 20);
+            assert_eq!(record(&mut age, second, 10, second), second - 20);
         }
-        assert!(age.0.len() <= MARKS_MAX);
+        assert!(age.0.len() <= SAMPLES_MAX);
     }
 }

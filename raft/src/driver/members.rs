@@ -4,7 +4,7 @@ use raft_types::{Configuration, ConfigurationChange, LogIndex, ServerAddress, Se
 use tokio::sync::oneshot;
 
 use super::handle::Raft;
-use super::queues::{Command, NoAnswer};
+use super::queues::{Command, NoReply};
 use crate::error::ChangeError;
 
 /// The current configuration.
@@ -48,7 +48,7 @@ impl Raft {
         address: ServerAddress,
         expected: Option<LogIndex>,
     ) -> Result<LogIndex, ChangeError> {
-        self.ask_change(|reply| Command::AddVoter { id, address, expected, reply }).await
+        self.request_change(|reply| Command::AddVoter { id, address, expected, reply }).await
     }
 
     /// Like [`Raft::add_voter`], but promotes immediately however far the server lags, so it may hold up
@@ -121,7 +121,7 @@ impl Raft {
         expected: Option<LogIndex>,
     ) -> Result<LogIndex, ChangeError> {
         let unchecked = false;
-        self.ask_change(|reply| Command::ChangeMembership { changes, expected, unchecked, reply }).await
+        self.request_change(|reply| Command::ChangeMembership { changes, expected, unchecked, reply }).await
     }
 
     /// Like [`Raft::change_membership`], but accepts lagging voters. This is safe, but commits may stall
@@ -135,7 +135,7 @@ impl Raft {
         expected: Option<LogIndex>,
     ) -> Result<LogIndex, ChangeError> {
         let unchecked = true;
-        self.ask_change(|reply| Command::ChangeMembership { changes, expected, unchecked, reply }).await
+        self.request_change(|reply| Command::ChangeMembership { changes, expected, unchecked, reply }).await
     }
 
     async fn change(
@@ -143,14 +143,15 @@ impl Raft {
         change: ConfigurationChange,
         expected: Option<LogIndex>,
     ) -> Result<LogIndex, ChangeError> {
-        self.ask_change(|reply| Command::Change { change, expected, reply }).await
+        self.request_change(|reply| Command::Change { change, expected, reply }).await
     }
 
-    async fn ask_change(
+    async fn request_change(
         &self,
         command: impl FnOnce(oneshot::Sender<Result<LogIndex, ChangeError>>) -> Command,
     ) -> Result<LogIndex, ChangeError> {
-        let gone = |why: NoAnswer| Err(why.either(ChangeError::Stopped, ChangeError::OutcomeUnknown));
-        self.ask(command).await.unwrap_or_else(gone)
+        let on_no_reply =
+            |reason: NoReply| Err(reason.either(ChangeError::Stopped, ChangeError::OutcomeUnknown));
+        self.request(command).await.unwrap_or_else(on_no_reply)
     }
 }

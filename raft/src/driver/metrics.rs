@@ -137,10 +137,10 @@ impl LeadershipSource {
         (Self(sender), receiver)
     }
 
-    pub(super) fn tell(&self, leadership: Leadership) {
-        self.0.send_if_modified(|shown| {
-            let changed = shown.as_ref() != Some(&leadership);
-            *shown = Some(leadership);
+    pub(super) fn notify(&self, leadership: Leadership) {
+        self.0.send_if_modified(|current| {
+            let changed = current.as_ref() != Some(&leadership);
+            *current = Some(leadership);
             changed
         });
     }
@@ -170,8 +170,8 @@ impl LeadershipWatch {
 
 impl fmt::Debug for LeadershipWatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let shown = self.receiver.borrow().clone();
-        f.debug_struct("LeadershipWatch").field("shown", &shown).finish_non_exhaustive()
+        let current = self.receiver.borrow().clone();
+        f.debug_struct("LeadershipWatch").field("shown", &current).finish_non_exhaustive()
     }
 }
 

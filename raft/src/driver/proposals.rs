@@ -7,7 +7,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::apply::ReentryGuard;
 use super::handle::Raft;
 use super::queues::Command;
-use super::requests::replies::{Answer, Applied, ApplyReply};
+use super::requests::replies::{Applied, ApplyReply, ProposalResult};
 use super::requests::waiters::{Client, Waiter};
 use super::state::Actor;
 use crate::core::{Input, Role};
@@ -19,8 +19,8 @@ use crate::telemetry;
 pub struct Proposed {
     /// Its entry, if it is committed.
     pub id: EntryId,
-    done: oneshot::Receiver<Answer>,
-    within: ReentryGuard,
+    done: oneshot::Receiver<ProposalResult>,
+    reentry_guard: ReentryGuard,
 }
 
 impl Proposed {
@@ -29,7 +29,7 @@ impl Proposed {
     /// # Errors
     /// See [`ProposeError`]. Dropping the future does not undo the call.
     pub async fn applied(mut self) -> Result<Applied, ProposeError> {
-        if self.within.is_caller() {
+        if self.reentry_guard.is_caller() {
             // Waiting here would block the state machine that must produce the result.
             return self.done.try_recv().unwrap_or(Err(ProposeError::OutcomeUnknown));
         }
@@ -39,13 +39,13 @@ impl Proposed {
 
 /// Proposals that go to the core together.
 #[derive(Default)]
-pub(super) struct Gathered {
+pub(super) struct ProposalBatch {
     commands: Vec<(Bytes, Bytes)>,
     clients: Vec<Client>,
     bytes: usize,
 }
 
-impl Gathered {
+impl ProposalBatch {
     /// Adds commands, each with its extensions, and the clients that wait for them.
     pub(super) fn add(
         &mut self,
@@ -62,8 +62,8 @@ impl Gathered {
 impl Actor {
     /// Handles a batch of requests, merging adjacent proposals.
     pub(super) fn on_commands(&mut self, commands: &mut Vec<Command>) {
-        let mut gathered = Gathered::default();
-        self.take_held_back();
+        let mut batch = ProposalBatch::default();
+        self.resubmit_deferred();
         for command in commands.drain(..) {
             match command {
                 Command::Propose { .. } | Command::ProposeAll(_) if self.repair.is_quarantined => {
@@ -76,65 +76,65 @@ impl Actor {
                     client.refuse(ProposeError::NotLeader { leader: self.core.leader().cloned() });
                 }
                 Command::Propose { data, extensions, client } => {
-                    self.reserve(&mut gathered, data.len() + extensions.len());
-                    gathered.add([(data, extensions)], [client]);
+                    self.flush_if_full(&mut batch, data.len() + extensions.len());
+                    batch.add([(data, extensions)], [client]);
                 }
-                Command::ProposeAll(piece) => self.on_piece(&mut gathered, piece),
+                Command::ProposeAll(chunk) => self.on_chunk(&mut batch, chunk),
                 other => {
-                    self.propose(std::mem::take(&mut gathered));
+                    self.propose(std::mem::take(&mut batch));
                     self.on_command(other);
                 }
             }
         }
-        self.propose(gathered);
+        self.propose(batch);
     }
 
-    /// Proposes what was gathered if `size` more bytes would not fit into one append request. The core checks
+    /// Proposes the batch if `size` more bytes would not fit into one append request. The core checks
     /// its limits once per proposal.
-    pub(super) fn reserve(&mut self, gathered: &mut Gathered, size: usize) {
-        if gathered.bytes + size > self.config.append_bytes_max {
-            self.propose(std::mem::take(gathered));
+    pub(super) fn flush_if_full(&mut self, batch: &mut ProposalBatch, size: usize) {
+        if batch.bytes + size > self.config.append_bytes_max {
+            self.propose(std::mem::take(batch));
         }
     }
 
-    pub(super) fn propose(&mut self, Gathered { commands, clients, .. }: Gathered) {
+    pub(super) fn propose(&mut self, ProposalBatch { commands, clients, .. }: ProposalBatch) {
         if self.core.is_transferring_leadership() {
-            // During a transfer no piece of a batch is gathered, so each client has one command.
+            // During a transfer the batch contains no chunk, so each client has one command.
             for ((data, extensions), client) in commands.into_iter().zip(clients) {
-                self.hold_back(Command::Propose { data, extensions, client });
+                self.defer(Command::Propose { data, extensions, client });
             }
         } else if !commands.is_empty() {
             metrics::counter!(telemetry::APPLY).increment(commands.len() as u64);
-            let request = self.wait(Waiter::Proposals(clients));
+            let request = self.add_waiter(Waiter::Proposals(clients));
             self.step(Input::Propose { request, commands });
-            self.settle();
+            self.drain_effects();
         }
     }
 
-    pub(super) fn hold_back(&mut self, command: Command) {
+    pub(super) fn defer(&mut self, command: Command) {
         let until = self.now() + 2 * self.config.election_timeout;
-        let held = &mut self.held_back;
-        let full = held.commands.len() >= self.config.proposal_queue
-            || held.bytes >= self.config.uncommitted_bytes_max;
-        // Pieces of batches are bounded by the permits that they hold.
+        let deferred = &mut self.deferred;
+        let full = deferred.commands.len() >= self.config.proposal_queue
+            || deferred.bytes >= self.config.uncommitted_bytes_max;
+        // Chunks are bounded by the permits that they hold.
         if full && !matches!(command, Command::ProposeAll(_)) {
             return command.refuse(ProposeError::Overloaded);
         }
-        if held.commands.is_empty() {
-            held.until = until;
+        if deferred.commands.is_empty() {
+            deferred.until = until;
         }
-        held.bytes += command.log_bytes();
-        held.commands.push(command);
+        deferred.bytes += command.log_bytes();
+        deferred.commands.push(command);
     }
 
-    /// Submits the held proposals once this server remains the leader or knows the new one.
-    pub(super) fn take_held_back(&mut self) {
-        if self.held_back.commands.is_empty() || self.core.is_transferring_leadership() {
+    /// Submits the deferred proposals once this server remains the leader or knows the new one.
+    pub(super) fn resubmit_deferred(&mut self) {
+        if self.deferred.commands.is_empty() || self.core.is_transferring_leadership() {
             return;
         }
-        let decided = self.core.role() == Role::Leader || self.core.leader().is_some();
-        if decided || self.core.storage_failed() || self.now() >= self.held_back.until {
-            let mut commands = std::mem::take(&mut self.held_back).commands;
+        let is_leader_known = self.core.role() == Role::Leader || self.core.leader().is_some();
+        if is_leader_known || self.core.storage_failed() || self.now() >= self.deferred.until {
+            let mut commands = std::mem::take(&mut self.deferred).commands;
             self.on_commands(&mut commands);
         }
     }
@@ -168,8 +168,8 @@ impl Raft {
         self.send_proposal(command.into(), extensions, None).await
     }
 
-    /// Like [`Raft::propose_with`], but only while this server leads in `term`. Use it for a command that rests on a
-    /// decision made as leader, which another leader may have overtaken.
+    /// Like [`Raft::propose_with`], but only while this server leads in `term`. Use it for a command that depends on a
+    /// decision made as leader, which another leader may have superseded.
     ///
     /// # Errors
     /// [`ProposeError::NotLeader`] in any other term, even if this server leads again.
@@ -188,9 +188,9 @@ impl Raft {
         extensions: Bytes,
         term: Option<Term>,
     ) -> Result<Applied, ProposeError> {
-        self.refuse_state_machine()?;
+        self.reject_reentrant_call()?;
         let done = self.queue(data, extensions, None, term)?;
-        self.answer(done.await.unwrap_or(Err(ProposeError::OutcomeUnknown))).await
+        self.sync_metrics_on_error(done.await.unwrap_or(Err(ProposeError::OutcomeUnknown))).await
     }
 
     /// Appends a command to the log and returns its position immediately; it may never be committed. Use
@@ -200,14 +200,14 @@ impl Raft {
     /// See [`ProposeError`]; certainly not applied unless [`ProposeError::may_be_applied`]. Dropping the
     /// future does not undo the call.
     pub async fn submit(&self, command: impl Into<Bytes>) -> Result<Proposed, ProposeError> {
-        let (placed, place) = oneshot::channel();
-        let done = self.queue(command.into(), Bytes::new(), Some(placed), None)?;
-        match place.await {
-            Ok(id) => Ok(Proposed { id, done, within: self.inner.views.within }),
+        let (appended, position) = oneshot::channel();
+        let done = self.queue(command.into(), Bytes::new(), Some(appended), None)?;
+        match position.await {
+            Ok(id) => Ok(Proposed { id, done, reentry_guard: self.inner.views.reentry_guard }),
             // The reason was sent before.
             Err(_) => {
-                let why = done.await.ok().and_then(Result::err).unwrap_or(ProposeError::OutcomeUnknown);
-                self.answer(Err(why)).await
+                let error = done.await.ok().and_then(Result::err).unwrap_or(ProposeError::OutcomeUnknown);
+                self.sync_metrics_on_error(Err(error)).await
             }
         }
     }
@@ -221,32 +221,36 @@ impl Raft {
     }
 
     pub(super) async fn barrier_with(&self, extensions: Bytes) -> Result<EntryId, ProposeError> {
-        self.refuse_state_machine()?;
+        self.reject_reentrant_call()?;
         let (reply, done) = oneshot::channel();
         self.queue_now(Command::Barrier { extensions, reply: ApplyReply::One(reply) })?;
         let done = done.await.unwrap_or(Err(ProposeError::OutcomeUnknown));
-        self.answer(done.map(|applied| applied.id)).await
+        self.sync_metrics_on_error(done.map(|applied| applied.id)).await
     }
 
     /// Rejects calls from this server's state machine, which would deadlock.
-    pub(super) fn refuse_state_machine(&self) -> Result<(), ProposeError> {
-        if self.inner.views.within.is_caller() { Err(ProposeError::WithinStateMachine) } else { Ok(()) }
+    pub(super) fn reject_reentrant_call(&self) -> Result<(), ProposeError> {
+        if self.inner.views.reentry_guard.is_caller() {
+            Err(ProposeError::WithinStateMachine)
+        } else {
+            Ok(())
+        }
     }
 
     fn queue(
         &self,
         data: Bytes,
         extensions: Bytes,
-        placed: Option<oneshot::Sender<EntryId>>,
+        appended: Option<oneshot::Sender<EntryId>>,
         term: Option<Term>,
-    ) -> Result<oneshot::Receiver<Answer>, ProposeError> {
+    ) -> Result<oneshot::Receiver<ProposalResult>, ProposeError> {
         let size = data.len() + extensions.len();
         let limit = self.inner.command_bytes_max;
         if size > limit {
             return Err(ProposeError::TooLarge { size, limit });
         }
         let (done, receiver) = oneshot::channel();
-        let client = Client { placed, done: ApplyReply::One(done), term };
+        let client = Client { appended, done: ApplyReply::One(done), term };
         self.queue_now(Command::Propose { data, extensions, client })?;
         Ok(receiver)
     }

@@ -24,7 +24,7 @@ pub(super) enum Command {
         extensions: Bytes,
         client: Client,
     },
-    ProposeAll(Piece),
+    ProposeAll(Chunk),
     Barrier {
         extensions: Bytes,
         reply: ApplyReply,
@@ -91,7 +91,7 @@ impl Command {
     pub(super) fn refuse(self, error: ProposeError) {
         match self {
             Self::Propose { client, .. } => client.refuse(error),
-            Self::ProposeAll(piece) => piece.refuse(&error),
+            Self::ProposeAll(chunk) => chunk.refuse(&error),
             Self::Barrier { reply, .. } => reply.fail(error),
             _ => {}
         }
@@ -108,7 +108,7 @@ impl Command {
             | Self::ChangeMembership { reply, .. } => {
                 let _ = reply.send(Err(ChangeError::Stopped));
             }
-            Self::Restore(outside) => drop(outside.reply.send(Err(RestoreError::Stopped))),
+            Self::Restore(external) => drop(external.reply.send(Err(RestoreError::Stopped))),
             Self::Read { .. }
             | Self::Verify { .. }
             | Self::Reload { .. }
@@ -123,32 +123,32 @@ impl Command {
 }
 
 /// Consecutive commands of a batch.
-pub(super) struct Piece {
+pub(super) struct Chunk {
     pub(super) commands: Vec<Bytes>,
     pub(super) reply: ApplyReply,
     /// Its share of [`Config::proposal_queue`](crate::Config::proposal_queue).
     pub(super) _permit: OwnedSemaphorePermit,
 }
 
-impl Piece {
+impl Chunk {
     pub(super) fn refuse(self, error: &ProposeError) {
         self.reply.fail(error.clone());
     }
 }
 
 /// Why a request got no reply.
-pub(super) enum NoAnswer {
+pub(super) enum NoReply {
     /// The server never got it.
     Unsent,
     /// The server stopped while the request was pending.
-    Unanswered,
+    Dropped,
 }
 
-impl NoAnswer {
-    pub(super) fn either<E>(self, unsent: E, unanswered: E) -> E {
+impl NoReply {
+    pub(super) fn either<E>(self, unsent: E, dropped: E) -> E {
         match self {
             Self::Unsent => unsent,
-            Self::Unanswered => unanswered,
+            Self::Dropped => dropped,
         }
     }
 }
@@ -184,7 +184,7 @@ pub(super) enum Report {
     ReplayFailed {
         error: StorageError,
     },
-    SnapshotReceived(Box<Received>),
+    SnapshotReceived(Box<ReceivedSnapshot>),
     /// Another server's snapshot was stored to replace the state.
     ReplacementStored {
         result: Result<SnapshotMeta, StorageError>,
@@ -197,12 +197,12 @@ pub(super) enum Report {
     RestoreStored {
         request: RequestId,
         last: EntryId,
-        stored: Stored,
+        stored: RestoreOutcome,
     },
     /// A discarded snapshot was removed from the disk.
     SnapshotDiscarded {
         last: EntryId,
-        what: Discarded,
+        origin: Discarded,
         removed: Result<(), StorageError>,
     },
     SnapshotUnsendable {
@@ -214,20 +214,20 @@ pub(super) enum Report {
 }
 
 /// The result of storing an external snapshot.
-pub(super) enum Stored {
+pub(super) enum RestoreOutcome {
     /// It is durable.
     Durable(SnapshotMeta),
     /// It was cancelled first.
-    GivenUp,
+    Cancelled,
     /// It could not be stored. It may still be on disk until it is removed.
     Failed(RestoreError),
 }
 
 /// A leader's snapshot once its state was read.
-pub(super) struct Received {
+pub(super) struct ReceivedSnapshot {
     pub(super) from: Peer,
     pub(super) request: Request,
-    pub(super) regard: Option<ExpectedPeer>,
+    pub(super) expected_peer: Option<ExpectedPeer>,
     pub(super) last: EntryId,
     pub(super) responder: Responder,
     pub(super) result: Result<(), StorageError>,

@@ -53,8 +53,8 @@ impl Raft {
     /// Discards this server's log and state, and continues from a snapshot of the cluster that another survivor has
     /// [recovered](Raft::recover). `state` must fail instead of ending early.
     ///
-    /// A founder votes at once. Pass `is_founder` only right after that recovery, when this server cannot have taken part
-    /// in the new cluster yet. Any other server starts a new incarnation, which needs a leader.
+    /// An initial voter votes at once. Pass `is_initial_voter` only right after that recovery, when this server cannot
+    /// have taken part in the new cluster yet. Any other server starts a new incarnation, which needs a leader.
     ///
     /// # Errors
     /// As [`Raft::recover`].
@@ -63,9 +63,9 @@ impl Raft {
         expected: EntryId,
         meta: SnapshotMeta,
         state: impl Read + Send + 'static,
-        is_founder: bool,
+        is_initial_voter: bool,
     ) -> Result<(), RepairError> {
-        let source = Source::Snapshot { meta, state: Box::new(state), is_founder };
+        let source = Source::Snapshot { meta, state: Box::new(state), is_initial_voter };
         self.repair(Action::Recover(Recovery { expected, source })).await
     }
 }
@@ -101,11 +101,11 @@ impl Actor {
             (members.server(&core.me().id).is_none(), "the configuration does not list this server"),
             (!is_newer, "there is no newer data to continue from"),
         ];
-        if let Some((_, reason)) = refusals.into_iter().find(|(holds, _)| *holds) {
+        if let Some((_, reason)) = refusals.into_iter().find(|(applies, _)| *applies) {
             return Err(RepairError::Refused(reason));
         }
         let is_writing = self.disk_busy || !self.writes.is_empty() || self.repair.is_rewriting;
-        let is_storing = self.duty.is_storing() || self.storing.is_some();
+        let is_storing = self.snapshot_tasks.is_storing() || self.pending_restore.is_some();
         let is_applying = self.apply_busy || self.restore.is_some() || self.replay.is_some();
         let lacks_copy = matches!(source, Source::OwnLog(_)) && core.checkpoint().is_some();
         if is_writing || is_storing || is_applying || lacks_copy || core.storage_failed() {
@@ -116,23 +116,23 @@ impl Actor {
 
     async fn run_recovery(&mut self, source: Source) -> Result<(), StorageError> {
         let incarnation = match source {
-            Source::Snapshot { is_founder: false, .. } => {
+            Source::Snapshot { is_initial_voter: false, .. } => {
                 Incarnation(rand::rng().random_range(1..Incarnation::PENDING.0))
             }
             _ => Incarnation::BOOTSTRAP,
         };
-        let (log, before, work) =
+        let (log, previous, work) =
             (Arc::clone(&self.disk.store), self.core.hard_state().clone(), self.work(source)?);
         let (snapshots, persistence) = (Arc::clone(&self.snapshots), self.persistence);
         let call = self.apply.exclusive(move |machine| {
             if !incarnation.is_bootstrap() {
                 // After a crash, the old incarnation must not count in the new cluster.
-                write(&log, HardState { incarnation, ..before.clone() }, None)?;
+                write(&log, HardState { incarnation, ..previous.clone() }, None)?;
             }
             let meta = work(machine)?;
             persistence.mark_applied(&*snapshots, meta.last);
             let hard_state =
-                HardState { term: before.term.max(meta.last.term), voted_for: None, incarnation };
+                HardState { term: previous.term.max(meta.last.term), voted_for: None, incarnation };
             write(&log, hard_state.clone(), Some(meta.last))?;
             Ok(Persisted { hard_state, base: meta.last, snapshot: Some(meta), ..Persisted::default() })
         });
@@ -145,7 +145,7 @@ impl Actor {
         self.core
             .restart(self.jobs.clock().now(), persisted, &mut self.effects)
             .map_err(|error| failed(std::io::Error::other(error)))?;
-        (self.handed, self.membership) = (last.index, Membership::Unknown);
+        (self.dispatched_index, self.membership) = (last.index, Membership::Unknown);
         (self.repair.is_quarantined, self.repair.pause) = (false, None);
         self.apply.digests.replaced(last.index);
         warn!(%last, cluster = %shown(self.core.cluster()), "continuing in a recovered cluster");
@@ -161,7 +161,7 @@ impl Actor {
                 })?;
                 let forced =
                     recovery::forced(core.configuration().raw_cluster_id(), core.last(), &configuration);
-                let tail = core.entries(self.handed.next(), core.last().index, usize::MAX);
+                let tail = core.entries(self.dispatched_index.next(), core.last().index, usize::MAX);
                 Box::new(move |machine| {
                     recovery::apply_tail(machine, persistence, &tail, id)
                         .map_err(|error| StorageError::io("apply", "the log", error))?;
@@ -186,8 +186,8 @@ impl Actor {
             waiter.refuse(&Refusal::NotLeader { leader: None });
         }
         self.pending.abandon_from(LogIndex::ZERO);
-        self.reads.overtaken(LogIndex(u64::MAX - 1));
-        self.duty.overtaken();
+        self.reads.fail_through(LogIndex(u64::MAX - 1));
+        self.snapshot_tasks.fail_superseded_requests();
     }
 }
 

@@ -13,12 +13,13 @@ use super::handle::Raft;
 use super::queues::{Command, Report};
 use super::requests::repair::{Action, RepairCommand, RepairReply};
 use super::state::Actor;
-use super::state::repair::{NO_CHECKPOINTS, OVERTAKEN};
+use super::state::repair::{NO_CHECKPOINTS, STALE_SNAPSHOT};
 use crate::core::{Input, SnapshotMeta};
 use crate::error::{ProposeError, RepairError, SnapshotError};
 use crate::storage::{Recovered, SnapshotStore, StorageError};
 
-/// A server that applies no entries and takes no snapshots while it waits for a sound state. Dropping this resumes both.
+/// A server that applies no entries and takes no snapshots while it waits for an intact state. Dropping this resumes
+/// both.
 #[derive(Debug)]
 pub struct Rebuild {
     raft: Raft,
@@ -46,7 +47,7 @@ impl Rebuild {
 impl Raft {
     pub(super) async fn repair(&self, action: Action) -> Result<(), RepairError> {
         let command = |reply| Command::Repair(Box::new(RepairCommand { action, reply }));
-        self.ask(command).await.unwrap_or(Err(RepairError::Stopped))
+        self.request(command).await.unwrap_or(Err(RepairError::Stopped))
     }
 
     /// Sets whether the local state is known to be wrong, until the process exits. A quarantined server serves no reads,
@@ -88,7 +89,7 @@ impl Raft {
     /// # Errors
     /// See [`SnapshotError`].
     pub async fn retake_snapshot(&self) -> Result<SnapshotMeta, SnapshotError> {
-        self.repair(Action::DistrustSnapshot).await.map_err(|_| SnapshotError::Stopped)?;
+        self.repair(Action::InvalidateSnapshot).await.map_err(|_| SnapshotError::Stopped)?;
         match self.snapshot().await {
             // The server took one in between.
             Err(SnapshotError::NothingNew) => {
@@ -109,7 +110,9 @@ impl Actor {
                 self.quarantine(quarantined);
                 Ok(())
             }
-            Action::Pause(_) if self.repair.is_paused() || self.duty.taking => Err(RepairError::Busy),
+            Action::Pause(_) if self.repair.is_paused() || self.snapshot_tasks.is_taking => {
+                Err(RepairError::Busy)
+            }
             Action::Pause(pause) => {
                 self.repair.pause = Some(pause);
                 Ok(())
@@ -118,16 +121,16 @@ impl Actor {
                 Ok(()) => return self.store_replacement(last, state, reply),
                 refused => refused,
             },
-            Action::DistrustSnapshot => {
-                self.duty.lost = self.core.snapshot().is_some();
+            Action::InvalidateSnapshot => {
+                self.snapshot_tasks.is_latest_lost = self.core.snapshot().is_some();
                 Ok(())
             }
-            Action::Checkpoint if !self.uses_checkpoints() || self.handed == LogIndex::ZERO => {
+            Action::Checkpoint if !self.uses_checkpoints() || self.dispatched_index == LogIndex::ZERO => {
                 Err(NO_CHECKPOINTS)
             }
-            Action::Checkpoint if self.duty.checkpoint.is_some() => Err(RepairError::Busy),
+            Action::Checkpoint if self.snapshot_tasks.checkpoint_reply.is_some() => Err(RepairError::Busy),
             Action::Checkpoint => {
-                self.duty.checkpoint = Some(reply);
+                self.snapshot_tasks.checkpoint_reply = Some(reply);
                 return;
             }
             Action::RewriteLog if self.repair.is_rewriting => Err(RepairError::Busy),
@@ -148,8 +151,8 @@ impl Actor {
         self.repair.is_quarantined = quarantined;
         if quarantined {
             self.lease.withdraw();
-            self.reads.overtaken(self.core.last().index);
-            self.duty.stop_sending();
+            self.reads.fail_through(self.core.last().index);
+            self.snapshot_tasks.stop_sending();
         }
         self.publish_now();
     }
@@ -174,14 +177,17 @@ impl Actor {
     }
 
     fn is_newer_than_state(&self, index: LogIndex) -> bool {
-        index >= self.handed && index > self.snapshot_index()
+        index >= self.dispatched_index && index > self.snapshot_index()
     }
 
     fn check_replacement(&self, last: EntryId) -> Result<(), RepairError> {
-        if self.duty.is_storing() || self.storing.is_some() || self.core.is_abandoning_restore() {
+        if self.snapshot_tasks.is_storing()
+            || self.pending_restore.is_some()
+            || self.core.is_abandoning_restore()
+        {
             Err(RepairError::Busy)
         } else if !self.repair.is_paused() || !self.is_newer_than_state(last.index) {
-            Err(OVERTAKEN)
+            Err(STALE_SNAPSHOT)
         } else if last.index > self.core.commit_index() || self.core.term_at(last.index) != Some(last.term) {
             Err(RepairError::Refused("the snapshot does not end at a committed entry of this server's log"))
         } else {
@@ -192,7 +198,7 @@ impl Actor {
     fn store_replacement(&mut self, last: EntryId, mut state: Box<dyn Read + Send>, reply: RepairReply) {
         let (configuration_index, configuration) = self.core.configuration_at(last.index);
         let meta = SnapshotMeta { last, configuration: configuration.clone(), configuration_index, size: 0 };
-        self.duty.taking = true;
+        self.snapshot_tasks.is_taking = true;
         let (snapshots, reports) = (Arc::clone(&self.snapshots), self.report_sender.clone());
         self.jobs.run(async move {
             let result =
@@ -206,18 +212,18 @@ impl Actor {
         result: Result<SnapshotMeta, StorageError>,
         reply: RepairReply,
     ) {
-        self.duty.taking = false;
+        self.snapshot_tasks.is_taking = false;
         match result {
             Ok(meta) if self.is_newer_than_state(meta.last.index) => {
                 self.step(Input::SnapshotTaken { meta: meta.clone() });
                 // No start may fall back to an older snapshot, which may be wrong.
                 self.core.compact_to_snapshot();
                 self.pending.fail_through(meta.last.index, &ProposeError::OutcomeUnknown);
-                self.duty.overtaken();
+                self.snapshot_tasks.fail_superseded_requests();
                 self.repair.restoring = Some((meta.last, reply));
                 self.restore = Some(meta);
             }
-            Ok(_) => drop(reply.send(Err(OVERTAKEN))),
+            Ok(_) => drop(reply.send(Err(STALE_SNAPSHOT))),
             Err(error) => drop(reply.send(Err(error.into()))),
         }
     }

@@ -10,11 +10,11 @@ use tracing::{info, warn};
 
 use super::executor::{Operation, catch_panic_async};
 use super::handle::Raft;
-use super::queues::{Command, Discarded, Report, Stored};
+use super::queues::{Command, Discarded, Report, RestoreOutcome};
 use super::requests::restore::ExternalSnapshot;
 use super::requests::waiters::Waiter;
 use super::state::Actor;
-use super::state::snapshots::Storing;
+use super::state::snapshots::PendingRestore;
 use crate::core::{Input, RequestId, Role, SnapshotMeta};
 use crate::error::RestoreError;
 use crate::storage::{SnapshotStore, StorageError};
@@ -51,57 +51,57 @@ impl Raft {
         if meta.last.index > INDEX_MAX {
             return Err(RestoreError::Invalid);
         }
-        let outside =
+        let command =
             |reply| Command::Restore(Box::new(ExternalSnapshot { meta, state: Box::new(state), reply }));
-        match self.ask(outside).await {
+        match self.request(command).await {
             Ok(done) => done,
-            Err(gone) => Err(gone.either(RestoreError::Stopped, RestoreError::OutcomeUnknown)),
+            Err(no_reply) => Err(no_reply.either(RestoreError::Stopped, RestoreError::OutcomeUnknown)),
         }
     }
 }
 
 impl Actor {
-    pub(super) fn begin_restore(&mut self, outside: Box<ExternalSnapshot>) {
+    pub(super) fn begin_restore(&mut self, external: Box<ExternalSnapshot>) {
         metrics::counter!(telemetry::RESTORE).increment(1);
-        let above = outside.meta.last.index;
-        let request = self.wait(Waiter::BeginRestore(outside));
+        let above = external.meta.last.index;
+        let request = self.add_waiter(Waiter::BeginRestore(external));
         self.step(Input::BeginRestore { request, above });
     }
 
     /// Stores the state in the background, under the id that the core assigned.
-    pub(super) fn store_restore(&mut self, meta: SnapshotMeta, outside: ExternalSnapshot) {
-        info!(last = %meta.last, bytes = outside.meta.size, "restoring an external snapshot");
-        let ExternalSnapshot { meta: of_origin, state, reply } = outside;
-        let (last, size) = (meta.last, of_origin.size);
-        let request = self.wait(Waiter::Restore(reply));
+    pub(super) fn store_restore(&mut self, meta: SnapshotMeta, external: ExternalSnapshot) {
+        info!(last = %meta.last, bytes = external.meta.size, "restoring an external snapshot");
+        let ExternalSnapshot { meta: source_meta, state, reply } = external;
+        let (last, size) = (meta.last, source_meta.size);
+        let request = self.add_waiter(Waiter::Restore(reply));
         let decided = Arc::new(AtomicBool::new(false));
-        self.storing = Some(Storing { request, last, decided: Arc::clone(&decided) });
+        self.pending_restore = Some(PendingRestore { request, last, decided: Arc::clone(&decided) });
         let snapshots = Arc::clone(&self.snapshots);
         let reports = self.report_sender.clone();
-        let pace = self.jobs.clone();
+        let jobs = self.jobs.clone();
         self.jobs.run(async move {
-            pace.pause(Operation::Store).await;
+            jobs.inject_delay(Operation::Store).await;
             let since = Instant::now();
-            let storing = async { store(&*snapshots, &meta, size, state, &decided) };
-            let stored = match catch_panic_async("store", "an external snapshot", storing).await {
+            let store_future = async { store(&*snapshots, &meta, size, state, &decided) };
+            let stored = match catch_panic_async("store", "an external snapshot", store_future).await {
                 Ok(Ok(stored)) => stored,
-                Ok(Err(error)) => Stored::Failed(error),
-                Err(panic) => Stored::Failed(panic.into()),
+                Ok(Err(error)) => RestoreOutcome::Failed(error),
+                Err(panic) => RestoreOutcome::Failed(panic.into()),
             };
             telemetry::took(telemetry::USER_RESTORE, since);
             let _ = reports.send(Report::RestoreStored { request, last, stored }).await;
         });
     }
 
-    pub(super) fn on_restore_stored(&mut self, request: RequestId, last: EntryId, stored: Stored) {
-        if self.storing.take_if(|storing| storing.request == request).is_none() {
+    pub(super) fn on_restore_stored(&mut self, request: RequestId, last: EntryId, stored: RestoreOutcome) {
+        if self.pending_restore.take_if(|storing| storing.request == request).is_none() {
             // It was cancelled and never becomes durable. A snapshot with the same id belongs to the next
             // attempt.
             return;
         }
         let failure = match stored {
-            Stored::GivenUp => return,
-            Stored::Durable(meta) => {
+            RestoreOutcome::Cancelled => return,
+            RestoreOutcome::Durable(meta) => {
                 if self.leads_in(last.term) {
                     self.step(Input::RestoreStored { request, last, size: Some(meta.size) });
                 }
@@ -110,7 +110,7 @@ impl Actor {
                 }
                 None
             }
-            Stored::Failed(error) => {
+            RestoreOutcome::Failed(error) => {
                 warn!(%error, "failed to restore the snapshot");
                 Some(error)
             }
@@ -127,29 +127,30 @@ impl Actor {
     /// Cancels the restore if leadership was lost, or if the caller is gone and the state may never arrive,
     /// so that proposals or the next leader need not wait. Does nothing if the snapshot is about to be
     /// durable, since the result follows shortly.
-    pub(super) fn cancel_unwanted_restore(&mut self) {
-        let Some(storing) = &self.storing else { return };
+    pub(super) fn cancel_abandoned_restore(&mut self) {
+        let Some(storing) = &self.pending_restore else { return };
         let (request, last) = (storing.request, storing.last);
-        let waits = matches!(self.waiters.get(&request), Some(Waiter::Restore(reply)) if !reply.is_closed());
-        if !(waits && self.leads_in(last.term)) && storing.give_up() {
-            self.storing = None;
+        let is_awaited =
+            matches!(self.waiters.get(&request), Some(Waiter::Restore(reply)) if !reply.is_closed());
+        if !(is_awaited && self.leads_in(last.term)) && storing.cancel() {
+            self.pending_restore = None;
             self.step(Input::RestoreStored { request, last, size: None });
         }
     }
 
-    /// Only after the snapshot is removed may the core acknowledge entries again, and the caller be told that
+    /// Only after the snapshot is removed may the core acknowledge entries again, and the caller learn that
     /// nothing was changed.
     pub(super) fn on_discarded(
         &mut self,
         last: EntryId,
-        what: Discarded,
+        origin: Discarded,
         removed: &Result<(), StorageError>,
     ) {
         if let Err(error) = removed {
             warn!(%last, "failed to remove a discarded snapshot");
             self.on_storage_failed(error);
         }
-        match what {
+        match origin {
             Discarded::Received => self.receive_next(),
             Discarded::Restore(request, failure) => {
                 let failure = if removed.is_ok() { failure } else { Some(RestoreError::OutcomeUnknown) };
@@ -172,7 +173,7 @@ fn store(
     size: u64,
     mut state: Box<dyn Read + Send>,
     decided: &AtomicBool,
-) -> Result<Stored, RestoreError> {
+) -> Result<RestoreOutcome, RestoreError> {
     let mut sink = snapshots.create(meta)?;
     let mut chunk = vec![0; CHUNK];
     let mut read = 0;
@@ -193,7 +194,7 @@ fn store(
         return Err(RestoreError::WrongSize { expected: size, read });
     }
     if decided.swap(true, Ordering::AcqRel) {
-        return Ok(Stored::GivenUp);
+        return Ok(RestoreOutcome::Cancelled);
     }
-    Ok(Stored::Durable(sink.finish()?))
+    Ok(RestoreOutcome::Durable(sink.finish()?))
 }

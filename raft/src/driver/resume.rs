@@ -20,7 +20,7 @@ pub(super) struct Resumed {
     pub(super) storage: Storage,
 }
 
-/// What the start has found out about the state machine and the log.
+/// The properties of the state machine and the log, as found at startup.
 pub(super) struct Storage {
     pub(super) persistence: Persistence,
     /// The entries to apply from the disk before those in memory.
@@ -39,7 +39,7 @@ pub(super) fn resume(
     // As much as a running server holds, trailing entries included.
     let log = log_store.recover_lazily(config.snapshot_threshold_bytes / 2 * 3)?;
     // As in `RaftCore::restore`, but before the state machine is changed or blamed.
-    let origin = log.origin(snapshots)?.map_err(gap)?;
+    let origin = log.origin(snapshots)?.map_err(log_gap_error)?;
     let (last, from, term) = (log.recent.last(), origin.last(), log.recent.hard_state.term);
     tracing::info!(%last, snapshot = %from, %term, "loaded the Raft state from disk");
     let (persistence, applied) = prepare(&log, &origin, snapshots, machine, config.restore_on_start)?;
@@ -84,7 +84,7 @@ fn prepare(
         machine.load_checkpoint().map_err(StartError::Checkpoint)?.map(|checkpoint| checkpoint.applied);
     let includes_origin =
         |applied: EntryId| applied.index > from.index && log.holds(from) && log.holds(applied);
-    let (persistence, held) = match checkpoint {
+    let (persistence, position) = match checkpoint {
         Some(applied) if applied == from || includes_origin(applied) => {
             (Persistence::Checkpointed, Some(applied))
         }
@@ -93,7 +93,7 @@ fn prepare(
         None if restore_on_start || machine.needs_restore() => (Persistence::Memory, None),
         None => (Persistence::Unreported, snapshots.is_applied(from).then_some(from)),
     };
-    if held.is_some() {
+    if position.is_some() {
         if let Some(meta) = origin.meta() {
             machine.configuration_committed(meta.configuration_index, &meta.configuration);
         }
@@ -106,9 +106,9 @@ fn prepare(
         persistence.mark_applied(snapshots, meta.last);
         telemetry::restored(since);
     }
-    Ok((persistence, held.unwrap_or(from).index))
+    Ok((persistence, position.unwrap_or(from).index))
 }
 
-pub(super) fn gap(error: RestoreError) -> StartError {
+pub(super) fn log_gap_error(error: RestoreError) -> StartError {
     StorageError::Corrupt { path: "the log".to_owned(), offset: 0, detail: error.to_string() }.into()
 }

@@ -39,34 +39,34 @@ impl LogGrowth {
     }
 
     /// Returns how many entries of this average size add up to the size of the state, capped at `bytes_max`.
-    fn enough(self, state: u64, bytes_max: u64) -> u64 {
-        let each = (self.bytes / self.entries().max(1)).max(1);
-        (state / each).max(SNAPSHOT_THRESHOLD).min(bytes_max / each).max(1)
+    fn entry_threshold(self, state_bytes: u64, bytes_max: u64) -> u64 {
+        let entry_size = (self.bytes / self.entries().max(1)).max(1);
+        (state_bytes / entry_size).max(SNAPSHOT_THRESHOLD).min(bytes_max / entry_size).max(1)
     }
 
-    /// Whether the threshold is reached, or is near and it is this server's turn. `turn` returns the server's
+    /// Whether the threshold is reached, or is near and it is this server's turn. `slot` returns the server's
     /// position and the number of servers.
     ///
     /// Turns need no coordination, because all servers see the same log. It is divided into equal intervals,
     /// in which each server has its own evenly spaced offset. The interval is a power of two, so that servers
     /// agree on it even if their thresholds differ slightly.
-    fn are_due(self, enough: u64, turn: impl FnOnce() -> (u64, u64)) -> bool {
-        if self.entries() < enough / 4 {
+    fn is_due(self, entry_threshold: u64, slot: impl FnOnce() -> (u64, u64)) -> bool {
+        if self.entries() < entry_threshold / 4 {
             return false;
         }
-        let (place, servers) = turn();
-        let interval = 1 << enough.ilog2();
-        let offset = interval * place / servers;
-        let passed = |index: LogIndex| (index.0 + offset) / interval;
-        self.entries() >= enough || passed(self.to) > passed(self.from)
+        let (rank, servers) = slot();
+        let interval = 1 << entry_threshold.ilog2();
+        let offset = interval * rank / servers;
+        let interval_number = |index: LogIndex| (index.0 + offset) / interval;
+        self.entries() >= entry_threshold || interval_number(self.to) > interval_number(self.from)
     }
 
     /// Whether the log is as large as the state. Each server adds another share of up to a quarter, so that they drift
     /// apart.
-    fn outweighs(self, state: u64, turn: impl FnOnce() -> (u64, u64)) -> bool {
-        self.bytes >= state && {
-            let (place, servers) = turn();
-            self.bytes - state >= state / 4 * place / servers
+    fn exceeds_state(self, state_bytes: u64, slot: impl FnOnce() -> (u64, u64)) -> bool {
+        self.bytes >= state_bytes && {
+            let (rank, servers) = slot();
+            self.bytes - state_bytes >= state_bytes / 4 * rank / servers
         }
     }
 }
@@ -81,21 +81,23 @@ impl Actor {
     }
 
     pub(super) fn compaction_due(&self) -> Option<Due> {
-        let (core, duty, uses_checkpoints) = (&self.core, &self.duty, self.uses_checkpoints());
+        let (core, snapshot_tasks, uses_checkpoints) =
+            (&self.core, &self.snapshot_tasks, self.uses_checkpoints());
         let (applied, snapshot) = (core.applied_index(), self.snapshot_index());
         // A leader's snapshot may be about to replace the one that would be rewritten.
-        let is_new = applied > snapshot || (duty.lost && applied == snapshot && !duty.is_receiving());
+        let is_new = applied > snapshot
+            || (snapshot_tasks.is_latest_lost && applied == snapshot && !snapshot_tasks.is_receiving());
         let is_rewrite_waiting = self.repair.is_rewrite_waiting() && core.has_evicted();
-        if is_new && (duty.is_snapshot_requested() || is_rewrite_waiting) {
+        if is_new && (snapshot_tasks.is_snapshot_requested() || is_rewrite_waiting) {
             return Some(Due::Snapshot);
         }
-        if duty.checkpoint.is_some() {
+        if snapshot_tasks.checkpoint_reply.is_some() {
             return Some(Due::Checkpoint);
         }
         let lacks_copy = core.checkpoint().is_some() && !uses_checkpoints;
-        let is_needed = is_new && (duty.lost || lacks_copy || core.wants_snapshot());
+        let is_needed = is_new && (snapshot_tasks.is_latest_lost || lacks_copy || core.wants_snapshot());
         let is_long = applied > core.origin().index && self.is_log_long(uses_checkpoints);
-        if self.now() >= duty.retry && (is_needed || is_long) {
+        if self.now() >= snapshot_tasks.retry_at && (is_needed || is_long) {
             return Some(if is_needed || !uses_checkpoints { Due::Snapshot } else { Due::Checkpoint });
         }
         // While snapshots fail, the log fills the memory and then stops writes, which bounds it on disk too.
@@ -111,22 +113,25 @@ impl Actor {
             to: core.applied_index(),
             bytes: core.bytes_since_snapshot() as u64,
         };
-        let state = core.snapshot().filter(|_| !uses_checkpoints).map_or(0, |meta| meta.size);
-        let turn = || {
+        let state_bytes = core.snapshot().filter(|_| !uses_checkpoints).map_or(0, |meta| meta.size);
+        let slot = || {
             let servers = core.configuration().servers();
-            let place = servers.iter().filter(|server| server.id < core.me().id).count();
-            (place as u64, servers.len().max(1) as u64)
+            let rank = servers.iter().filter(|server| server.id < core.me().id).count();
+            (rank as u64, servers.len().max(1) as u64)
         };
-        let grows =
-            self.schedule.is_log_lazy && bytes_max == SNAPSHOT_THRESHOLD_BYTES as u64 && state > bytes_max;
+        let scales_with_state = self.schedule.is_log_lazy
+            && bytes_max == SNAPSHOT_THRESHOLD_BYTES as u64
+            && state_bytes > bytes_max;
         let has_entries = match self.config.snapshot_threshold {
-            SNAPSHOT_THRESHOLD => !grows && growth.are_due(growth.enough(state, bytes_max), turn),
+            SNAPSHOT_THRESHOLD => {
+                !scales_with_state && growth.is_due(growth.entry_threshold(state_bytes, bytes_max), slot)
+            }
             threshold => growth.entries() >= threshold,
         };
         let is_slow_to_replay =
-            || self.apply.replay_time().as_nanos() >= u128::from(state) * REPLAY_NANOS_PER_BYTE;
-        let has_bytes =
-            growth.bytes >= bytes_max && (!grows || growth.outweighs(state, turn) || is_slow_to_replay());
-        has_bytes || (has_entries && self.now() >= self.duty.after)
+            || self.apply.replay_time().as_nanos() >= u128::from(state_bytes) * REPLAY_NANOS_PER_BYTE;
+        let has_bytes = growth.bytes >= bytes_max
+            && (!scales_with_state || growth.exceeds_state(state_bytes, slot) || is_slow_to_replay());
+        has_bytes || (has_entries && self.now() >= self.snapshot_tasks.not_before)
     }
 }

@@ -13,11 +13,11 @@ use tracing::{debug, info, warn};
 use super::apply::Work;
 use super::executor::{Operation, catch_panic_async};
 use super::observe::observers::Observation;
-use super::queues::{Discarded, Received, Report};
+use super::queues::{Discarded, ReceivedSnapshot, Report};
 use super::snapshot_schedule::Due;
 use super::state::Actor;
 use super::state::repair::NO_CHECKPOINTS;
-use super::state::snapshots::{Arriving, Receiving, SnapshotReply, SnapshotWaiter};
+use super::state::snapshots::{InboundTransfer, IncomingSnapshot, SnapshotReply, SnapshotWaiter};
 use crate::core::{ExpectedPeer, Input, Peer, Request, Sequence, SnapshotMeta};
 use crate::error::SnapshotError;
 use crate::storage::{SnapshotStore, StorageError};
@@ -35,55 +35,56 @@ impl Actor {
 
     /// Stores a snapshot in the background; the core sees the request once it is durable. One at a time: a
     /// newer leader's snapshot replaces an older leader's, and other senders must retry.
-    pub(super) fn receive_snapshot(&mut self, mut arriving: Arriving) {
-        arriving.mark_unlearned();
-        let Arriving { from, request, regard, meta, .. } = &arriving;
+    pub(super) fn receive_snapshot(&mut self, mut incoming: IncomingSnapshot) {
+        incoming.mark_cluster_id_unknown();
+        let IncomingSnapshot { from, request, expected_peer, meta, .. } = &incoming;
         let term = request.term().unwrap_or_default();
         let stale = term < self.core.term() || !meta.is_valid_in(term);
-        let back = self.core.should_roll_back(meta.last);
-        if back && self.duty.taking {
+        let rolls_back = self.core.should_roll_back(meta.last);
+        if rolls_back && self.snapshot_tasks.is_taking {
             // The local snapshot in progress belongs to the abandoned history, and would be stored after this
             // one.
             return;
         }
-        let known = meta.last.index <= self.core.commit_index() && !back;
+        let is_committed = meta.last.index <= self.core.commit_index() && !rolls_back;
         // In these cases the core can respond without the state. Storing nothing ensures that it is not
         // mistaken for the newest snapshot later.
-        let heard = self.core.accepts_peer(from, *regard);
-        if stale || known || !heard || !self.is_from_leader(from, request) {
-            let Arriving { from, request, regard, responder, .. } = arriving;
-            self.on_request(from, request, regard, responder);
+        let is_accepted = self.core.accepts_peer(from, *expected_peer);
+        if stale || is_committed || !is_accepted || !self.is_from_leader(from, request) {
+            let IncomingSnapshot { from, request, expected_peer, responder, .. } = incoming;
+            self.on_request(from, request, expected_peer, responder);
             return;
         }
         if self.core.storage_failed() {
             return;
         }
-        if let Some(receiving) = &self.duty.receiving {
+        if let Some(receiving) = &self.snapshot_tasks.receiving {
             if term > receiving.term {
-                receiving.given_up.cancel();
-                self.duty.next = Some(arriving);
+                receiving.cancel_token.cancel();
+                self.snapshot_tasks.queued = Some(incoming);
             }
             return;
         }
         info!(leader = %from.id, last = %meta.last, bytes = meta.size, "receiving a snapshot");
-        let given_up = CancellationToken::new();
-        self.duty.receiving = Some(Receiving { term, given_up: given_up.clone() });
+        let cancel_token = CancellationToken::new();
+        self.snapshot_tasks.receiving = Some(InboundTransfer { term, cancel_token: cancel_token.clone() });
         let snapshots = Arc::clone(&self.snapshots);
         let reports = self.report_sender.clone();
-        let pace = self.jobs.clone();
+        let jobs = self.jobs.clone();
         self.jobs.run(async move {
-            pace.pause(Operation::Store).await;
-            let Arriving { from, request, regard, meta, state, wanted, responder } = arriving;
-            let storing = store_snapshot(&*snapshots, &meta, state, wanted);
+            jobs.inject_delay(Operation::Store).await;
+            let IncomingSnapshot { from, request, expected_peer, meta, state, resume, responder } = incoming;
+            let store_future = store_snapshot(&*snapshots, &meta, state, resume);
             let result = tokio::select! {
                 biased;
-                () = given_up.cancelled() => {
+                () = cancel_token.cancelled() => {
                     let source = io::Error::new(io::ErrorKind::Interrupted, "the transfer was cancelled");
                     Err(StorageError::io("receive", "a snapshot", source))
                 }
-                stored = catch_panic_async("store", "a snapshot", storing) => stored.flatten(),
+                stored = catch_panic_async("store", "a snapshot", store_future) => stored.flatten(),
             };
-            let received = Received { from, request, regard, last: meta.last, responder, result };
+            let received =
+                ReceivedSnapshot { from, request, expected_peer, last: meta.last, responder, result };
             let _ = reports.send(Report::SnapshotReceived(Box::new(received))).await;
         });
     }
@@ -91,12 +92,12 @@ impl Actor {
     /// Passes a durable snapshot from the leader to the core. If the core rejects it because a new term has
     /// begun, it is removed: otherwise the next start would use it as the newest and drop entries
     /// acknowledged since.
-    pub(super) fn on_snapshot_received(&mut self, received: Received) {
-        let Received { from, request, regard, last, responder, result } = received;
+    pub(super) fn on_snapshot_received(&mut self, received: ReceivedSnapshot) {
+        let ReceivedSnapshot { from, request, expected_peer, last, responder, result } = received;
         match result {
             Ok(()) => {
-                self.on_request(from, request, regard, responder);
-                if !self.holds(last) {
+                self.on_request(from, request, expected_peer, responder);
+                if !self.matches_state(last) {
                     info!(%last, "discarding an outdated snapshot");
                     self.discard(last, Discarded::Received);
                     return;
@@ -109,26 +110,26 @@ impl Actor {
 
     /// Starts receiving the queued snapshot, if any.
     pub(super) fn receive_next(&mut self) {
-        self.duty.receiving = None;
-        if let Some(next) = self.duty.next.take() {
+        self.snapshot_tasks.receiving = None;
+        if let Some(next) = self.snapshot_tasks.queued.take() {
             self.receive_snapshot(next);
         }
     }
 
     /// Whether a snapshot matches this server's current or earlier committed state.
-    fn holds(&self, last: EntryId) -> bool {
+    fn matches_state(&self, last: EntryId) -> bool {
         let newest = self.core.snapshot().is_some_and(|meta| meta.last == last);
         newest || (last.index <= self.core.commit_index() && self.core.term_at(last.index) == Some(last.term))
     }
 
     /// Removes a snapshot that was stored and is not this server's state.
-    pub(super) fn discard(&self, last: EntryId, what: Discarded) {
+    pub(super) fn discard(&self, last: EntryId, origin: Discarded) {
         let snapshots = Arc::clone(&self.snapshots);
         let reports = self.report_sender.clone();
         self.jobs.run(async move {
-            let removing = async { snapshots.remove(last) };
-            let removed = catch_panic_async("remove", "a snapshot", removing).await.flatten();
-            let _ = reports.send(Report::SnapshotDiscarded { last, what, removed }).await;
+            let remove_future = async { snapshots.remove(last) };
+            let removed = catch_panic_async("remove", "a snapshot", remove_future).await.flatten();
+            let _ = reports.send(Report::SnapshotDiscarded { last, origin, removed }).await;
         });
     }
 
@@ -137,34 +138,35 @@ impl Actor {
         to: &Peer,
         sequence: Sequence,
         request: &Request,
-        regard: ExpectedPeer,
+        expected_peer: ExpectedPeer,
     ) {
         let Request::InstallSnapshot { term, meta } = request else { return };
         info!(follower = %to.id, last = %meta.last, "sending a snapshot");
         let (term, last) = (*term, meta.last);
-        let offers = self.core.resumes_snapshots(&to.id);
+        let can_resume = self.core.resumes_snapshots(&to.id);
         let (snapshots, transport) = (Arc::clone(&self.snapshots), Arc::clone(&self.transport));
-        let (to, reports, over) = (to.clone(), self.report_sender.clone(), self.duty.sending.clone());
+        let (to, reports, cancel_token) =
+            (to.clone(), self.report_sender.clone(), self.snapshot_tasks.send_cancel_token.clone());
         self.jobs.run(async move {
-            let sending = async {
+            let send_future = async {
                 let (meta, state) = snapshots.open(last)?;
                 // Without a checksum the transfer cannot resume, and the whole snapshot is sent.
-                let checksum = if offers { snapshots.checksum(last).unwrap_or_default() } else { None };
+                let checksum = if can_resume { snapshots.checksum(last).unwrap_or_default() } else { None };
                 let request = Request::InstallSnapshot { term, meta };
-                let state = Box::new(CancellableReader { state, over });
-                transport.send_snapshot(&to, sequence, request, regard, state, checksum);
+                let state = Box::new(CancellableReader { state, cancel_token });
+                transport.send_snapshot(&to, sequence, request, expected_peer, state, checksum);
                 Ok(())
             };
-            if let Err(error) = catch_panic_async("send", "a snapshot", sending).await.flatten() {
+            if let Err(error) = catch_panic_async("send", "a snapshot", send_future).await.flatten() {
                 let _ = reports.send(Report::SnapshotUnsendable { to: to.id, sequence, last, error }).await;
             }
         });
     }
 
     pub(super) fn on_snapshot_unsendable(&mut self, last: EntryId, error: &StorageError) {
-        let gone = matches!(error, StorageError::Corrupt { .. } | StorageError::NoSnapshot { .. });
-        if gone && self.core.snapshot().is_some_and(|meta| meta.last == last) {
-            self.duty.lost = true;
+        let is_unusable = matches!(error, StorageError::Corrupt { .. } | StorageError::NoSnapshot { .. });
+        if is_unusable && self.core.snapshot().is_some_and(|meta| meta.last == last) {
+            self.snapshot_tasks.is_latest_lost = true;
         }
     }
 
@@ -172,23 +174,24 @@ impl Actor {
         self.core.snapshot().map_or(LogIndex::ZERO, |meta| meta.last.index)
     }
 
-    pub(super) fn ask_for_snapshot(&mut self, reply: SnapshotReply) {
+    pub(super) fn request_snapshot(&mut self, reply: SnapshotReply) {
         self.apply_now();
         if self.core.storage_failed() {
             let _ = reply.send(Err(SnapshotError::Stopped));
-        } else if self.handed <= self.snapshot_index() && !self.duty.lost {
+        } else if self.dispatched_index <= self.snapshot_index() && !self.snapshot_tasks.is_latest_lost {
             let _ = reply.send(Err(SnapshotError::NothingNew));
         } else {
-            self.duty.waiters.push(SnapshotWaiter { needs: self.handed, reply });
+            self.snapshot_tasks.waiters.push(SnapshotWaiter { min_index: self.dispatched_index, reply });
         }
     }
 
     /// Starts a snapshot or a checkpoint, or evicts entries, if that is due. Returns whether the state machine got work.
     pub(super) fn begin_compaction(&mut self) -> bool {
         let index = self.core.applied_index();
-        let is_blocked = self.duty.taking || self.repair.is_paused() || self.core.is_abandoning_restore();
+        let is_blocked =
+            self.snapshot_tasks.is_taking || self.repair.is_paused() || self.core.is_abandoning_restore();
         // The state machine must be idle at exactly the applied index.
-        let due = if is_blocked || index != self.handed { None } else { self.compaction_due() };
+        let due = if is_blocked || index != self.dispatched_index { None } else { self.compaction_due() };
         let Some((due, term)) = due.and_then(|due| Some((due, self.core.term_at(index)?))) else {
             return false;
         };
@@ -201,16 +204,18 @@ impl Actor {
         };
         let work = match due {
             Due::Snapshot => Work::Snapshot(meta),
-            Due::Checkpoint if self.duty.checkpoint.is_some() => Work::Checkpoint(meta, index),
+            Due::Checkpoint if self.snapshot_tasks.checkpoint_reply.is_some() => {
+                Work::Checkpoint(meta, index)
+            }
             Due::Checkpoint => Work::Checkpoint(meta, self.core.first_index().previous()),
             Due::Eviction => {
                 self.core.evict_applied();
                 return false;
             }
         };
-        self.duty.taking = true;
-        self.duty.pause(self.now(), self.config.snapshot_interval);
-        self.give(work);
+        self.snapshot_tasks.is_taking = true;
+        self.snapshot_tasks.delay_next(self.now(), self.config.snapshot_interval);
+        self.submit_work(work);
         true
     }
 
@@ -225,8 +230,12 @@ impl Actor {
             Ok(false) => Err(NO_CHECKPOINTS),
             Err(error) => return self.on_snapshot_taken(Err(error)),
         };
-        (self.duty.taking, self.duty.failure, self.schedule.has_checkpoints) = (false, None, result.is_ok());
-        let reply = self.duty.checkpoint.take_if(|_| removed_before == meta.last.index || result.is_err());
+        (self.snapshot_tasks.is_taking, self.snapshot_tasks.failure, self.schedule.has_checkpoints) =
+            (false, None, result.is_ok());
+        let reply = self
+            .snapshot_tasks
+            .checkpoint_reply
+            .take_if(|_| removed_before == meta.last.index || result.is_err());
         if result.is_ok() {
             self.core.compact_to_checkpoint(meta, removed_before);
             if reply.is_some() {
@@ -241,32 +250,34 @@ impl Actor {
     }
 
     pub(super) fn on_snapshot_taken(&mut self, result: Result<SnapshotMeta, StorageError>) {
-        self.duty.taking = false;
-        self.duty.failure = result.as_ref().err().map(ToString::to_string);
+        self.snapshot_tasks.is_taking = false;
+        self.snapshot_tasks.failure = result.as_ref().err().map(ToString::to_string);
         match result {
             Ok(meta) => {
                 debug!(last = %meta.last, bytes = meta.size, "took a snapshot");
-                self.duty.lost = false;
+                self.snapshot_tasks.is_latest_lost = false;
                 self.step(Input::SnapshotTaken { meta: meta.clone() });
                 self.publish_now();
-                self.observers.tell(Observation::SnapshotTaken { last: meta.last });
+                self.observers.notify(Observation::SnapshotTaken { last: meta.last });
                 // It lacks entries applied while it was written; requests that need those wait for the next
                 // snapshot.
-                for waiter in self.duty.waiters.extract_if(.., |waiter| waiter.needs <= meta.last.index) {
+                for waiter in
+                    self.snapshot_tasks.waiters.extract_if(.., |waiter| waiter.min_index <= meta.last.index)
+                {
                     let _ = waiter.reply.send(Ok(meta.clone()));
                 }
             }
             Err(error) => {
                 warn!(%error, "failed to take a snapshot");
-                self.duty.retry = self.now() + RETRY;
+                self.snapshot_tasks.retry_at = self.now() + RETRY;
                 self.publish_now();
                 let failed =
                     || StorageError::io("store", "the snapshot", io::Error::other(error.to_string()));
-                for waiter in self.duty.waiters.drain(..) {
+                for waiter in self.snapshot_tasks.waiters.drain(..) {
                     let _ = waiter.reply.send(Err(failed().into()));
                 }
                 let rewrite = self.core.has_evicted().then(|| self.repair.cancel_rewrite()).flatten();
-                for reply in self.duty.checkpoint.take().into_iter().chain(rewrite) {
+                for reply in self.snapshot_tasks.checkpoint_reply.take().into_iter().chain(rewrite) {
                     let _ = reply.send(Err(failed().into()));
                 }
             }
@@ -277,12 +288,12 @@ impl Actor {
 /// A reader of snapshot data that fails once the transfer is cancelled.
 struct CancellableReader {
     state: SnapshotState,
-    over: CancellationToken,
+    cancel_token: CancellationToken,
 }
 
 impl Read for CancellableReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.over.is_cancelled() {
+        if self.cancel_token.is_cancelled() {
             return Err(io::Error::new(
                 io::ErrorKind::ConnectionAborted,
                 "snapshot transfer cancelled by a restore or a leadership change",
@@ -296,16 +307,16 @@ async fn store_snapshot(
     snapshots: &dyn SnapshotStore,
     meta: &SnapshotMeta,
     mut state: mpsc::Receiver<io::Result<Bytes>>,
-    wanted: Option<ResumeOffset>,
+    resume: Option<ResumeOffset>,
 ) -> Result<(), StorageError> {
-    let (mut sink, mut received) = match wanted {
+    let (mut sink, mut received) = match resume {
         Some(ResumeOffset { checksum, from }) => {
-            let (sink, held) = snapshots.resume(meta, checksum)?;
-            if from.send(held).is_err() {
-                let gone = io::Error::from(io::ErrorKind::ConnectionAborted);
-                return Err(StorageError::io("receive", "a snapshot", gone));
+            let (sink, offset) = snapshots.resume(meta, checksum)?;
+            if from.send(offset).is_err() {
+                let error = io::Error::from(io::ErrorKind::ConnectionAborted);
+                return Err(StorageError::io("receive", "a snapshot", error));
             }
-            (sink, held)
+            (sink, offset)
         }
         None => (snapshots.create(meta)?, 0),
     };
@@ -316,8 +327,8 @@ async fn store_snapshot(
     }
     if received != meta.size {
         let text = format!("received {received} of {} bytes", meta.size);
-        let short = io::Error::new(io::ErrorKind::UnexpectedEof, text);
-        return Err(StorageError::io("receive", "a snapshot", short));
+        let error = io::Error::new(io::ErrorKind::UnexpectedEof, text);
+        return Err(StorageError::io("receive", "a snapshot", error));
     }
     sink.finish().map(drop)
 }

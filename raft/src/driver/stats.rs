@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_read_as_in_go() {
+    fn durations_are_formatted_as_in_go() {
         for (nanos, text) in [
             (0, "0s"),
             (7, "7ns"),
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn members_read_as_in_go() {
+    fn servers_are_formatted_as_in_go() {
         assert_eq!(go_servers(&Configuration::default()), "[]");
         let two = Configuration::new(vec![Server::voter("a", "a:1"), Server::nonvoter("b", "b:1")]);
         assert_eq!(

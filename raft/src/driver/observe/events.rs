@@ -34,18 +34,18 @@ impl Actor {
                 };
                 metrics::counter!(name).increment(1);
                 if *role != Role::Leader {
-                    self.duty.stop_sending();
+                    self.snapshot_tasks.stop_sending();
                 }
                 self.observers.role(*role, *term);
                 if term.0 >= TERM_ALARM {
                     warn!(%term, "the term is approaching its limit: check who can reach the Raft port, and \
                         migrate the data to a new cluster in time");
-                    self.observers.tell(Observation::TermsRunOut { term: *term });
+                    self.observers.notify(Observation::TermsRunOut { term: *term });
                 }
             }
             Event::Leader { leader } => {
                 debug!(leader = ?leader.as_ref().map(|l| &l.id), "leader");
-                self.observers.tell(Observation::Leader { leader: leader.clone() });
+                self.observers.notify(Observation::Leader { leader: leader.clone() });
             }
             Event::Configuration { index } => {
                 let members: Vec<ServerId> =
@@ -58,7 +58,7 @@ impl Actor {
                 warn!(server = %id, "voter responds with a different disk than it voted with: it does not \
                     count toward the quorum until it is readmitted, which is automatic while the other \
                     voters form a quorum");
-                self.observers.tell(Observation::NotCounted { id: id.clone() });
+                self.observers.notify(Observation::NotCounted { id: id.clone() });
             }
             Event::StartedOver { incarnation } => {
                 let text = "this server is new to the cluster or has lost its data: it does not vote or \
@@ -69,21 +69,21 @@ impl Actor {
                 } else {
                     warn!(%incarnation, "{text}");
                 }
-                self.observers.tell(Observation::StartedOver { incarnation: *incarnation });
+                self.observers.notify(Observation::StartedOver { incarnation: *incarnation });
             }
-            Event::Ready { term } => self.observers.tell(Observation::Ready { term: *term }),
+            Event::Ready { term } => self.observers.notify(Observation::Ready { term: *term }),
             Event::ClockWentBack { by } => {
                 warn!(
                     ?by,
                     "the clock went backwards: lease reads are disabled until the next term, and timers are \
                         delayed until the clock catches up"
                 );
-                self.observers.tell(Observation::ClockWentBack { by: *by });
+                self.observers.notify(Observation::ClockWentBack { by: *by });
             }
             Event::ApplyStalled { stalled, to } => {
                 warn!(?stalled, %to, "the state machine is stalled: transferring leadership to a server that \
                     has applied the committed entries");
-                self.observers.tell(Observation::ApplyStalled { stalled: *stalled, to: to.clone() });
+                self.observers.notify(Observation::ApplyStalled { stalled: *stalled, to: to.clone() });
             }
         }
     }

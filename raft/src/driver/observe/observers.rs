@@ -198,40 +198,45 @@ pub(in crate::driver) struct Observers {
     sender: broadcast::Sender<Observation>,
     members: Vec<Server>,
     /// The followers that do not respond to this leader, each with its latest error.
-    silent: BTreeMap<ServerId, String>,
+    unresponsive: BTreeMap<ServerId, String>,
 }
 
 impl Observers {
     pub(in crate::driver) fn new(members: &Configuration) -> (Self, Source) {
         let sender = broadcast::channel(BACKLOG).0;
         let source = Source(sender.downgrade());
-        (Self { sender, members: members.all_servers().cloned().collect(), silent: BTreeMap::new() }, source)
+        (
+            Self { sender, members: members.all_servers().cloned().collect(), unresponsive: BTreeMap::new() },
+            source,
+        )
     }
 
-    pub(in crate::driver) fn tell(&self, observation: Observation) {
+    pub(in crate::driver) fn notify(&self, observation: Observation) {
         // Sending fails if there are no observers, which is fine.
         let _ = self.sender.send(observation);
     }
 
     pub(in crate::driver) fn role(&mut self, role: Role, term: Term) {
-        self.silent.clear();
-        self.tell(Observation::Role { role, term });
+        self.unresponsive.clear();
+        self.notify(Observation::Role { role, term });
     }
 
     pub(in crate::driver) fn configuration(&mut self, index: LogIndex, configuration: &Configuration) {
-        self.tell(Observation::Configuration { index, configuration: configuration.clone() });
-        let before = std::mem::replace(&mut self.members, configuration.all_servers().cloned().collect());
+        self.notify(Observation::Configuration { index, configuration: configuration.clone() });
+        let previous = std::mem::replace(&mut self.members, configuration.all_servers().cloned().collect());
         for server in configuration.all_servers() {
-            match before.iter().find(|old| old.id == server.id) {
-                None => self.tell(Observation::PeerAdded { server: server.clone() }),
-                Some(old) if old != server => self.tell(Observation::PeerChanged { server: server.clone() }),
+            match previous.iter().find(|old| old.id == server.id) {
+                None => self.notify(Observation::PeerAdded { server: server.clone() }),
+                Some(old) if old != server => {
+                    self.notify(Observation::PeerChanged { server: server.clone() });
+                }
                 Some(_) => {}
             }
         }
-        for server in before {
+        for server in previous {
             if configuration.server(&server.id).is_none() {
-                self.silent.remove(&server.id);
-                self.tell(Observation::PeerRemoved { server });
+                self.unresponsive.remove(&server.id);
+                self.notify(Observation::PeerRemoved { server });
             }
         }
     }
@@ -240,23 +245,23 @@ impl Observers {
         if !self.members.iter().any(|server| server.id == *id) {
             return;
         }
-        if self.silent.insert(id.clone(), reason.to_string()).is_none() {
+        if self.unresponsive.insert(id.clone(), reason.to_string()).is_none() {
             if matches!(reason, SendError::Refused(_)) {
                 // There is a connection, so the transport has nothing to warn of.
                 warn!(peer = %id, %reason, "peer rejects requests");
             }
-            self.tell(Observation::ContactFailed { id: id.clone() });
+            self.notify(Observation::ContactFailed { id: id.clone() });
         }
     }
 
     /// Returns the latest error of a follower that does not respond.
     pub(in crate::driver) fn last_failure(&self, id: &ServerId) -> Option<&str> {
-        self.silent.get(id).map(String::as_str)
+        self.unresponsive.get(id).map(String::as_str)
     }
 
     pub(in crate::driver) fn contact(&mut self, id: &ServerId) {
-        if self.silent.remove(id).is_some() {
-            self.tell(Observation::ContactResumed { id: id.clone() });
+        if self.unresponsive.remove(id).is_some() {
+            self.notify(Observation::ContactResumed { id: id.clone() });
         }
     }
 }

@@ -15,53 +15,53 @@ const METRICS_INTERVAL: Duration = Duration::from_millis(20);
 const POLLED_INTERVAL: Duration = Duration::from_millis(1);
 
 impl Actor {
-    fn report(&mut self, now: Time) {
+    fn record_telemetry(&mut self, now: Time) {
         let core = &self.core;
         metrics::gauge!(telemetry::PEERS).set(telemetry::count(core.configuration().all_servers().count()));
         let first = core.first_index();
-        let age = self.log_age.note(now, first, core.last().index);
+        let age = self.log_age.record(now, first, core.last().index);
         metrics::gauge!(telemetry::OLDEST_LOG_AGE).set(telemetry::millis(age));
         if core.role() == Role::Leader {
             let voters = core.configuration().voters().filter_map(|server| core.follower(&server.id));
             if let Some(oldest) = voters.map(|voter| voter.contact).min() {
-                let silence = telemetry::millis(now.since(oldest));
-                metrics::histogram!(telemetry::LAST_CONTACT).record(silence);
+                let since_contact = telemetry::millis(now.since(oldest));
+                metrics::histogram!(telemetry::LAST_CONTACT).record(since_contact);
             }
         }
     }
 
     /// Publishes immediately, so that a caller that is notified of a change finds it in the metrics.
     pub(in crate::driver) fn publish_now(&mut self) {
-        self.metrics_now = true;
+        self.metrics_changed = true;
         self.publish();
     }
 
     pub(in crate::driver) fn current_metrics(&self) -> Metrics {
-        let metrics = metrics_of(&self.core, &self.observers, self.duty.failure.as_deref());
+        let metrics = metrics_of(&self.core, &self.observers, self.snapshot_tasks.failure.as_deref());
         Metrics { quarantined: self.repair.is_quarantined, ..metrics }
     }
 
     pub(in crate::driver) fn publish(&mut self) {
         let now = self.now();
-        let is_routine = !self.metrics_now && now < self.metrics_due;
+        let is_routine = !self.metrics_changed && now < self.metrics_due;
         if is_routine && now < self.polled_metrics_due {
             return;
         }
         let metrics = self.current_metrics();
         self.polled_metrics_due = now + POLLED_INTERVAL;
         if is_routine {
-            return self.metrics.replace_quietly(metrics);
+            return self.metrics.replace_without_notifying(metrics);
         }
-        let changed = std::mem::take(&mut self.metrics_now);
+        let changed = std::mem::take(&mut self.metrics_changed);
         if changed {
-            self.leadership.tell(match self.core.role() {
+            self.leadership.notify(match self.core.role() {
                 Role::Leader => Leadership::Leader { term: self.core.term() },
                 Role::Follower | Role::Candidate => {
                     Leadership::Follower { leader: self.core.leader().cloned() }
                 }
             });
         }
-        self.report(now);
+        self.record_telemetry(now);
         self.metrics.publish(metrics, changed);
         self.metrics_due = now + METRICS_INTERVAL;
     }

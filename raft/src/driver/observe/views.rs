@@ -18,5 +18,5 @@ pub(in crate::driver) struct Views {
     pub(in crate::driver) observations: Source,
     pub(in crate::driver) lease: SharedLease,
     pub(in crate::driver) digests: watch::Receiver<Latest>,
-    pub(in crate::driver) within: ReentryGuard,
+    pub(in crate::driver) reentry_guard: ReentryGuard,
 }

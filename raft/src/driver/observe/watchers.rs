@@ -18,8 +18,8 @@ use crate::driver::metrics::Metrics;
 
 /// Concurrent channel writes per server. If applications block this many, the other channels go stale.
 const WRITING_MAX: usize = 8;
-/// A channel that blocks a write for this long counts as held, and calls stop waiting for it.
-const HELD_AFTER: Duration = Duration::from_millis(250);
+/// A channel whose write takes this long counts as blocked, and calls stop waiting for it.
+const BLOCKED_AFTER: Duration = Duration::from_millis(250);
 
 /// The handle's side.
 #[derive(Clone)]
@@ -29,7 +29,7 @@ pub(in crate::driver) struct Watchers(Arc<Shared>);
 pub(in crate::driver) struct Publisher {
     watchers: Watchers,
     /// Waits for the threads, so that a run with a paused clock is deterministic.
-    in_step: bool,
+    synchronous: bool,
 }
 
 struct Shared {
@@ -43,15 +43,15 @@ struct State {
     /// Incremented by each update.
     version: u64,
     /// The latest version that must be visible before a call returns.
-    due: u64,
+    required_version: u64,
     /// Channels that have the latest version.
     current: Vec<Channel>,
     /// Channels that need an update.
-    behind: VecDeque<Channel>,
+    stale: VecDeque<Channel>,
     /// The writes in progress.
-    writing: Vec<Writing>,
+    writing: Vec<ActiveWrite>,
     /// Calls that wait until the required version is visible.
-    calls: Vec<oneshot::Sender<()>>,
+    waiters: Vec<oneshot::Sender<()>>,
     threads: usize,
     idle: usize,
     stopped: bool,
@@ -59,7 +59,7 @@ struct State {
 
 struct Channel {
     sender: watch::Sender<Arc<Metrics>>,
-    shows: u64,
+    visible_version: u64,
 }
 
 impl Channel {
@@ -68,44 +68,50 @@ impl Channel {
     }
 }
 
-struct Writing {
+struct ActiveWrite {
     thread: ThreadId,
     /// The channel's version before this write.
-    shows: u64,
+    visible_version: u64,
     since: Instant,
 }
 
-impl Writing {
-    fn is_held(&self) -> bool {
-        self.since.elapsed() >= HELD_AFTER
+impl ActiveWrite {
+    fn is_blocked(&self) -> bool {
+        self.since.elapsed() >= BLOCKED_AFTER
     }
 }
 
 /// What a thread does next, without the lock.
 enum Work {
     Write { channel: Channel, newest: Arc<Metrics>, version: u64 },
-    Answer(Vec<oneshot::Sender<()>>),
+    WakeWaiters(Vec<oneshot::Sender<()>>),
 }
 
 impl State {
-    /// Whether a required update is outstanding on a channel that is not held.
-    fn is_due(&self) -> bool {
-        let all_held = self.writing.len() >= WRITING_MAX && self.writing.iter().all(Writing::is_held);
-        self.writing.iter().any(|writing| writing.shows < self.due && !writing.is_held())
-            || (!all_held
-                && self.behind.iter().any(|channel| channel.shows < self.due && channel.is_watched()))
+    /// Whether a required update is outstanding on a channel that is not blocked.
+    fn has_required_update(&self) -> bool {
+        let all_blocked =
+            self.writing.len() >= WRITING_MAX && self.writing.iter().all(ActiveWrite::is_blocked);
+        self.writing
+            .iter()
+            .any(|writing| writing.visible_version < self.required_version && !writing.is_blocked())
+            || (!all_blocked
+                && self
+                    .stale
+                    .iter()
+                    .any(|channel| channel.visible_version < self.required_version && channel.is_watched()))
     }
 
     fn next(&mut self) -> Option<Work> {
-        if !self.calls.is_empty() && !self.is_due() {
-            return Some(Work::Answer(std::mem::take(&mut self.calls)));
+        if !self.waiters.is_empty() && !self.has_required_update() {
+            return Some(Work::WakeWaiters(std::mem::take(&mut self.waiters)));
         }
         if self.writing.len() >= WRITING_MAX {
             return None;
         }
-        let channel = self.behind.pop_front()?;
+        let channel = self.stale.pop_front()?;
         let (thread, since) = (thread::current().id(), Instant::now());
-        self.writing.push(Writing { thread, shows: channel.shows, since });
+        self.writing.push(ActiveWrite { thread, visible_version: channel.visible_version, since });
         Some(Work::Write { channel, newest: Arc::clone(&self.newest), version: self.version })
     }
 }
@@ -116,7 +122,7 @@ impl Shared {
     }
 
     /// Wakes or spawns a thread for pending work. Returns false if there is none and spawning fails.
-    fn call_thread(self: &Arc<Self>, state: &mut State) -> bool {
+    fn wake_thread(self: &Arc<Self>, state: &mut State) -> bool {
         if state.idle > 0 {
             self.work.notify_one();
             return true;
@@ -140,13 +146,13 @@ impl Shared {
             match work {
                 Work::Write { mut channel, newest, version } => {
                     channel.sender.send_replace(newest);
-                    channel.shows = version;
+                    channel.visible_version = version;
                     // Dropped outside the lock, because dropping wakes the receivers.
-                    drop(self.put_back(channel));
+                    drop(self.requeue(channel));
                 }
-                Work::Answer(calls) => {
-                    for call in calls {
-                        let _ = call.send(());
+                Work::WakeWaiters(waiters) => {
+                    for waiter in waiters {
+                        let _ = waiter.send(());
                     }
                 }
             }
@@ -157,37 +163,37 @@ impl Shared {
         let mut state = self.lock();
         loop {
             if let Some(work) = state.next() {
-                if !state.behind.is_empty() || !state.calls.is_empty() {
+                if !state.stale.is_empty() || !state.waiters.is_empty() {
                     // This thread may block.
-                    self.call_thread(&mut state);
+                    self.wake_thread(&mut state);
                 }
                 return Some(work);
             }
-            if state.stopped && state.calls.is_empty() {
+            if state.stopped && state.waiters.is_empty() {
                 state.threads -= 1;
                 return None;
             }
             state.idle += 1;
-            state = if state.calls.is_empty() {
+            state = if state.waiters.is_empty() {
                 self.work.wait(state).unwrap_or_else(PoisonError::into_inner)
             } else {
-                // The channel that they wait for may turn out to be held.
-                self.work.wait_timeout(state, HELD_AFTER).unwrap_or_else(PoisonError::into_inner).0
+                // The channel that they wait for may turn out to be blocked.
+                self.work.wait_timeout(state, BLOCKED_AFTER).unwrap_or_else(PoisonError::into_inner).0
             };
             state.idle -= 1;
         }
     }
 
     /// Requeues a channel after a write, or returns it if it is no longer needed.
-    fn put_back(&self, channel: Channel) -> Option<Channel> {
+    fn requeue(&self, channel: Channel) -> Option<Channel> {
         let mut state = self.lock();
         let thread = thread::current().id();
         state.writing.retain(|writing| writing.thread != thread);
         if !channel.is_watched() {
             return Some(channel);
         }
-        if channel.shows < state.version {
-            state.behind.push_back(channel);
+        if channel.visible_version < state.version {
+            state.stale.push_back(channel);
         } else if state.stopped {
             return Some(channel);
         } else {
@@ -212,76 +218,76 @@ impl Watchers {
             if state.current.len() == state.current.capacity() {
                 state.current.retain(Channel::is_watched);
             }
-            let shows = state.version;
-            state.current.push(Channel { sender, shows });
+            let visible_version = state.version;
+            state.current.push(Channel { sender, visible_version });
         }
         receiver
     }
 
     /// Waits until the required version is visible in every channel that no application holds.
-    pub(in crate::driver) async fn shown(&self) {
-        let shown = {
+    pub(in crate::driver) async fn wait_until_visible(&self) {
+        let receiver = {
             let mut state = self.0.lock();
-            if !state.is_due() || !self.0.call_thread(&mut state) {
+            if !state.has_required_update() || !self.0.wake_thread(&mut state) {
                 return;
             }
-            let (call, shown) = oneshot::channel();
-            state.calls.push(call);
-            shown
+            let (waiter, receiver) = oneshot::channel();
+            state.waiters.push(waiter);
+            receiver
         };
-        let _ = shown.await;
+        let _ = receiver.await;
     }
 }
 
 impl Publisher {
-    pub(in crate::driver) fn new(metrics: Metrics, in_step: bool) -> Self {
+    pub(in crate::driver) fn new(metrics: Metrics, synchronous: bool) -> Self {
         let state = State {
             newest: Arc::new(metrics),
             version: 0,
-            due: 0,
+            required_version: 0,
             current: Vec::new(),
-            behind: VecDeque::new(),
+            stale: VecDeque::new(),
             writing: Vec::new(),
-            calls: Vec::new(),
+            waiters: Vec::new(),
             threads: 0,
             idle: 0,
             stopped: false,
         };
         let shared = Shared { state: Mutex::new(state), work: Condvar::new() };
-        Self { watchers: Watchers(Arc::new(shared)), in_step }
+        Self { watchers: Watchers(Arc::new(shared)), synchronous }
     }
 
     pub(in crate::driver) fn watchers(&self) -> Watchers {
         self.watchers.clone()
     }
 
-    /// Never waits for an application. If `due`, the update is visible before any call returns.
-    pub(in crate::driver) fn publish(&self, metrics: Metrics, due: bool) {
-        self.update(due, |state| state.newest = Arc::new(metrics));
+    /// Never waits for an application. If `is_required`, the update is visible before any call returns.
+    pub(in crate::driver) fn publish(&self, metrics: Metrics, is_required: bool) {
+        self.update(is_required, |state| state.newest = Arc::new(metrics));
     }
 
     /// Updates only what [`Raft::current_metrics`](crate::Raft::current_metrics) returns.
-    pub(in crate::driver) fn replace_quietly(&self, metrics: Metrics) {
+    pub(in crate::driver) fn replace_without_notifying(&self, metrics: Metrics) {
         self.watchers.0.lock().newest = Arc::new(metrics);
     }
 
-    fn update(&self, due: bool, change: impl FnOnce(&mut State)) {
+    fn update(&self, is_required: bool, change: impl FnOnce(&mut State)) {
         let shared = &self.watchers.0;
         let mut state = shared.lock();
         change(&mut state);
         state.version += 1;
-        if due || self.in_step {
-            state.due = state.version;
+        if is_required || self.synchronous {
+            state.required_version = state.version;
         }
         let mut current = std::mem::take(&mut state.current);
-        state.behind.extend(current.drain(..).filter(Channel::is_watched));
+        state.stale.extend(current.drain(..).filter(Channel::is_watched));
         state.current = current;
-        if !state.behind.is_empty() {
-            shared.call_thread(&mut state);
+        if !state.stale.is_empty() {
+            shared.wake_thread(&mut state);
         }
         drop(state);
-        if self.in_step {
-            block_on(unconstrained(self.watchers.shown()));
+        if self.synchronous {
+            block_on(unconstrained(self.watchers.wait_until_visible()));
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::core::Entry;
 use crate::error::ProposeError;
 
 /// One client's consecutive entries.
-struct Placed {
+struct PendingEntries {
     first: EntryId,
     since: Instant,
     reply: ApplyReply,
@@ -18,7 +18,7 @@ struct Placed {
 
 /// In the order of the log.
 #[derive(Default)]
-pub(in crate::driver) struct Pending(VecDeque<Placed>);
+pub(in crate::driver) struct Pending(VecDeque<PendingEntries>);
 
 impl Pending {
     pub(in crate::driver) fn is_empty(&self) -> bool {
@@ -28,35 +28,35 @@ impl Pending {
     pub(in crate::driver) fn push(&mut self, first: EntryId, since: Instant, reply: ApplyReply) {
         // A restore may have truncated entries that still have replies.
         self.abandon_from(first.index);
-        self.0.push_back(Placed { first, since, reply });
+        self.0.push_back(PendingEntries { first, since, reply });
     }
 
     /// Returns when the first client began to wait, if its entry is at or before `through`.
     pub(in crate::driver) fn oldest(&self, through: LogIndex) -> Option<Instant> {
-        self.0.front().filter(|placed| placed.first.index <= through).map(|placed| placed.since)
+        self.0.front().filter(|pending| pending.first.index <= through).map(|pending| pending.since)
     }
 
     /// Removes the part of the first reply that covers entries up to `through`.
     fn pop_through(&mut self, through: LogIndex) -> Option<(EntryId, ApplyReply)> {
-        let placed = self.0.front_mut().filter(|placed| placed.first.index <= through)?;
-        let first = placed.first;
-        let Some(part) = placed.reply.split_first(distance(first.index, through.next())) else {
-            return self.0.pop_front().map(|placed| (first, placed.reply));
+        let pending = self.0.front_mut().filter(|pending| pending.first.index <= through)?;
+        let first = pending.first;
+        let Some(part) = pending.reply.split_first(distance(first.index, through.next())) else {
+            return self.0.pop_front().map(|pending| (first, pending.reply));
         };
-        placed.first.index = through.next();
+        pending.first.index = through.next();
         Some((first, part))
     }
 
     /// Fails the entries up to `through`.
-    pub(in crate::driver) fn fail_through(&mut self, through: LogIndex, why: &ProposeError) {
+    pub(in crate::driver) fn fail_through(&mut self, through: LogIndex, error: &ProposeError) {
         while let Some((_, reply)) = self.pop_through(through) {
-            reply.fail(why.clone());
+            reply.fail(error.clone());
         }
     }
 
     /// Fails the entries starting at `from` with an unknown outcome.
     pub(in crate::driver) fn abandon_from(&mut self, from: LogIndex) {
-        while self.0.back().is_some_and(|placed| placed.first.index >= from) {
+        while self.0.back().is_some_and(|pending| pending.first.index >= from) {
             self.0.pop_back();
         }
         if let Some(last) = self.0.back_mut()
@@ -74,10 +74,10 @@ impl Pending {
         self.fail_through(from.id.index.previous(), &ProposeError::OutcomeUnknown);
         while let Some((first, mut reply)) = self.pop_through(through.id.index) {
             let position = distance(from.id.index, first.index);
-            let there = entries[position..].iter().take(reply.len());
-            let own = there.take_while(|entry| entry.id.term == first.term).count();
-            if own > 0 {
-                replies.push_back((position, reply.split_first(own).unwrap_or(reply)));
+            let committed = entries[position..].iter().take(reply.len());
+            let matching = committed.take_while(|entry| entry.id.term == first.term).count();
+            if matching > 0 {
+                replies.push_back((position, reply.split_first(matching).unwrap_or(reply)));
             }
         }
         replies
@@ -102,26 +102,26 @@ mod tests {
         let entry = |&(term, index)| Entry::new(EntryId::new(term, index), EntryKind::Command, Bytes::new());
         let entries: Vec<Entry> = ids.iter().map(entry).collect();
         for (position, reply) in pending.take_for(&entries) {
-            reply.answer(
+            reply.complete(
                 entries[position..].iter().map(|entry| Applied { id: entry.id, response: Bytes::new() }),
             );
         }
     }
 
     #[test]
-    fn each_command_of_a_batch_has_its_own_fate() {
+    fn batch_commands_have_individual_outcomes() {
         let (batch, mut done) = Batch::new(7);
         let mut pending = Pending::default();
-        pending.push(EntryId::new(2, 11), Instant::now(), ApplyReply::Of(Arc::new(batch), 0..7));
+        pending.push(EntryId::new(2, 11), Instant::now(), ApplyReply::Batch(Arc::new(batch), 0..7));
         pending.fail_through(LogIndex(11), &ProposeError::AbortedByRestore);
         apply(&mut pending, &[(2, 12), (2, 13)]);
         pending.abandon_from(LogIndex(17));
-        assert!(done.try_recv().is_err(), "three are still open");
+        assert!(done.try_recv().is_err(), "three commands are still pending");
         apply(&mut pending, &[(2, 14), (3, 15), (3, 16)]);
-        let answers = done.try_recv().expect("none is open");
-        let fates: Vec<_> =
-            answers.into_iter().map(|answer| answer.map(|applied| applied.id.index.0)).collect();
-        assert_eq!(fates[..4], [Err(ProposeError::AbortedByRestore), Ok(12), Ok(13), Ok(14)]);
-        assert_eq!(fates[4..], vec![Err(ProposeError::OutcomeUnknown); 3]);
+        let results = done.try_recv().expect("all commands are resolved");
+        let outcomes: Vec<_> =
+            results.into_iter().map(|result| result.map(|applied| applied.id.index.0)).collect();
+        assert_eq!(outcomes[..4], [Err(ProposeError::AbortedByRestore), Ok(12), Ok(13), Ok(14)]);
+        assert_eq!(outcomes[4..], vec![Err(ProposeError::OutcomeUnknown); 3]);
     }
 }

@@ -23,7 +23,7 @@ pub(in crate::driver) enum Action {
         last: EntryId,
         state: Box<dyn Read + Send>,
     },
-    DistrustSnapshot,
+    InvalidateSnapshot,
     Checkpoint,
     RewriteLog,
     Recover(Recovery),
@@ -37,5 +37,5 @@ pub(in crate::driver) struct Recovery {
 
 pub(in crate::driver) enum Source {
     OwnLog(Configuration),
-    Snapshot { meta: SnapshotMeta, state: Box<dyn Read + Send>, is_founder: bool },
+    Snapshot { meta: SnapshotMeta, state: Box<dyn Read + Send>, is_initial_voter: bool },
 }

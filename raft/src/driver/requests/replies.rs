@@ -19,13 +19,13 @@ pub struct Applied {
 }
 
 /// The result of a command.
-pub(in crate::driver) type Answer = Result<Applied, ProposeError>;
+pub(in crate::driver) type ProposalResult = Result<Applied, ProposeError>;
 
 /// The reply channel for consecutive commands. If it is dropped, their outcome is unknown.
 pub(in crate::driver) enum ApplyReply {
-    One(oneshot::Sender<Answer>),
+    One(oneshot::Sender<ProposalResult>),
     /// The commands at these positions of a batch.
-    Of(Arc<Batch>, Range<usize>),
+    Batch(Arc<Batch>, Range<usize>),
 }
 
 impl ApplyReply {
@@ -33,37 +33,34 @@ impl ApplyReply {
     pub(in crate::driver) fn len(&self) -> usize {
         match self {
             Self::One(_) => 1,
-            Self::Of(_, positions) => positions.len(),
+            Self::Batch(_, positions) => positions.len(),
         }
     }
 
     /// Splits off the reply for the first `count` commands, unless that is all of them.
     pub(in crate::driver) fn split_first(&mut self, count: usize) -> Option<Self> {
-        let Self::Of(batch, positions) = self else { return None };
+        let Self::Batch(batch, positions) = self else { return None };
         (count < positions.len()).then(|| {
             positions.start += count;
-            Self::Of(Arc::clone(batch), positions.start - count..positions.start)
+            Self::Batch(Arc::clone(batch), positions.start - count..positions.start)
         })
     }
 
     /// Consumes one result per command.
-    pub(in crate::driver) fn answer(self, answers: impl Iterator<Item = Applied>) {
-        self.send(answers.map(Ok));
+    pub(in crate::driver) fn complete(self, results: impl Iterator<Item = Applied>) {
+        self.send(results.map(Ok));
     }
 
     pub(in crate::driver) fn fail(self, error: ProposeError) {
         self.send(std::iter::repeat(Err(error)));
     }
 
-    fn send(self, mut answers: impl Iterator<Item = Answer>) {
+    fn send(self, mut results: impl Iterator<Item = ProposalResult>) {
         match self {
             // Its client may be gone.
-            Self::One(reply) => drop(reply.send(answers.next().expect("an answer for each command"))),
-            Self::Of(batch, positions) => {
-                batch.answers()[positions]
-                    .iter_mut()
-                    .zip(answers)
-                    .for_each(|(place, answer)| *place = answer);
+            Self::One(reply) => drop(reply.send(results.next().expect("one result for each command"))),
+            Self::Batch(batch, positions) => {
+                batch.results()[positions].iter_mut().zip(results).for_each(|(slot, result)| *slot = result);
             }
         }
     }
@@ -72,28 +69,28 @@ impl ApplyReply {
 /// The results of a batch. They are sent together when the last reference is dropped, which wakes the client
 /// once.
 pub(in crate::driver) struct Batch {
-    answers: Mutex<Vec<Answer>>,
-    done: Option<oneshot::Sender<Vec<Answer>>>,
+    results: Mutex<Vec<ProposalResult>>,
+    done: Option<oneshot::Sender<Vec<ProposalResult>>>,
 }
 
 impl Batch {
     /// Creates a batch of `count` commands and the receiver of its results.
-    pub(in crate::driver) fn new(count: usize) -> (Self, oneshot::Receiver<Vec<Answer>>) {
+    pub(in crate::driver) fn new(count: usize) -> (Self, oneshot::Receiver<Vec<ProposalResult>>) {
         let (done, receiver) = oneshot::channel();
         let unknown = (0..count).map(|_| Err(ProposeError::OutcomeUnknown)).collect();
-        (Self { answers: Mutex::new(unknown), done: Some(done) }, receiver)
+        (Self { results: Mutex::new(unknown), done: Some(done) }, receiver)
     }
 
-    fn answers(&self) -> MutexGuard<'_, Vec<Answer>> {
-        self.answers.lock().unwrap_or_else(PoisonError::into_inner)
+    fn results(&self) -> MutexGuard<'_, Vec<ProposalResult>> {
+        self.results.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for Batch {
     fn drop(&mut self) {
-        let answers = std::mem::take(self.answers.get_mut().unwrap_or_else(PoisonError::into_inner));
+        let results = std::mem::take(self.results.get_mut().unwrap_or_else(PoisonError::into_inner));
         if let Some(done) = self.done.take() {
-            let _ = done.send(answers);
+            let _ = done.send(results);
         }
     }
 }

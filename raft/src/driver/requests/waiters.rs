@@ -27,7 +27,7 @@ pub(in crate::driver) enum Waiter {
 /// The client of a proposal.
 pub(in crate::driver) struct Client {
     /// Receives the command's log position as soon as it is appended.
-    pub(in crate::driver) placed: Option<oneshot::Sender<EntryId>>,
+    pub(in crate::driver) appended: Option<oneshot::Sender<EntryId>>,
     /// Waits until it is applied.
     pub(in crate::driver) done: ApplyReply,
     /// The only term in which the command may be appended.
@@ -36,9 +36,9 @@ pub(in crate::driver) struct Client {
 
 impl Client {
     pub(in crate::driver) fn refuse(self, error: ProposeError) {
-        // Send the error first: `submit` reads it when `placed` is dropped.
+        // Send the error first: `submit` reads it when `appended` is dropped.
         self.done.fail(error);
-        drop(self.placed);
+        drop(self.appended);
     }
 }
 
@@ -56,7 +56,7 @@ impl Waiter {
             Self::LeaseRead(reply) => drop(reply.send(Err(read_error(refusal)))),
             Self::Change(reply) => drop(reply.send(Err(change_error(refusal)))),
             Self::Transfer(reply) => drop(reply.send(Err(transfer_error(refusal)))),
-            Self::BeginRestore(outside) => drop(outside.reply.send(Err(restore_error(refusal)))),
+            Self::BeginRestore(external) => drop(external.reply.send(Err(restore_error(refusal)))),
             Self::Restore(reply) => drop(reply.send(Err(restore_error(refusal)))),
         }
     }

@@ -12,9 +12,9 @@ use raft_types::{LogIndex, Time};
 use tokio::sync::{mpsc, watch};
 
 use self::foreign_peers::ForeignPeers;
-use self::proposals::{Backlog, HeldBack};
+use self::proposals::{Backlog, Deferred};
 use self::repair::Repair;
-use self::snapshots::{Schedule, SnapshotDuty, Storing};
+use self::snapshots::{PendingRestore, Schedule, SnapshotTasks};
 use super::apply::{Apply, ReentryGuard, Replay};
 use super::disk::Disk;
 use super::executor::Jobs;
@@ -45,7 +45,7 @@ pub(super) struct Actor {
     pub(super) now: Time,
     pub(super) effects: Vec<Effect>,
     /// A reusable buffer for the next effects.
-    pub(super) spare: Vec<Effect>,
+    pub(super) spare_effects: Vec<Effect>,
     pub(super) transport: Arc<dyn Transport>,
     pub(super) snapshots: Arc<dyn SnapshotStore>,
     pub(super) jobs: Jobs,
@@ -60,13 +60,13 @@ pub(super) struct Actor {
     pub(super) applying_since: Option<Time>,
     /// When delayed entries are passed to the state machine; never if there are none.
     pub(super) apply_due: Time,
-    /// The last entry handed to the state machine, or the end of the snapshot it was told to restore.
-    pub(super) handed: LogIndex,
+    /// The last entry passed to the state machine, or the end of the snapshot that it is restoring.
+    pub(super) dispatched_index: LogIndex,
     pub(super) restore: Option<SnapshotMeta>,
-    /// The entries up to `handed` that are still to be applied from the disk.
+    /// The entries up to `dispatched_index` that are still to be applied from the disk.
     pub(super) replay: Option<Replay>,
     pub(super) schedule: Schedule,
-    pub(super) duty: SnapshotDuty,
+    pub(super) snapshot_tasks: SnapshotTasks,
     pub(super) log_age: LogAge,
     /// Whether this server is or was a member, and when it was removed.
     pub(super) membership: Membership,
@@ -75,9 +75,9 @@ pub(super) struct Actor {
     pub(super) waiters: BTreeMap<RequestId, Waiter>,
     pub(super) foreign_peers: ForeignPeers,
     /// The external snapshot that is being stored, and its request.
-    pub(super) storing: Option<Storing>,
+    pub(super) pending_restore: Option<PendingRestore>,
     pub(super) pending: Pending,
-    pub(super) held_back: HeldBack,
+    pub(super) deferred: Deferred,
     pub(super) backlog: Backlog,
     pub(super) reads: Reads,
     pub(super) lease: LeaseSource,
@@ -86,7 +86,7 @@ pub(super) struct Actor {
     pub(super) metrics: Publisher,
     pub(super) metrics_due: Time,
     pub(super) polled_metrics_due: Time,
-    pub(super) metrics_now: bool,
+    pub(super) metrics_changed: bool,
     pub(super) leadership: LeadershipSource,
     pub(super) reloadable: watch::Sender<ReloadableConfig>,
     pub(super) observers: Observers,
@@ -121,7 +121,7 @@ impl Actor {
         seed: u64,
         parts: Parts,
     ) -> Result<(Self, Views), StorageError> {
-        let within = ReentryGuard::new();
+        let reentry_guard = ReentryGuard::new();
         let Parts { log_store, state_machine, storage, snapshots, transport, jobs } = parts;
         let Storage { persistence, replay, is_log_lazy } = storage;
         let (report_sender, reports) = mpsc::channel(REPORTS);
@@ -132,11 +132,11 @@ impl Actor {
         let (leadership, leadership_receiver) = LeadershipSource::new();
         let (reloadable, reloadable_receiver) = watch::channel(ReloadableConfig::from(&config));
         let (store, sender) = (Arc::clone(&snapshots), report_sender.clone());
-        let apply = Apply::start(state_machine, persistence, store, sender, &jobs, within)?;
+        let apply = Apply::start(state_machine, persistence, store, sender, &jobs, reentry_guard)?;
         let actor = Self {
             now,
             effects: Vec::new(),
-            spare: Vec::new(),
+            spare_effects: Vec::new(),
             disk: Disk::start(log_store, report_sender.clone(), &jobs)?,
             disk_busy: false,
             writes: Vec::new(),
@@ -146,20 +146,20 @@ impl Actor {
             apply_busy: false,
             applying_since: None,
             apply_due: Time::NEVER,
-            handed: replay.as_ref().map_or(core.applied_index(), |evicted| evicted.last.index),
+            dispatched_index: replay.as_ref().map_or(core.applied_index(), |evicted| evicted.last.index),
             restore: None,
             replay: replay.map(|evicted| Arc::new(evicted.into())),
             schedule: Schedule::new(is_log_lazy, persistence),
-            duty: SnapshotDuty::new(now, config.snapshot_interval, seed),
+            snapshot_tasks: SnapshotTasks::new(now, config.snapshot_interval, seed),
             log_age: LogAge::default(),
             membership: Membership::Unknown,
             next_id: 0,
             replies: BTreeMap::new(),
             waiters: BTreeMap::new(),
             foreign_peers: ForeignPeers::default(),
-            storing: None,
+            pending_restore: None,
             pending: Pending::default(),
-            held_back: HeldBack::default(),
+            deferred: Deferred::default(),
             backlog: Backlog::default(),
             reads: Reads::default(),
             lease: LeaseSource::default(),
@@ -168,7 +168,7 @@ impl Actor {
             metrics,
             metrics_due: Time::ZERO,
             polled_metrics_due: Time::ZERO,
-            metrics_now: false,
+            metrics_changed: false,
             leadership,
             reloadable,
             observers,
@@ -185,7 +185,7 @@ impl Actor {
             observations,
             lease: actor.lease.subscribe(),
             digests: actor.apply.digests.subscribe(),
-            within,
+            reentry_guard,
         };
         Ok((actor, views))
     }
@@ -202,17 +202,17 @@ impl Actor {
         self.lease.check(&self.core);
     }
 
-    pub(super) fn take_id(&mut self) -> u64 {
+    pub(super) fn allocate_id(&mut self) -> u64 {
         self.next_id += 1;
         self.next_id
     }
 
-    pub(super) fn take_request(&mut self) -> RequestId {
-        RequestId(self.take_id())
+    pub(super) fn allocate_request_id(&mut self) -> RequestId {
+        RequestId(self.allocate_id())
     }
 
-    pub(super) fn wait(&mut self, waiter: Waiter) -> RequestId {
-        let request = self.take_request();
+    pub(super) fn add_waiter(&mut self, waiter: Waiter) -> RequestId {
+        let request = self.allocate_request_id();
         self.waiters.insert(request, waiter);
         request
     }

@@ -9,7 +9,7 @@ use crate::storage::StorageError;
 
 pub(in crate::driver) const NO_CHECKPOINTS: RepairError =
     RepairError::Refused("this server compacts its log with snapshots");
-pub(in crate::driver) const OVERTAKEN: RepairError =
+pub(in crate::driver) const STALE_SNAPSHOT: RepairError =
     RepairError::Refused("the snapshot is not newer than this server's state");
 
 /// The actor's repair state.
@@ -32,9 +32,9 @@ impl Repair {
     }
 
     pub(in crate::driver) fn restored(&mut self, last: EntryId) {
-        match self.restoring.take_if(|(wanted, _)| wanted.index <= last.index) {
-            Some((wanted, reply)) if wanted == last => drop(reply.send(Ok(()))),
-            Some((_, reply)) => drop(reply.send(Err(OVERTAKEN))),
+        match self.restoring.take_if(|(expected, _)| expected.index <= last.index) {
+            Some((expected, reply)) if expected == last => drop(reply.send(Ok(()))),
+            Some((_, reply)) => drop(reply.send(Err(STALE_SNAPSHOT))),
             None => {}
         }
     }

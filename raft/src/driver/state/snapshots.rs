@@ -21,59 +21,59 @@ use crate::transport::{Responder, ResumeOffset};
 pub(in crate::driver) type SnapshotReply = oneshot::Sender<Result<SnapshotMeta, SnapshotError>>;
 
 /// The actor's snapshot state.
-pub(in crate::driver) struct SnapshotDuty {
+pub(in crate::driver) struct SnapshotTasks {
     /// Whether a snapshot is being written.
-    pub(in crate::driver) taking: bool,
+    pub(in crate::driver) is_taking: bool,
     /// The entry threshold triggers no snapshot before this time.
-    pub(in crate::driver) after: Time,
+    pub(in crate::driver) not_before: Time,
     /// After a failure, no automatic snapshot starts before this time.
-    pub(in crate::driver) retry: Time,
+    pub(in crate::driver) retry_at: Time,
     /// Why the last snapshot failed.
     pub(in crate::driver) failure: Option<String>,
     /// Staggers the snapshots of a cluster's servers.
     jitter: Xoshiro256PlusPlus,
     /// The newest snapshot is corrupt or missing, so another is taken even without new entries.
-    pub(in crate::driver) lost: bool,
+    pub(in crate::driver) is_latest_lost: bool,
     pub(in crate::driver) waiters: Vec<SnapshotWaiter>,
     /// A request for a checkpoint that replaces all snapshots.
-    pub(in crate::driver) checkpoint: Option<RepairReply>,
-    pub(in crate::driver) receiving: Option<Receiving>,
+    pub(in crate::driver) checkpoint_reply: Option<RepairReply>,
+    pub(in crate::driver) receiving: Option<InboundTransfer>,
     /// A snapshot from a newer leader, waiting for the current transfer to end.
-    pub(in crate::driver) next: Option<Arriving>,
+    pub(in crate::driver) queued: Option<IncomingSnapshot>,
     /// Cancels transfers to followers when this server loses leadership.
-    pub(in crate::driver) sending: CancellationToken,
+    pub(in crate::driver) send_cancel_token: CancellationToken,
 }
 
 /// A pending snapshot request.
 pub(in crate::driver) struct SnapshotWaiter {
     /// The snapshot must include this index, the last one passed to the state machine before the request.
-    pub(in crate::driver) needs: LogIndex,
+    pub(in crate::driver) min_index: LogIndex,
     pub(in crate::driver) reply: SnapshotReply,
 }
 
 /// A leader's snapshot that is being stored, or removed because it is outdated.
-pub(in crate::driver) struct Receiving {
+pub(in crate::driver) struct InboundTransfer {
     pub(in crate::driver) term: Term,
-    pub(in crate::driver) given_up: CancellationToken,
+    pub(in crate::driver) cancel_token: CancellationToken,
 }
 
 /// A leader's snapshot whose state is still to be read.
-pub(in crate::driver) struct Arriving {
+pub(in crate::driver) struct IncomingSnapshot {
     pub(in crate::driver) from: Peer,
     pub(in crate::driver) request: Request,
-    pub(in crate::driver) regard: Option<ExpectedPeer>,
+    pub(in crate::driver) expected_peer: Option<ExpectedPeer>,
     pub(in crate::driver) meta: SnapshotMeta,
     pub(in crate::driver) state: mpsc::Receiver<io::Result<Bytes>>,
-    pub(in crate::driver) wanted: Option<ResumeOffset>,
+    pub(in crate::driver) resume: Option<ResumeOffset>,
     pub(in crate::driver) responder: Responder,
 }
 
-impl Arriving {
+impl IncomingSnapshot {
     /// A leader of another implementation omits the cluster id. The stored snapshot must distinguish that
     /// from a cluster without an id.
-    pub(in crate::driver) fn mark_unlearned(&mut self) {
+    pub(in crate::driver) fn mark_cluster_id_unknown(&mut self) {
         let Request::InstallSnapshot { meta, .. } = &mut self.request else { return };
-        if self.regard.is_none() && meta.configuration.raw_cluster_id() == 0 {
+        if self.expected_peer.is_none() && meta.configuration.raw_cluster_id() == 0 {
             let configuration = std::mem::take(&mut meta.configuration);
             meta.configuration = configuration.with_raw_cluster_id(ClusterId::UNKNOWN.0);
             self.meta.configuration = meta.configuration.clone();
@@ -81,31 +81,31 @@ impl Arriving {
     }
 }
 
-impl SnapshotDuty {
+impl SnapshotTasks {
     pub(in crate::driver) fn new(now: Time, interval: Duration, seed: u64) -> Self {
-        let mut duty = Self {
-            taking: false,
-            after: Time::ZERO,
-            retry: Time::ZERO,
+        let mut tasks = Self {
+            is_taking: false,
+            not_before: Time::ZERO,
+            retry_at: Time::ZERO,
             failure: None,
             jitter: Xoshiro256PlusPlus::seed_from_u64(seed),
-            lost: false,
+            is_latest_lost: false,
             waiters: Vec::new(),
-            checkpoint: None,
+            checkpoint_reply: None,
             receiving: None,
-            next: None,
-            sending: CancellationToken::new(),
+            queued: None,
+            send_cancel_token: CancellationToken::new(),
         };
-        duty.pause(now, interval);
-        duty
+        tasks.delay_next(now, interval);
+        tasks
     }
 
-    pub(in crate::driver) fn pause(&mut self, now: Time, interval: Duration) {
-        self.after = now + interval.mul_f64(self.jitter.random_range(1.0..2.0));
+    pub(in crate::driver) fn delay_next(&mut self, now: Time, interval: Duration) {
+        self.not_before = now + interval.mul_f64(self.jitter.random_range(1.0..2.0));
     }
 
     pub(in crate::driver) const fn is_storing(&self) -> bool {
-        self.taking || self.receiving.is_some()
+        self.is_taking || self.receiving.is_some()
     }
 
     pub(in crate::driver) const fn is_receiving(&self) -> bool {
@@ -116,29 +116,29 @@ impl SnapshotDuty {
         !self.waiters.is_empty()
     }
 
-    pub(in crate::driver) fn is_asked_for(&self) -> bool {
-        self.is_snapshot_requested() || self.checkpoint.is_some()
+    pub(in crate::driver) fn has_requests(&self) -> bool {
+        self.is_snapshot_requested() || self.checkpoint_reply.is_some()
     }
 
     /// Drops all requests and cancels all transfers.
-    pub(in crate::driver) fn give_up(&mut self) {
+    pub(in crate::driver) fn cancel_all(&mut self) {
         self.waiters.clear();
-        self.checkpoint = None;
-        self.next = None;
+        self.checkpoint_reply = None;
+        self.queued = None;
         if let Some(receiving) = &self.receiving {
-            receiving.given_up.cancel();
+            receiving.cancel_token.cancel();
         }
         self.stop_sending();
     }
 
     /// Cancels transfers to followers, after leadership was lost or a restore replaced the state.
     pub(in crate::driver) fn stop_sending(&mut self) {
-        std::mem::take(&mut self.sending).cancel();
+        std::mem::take(&mut self.send_cancel_token).cancel();
     }
 
     /// Fails the waiting requests, because the state machine is stalled.
-    pub(in crate::driver) fn state_machine_hangs(&mut self) {
-        if !self.taking {
+    pub(in crate::driver) fn fail_stalled_requests(&mut self) {
+        if !self.is_taking {
             for waiter in self.waiters.drain(..) {
                 let _ = waiter.reply.send(Err(SnapshotError::StateMachineBusy));
             }
@@ -146,7 +146,7 @@ impl SnapshotDuty {
     }
 
     /// Fails the waiting requests, because another snapshot replaced the state.
-    pub(in crate::driver) fn overtaken(&mut self) {
+    pub(in crate::driver) fn fail_superseded_requests(&mut self) {
         for waiter in self.waiters.drain(..) {
             let _ = waiter.reply.send(Err(SnapshotError::NothingNew));
         }
@@ -167,7 +167,7 @@ impl Schedule {
 }
 
 /// An external snapshot that is being stored.
-pub(in crate::driver) struct Storing {
+pub(in crate::driver) struct PendingRestore {
     /// The request that waits for the restore to finish.
     pub(in crate::driver) request: RequestId,
     pub(in crate::driver) last: EntryId,
@@ -176,9 +176,9 @@ pub(in crate::driver) struct Storing {
     pub(in crate::driver) decided: Arc<AtomicBool>,
 }
 
-impl Storing {
+impl PendingRestore {
     /// Cancels storing, so that the snapshot never becomes durable. Returns false if it is too late.
-    pub(in crate::driver) fn give_up(&self) -> bool {
+    pub(in crate::driver) fn cancel(&self) -> bool {
         !self.decided.swap(true, Ordering::AcqRel)
     }
 }
