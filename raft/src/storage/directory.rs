@@ -74,8 +74,8 @@ impl DataDirectory {
             }
             other => other.map_err(|error| StorageError::io("list", path.display(), error))?,
         };
-        let known = names.iter().any(|name| name == "identity");
-        if !known && let Some(name) = names.iter().find(|name| !IGNORED.contains(&name.as_str())) {
+        let has_identity = names.iter().any(|name| name == "identity");
+        if !has_identity && let Some(name) = names.iter().find(|name| !IGNORED.contains(&name.as_str())) {
             return Err(StorageError::Foreign {
                 path: path.display().to_string(),
                 detail: format!("it has no identity file but holds {name:?}"),
@@ -98,7 +98,7 @@ impl DataDirectory {
             .fs
             .sync_dir(&directory.path)
             .map_err(|error| StorageError::io("sync", directory.path.display(), error))?;
-        if !known {
+        if !has_identity {
             sync_parents(directory.fs.as_ref(), &directory.path)
                 .map_err(|error| StorageError::io("sync", directory.path.display(), error))?;
             directory.save(directory.identity.clone())?;
@@ -160,7 +160,7 @@ impl DataDirectory {
         let path = self.path.join("log");
         let log = FileLog::new(Arc::clone(&self.fs), &path, options);
         if !self.identity.log {
-            self.make_child(&path)?;
+            self.create_subdirectory(&path)?;
             log.initialise()?;
             self.save(Identity { log: true, ..self.identity.clone() })?;
         }
@@ -173,8 +173,8 @@ impl DataDirectory {
     /// Any I/O error.
     pub fn snapshots(&self, retain: usize) -> Result<FileSnapshots, StorageError> {
         let path = self.path.join("snapshots");
-        self.make_child(&path)?;
-        Ok(FileSnapshots::open_on(Arc::clone(&self.fs), path, retain)?.holding(Arc::clone(&self.lock)))
+        self.create_subdirectory(&path)?;
+        Ok(FileSnapshots::open_on(Arc::clone(&self.fs), path, retain)?.with_lock(Arc::clone(&self.lock)))
     }
 
     /// Returns a checker for the files of the log and the snapshots.
@@ -188,7 +188,7 @@ impl DataDirectory {
     ///
     /// The server then starts a new [incarnation](raft_types::Incarnation), and does not vote until a leader admits it.
     /// So take the snapshot after a leader has confirmed its quorum. The directory is never empty, so the server cannot
-    /// bootstrap. After a crash, it holds sound data or reports damage again.
+    /// bootstrap. After a crash, it holds intact data or reports damage again.
     ///
     /// # Errors
     /// Any I/O error, or the state does not have the size in `meta`. A retry with another suffix is safe.
@@ -208,7 +208,7 @@ impl DataDirectory {
         let new = names.map(|name| self.path.join(format!("{name}.new")));
         for path in &new {
             ignore_missing(self.fs.remove_dir_all(path))?;
-            self.make_child(path)?;
+            self.create_subdirectory(path)?;
         }
         let mut sink =
             FileSnapshots::open_on(Arc::clone(&self.fs), &new[0], 0)?.with_clock(|| 0).create(meta)?;
@@ -228,7 +228,7 @@ impl DataDirectory {
         Ok(())
     }
 
-    fn make_child(&self, path: &Path) -> Result<(), StorageError> {
+    fn create_subdirectory(&self, path: &Path) -> Result<(), StorageError> {
         self.fs
             .create_dir_all(path)
             .and_then(|()| self.fs.sync_dir(&self.path))
@@ -250,7 +250,7 @@ impl DataDirectory {
 /// process may have created any of them. An ancestor that is unreadable, or on a read-only file system
 /// without sync support, must have existed before and is skipped.
 pub(super) fn sync_parents(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
-    let was_there = |error: &io::Error| {
+    let is_preexisting = |error: &io::Error| {
         matches!(
             error.kind(),
             io::ErrorKind::PermissionDenied
@@ -261,7 +261,7 @@ pub(super) fn sync_parents(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
     };
     for parent in path.ancestors().filter_map(Path::parent) {
         match fs.sync_dir(parent) {
-            Err(error) if was_there(&error) => {}
+            Err(error) if is_preexisting(&error) => {}
             synced => synced?,
         }
     }
@@ -296,32 +296,35 @@ mod tests {
     use super::super::{LogStore as _, MemoryFileSystem};
     use super::*;
 
-    fn kind(result: Result<DataDirectory, StorageError>) -> StorageError {
-        result.expect_err("must be refused")
+    fn open_error(result: Result<DataDirectory, StorageError>) -> StorageError {
+        result.expect_err("opening should fail")
     }
 
     #[test]
-    fn a_second_open_finds_the_directory_locked() {
-        let temporary = tempfile::tempdir().expect("a directory");
+    fn second_open_fails_while_locked() {
+        let temporary = tempfile::tempdir().expect("create temp dir");
         let path = temporary.path().join("deep").join("data");
-        let mut first = DataDirectory::open(&path).expect("new");
-        assert!(matches!(kind(DataDirectory::open(&path)), StorageError::Locked { .. }));
-        let log = first.log(LogOptions::default()).expect("a log");
+        let mut first = DataDirectory::open(&path).expect("open new directory");
+        assert!(matches!(open_error(DataDirectory::open(&path)), StorageError::Locked { .. }));
+        let log = first.log(LogOptions::default()).expect("open log");
         drop(first);
-        assert!(matches!(kind(DataDirectory::open(&path)), StorageError::Locked { .. }), "the log is in use");
+        assert!(
+            matches!(open_error(DataDirectory::open(&path)), StorageError::Locked { .. }),
+            "the open log should keep the lock"
+        );
         drop(log);
-        DataDirectory::open(&path).expect("free again");
+        DataDirectory::open(&path).expect("the lock should be released");
     }
 
     #[cfg(unix)]
     #[test]
-    fn only_the_owner_may_read() {
+    fn permissions_are_owner_only() {
         use std::os::unix::fs::PermissionsExt as _;
-        let temporary = tempfile::tempdir().expect("a directory");
+        let temporary = tempfile::tempdir().expect("create temp dir");
         let path = temporary.path().join("data");
-        let mut directory = DataDirectory::open(&path).expect("new");
-        directory.log(LogOptions::default()).expect("a log");
-        let mode = |p: PathBuf| std::fs::metadata(p).expect("there").permissions().mode() & 0o777;
+        let mut directory = DataDirectory::open(&path).expect("open new directory");
+        directory.log(LogOptions::default()).expect("open log");
+        let mode = |p: PathBuf| std::fs::metadata(p).expect("read metadata").permissions().mode() & 0o777;
         assert_eq!(mode(path.clone()), 0o700);
         assert_eq!(mode(path.join("log")), 0o700);
         assert_eq!(mode(path.join("identity")), 0o600);
@@ -329,57 +332,59 @@ mod tests {
     }
 
     #[test]
-    fn foreign_and_newer_directories_are_refused_untouched() {
-        let temporary = tempfile::tempdir().expect("a directory");
+    fn foreign_and_newer_directories_are_rejected_unchanged() {
+        let temporary = tempfile::tempdir().expect("create temp dir");
         let path = temporary.path();
-        std::fs::write(path.join("notes.txt"), "mine").expect("written");
-        assert!(matches!(kind(DataDirectory::open(path)), StorageError::Foreign { .. }));
-        assert_eq!(std::fs::read_dir(path).expect("there").count(), 1, "nothing was added");
+        std::fs::write(path.join("notes.txt"), "mine").expect("write foreign file");
+        assert!(matches!(open_error(DataDirectory::open(path)), StorageError::Foreign { .. }));
+        assert_eq!(std::fs::read_dir(path).expect("list directory").count(), 1, "no file should be added");
 
-        std::fs::remove_file(path.join("notes.txt")).expect("removed");
-        drop(DataDirectory::open(path).expect("empty now"));
-        let identity = std::fs::read_to_string(path.join("identity")).expect("made");
-        std::fs::write(path.join("identity"), identity.replace("\"format\":1", "\"format\":2")).expect("ok");
-        let error = kind(DataDirectory::open(path)).to_string();
+        std::fs::remove_file(path.join("notes.txt")).expect("remove foreign file");
+        drop(DataDirectory::open(path).expect("open empty directory"));
+        let identity = std::fs::read_to_string(path.join("identity")).expect("read identity");
+        std::fs::write(path.join("identity"), identity.replace("\"format\":1", "\"format\":2"))
+            .expect("write identity");
+        let error = open_error(DataDirectory::open(path)).to_string();
         assert!(error.contains("format 2"), "{error}");
-        std::fs::write(path.join("identity"), "{}").expect("ok");
-        assert!(matches!(kind(DataDirectory::open(path)), StorageError::Foreign { .. }));
+        std::fs::write(path.join("identity"), "{}").expect("write identity");
+        assert!(matches!(open_error(DataDirectory::open(path)), StorageError::Foreign { .. }));
     }
 
     #[test]
-    fn the_first_server_id_stays() {
+    fn first_server_id_is_permanent() {
         let fs = MemoryFileSystem::new();
-        let open = || DataDirectory::open_on(Arc::new(fs.clone()), "data").expect("ours");
+        let open = || DataDirectory::open_on(Arc::new(fs.clone()), "data").expect("open directory");
         let mut directory = open();
         assert_eq!(directory.server_id(), None);
-        directory.bind_id(&"a\n\"<".into()).expect("the first");
+        directory.bind_id(&"a\n\"<".into()).expect("bind first id");
         drop(directory);
         let mut directory = open();
-        directory.bind_id(&"a\n\"<".into()).expect("the same");
-        let error = directory.bind_id(&"b".into()).expect_err("another").to_string();
+        directory.bind_id(&"a\n\"<".into()).expect("bind same id");
+        let error = directory.bind_id(&"b".into()).expect_err("another id should be rejected").to_string();
         assert!(error.contains("belongs to server"), "{error}");
         assert_eq!(directory.server_id(), Some("a\n\"<".into()));
     }
 
     #[test]
-    fn the_owner_is_told_while_the_directory_is_in_use() {
-        let temporary = tempfile::tempdir().expect("a directory");
+    fn owner_is_readable_while_locked() {
+        let temporary = tempfile::tempdir().expect("create temp dir");
         let path = temporary.path().join("data");
-        assert_eq!(DataDirectory::owner(&path).expect("nothing there"), None);
+        assert_eq!(DataDirectory::owner(&path).expect("read owner of missing directory"), None);
         assert!(!path.exists());
-        let mut directory = DataDirectory::open(&path).expect("new");
-        assert_eq!(DataDirectory::owner(&path).expect("ours"), None);
-        directory.bind_id(&"n1".into()).expect("the first");
-        assert_eq!(DataDirectory::owner(&path).expect("ours"), Some("n1".into()));
+        let mut directory = DataDirectory::open(&path).expect("open new directory");
+        assert_eq!(DataDirectory::owner(&path).expect("read owner"), None);
+        directory.bind_id(&"n1".into()).expect("bind first id");
+        assert_eq!(DataDirectory::owner(&path).expect("read owner"), Some("n1".into()));
     }
 
     #[test]
-    fn a_log_that_vanished_is_damage() {
+    fn missing_log_is_reported_as_corrupt() {
         let fs = MemoryFileSystem::new();
-        let open = || DataDirectory::open_on(Arc::new(fs.clone()), "data").expect("ours");
-        open().log(LogOptions::default()).expect("made").recover().expect("empty");
-        fs.remove_file(Path::new("data/log/00000000000000000001.log")).expect("removed");
-        let error = open().log(LogOptions::default()).expect("opened").recover().expect_err("gone");
+        let open = || DataDirectory::open_on(Arc::new(fs.clone()), "data").expect("open directory");
+        open().log(LogOptions::default()).expect("create log").recover().expect("recover empty log");
+        fs.remove_file(Path::new("data/log/00000000000000000001.log")).expect("remove segment");
+        let error =
+            open().log(LogOptions::default()).expect("open log").recover().expect_err("recovery should fail");
         assert!(matches!(error, StorageError::Corrupt { .. }), "{error}");
     }
 }

@@ -137,22 +137,22 @@ pub(super) fn read_file(fs: &dyn FileSystem, path: &Path) -> io::Result<Vec<u8>>
 }
 
 /// Called with the size of each chunk that was read. It may sleep, or fail to end the reading.
-pub(super) type Pace<'a> = &'a mut dyn FnMut(usize) -> io::Result<()>;
+pub(super) type Throttle<'a> = &'a mut dyn FnMut(usize) -> io::Result<()>;
 
-/// Passes a file to `take` in chunks.
+/// Passes a file to `consume` in chunks.
 pub(super) fn read_chunks(
     fs: &dyn FileSystem,
     path: &Path,
-    pace: Pace<'_>,
-    mut take: impl FnMut(&[u8]),
+    throttle: Throttle<'_>,
+    mut consume: impl FnMut(&[u8]),
 ) -> io::Result<()> {
     let (mut reader, mut buffer) = (fs.reader(path)?, vec![0; 256 << 10]);
     loop {
         match reader.read(&mut buffer) {
             Ok(0) => return Ok(()),
             Ok(count) => {
-                take(&buffer[..count]);
-                pace(count)?;
+                consume(&buffer[..count]);
+                throttle(count)?;
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error),
@@ -165,12 +165,12 @@ pub(super) fn read_chunks(
 /// # Errors
 /// Any I/O error; the file has either the old or the new content.
 pub(super) fn replace_file(fs: &dyn FileSystem, path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let beside = path.with_extension("tmp");
-    let mut file = fs.create(&beside)?;
+    let temporary = path.with_extension("tmp");
+    let mut file = fs.create(&temporary)?;
     file.write_at(0, bytes)?;
     file.sync_data()?;
     drop(file);
-    fs.rename(&beside, path)?;
+    fs.rename(&temporary, path)?;
     match path.parent() {
         Some(directory) => fs.sync_dir(directory),
         None => Ok(()),
@@ -258,8 +258,8 @@ impl FileSystem for StdFileSystem {
         if !cfg!(unix) {
             return Ok(());
         }
-        let here = path.as_os_str().is_empty();
-        fs::File::open(if here { Path::new(".") } else { path })?.sync_all()
+        let is_current_dir = path.as_os_str().is_empty();
+        fs::File::open(if is_current_dir { Path::new(".") } else { path })?.sync_all()
     }
 
     // For wrappers that forward the earlier name.

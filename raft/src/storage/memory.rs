@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use raft_types::{EntryId, LogIndex};
 
-use super::shape::Shape;
+use super::validation::LogState;
 use super::{LogStore, RETAINED_MIN, Recovered, SnapshotSink, SnapshotStore, StorageError};
 use crate::core::entries::Entries;
 use crate::core::{SnapshotMeta, Write};
@@ -19,7 +19,7 @@ pub struct MemoryLog {
 
 #[derive(Clone, Debug, Default)]
 struct Content {
-    shape: Shape,
+    log_state: LogState,
     entries: Entries,
 }
 
@@ -55,8 +55,11 @@ impl Content {
 
     /// Validates and applies one write.
     fn apply(&mut self, write: Write) -> Result<(), StorageError> {
-        let shape =
-            self.shape.clone().after(&write).map_err(|detail| misfit("the log in memory", &detail))?;
+        let log_state = self
+            .log_state
+            .clone()
+            .after(&write)
+            .map_err(|detail| invalid_write("the log in memory", &detail))?;
         if write.reset_to.is_some() {
             self.entries.clear();
         }
@@ -64,8 +67,8 @@ impl Content {
             self.entries.truncate(self.count_before(from));
         }
         self.entries.take(write.entries);
-        self.entries.drop_first(self.count_before(shape.base.index.next()));
-        self.shape = shape;
+        self.entries.drop_first(self.count_before(log_state.base.index.next()));
+        self.log_state = log_state;
         Ok(())
     }
 }
@@ -73,7 +76,7 @@ impl Content {
 impl LogStore for MemoryLog {
     fn recover(&mut self) -> Result<Recovered, StorageError> {
         let content = self.content();
-        let Shape { hard_state, base, commit, .. } = content.shape.clone();
+        let LogState { hard_state, base, commit, .. } = content.log_state.clone();
         Ok(Recovered { hard_state, base, entries: content.entries.copy(0..content.entries.len()), commit })
     }
 
@@ -92,17 +95,17 @@ impl LogStore for MemoryLog {
 }
 
 /// The error for an invalid write, which is a bug in the caller. That write changed nothing.
-pub(super) fn misfit(path: impl std::fmt::Display, detail: &str) -> StorageError {
+pub(super) fn invalid_write(path: impl std::fmt::Display, detail: &str) -> StorageError {
     StorageError::io("append to", path, io::Error::new(io::ErrorKind::InvalidInput, detail))
 }
 
 /// Metadata, state, and insertion sequence number.
-type Stored = (SnapshotMeta, Bytes, u64);
+type StoredSnapshot = (SnapshotMeta, Bytes, u64);
 
 /// Snapshots in memory. Clones share them.
 #[derive(Clone, Debug)]
 pub struct MemorySnapshots {
-    shared: Arc<Mutex<Vec<Stored>>>,
+    shared: Arc<Mutex<Vec<StoredSnapshot>>>,
     /// The snapshot that was last marked as applied.
     applied: Arc<Mutex<Option<EntryId>>>,
     retain: usize,
@@ -119,7 +122,7 @@ impl MemorySnapshots {
         self.applied.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn list(&self) -> MutexGuard<'_, Vec<Stored>> {
+    fn list(&self) -> MutexGuard<'_, Vec<StoredSnapshot>> {
         self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -191,13 +194,13 @@ impl SnapshotSink for MemorySink {
         let mut list = store.list();
         // Insert before snapshots at the same entry, so that the most recently stored one wins.
         let at = list.partition_point(|(other, ..)| other.last > meta.last);
-        let before = list.iter().map(|(.., number)| *number).max().unwrap_or_default();
-        list.insert(at, (meta.clone(), state.into(), before + 1));
+        let last_sequence = list.iter().map(|(.., sequence)| *sequence).max().unwrap_or_default();
+        list.insert(at, (meta.clone(), state.into(), last_sequence + 1));
         // Like `FileSnapshots`, always keep the two most recently stored snapshots.
-        let mut place = 0;
-        list.retain(|(.., number)| {
-            place += 1;
-            place <= store.retain || *number >= before
+        let mut position = 0;
+        list.retain(|(.., sequence)| {
+            position += 1;
+            position <= store.retain || *sequence >= last_sequence
         });
         Ok(meta)
     }

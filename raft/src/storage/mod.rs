@@ -10,8 +10,8 @@ mod fs;
 mod lazy;
 mod memory;
 mod scrub;
-mod shape;
 mod snapshot_file;
+mod validation;
 mod wal;
 
 use std::fmt;
@@ -142,10 +142,10 @@ fn newest_snapshot(
     term_at: impl Fn(LogIndex) -> Option<Term>,
 ) -> Result<Option<SnapshotMeta>, StorageError> {
     // Terms never decrease along a log, and installing the snapshot would have dropped such an entry.
-    let refutes =
+    let conflicts =
         |snapshot: EntryId| term_at(snapshot.index.min(last)).is_some_and(|term| term > snapshot.term);
     remove_newest_while(snapshots, |snapshot| {
-        let is_stale = refutes(snapshot);
+        let is_stale = conflicts(snapshot);
         if is_stale {
             tracing::warn!(last = %snapshot, "removing a stale snapshot that conflicts with the log");
         }
@@ -153,15 +153,15 @@ fn newest_snapshot(
     })
 }
 
-/// Removes snapshots, newest first, and returns the first that is not `doomed`.
+/// Removes snapshots, newest first, and returns the first for which `should_remove` is false.
 pub(crate) fn remove_newest_while(
     snapshots: &dyn SnapshotStore,
-    doomed: impl Fn(EntryId) -> bool,
+    should_remove: impl Fn(EntryId) -> bool,
 ) -> Result<Option<SnapshotMeta>, StorageError> {
     let mut removed = None;
     loop {
         let last = match snapshots.latest()? {
-            Some(meta) if doomed(meta.last) => meta.last,
+            Some(meta) if should_remove(meta.last) => meta.last,
             kept => return Ok(kept),
         };
         if removed.replace(last) == Some(last) {

@@ -65,19 +65,21 @@ impl Scrubber {
 
     /// Reads a file and verifies its checksums. A file that the server has deleted meanwhile passes.
     ///
-    /// `pace` gets the size of each chunk that was read. It may sleep, or fail to end the check.
+    /// `throttle` gets the size of each chunk that was read. It may sleep, or fail to end the check.
     ///
     /// # Errors
     /// [`StorageError::is_damage`] tells damage from other errors.
     pub fn check(
         &self,
         file: &StoredFile,
-        mut pace: impl FnMut(usize) -> io::Result<()>,
+        mut throttle: impl FnMut(usize) -> io::Result<()>,
     ) -> Result<(), StorageError> {
         let checked = match file.kind {
-            StoredKind::Snapshot => snapshot_file::check_folder(&*self.fs, &file.path, &mut pace),
+            StoredKind::Snapshot => snapshot_file::check_directory(&*self.fs, &file.path, &mut throttle),
             StoredKind::Checkpoint => checkpoint::load(&*self.fs, &file.path).map(drop),
-            kind => wal::check_segment(&*self.fs, &file.path, kind == StoredKind::ActiveSegment, &mut pace),
+            kind => {
+                wal::check_segment(&*self.fs, &file.path, kind == StoredKind::ActiveSegment, &mut throttle)
+            }
         };
         match checked {
             Err(_) if !self.files()?.iter().any(|listed| listed.path == file.path) => Ok(()),

@@ -30,7 +30,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use crc64fast::Digest;
 use raft_types::EntryId;
 
-pub(super) use self::check::check_folder;
+pub(super) use self::check::check_directory;
 use self::meta::StoredMeta;
 use super::directory::sync_parents;
 use super::fs::{File, FileSystem, LockGuard, StdFileSystem};
@@ -40,7 +40,7 @@ use crate::core::SnapshotMeta;
 const BUFFER: usize = 256 << 10;
 /// Bytes of state written between syncs. A concurrent commit waits for at most this much data. Without these
 /// syncs it would wait for the whole state, because file systems also flush other files' dirty data.
-const PIECE: u64 = 1 << 20;
+const SYNC_BYTES: u64 = 1 << 20;
 /// The default checkpoint interval. Syncing this much takes about as long as a few commits.
 const CHECKPOINT: u64 = 16 << 20;
 /// Created and removed at startup to check write access. If the process is killed in between, the next start
@@ -73,7 +73,7 @@ fn wall_clock() -> u64 {
 }
 
 /// A snapshot as found on disk.
-struct Stored {
+struct StoredSnapshot {
     name: String,
     meta: StoredMeta,
 }
@@ -117,13 +117,13 @@ impl FileSnapshots {
         if names.is_empty() {
             sync_parents(&*store.fs, &store.directory).map_err(|error| store.failed("sync", error))?;
         }
-        for name in names.iter().filter(|name| name.ends_with(".tmp") && !incoming::is_part(name)) {
+        for name in names.iter().filter(|name| name.ends_with(".tmp") && !incoming::is_partial(name)) {
             let path = store.directory.join(name);
             let is_file = name.starts_with(checkpoint::NAME);
             let removed = if is_file { store.fs.remove_file(&path) } else { store.fs.remove_dir_all(&path) };
             removed.map_err(|error| StorageError::io("remove", path.display(), error))?;
         }
-        store.sift_parts(&names)?;
+        store.remove_stale_partials(&names)?;
         // Detect an unwritable directory now, not when the log needs compacting. A full disk is tolerated
         // because space may be freed.
         let probe = store.directory.join(PROBE);
@@ -154,7 +154,7 @@ impl FileSnapshots {
         self
     }
 
-    pub(super) fn holding(mut self, lock: Arc<dyn LockGuard>) -> Self {
+    pub(super) fn with_lock(mut self, lock: Arc<dyn LockGuard>) -> Self {
         self._lock = Some(lock);
         self
     }
@@ -168,14 +168,14 @@ impl FileSnapshots {
     }
 
     /// All readable snapshots, newest first: by term, then index, then name.
-    fn stored(&self) -> Result<Vec<Stored>, StorageError> {
+    fn stored(&self) -> Result<Vec<StoredSnapshot>, StorageError> {
         let mut stored = Vec::new();
         for name in self.names()? {
             if name.ends_with(".tmp") || name == checkpoint::NAME || self.is_damaged(&name) {
                 continue;
             }
             match check::read_meta(&*self.fs, &self.directory.join(&name)) {
-                Ok(meta) => stored.push(Stored { name, meta }),
+                Ok(meta) => stored.push(StoredSnapshot { name, meta }),
                 Err(error) => tracing::warn!(snapshot = name, %error, "skipping an unreadable snapshot"),
             }
         }
@@ -183,7 +183,7 @@ impl FileSnapshots {
         Ok(stored)
     }
 
-    fn folder_of(&self, last: EntryId) -> Result<PathBuf, StorageError> {
+    fn directory_of(&self, last: EntryId) -> Result<PathBuf, StorageError> {
         let found = self.stored()?.into_iter().find(|stored| stored.meta.meta.last == last);
         Ok(self.directory.join(found.ok_or(StorageError::NoSnapshot { last })?.name))
     }
@@ -230,14 +230,14 @@ impl FileSnapshots {
         })
     }
 
-    fn take_away(&self, name: &str) -> io::Result<()> {
+    fn remove_snapshot(&self, name: &str) -> io::Result<()> {
         // Rename first, so that a partly removed directory is not taken for a snapshot and is cleaned up at
         // the next start.
-        let doomed = self.directory.join(format!("{name}.tmp"));
-        self.fs.rename(&self.directory.join(name), &doomed)?;
+        let temporary = self.directory.join(format!("{name}.tmp"));
+        self.fs.rename(&self.directory.join(name), &temporary)?;
         self.order().retain(|stored| stored != name);
         self.fs.sync_dir(&self.directory)?;
-        self.fs.remove_dir_all(&doomed)
+        self.fs.remove_dir_all(&temporary)
     }
 
     fn order(&self) -> MutexGuard<'_, Vec<String>> {
@@ -252,10 +252,10 @@ impl FileSnapshots {
         let needed: Vec<String> = self.order().iter().rev().take(2).cloned().collect();
         let stored = self.stored()?;
         if let Some(newest) = stored.first() {
-            self.drop_older_part(newest.meta.meta.last)?;
+            self.remove_older_partials(newest.meta.meta.last)?;
         }
         for old in stored.iter().skip(self.retain).filter(|old| !needed.contains(&old.name)) {
-            if let Err(error) = self.take_away(&old.name) {
+            if let Err(error) = self.remove_snapshot(&old.name) {
                 tracing::warn!(snapshot = old.name, %error, "could not remove an old snapshot");
             }
         }
@@ -294,8 +294,8 @@ impl SnapshotStore for FileSnapshots {
         meta: &SnapshotMeta,
         checksum: u64,
     ) -> Result<(Box<dyn SnapshotSink>, u64), StorageError> {
-        let (sink, held) = self.receive(meta, checksum)?;
-        Ok((Box::new(sink), held))
+        let (sink, offset) = self.receive(meta, checksum)?;
+        Ok((Box::new(sink), offset))
     }
 
     fn checksum(&self, last: EntryId) -> Result<Option<u64>, StorageError> {
@@ -311,7 +311,7 @@ impl SnapshotStore for FileSnapshots {
     /// next older one.
     fn open(&self, last: EntryId) -> Result<(SnapshotMeta, Box<dyn Read + Send>), StorageError> {
         let found = self.stored()?.into_iter().find(|stored| stored.meta.meta.last == last);
-        let Stored { name, meta } = found.ok_or(StorageError::NoSnapshot { last })?;
+        let StoredSnapshot { name, meta } = found.ok_or(StorageError::NoSnapshot { last })?;
         let path = self.directory.join(&name).join("state.bin");
         check::verify_state(&*self.fs, &path, meta.crc.unwrap_or(0), &mut |_| Ok(())).inspect_err(
             |error| {
@@ -326,16 +326,16 @@ impl SnapshotStore for FileSnapshots {
     }
 
     fn mark_applied(&self, last: EntryId) -> Result<(), StorageError> {
-        let folder = self.folder_of(last)?;
-        let marked = self.fs.create(&folder.join(APPLIED)).and_then(|_| self.fs.sync_dir(&folder));
-        marked.map_err(|error| StorageError::io("write to", folder.display(), error))
+        let directory = self.directory_of(last)?;
+        let marked = self.fs.create(&directory.join(APPLIED)).and_then(|_| self.fs.sync_dir(&directory));
+        marked.map_err(|error| StorageError::io("write to", directory.display(), error))
     }
 
     fn clear_applied(&self) -> Result<(), StorageError> {
         for name in self.names()? {
-            let folder = self.directory.join(name);
-            let mark = folder.join(APPLIED);
-            match self.fs.remove_file(&mark).and_then(|()| self.fs.sync_dir(&folder)) {
+            let directory = self.directory.join(name);
+            let mark = directory.join(APPLIED);
+            match self.fs.remove_file(&mark).and_then(|()| self.fs.sync_dir(&directory)) {
                 Err(error)
                     if !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) =>
                 {
@@ -348,12 +348,12 @@ impl SnapshotStore for FileSnapshots {
     }
 
     fn is_applied(&self, last: EntryId) -> bool {
-        self.folder_of(last).is_ok_and(|folder| self.fs.file_len(&folder.join(APPLIED)).is_ok())
+        self.directory_of(last).is_ok_and(|directory| self.fs.file_len(&directory.join(APPLIED)).is_ok())
     }
 
     fn store_checkpoint(&self, meta: &SnapshotMeta) -> Result<bool, StorageError> {
         checkpoint::store(&*self.fs, &self.directory.join(checkpoint::NAME), meta)?;
-        self.drop_older_part(meta.last).map(|()| true)
+        self.remove_older_partials(meta.last).map(|()| true)
     }
 
     fn load_checkpoint(&self) -> Result<Option<SnapshotMeta>, StorageError> {
@@ -363,7 +363,7 @@ impl SnapshotStore for FileSnapshots {
     fn remove(&self, last: EntryId) -> Result<(), StorageError> {
         for stored in self.stored()?.iter().filter(|stored| stored.meta.meta.last == last) {
             let path = self.directory.join(&stored.name);
-            self.take_away(&stored.name)
+            self.remove_snapshot(&stored.name)
                 .map_err(|error| StorageError::io("remove", path.display(), error))?;
         }
         // Sync even if nothing was found: an earlier failed write may have removed the snapshot without
@@ -405,7 +405,7 @@ impl FileSink {
         self.state_file.write_at(self.written, bytes)?;
         self.crc.write(bytes);
         self.written += bytes.len() as u64;
-        if self.written - self.synced >= PIECE {
+        if self.written - self.synced >= SYNC_BYTES {
             self.state_file.sync_data()?;
             self.synced = self.written;
         }

@@ -38,8 +38,8 @@ use std::sync::Arc;
 use raft_types::{EntryId, LogIndex};
 
 use super::fs::{File, FileSystem, LockGuard};
-use super::memory::misfit;
-use super::shape::Shape;
+use super::memory::invalid_write;
+use super::validation::LogState;
 use super::{LazyLog, LogStore, Recovered, StorageError, is_full};
 use crate::core::Write;
 pub(super) use check::{check_segment, existing_segments};
@@ -67,7 +67,7 @@ impl Default for LogOptions {
 }
 
 /// The batch buffer is freed if it grows beyond this size.
-const BUFFER_KEPT: usize = 4 << 20;
+const BUFFER_RETAINED_MAX: usize = 4 << 20;
 /// A frame above this size accepts no more writes. Frames are limited to 4 GiB, and one call may exceed that.
 const FRAME_BYTES: usize = 16 << 20;
 
@@ -116,12 +116,12 @@ struct Active {
     /// All bytes before this offset are durable.
     synced: u64,
     /// The preallocated length of the file. Bytes between `offset` and here are zeros.
-    filled: u64,
+    preallocated: u64,
     /// The number of write calls to this segment.
     writes: u32,
     /// The next segment may already be renamed into place, so this one accepts no more frames.
     closed: bool,
-    shape: Shape,
+    log_state: LogState,
     segments: Segments,
 }
 
@@ -210,7 +210,7 @@ impl FileLog {
     /// Any I/O error.
     pub(super) fn initialise(&self) -> Result<(), StorageError> {
         if recovery::sequences(self.fs.as_ref(), &self.directory)?.is_empty() {
-            self.start_segment(1, &Shape::default(), 1, None)?;
+            self.start_segment(1, &LogState::default(), 1, None)?;
         }
         Ok(())
     }
@@ -224,28 +224,28 @@ impl FileLog {
     fn start_segment(
         &self,
         sequence: u64,
-        shape: &Shape,
+        log_state: &LogState,
         first_segment: u64,
         spare: Option<Box<dyn File>>,
     ) -> Result<(Box<dyn File>, u64), StorageError> {
         let path = self.segment_path(sequence);
-        let bytes = first_frame(&path, sequence, shape, first_segment)?;
-        let make = || -> io::Result<Box<dyn File>> {
-            let (beside, mut file) = match spare {
+        let bytes = first_frame(&path, sequence, log_state, first_segment)?;
+        let create = || -> io::Result<Box<dyn File>> {
+            let (temporary, mut file) = match spare {
                 Some(file) => (Spare::path(&self.directory), file),
                 None => {
-                    let beside = path.with_extension("tmp");
-                    let file = self.fs.create(&beside)?;
-                    (beside, file)
+                    let temporary = path.with_extension("tmp");
+                    let file = self.fs.create(&temporary)?;
+                    (temporary, file)
                 }
             };
             file.write_at(0, &bytes)?;
             file.sync_data()?;
-            self.fs.rename(&beside, &path)?;
+            self.fs.rename(&temporary, &path)?;
             self.fs.sync_dir(&self.directory)?;
             Ok(file)
         };
-        let file = make().map_err(|error| StorageError::io("start", path.display(), error))?;
+        let file = create().map_err(|error| StorageError::io("start", path.display(), error))?;
         Ok((file, bytes.len() as u64))
     }
 
@@ -261,12 +261,12 @@ impl FileLog {
             return Err(error);
         }
         self.unsealed = false;
-        let shape = active.shape.clone();
+        let log_state = active.log_state.clone();
         self.segments_before.list.clone_from(&active.segments.list);
         let needed = self.encode(&mut active, writes)?;
         if let Err(error) = active.append(&self.buffer) {
             if error.is_full() {
-                active.shape = shape;
+                active.log_state = log_state;
                 std::mem::swap(&mut active.segments, &mut self.segments_before);
                 self.active = Some(active);
                 // Free the preallocated space for the retry.
@@ -290,7 +290,7 @@ impl FileLog {
     /// partial sync marker or go into a partly created segment.
     fn seal_for_next(&mut self, mut active: Active) {
         match self.seal(&mut active) {
-            Ok(()) => self.prepare(&active),
+            Ok(()) => self.preallocate(&active),
             Err(error) => {
                 self.unsealed = error.is_full();
                 self.poisoned = !self.unsealed;
@@ -301,9 +301,9 @@ impl FileLog {
 
     /// Starts preallocating the next segment once writes are frequent enough. Starting halfway through a
     /// preallocated segment leaves enough time.
-    fn prepare(&mut self, active: &Active) {
-        let many = active.writes >= self.options.spare_after_writes;
-        if many && self.spare.is_none() && active.offset >= active.filled / 2 {
+    fn preallocate(&mut self, active: &Active) {
+        let is_frequent = active.writes >= self.options.spare_after_writes;
+        if is_frequent && self.spare.is_none() && active.offset >= active.preallocated / 2 {
             self.spare = Some(Spare::begin(&self.fs, &self.directory, self.options.segment_bytes));
         }
     }
@@ -311,27 +311,27 @@ impl FileLog {
     /// Records that the last write is durable, so that recovery does not mistake corruption in it for a torn
     /// write. Appends a sync marker or, if the segment is full, starts the next segment.
     fn seal(&mut self, active: &mut Active) -> Result<(), StorageError> {
-        let spare = if active.offset >= active.filled { self.take_spare(active) } else { None };
+        let spare = if active.offset >= active.preallocated { self.take_spare(active) } else { None };
         active.closed |= spare.is_some() || active.offset >= self.options.segment_bytes;
         if !active.closed {
-            return self.mark(active);
+            return self.append_sync_marker(active);
         }
-        let filled = if spare.is_some() { self.options.segment_bytes } else { 0 };
+        let preallocated = if spare.is_some() { self.options.segment_bytes } else { 0 };
         let mut segments = active.segments.clone();
         let sequence = segments.current() + 1;
         segments.push(sequence);
-        let first = segments.first_needed(active.shape.base);
-        let (file, offset) = self.start_segment(sequence, &active.shape, first, spare)?;
+        let first = segments.first_needed(active.log_state.base);
+        let (file, offset) = self.start_segment(sequence, &active.log_state, first, spare)?;
         (active.file, active.segments) = (file, segments);
         active.path = self.segment_path(sequence);
         (active.offset, active.synced) = (offset, offset);
-        (active.filled, active.writes, active.closed) = (filled, 0, false);
+        (active.preallocated, active.writes, active.closed) = (preallocated, 0, false);
         Ok(())
     }
 
     /// Appends a sync marker: an empty frame that records that all earlier frames are durable. The marker
     /// becomes durable with the next sync; until then it survives in the page cache unless power fails.
-    fn mark(&mut self, active: &mut Active) -> Result<(), StorageError> {
+    fn append_sync_marker(&mut self, active: &mut Active) -> Result<(), StorageError> {
         self.buffer.clear();
         frame::begin(&mut self.buffer);
         active.finish_frame(&mut self.buffer, 0)?;
@@ -360,7 +360,7 @@ impl FileLog {
     fn encode(&mut self, active: &mut Active, writes: &[Write]) -> Result<u64, StorageError> {
         let mut needed = 0;
         let buffer = &mut self.buffer;
-        if buffer.capacity() > BUFFER_KEPT {
+        if buffer.capacity() > BUFFER_RETAINED_MAX {
             *buffer = Vec::new();
         }
         buffer.clear();
@@ -384,9 +384,9 @@ impl Active {
     /// neither resets nor compacts the log.
     fn put(&mut self, buffer: &mut Vec<u8>, write: &Write) -> Result<u64, StorageError> {
         let mut needed = 0;
-        self.shape = std::mem::take(&mut self.shape)
+        self.log_state = std::mem::take(&mut self.log_state)
             .after(write)
-            .map_err(|detail| misfit(self.path.display(), &detail))?;
+            .map_err(|detail| invalid_write(self.path.display(), &detail))?;
         if let Some(hard_state) = &write.hard_state {
             record::put_hard_state(buffer, hard_state);
         }
@@ -406,7 +406,7 @@ impl Active {
             self.segments.appended(entry.id.index);
         }
         if let Some(through) = write.compact_through {
-            let first = self.segments.first_needed(self.shape.base);
+            let first = self.segments.first_needed(self.log_state.base);
             record::put_compact(buffer, through, first);
             needed = needed.max(first);
         }
@@ -423,9 +423,9 @@ impl Active {
             if is_full(&error) {
                 // Sync the truncation: the segment may be closed without another sync, and its zeros must not
                 // reappear after a crash.
-                let cut = self.file.set_len(self.offset).and_then(|()| self.file.sync_data());
-                cut.map_err(|error| failed(io::Error::other(error)))?;
-                self.filled = 0;
+                let truncated = self.file.set_len(self.offset).and_then(|()| self.file.sync_data());
+                truncated.map_err(|error| failed(io::Error::other(error)))?;
+                self.preallocated = 0;
             }
             return Err(failed(error));
         }
@@ -437,7 +437,7 @@ impl Active {
     fn finish_frame(&self, buffer: &mut Vec<u8>, start: usize) -> Result<(), StorageError> {
         let offset = self.offset + start as u64;
         frame::finish(buffer, start, self.segments.current(), offset, self.synced)
-            .map_err(|detail| misfit(self.path.display(), &detail))
+            .map_err(|detail| invalid_write(self.path.display(), &detail))
     }
 }
 
@@ -445,18 +445,21 @@ impl Active {
 fn first_frame(
     path: &Path,
     sequence: u64,
-    shape: &Shape,
+    log_state: &LogState,
     first_segment: u64,
 ) -> Result<Vec<u8>, StorageError> {
     let mut bytes = Vec::with_capacity(256);
     frame::put_preamble(&mut bytes);
     let start = bytes.len();
     frame::begin(&mut bytes);
-    record::put_start(&mut bytes, record::Start { base: shape.base, last: shape.last, first_segment });
-    record::put_hard_state(&mut bytes, &shape.hard_state);
-    record::put_commit(&mut bytes, shape.commit);
+    record::put_start(
+        &mut bytes,
+        record::Start { base: log_state.base, last: log_state.last, first_segment },
+    );
+    record::put_hard_state(&mut bytes, &log_state.hard_state);
+    record::put_commit(&mut bytes, log_state.commit);
     frame::finish(&mut bytes, start, sequence, start as u64, 0)
-        .map_err(|detail| misfit(path.display(), &detail))?;
+        .map_err(|detail| invalid_write(path.display(), &detail))?;
     Ok(bytes)
 }
 
@@ -479,7 +482,7 @@ impl LogStore for FileLog {
 
     fn recover_lazily(&mut self, bytes: usize) -> Result<LazyLog, StorageError> {
         self.spare = None;
-        let recovery::Found { recovered, active, unmarked } = recovery::run(self, bytes)?;
+        let recovery::Recovery { recovered, active, unmarked } = recovery::run(self, bytes)?;
         (self.poisoned, self.unsealed) = (false, false);
         // Recovery has succeeded even if sealing fails.
         if unmarked {

@@ -214,8 +214,8 @@ impl MemoryFileSystem {
     /// If the file or offset does not exist.
     pub fn flip(&self, path: &Path, offset: u64, mask: u8) {
         let mut disk = self.disk();
-        let inode = disk.inode_at(path).expect("a file to flip a bit in");
-        let at = usize::try_from(offset).expect("an offset in memory");
+        let inode = disk.inode_at(path).expect("the file should exist");
+        let at = usize::try_from(offset).expect("the offset fits in usize");
         inode.content[at] ^= mask;
         if let Some(byte) = inode.durable.get_mut(at) {
             *byte ^= mask;
@@ -240,7 +240,7 @@ fn stopped() -> io::Error {
 }
 
 fn overwrite(target: &mut Vec<u8>, offset: u64, bytes: &[u8]) {
-    let start = usize::try_from(offset).expect("an offset in memory");
+    let start = usize::try_from(offset).expect("the offset fits in usize");
     let end = start + bytes.len();
     if target.len() < end {
         target.resize(end, 0);
@@ -259,43 +259,46 @@ impl Inode {
     }
 
     fn crash(&mut self, kept: Kept) {
-        let mut left = kept.units;
+        let mut remaining = kept.units;
         let mut hole = kept.hole;
         for change in std::mem::take(&mut self.pending) {
             let units = change.units();
-            let whole = left >= units;
+            let is_complete = remaining >= units;
             match change {
-                Change::SetLen(length) if whole => self.durable.resize(length as usize, 0),
+                Change::SetLen(length) if is_complete => self.durable.resize(length as usize, 0),
                 Change::SetLen(_) => {}
                 Change::Write { offset, mut bytes } => {
                     let sector_end = |from: u64| ((from / SECTOR + 1) * SECTOR - offset) as usize;
-                    if !whole {
-                        let end =
-                            if kept.torn == Torn::Cut { left as usize } else { sector_end(offset + left) };
+                    if !is_complete {
+                        let end = if kept.torn == Torn::Cut {
+                            remaining as usize
+                        } else {
+                            sector_end(offset + remaining)
+                        };
                         bytes.truncate(end);
-                        self.spoil(offset, &mut bytes, left as usize, |byte| match kept.torn {
+                        self.tear(offset, &mut bytes, remaining as usize, |byte| match kept.torn {
                             Torn::Garbage => !byte,
                             Torn::Cut | Torn::Zeros => 0,
                         });
                     }
                     if std::mem::take(&mut hole) {
                         let tail = bytes.split_off(bytes.len().min(sector_end(offset)));
-                        self.spoil(offset, &mut bytes, 0, |_| 0);
+                        self.tear(offset, &mut bytes, 0, |_| 0);
                         bytes.extend(tail);
                     }
                     overwrite(&mut self.durable, offset, &bytes);
                 }
             }
-            if !whole {
+            if !is_complete {
                 break;
             }
-            left -= units;
+            remaining -= units;
         }
         self.content.clone_from(&self.durable);
     }
 
     /// Simulates a torn write from `from` on: keeps existing durable bytes and maps the others through `new`.
-    fn spoil(&self, offset: u64, bytes: &mut [u8], from: usize, new: impl Fn(u8) -> u8) {
+    fn tear(&self, offset: u64, bytes: &mut [u8], from: usize, new: impl Fn(u8) -> u8) {
         for (at, byte) in bytes.iter_mut().enumerate().skip(from) {
             *byte = self.durable.get(offset as usize + at).copied().unwrap_or_else(|| new(*byte));
         }
@@ -349,9 +352,9 @@ impl Disk {
         }
     }
 
-    fn change_name(&mut self, path: &Path, node: Option<Node>, gone: Option<&Path>) {
-        let (gone, order) = (gone.map(Path::to_owned), self.name_changes);
-        let change = NameChange { path: path.to_owned(), node, gone, order };
+    fn change_name(&mut self, path: &Path, node: Option<Node>, renamed_from: Option<&Path>) {
+        let (renamed_from, order) = (renamed_from.map(Path::to_owned), self.name_changes);
+        let change = NameChange { path: path.to_owned(), node, renamed_from, order };
         self.name_changes += 1;
         apply_name(&mut self.names, &change);
         self.pending_names.push(change);
@@ -365,11 +368,11 @@ impl Disk {
         if offset > length {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "write past the end of the file"));
         }
-        let room = self.capacity.map_or(u64::MAX, |c| c.saturating_sub(used) + (length - offset));
-        let fits = bytes.len().min(usize::try_from(room).unwrap_or(usize::MAX));
-        overwrite(&mut inode.content, offset, &bytes[..fits]);
-        inode.pending.push(Change::Write { offset, bytes: bytes[..fits].to_vec() });
-        if fits < bytes.len() {
+        let available = self.capacity.map_or(u64::MAX, |c| c.saturating_sub(used) + (length - offset));
+        let written = bytes.len().min(usize::try_from(available).unwrap_or(usize::MAX));
+        overwrite(&mut inode.content, offset, &bytes[..written]);
+        inode.pending.push(Change::Write { offset, bytes: bytes[..written].to_vec() });
+        if written < bytes.len() {
             return Err(io::Error::new(io::ErrorKind::StorageFull, "the simulated disk is full"));
         }
         Ok(())
@@ -407,7 +410,7 @@ impl Disk {
         self.pending_names = waiting;
         for change in &done {
             apply_name(&mut self.durable_names, change);
-            self.pending_names.retain(|other| !other.is_void_after(change));
+            self.pending_names.retain(|other| !other.is_obsolete_after(change));
             self.pending_names.iter_mut().for_each(|other| other.move_with(change));
         }
         self.free_unnamed();
@@ -579,12 +582,12 @@ impl FileSystem for MemoryFileSystem {
         self.disk().sync_dir(path)
     }
 
-    /// Runs the work inline, to stay deterministic.
     // For wrappers that forward the earlier name.
     fn run_beside(&self, work: Box<dyn FnOnce() + Send>) {
         self.spawn_background(work);
     }
 
+    /// Runs the work inline, to stay deterministic.
     fn spawn_background(&self, work: Box<dyn FnOnce() + Send>) {
         work();
     }
@@ -663,42 +666,42 @@ mod tests {
 
     fn with_file() -> (MemoryFileSystem, Box<dyn File>) {
         let fs = MemoryFileSystem::new();
-        fs.create_dir(Path::new("d")).expect("new");
-        let file = fs.create(Path::new("d/f")).expect("new");
+        fs.create_dir(Path::new("d")).expect("create directory");
+        let file = fs.create(Path::new("d/f")).expect("create file");
         fs.crash(&mut KEEP.clone());
         drop(file);
-        let file = fs.open(Path::new("d/f")).expect("kept");
+        let file = fs.open(Path::new("d/f")).expect("the file should survive the crash");
         (fs, file)
     }
 
     #[test]
     fn only_synced_bytes_survive() {
         let (fs, mut file) = with_file();
-        file.write_at(0, b"durable").expect("ok");
-        file.sync_data().expect("ok");
-        file.write_at(7, b" or not").expect("ok");
-        file.set_len(3).expect("ok");
-        assert_eq!(fs.content(Path::new("d/f")).expect("there"), b"dur");
+        file.write_at(0, b"durable").unwrap();
+        file.sync_data().unwrap();
+        file.write_at(7, b" or not").unwrap();
+        file.set_len(3).unwrap();
+        assert_eq!(fs.content(Path::new("d/f")).unwrap(), b"dur");
         fs.crash(&mut LOSE.clone());
-        assert_eq!(fs.content(Path::new("d/f")).expect("there"), b"durable");
-        file.write_at(0, b"x").expect_err("the handle died with the machine");
+        assert_eq!(fs.content(Path::new("d/f")).unwrap(), b"durable");
+        file.write_at(0, b"x").expect_err("a crash should invalidate the handle");
     }
 
     #[test]
-    fn names_need_their_own_sync() {
+    fn directory_entries_need_a_directory_sync() {
         let (fs, _) = with_file();
-        fs.create(Path::new("d/g")).expect("ok").sync_data().expect("ok");
-        fs.rename(Path::new("d/f"), Path::new("d/h")).expect("ok");
+        fs.create(Path::new("d/g")).unwrap().sync_data().unwrap();
+        fs.rename(Path::new("d/f"), Path::new("d/h")).unwrap();
         fs.crash(&mut LOSE.clone());
-        assert_eq!(fs.list(Path::new("d")).expect("there"), ["f"]);
-        fs.rename(Path::new("d/f"), Path::new("d/h")).expect("ok");
-        fs.sync_dir(Path::new("d")).expect("ok");
+        assert_eq!(fs.list(Path::new("d")).unwrap(), ["f"]);
+        fs.rename(Path::new("d/f"), Path::new("d/h")).unwrap();
+        fs.sync_dir(Path::new("d")).unwrap();
         fs.crash(&mut LOSE.clone());
-        assert_eq!(fs.list(Path::new("d")).expect("there"), ["h"]);
+        assert_eq!(fs.list(Path::new("d")).unwrap(), ["h"]);
     }
 
     #[test]
-    fn what_stood_in_a_removed_directory_does_not_trouble_a_new_one_of_the_name() {
+    fn removed_directory_does_not_affect_recreated_one() {
         let fs = MemoryFileSystem::new();
         let (outer, inner) = (Path::new("outer"), Path::new("outer/inner"));
         fs.create_dir_all(outer).unwrap();
@@ -722,59 +725,59 @@ mod tests {
     }
 
     #[test]
-    fn removed_files_are_freed_once_no_crash_can_bring_them_back() {
+    fn removed_files_are_freed_once_removal_is_durable() {
         let (fs, _) = with_file();
-        fs.sync_dir(Path::new("d")).expect("ok");
-        fs.remove_file(Path::new("d/f")).expect("ok");
+        fs.sync_dir(Path::new("d")).unwrap();
+        fs.remove_file(Path::new("d/f")).unwrap();
         assert_eq!(fs.disk().inodes.len(), 1);
-        fs.sync_dir(Path::new("d")).expect("ok");
+        fs.sync_dir(Path::new("d")).unwrap();
         assert_eq!(fs.disk().inodes.len(), 0);
     }
 
     #[test]
-    fn the_torn_sector_is_as_chosen() {
+    fn torn_sector_matches_crash_choice() {
         for (torn, expected) in [
             (Torn::Cut, vec![7; 3]),
             (Torn::Zeros, vec![7, 7, 7, 0, 0]),
             (Torn::Garbage, vec![7, 7, 7, 248, 248]),
         ] {
             let (fs, mut file) = with_file();
-            file.write_at(0, &[7; 5]).expect("ok");
+            file.write_at(0, &[7; 5]).unwrap();
             fs.crash(&mut Always { kept: Kept { units: 3, torn, hole: false }, names: false });
-            assert_eq!(fs.content(Path::new("d/f")).expect("there"), expected);
+            assert_eq!(fs.content(Path::new("d/f")).unwrap(), expected);
         }
         let (fs, mut file) = with_file();
-        file.write_at(0, &[7; 600]).expect("ok");
+        file.write_at(0, &[7; 600]).unwrap();
         fs.crash(&mut Always { kept: Kept { hole: true, ..Kept::ALL }, names: false });
-        let content = fs.content(Path::new("d/f")).expect("there");
+        let content = fs.content(Path::new("d/f")).unwrap();
         assert_eq!((content[511], content[512], content.len()), (0, 7, 600));
     }
 
     #[test]
-    fn lost_pages_read_back_and_never_reach_the_disk() {
+    fn lost_pages_are_readable_but_never_durable() {
         let (fs, mut file) = with_file();
-        file.write_at(0, b"ab").expect("ok");
+        file.write_at(0, b"ab").unwrap();
         fs.fail_syncs(1, LostPages::Lost);
-        file.sync_data().expect_err("told to");
-        file.write_at(2, b"cd").expect("ok");
-        file.sync_data().expect("says that all is well");
-        assert_eq!(fs.content(Path::new("d/f")).expect("there"), b"abcd");
+        file.sync_data().expect_err("the injected fault should fail the sync");
+        file.write_at(2, b"cd").unwrap();
+        file.sync_data().expect("the next sync should succeed");
+        assert_eq!(fs.content(Path::new("d/f")).unwrap(), b"abcd");
         fs.crash(&mut LOSE.clone());
-        assert_eq!(fs.content(Path::new("d/f")).expect("there"), b"\0\0cd");
+        assert_eq!(fs.content(Path::new("d/f")).unwrap(), b"\0\0cd");
     }
 
     #[test]
-    fn locks_end_with_their_guard_or_the_machine() {
+    fn locks_are_released_on_drop_or_kill() {
         let (fs, _) = with_file();
         let path = Path::new("d/lock");
-        let guard = fs.try_lock(path).expect("ok").expect("free");
-        assert!(fs.try_lock(path).expect("ok").is_none());
+        let guard = fs.try_lock(path).unwrap().expect("the lock should be free");
+        assert!(fs.try_lock(path).unwrap().is_none());
         drop(guard);
-        let guard = fs.try_lock(path).expect("ok").expect("free again");
+        let guard = fs.try_lock(path).unwrap().expect("dropping the guard should release the lock");
         fs.kill();
-        let other = fs.try_lock(path).expect("ok").expect("the holder died");
+        let other = fs.try_lock(path).unwrap().expect("a kill should release the lock");
         drop(guard);
-        assert!(fs.try_lock(path).expect("ok").is_none(), "a dead guard frees nothing");
+        assert!(fs.try_lock(path).unwrap().is_none(), "a stale guard must not release the new lock");
         drop(other);
     }
 }

@@ -50,9 +50,9 @@ impl Faults {
         Self::default()
     }
 
-    /// Makes one operation of this kind fail, after letting `spared` of them succeed.
-    pub fn fail(&self, operation: Operation, spared: u64) {
-        self.plan().next.push((operation, spared));
+    /// Makes one operation of this kind fail, after letting `skip` of them succeed.
+    pub fn fail(&self, operation: Operation, skip: u64) {
+        self.plan().next.push((operation, skip));
     }
 
     /// How many operations failed so far.
@@ -128,8 +128,8 @@ impl<S: SnapshotStore> SnapshotStore for Faulty<S> {
         checksum: u64,
     ) -> Result<(Box<dyn SnapshotSink>, u64), StorageError> {
         self.faults.check_stored(Operation::CreateSnapshot)?;
-        let (sink, held) = self.store.resume(meta, checksum)?;
-        Ok((Box::new(FaultySink { sink, faults: self.faults.clone() }), held))
+        let (sink, offset) = self.store.resume(meta, checksum)?;
+        Ok((Box::new(FaultySink { sink, faults: self.faults.clone() }), offset))
     }
 
     fn store_checkpoint(&self, meta: &SnapshotMeta) -> Result<bool, StorageError> {

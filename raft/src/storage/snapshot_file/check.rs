@@ -6,7 +6,7 @@ use std::path::Path;
 use crc64fast::Digest;
 
 use super::super::StorageError;
-use super::super::fs::{FileSystem, Pace, read_chunks, read_file};
+use super::super::fs::{FileSystem, Throttle, read_chunks, read_file};
 use super::meta::StoredMeta;
 
 /// The size limit for meta.json, far above any real configuration.
@@ -17,28 +17,28 @@ pub(super) fn checksum_line(meta: &[u8]) -> String {
     format!("{:08x}\n", crc32fast::hash(meta))
 }
 
-pub(super) fn write_meta_checksum(fs: &dyn FileSystem, folder: &Path, meta: &[u8]) -> io::Result<()> {
-    let mut file = fs.create(&folder.join(META_CHECKSUM))?;
+pub(super) fn write_meta_checksum(fs: &dyn FileSystem, directory: &Path, meta: &[u8]) -> io::Result<()> {
+    let mut file = fs.create(&directory.join(META_CHECKSUM))?;
     file.write_at(0, checksum_line(meta).as_bytes())?;
     file.sync_data()
 }
 
-pub(super) fn read_meta(fs: &dyn FileSystem, folder: &Path) -> io::Result<StoredMeta> {
+pub(super) fn read_meta(fs: &dyn FileSystem, directory: &Path) -> io::Result<StoredMeta> {
     let invalid = |detail: String| io::Error::new(io::ErrorKind::InvalidData, detail);
-    let file = folder.join("meta.json");
+    let file = directory.join("meta.json");
     if fs.file_len(&file)? > META_BYTES_MAX {
         return Err(invalid("meta.json is too large".to_owned()));
     }
     let text = read_file(fs, &file)?;
     let meta = StoredMeta::decode(&text).map_err(invalid)?;
-    match read_file(fs, &folder.join(META_CHECKSUM)) {
+    match read_file(fs, &directory.join(META_CHECKSUM)) {
         Ok(line) if line != checksum_line(&text).as_bytes() => {
             return Err(invalid(format!("meta.json does not match {META_CHECKSUM}")));
         }
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    let length = fs.file_len(&folder.join("state.bin"))?;
+    let length = fs.file_len(&directory.join("state.bin"))?;
     if length != meta.meta.size {
         return Err(invalid(format!("state.bin has {length} bytes instead of {}", meta.meta.size)));
     }
@@ -50,10 +50,10 @@ pub(super) fn verify_state(
     fs: &dyn FileSystem,
     path: &Path,
     expected: u64,
-    pace: Pace<'_>,
+    throttle: Throttle<'_>,
 ) -> Result<(), StorageError> {
     let mut crc = Digest::new();
-    read_chunks(fs, path, pace, |chunk| crc.write(chunk))
+    read_chunks(fs, path, throttle, |chunk| crc.write(chunk))
         .map_err(|error| StorageError::io("read", path.display(), error))?;
     let found = crc.sum64();
     if found == expected {
@@ -67,16 +67,18 @@ pub(super) fn verify_state(
 }
 
 /// Checks the metadata and the state.
-pub(in crate::storage) fn check_folder(
+pub(in crate::storage) fn check_directory(
     fs: &dyn FileSystem,
-    folder: &Path,
-    pace: Pace<'_>,
+    directory: &Path,
+    throttle: Throttle<'_>,
 ) -> Result<(), StorageError> {
-    let meta = read_meta(fs, folder).map_err(|error| match error.kind() {
-        io::ErrorKind::InvalidData | io::ErrorKind::NotFound => {
-            StorageError::Corrupt { path: folder.display().to_string(), offset: 0, detail: error.to_string() }
-        }
-        _ => StorageError::io("read", folder.display(), error),
+    let meta = read_meta(fs, directory).map_err(|error| match error.kind() {
+        io::ErrorKind::InvalidData | io::ErrorKind::NotFound => StorageError::Corrupt {
+            path: directory.display().to_string(),
+            offset: 0,
+            detail: error.to_string(),
+        },
+        _ => StorageError::io("read", directory.display(), error),
     })?;
-    verify_state(fs, &folder.join("state.bin"), meta.crc.unwrap_or(0), pace)
+    verify_state(fs, &directory.join("state.bin"), meta.crc.unwrap_or(0), throttle)
 }

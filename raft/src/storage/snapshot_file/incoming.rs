@@ -26,11 +26,11 @@ use crate::storage::fs::{read_file, replace_file};
 use crate::storage::{SnapshotSink, StorageError};
 
 const SUFFIX: &str = ".part.tmp";
-const HELD: &str = "held";
+const PROGRESS_FILE: &str = "held";
 /// The size limit for the `held` file, which contains two numbers.
-const HELD_BYTES_MAX: u64 = 64;
+const PROGRESS_BYTES_MAX: u64 = 64;
 
-pub(super) fn is_part(name: &str) -> bool {
+pub(super) fn is_partial(name: &str) -> bool {
     name.ends_with(SUFFIX)
 }
 
@@ -45,15 +45,15 @@ fn last_of(name: &str) -> Option<EntryId> {
 
 /// A guard that allows only one transfer at a time.
 #[derive(Debug)]
-struct Turn(Arc<AtomicBool>);
+struct TransferGuard(Arc<AtomicBool>);
 
-impl Turn {
-    fn take(taken: &Arc<AtomicBool>) -> Option<Self> {
-        (!taken.swap(true, Ordering::SeqCst)).then(|| Self(Arc::clone(taken)))
+impl TransferGuard {
+    fn try_acquire(is_receiving: &Arc<AtomicBool>) -> Option<Self> {
+        (!is_receiving.swap(true, Ordering::SeqCst)).then(|| Self(Arc::clone(is_receiving)))
     }
 }
 
-impl Drop for Turn {
+impl Drop for TransferGuard {
     fn drop(&mut self) {
         self.0.store(false, Ordering::SeqCst);
     }
@@ -66,38 +66,38 @@ impl FileSnapshots {
         meta: &SnapshotMeta,
         checksum: u64,
     ) -> Result<(IncomingSink, u64), StorageError> {
-        let turn = Turn::take(&self.receiving).ok_or_else(|| {
+        let guard = TransferGuard::try_acquire(&self.receiving).ok_or_else(|| {
             StorageError::io("receive", "a snapshot", io::Error::other("another one is being received"))
         })?;
         let EntryId { term, index } = meta.last;
-        let part = format!("{term}-{index}-{}-{checksum:016x}{SUFFIX}", meta.size);
+        let partial = format!("{term}-{index}-{}-{checksum:016x}{SUFFIX}", meta.size);
         let names = self.names()?;
-        for other in names.iter().filter(|name| is_part(name) && **name != part) {
+        for other in names.iter().filter(|name| is_partial(name) && **name != partial) {
             discard(self.fs.as_ref(), &self.directory.join(other));
         }
-        let path = self.directory.join(&part);
-        let (written, crc) = self.held(&path, meta.size).unwrap_or_default();
+        let path = self.directory.join(&partial);
+        let (written, crc) = self.verified_progress(&path, meta.size).unwrap_or_default();
         let open = || {
             if written == 0 {
-                if names.contains(&part) {
+                if names.contains(&partial) {
                     self.fs.remove_dir_all(&path)?;
                 }
                 self.fs.create_dir(&path)?;
             }
-            self.sink(meta, part.clone(), &path, (written, crc))
+            self.sink(meta, partial.clone(), &path, (written, crc))
         };
         let file = open().map_err(|error| {
             discard(self.fs.as_ref(), &path);
             StorageError::io("create", path.display(), error)
         })?;
-        Ok((IncomingSink { file: Some(file), path, checksum, durable: written, _turn: turn }, written))
+        Ok((IncomingSink { file: Some(file), path, checksum, durable: written, _guard: guard }, written))
     }
 
     /// The length and checksum of the partial state, if it is intact.
-    fn held(&self, part: &Path, size: u64) -> Option<(u64, Digest)> {
-        let (bytes, expected) = self.read_held(part).filter(|(bytes, _)| *bytes <= size)?;
+    fn verified_progress(&self, partial: &Path, size: u64) -> Option<(u64, Digest)> {
+        let (bytes, expected) = self.read_progress(partial).filter(|(bytes, _)| *bytes <= size)?;
         let checked = || -> io::Result<Digest> {
-            let mut state = self.fs.reader(&part.join("state.bin"))?.take(bytes);
+            let mut state = self.fs.reader(&partial.join("state.bin"))?.take(bytes);
             let (mut crc, mut read) = (Digest::new(), 0);
             let mut buffer = vec![0; BUFFER];
             while read < bytes {
@@ -119,15 +119,15 @@ impl FileSnapshots {
         match checked() {
             Ok(crc) => Some((bytes, crc)),
             Err(error) => {
-                tracing::warn!(path = %part.display(), %error, "discarding an unusable partial snapshot");
+                tracing::warn!(path = %partial.display(), %error, "discarding an unusable partial snapshot");
                 None
             }
         }
     }
 
-    fn read_held(&self, part: &Path) -> Option<(u64, u64)> {
-        let path = part.join(HELD);
-        if self.fs.file_len(&path).ok()? > HELD_BYTES_MAX {
+    fn read_progress(&self, partial: &Path) -> Option<(u64, u64)> {
+        let path = partial.join(PROGRESS_FILE);
+        if self.fs.file_len(&path).ok()? > PROGRESS_BYTES_MAX {
             return None;
         }
         let text = String::from_utf8(read_file(self.fs.as_ref(), &path).ok()?).ok()?;
@@ -136,16 +136,16 @@ impl FileSnapshots {
     }
 
     /// Removes partial snapshots at startup, except a single one whose transfer can be resumed.
-    pub(super) fn sift_parts(&self, names: &[String]) -> Result<(), StorageError> {
-        let parts: Vec<&String> = names.iter().filter(|name| is_part(name)).collect();
-        if parts.is_empty() {
+    pub(super) fn remove_stale_partials(&self, names: &[String]) -> Result<(), StorageError> {
+        let partials: Vec<&String> = names.iter().filter(|name| is_partial(name)).collect();
+        if partials.is_empty() {
             return Ok(());
         }
         let newest = self.stored()?.first().map(|stored| stored.meta.meta.last);
-        for name in &parts {
+        for name in &partials {
             let path = self.directory.join(name);
             let newer = last_of(name).is_some_and(|last| Some(last) > newest);
-            if parts.len() > 1 || !newer || self.read_held(&path).is_none() {
+            if partials.len() > 1 || !newer || self.read_progress(&path).is_none() {
                 let removed = self.fs.remove_dir_all(&path);
                 removed.map_err(|error| StorageError::io("remove", path.display(), error))?;
             }
@@ -154,16 +154,16 @@ impl FileSnapshots {
     }
 
     /// Removes partial snapshots superseded by the snapshot at `newest`, unless a transfer is in progress.
-    pub(super) fn drop_older_part(&self, newest: EntryId) -> Result<(), StorageError> {
-        let Some(_turn) = Turn::take(&self.receiving) else { return Ok(()) };
-        let older = |name: &&String| is_part(name) && last_of(name).is_none_or(|last| last <= newest);
+    pub(super) fn remove_older_partials(&self, newest: EntryId) -> Result<(), StorageError> {
+        let Some(_guard) = TransferGuard::try_acquire(&self.receiving) else { return Ok(()) };
+        let older = |name: &&String| is_partial(name) && last_of(name).is_none_or(|last| last <= newest);
         for name in self.names()?.iter().filter(older) {
             discard(self.fs.as_ref(), &self.directory.join(name));
         }
         Ok(())
     }
 
-    fn free_name(&self, last: EntryId) -> String {
+    fn unused_name(&self, last: EntryId) -> String {
         let mut milliseconds = (self.milliseconds)();
         loop {
             let name = format!("{}-{}-{milliseconds}", last.term, last.index);
@@ -183,7 +183,7 @@ pub(super) struct IncomingSink {
     checksum: u64,
     /// Bytes of state that would survive a crash.
     durable: u64,
-    _turn: Turn,
+    _guard: TransferGuard,
 }
 
 /// Syncs the received data and records its length and checksum in `held`.
@@ -192,9 +192,9 @@ fn checkpoint(file: &mut FileSink, path: &Path, durable: &mut u64) -> io::Result
     // After a failed sync, a later successful one proves nothing.
     let failed = std::mem::replace(&mut file.failed, true);
     file.state_file.sync_data()?;
-    let held = format!("{} {:016x}\n", file.written, file.crc.sum64());
+    let progress = format!("{} {:016x}\n", file.written, file.crc.sum64());
     let fs = file.store.fs.as_ref();
-    replace_file(fs, &path.join(HELD), held.as_bytes())?;
+    replace_file(fs, &path.join(PROGRESS_FILE), progress.as_bytes())?;
     if *durable == 0 {
         fs.sync_dir(&file.store.directory)?;
     }
@@ -230,9 +230,9 @@ impl SnapshotSink for IncomingSink {
             return Err(failed(io::Error::new(io::ErrorKind::InvalidData, detail)));
         }
         if self.durable > 0 {
-            file.store.fs.remove_file(&self.path.join(HELD)).map_err(failed)?;
+            file.store.fs.remove_file(&self.path.join(PROGRESS_FILE)).map_err(failed)?;
         }
-        file.name = file.store.free_name(file.meta.last);
+        file.name = file.store.unused_name(file.meta.last);
         Box::new(file).finish()
     }
 }

@@ -8,7 +8,7 @@ use raft_types::{Configuration, EntryId, Incarnation, LogIndex, Server, Suffrage
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use super::super::shape::NUMBER_LIMIT;
+use super::super::validation::NUMBER_LIMIT;
 use crate::core::SnapshotMeta;
 
 /// The contents of meta.json.
@@ -21,14 +21,14 @@ pub(super) struct StoredMeta {
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct WrittenMeta<'a> {
+struct MetaJson<'a> {
     version: u8,
     #[serde(rename = "ID")]
     id: &'a str,
     index: u64,
     term: u64,
     peers: String,
-    configuration: WrittenConfiguration<'a>,
+    configuration: ConfigurationJson<'a>,
     configuration_index: u64,
     size: u64,
     #[serde(rename = "CRC")]
@@ -37,11 +37,11 @@ struct WrittenMeta<'a> {
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct WrittenConfiguration<'a> {
-    servers: Vec<WrittenServer<'a>>,
+struct ConfigurationJson<'a> {
+    servers: Vec<ServerJson<'a>>,
     /// An extension to hashicorp/raft, present only in a joint configuration.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    outgoing: Vec<WrittenServer<'a>>,
+    outgoing: Vec<ServerJson<'a>>,
     /// An extension to hashicorp/raft, present only after a forced recovery.
     #[serde(skip_serializing_if = "Option::is_none")]
     epoch: Option<u64>,
@@ -49,7 +49,7 @@ struct WrittenConfiguration<'a> {
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct WrittenServer<'a> {
+struct ServerJson<'a> {
     suffrage: u8,
     #[serde(rename = "ID")]
     id: &'a str,
@@ -59,7 +59,7 @@ struct WrittenServer<'a> {
     incarnation: Option<u64>,
 }
 
-fn unless_zero(number: u64) -> Option<u64> {
+fn non_zero(number: u64) -> Option<u64> {
     (number != 0).then_some(number)
 }
 
@@ -97,14 +97,14 @@ fn peers(configuration: &Configuration) -> Vec<u8> {
     out
 }
 
-fn written(servers: &[Server]) -> Vec<WrittenServer<'_>> {
+fn servers_json(servers: &[Server]) -> Vec<ServerJson<'_>> {
     let mut all = Vec::with_capacity(servers.len());
     for server in servers {
-        all.push(WrittenServer {
+        all.push(ServerJson {
             suffrage: u8::from(server.suffrage == Suffrage::Nonvoter),
             id: server.id.as_str(),
             address: server.address.as_str(),
-            incarnation: unless_zero(server.incarnation.0),
+            incarnation: non_zero(server.incarnation.0),
         });
     }
     all
@@ -114,23 +114,23 @@ impl StoredMeta {
     /// One line of JSON, escaped as Go's encoder does.
     pub(super) fn encode(&self, id: &str) -> io::Result<Vec<u8>> {
         let Self { meta, crc } = self;
-        let written = WrittenMeta {
+        let json = MetaJson {
             version: 1,
             id,
             index: meta.last.index.0,
             term: meta.last.term.0,
             peers: BASE64.encode(peers(&meta.configuration)),
-            configuration: WrittenConfiguration {
-                servers: written(meta.configuration.servers()),
-                outgoing: written(meta.configuration.outgoing()),
-                epoch: unless_zero(meta.configuration.raw_cluster_id()),
+            configuration: ConfigurationJson {
+                servers: servers_json(meta.configuration.servers()),
+                outgoing: servers_json(meta.configuration.outgoing()),
+                epoch: non_zero(meta.configuration.raw_cluster_id()),
             },
             configuration_index: meta.configuration_index.0,
             size: meta.size,
             crc: crc.map(|crc| BASE64.encode(crc.to_be_bytes())),
         };
         // These characters occur only inside JSON strings, so a global replacement is safe.
-        let text = serde_json::to_string(&written)?
+        let text = serde_json::to_string(&json)?
             .replace('<', "\\u003c")
             .replace('>', "\\u003e")
             .replace('&', "\\u0026")

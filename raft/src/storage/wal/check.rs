@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::super::StorageError;
-use super::super::fs::{FileSystem, Pace, read_chunks};
+use super::super::fs::{FileSystem, Throttle, read_chunks};
 use super::{frame, recovery, segment_path};
 
 /// The segments of a log, oldest first. There is at least one.
@@ -19,11 +19,11 @@ pub(in crate::storage) fn check_segment(
     fs: &dyn FileSystem,
     path: &Path,
     is_active: bool,
-    pace: Pace<'_>,
+    throttle: Throttle<'_>,
 ) -> Result<(), StorageError> {
     let mut check = || {
         let mut bytes = Vec::new();
-        read_chunks(fs, path, pace, |chunk| bytes.extend_from_slice(chunk))
+        read_chunks(fs, path, throttle, |chunk| bytes.extend_from_slice(chunk))
             .map_err(|error| StorageError::io("read", path.display(), error))?;
         check_frames(path, &bytes, is_active)
     };

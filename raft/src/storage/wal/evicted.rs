@@ -22,7 +22,7 @@ pub(super) type Position = (u64, u64);
 
 /// What recovery remembers of the entries that it drops.
 #[derive(Debug, Default)]
-pub(super) struct Outline {
+pub(super) struct EvictedSummary {
     /// The last entry of each term.
     terms: Vec<EntryId>,
     configurations: Vec<(LogIndex, Configuration)>,
@@ -32,7 +32,7 @@ pub(super) struct Outline {
     truncations: Vec<(LogIndex, Position)>,
 }
 
-impl Outline {
+impl EvictedSummary {
     pub(super) fn last(&self) -> Option<EntryId> {
         self.terms.last().copied()
     }
@@ -66,7 +66,7 @@ impl Outline {
 pub(crate) struct Evicted {
     pub(crate) base: EntryId,
     pub(crate) last: EntryId,
-    outline: Outline,
+    summary: EvictedSummary,
     /// The last entry that was read or skipped.
     cursor: LogIndex,
     fs: Arc<dyn FileSystem>,
@@ -82,19 +82,19 @@ impl Evicted {
         log: &FileLog,
         segments: &Segments,
         base: EntryId,
-        mut outline: Outline,
+        mut summary: EvictedSummary,
     ) -> Option<Self> {
-        let last = outline.last().filter(|last| last.index > base.index)?;
-        outline.configurations.retain(|(index, _)| *index > base.index);
+        let last = summary.last().filter(|last| last.index > base.index)?;
+        summary.configurations.retain(|(index, _)| *index > base.index);
         let (fs, directory, segments) = (Arc::clone(&log.fs), log.directory.clone(), segments.list.clone());
-        Some(Self { base, last, outline, cursor: base.index, fs, directory, segments, current: None })
+        Some(Self { base, last, summary, cursor: base.index, fs, directory, segments, current: None })
     }
 
     pub(crate) fn term_at(&self, index: LogIndex) -> Option<Term> {
         if index <= self.base.index {
             return (index == self.base.index).then_some(self.base.term);
         }
-        self.outline.terms.iter().find(|last| index <= last.index).map(|last| last.term)
+        self.summary.terms.iter().find(|last| index <= last.index).map(|last| last.term)
     }
 
     pub(crate) fn is_read(&self) -> bool {
@@ -105,17 +105,17 @@ impl Evicted {
     pub(crate) fn read(&mut self) -> Result<Vec<Entry>, StorageError> {
         let (mut entries, mut records, mut bytes) = (Vec::new(), Vec::new(), 0);
         while bytes < BATCH_BYTES && !self.is_read() {
-            let (sequence, mut segment) = match self.current.take().filter(|(_, segment)| !segment.is_over())
-            {
-                Some(current) => current,
-                None => self.open_next()?,
-            };
+            let (sequence, mut segment) =
+                match self.current.take().filter(|(_, segment)| !segment.is_at_end()) {
+                    Some(current) => current,
+                    None => self.open_next()?,
+                };
             segment.take_sealed(&mut records)?;
             for (offset, record) in records.drain(..) {
                 if let Record::Entry(entry) = record
                     && entry.id.index == self.cursor.next()
                     && !self.is_read()
-                    && self.outline.is_live(entry.id.index, (sequence, offset))
+                    && self.summary.is_live(entry.id.index, (sequence, offset))
                 {
                     (self.cursor, bytes) = (entry.id.index, bytes + entry.size());
                     entries.push(entry);
@@ -144,13 +144,13 @@ impl Evicted {
 #[cfg(feature = "tokio")]
 impl Evicted {
     pub(crate) fn configurations(&self) -> &[(LogIndex, Configuration)] {
-        &self.outline.configurations
+        &self.summary.configurations
     }
 
     /// Estimates the size of the entries after `index`. It is at least 1.
     pub(crate) fn bytes_after(&self, index: LogIndex) -> usize {
-        let each = self.outline.bytes as u64 / self.outline.count;
-        usize::try_from(each * self.last.index.ahead_of(index)).unwrap_or(usize::MAX).max(1)
+        let entry_size = self.summary.bytes as u64 / self.summary.count;
+        usize::try_from(entry_size * self.last.index.ahead_of(index)).unwrap_or(usize::MAX).max(1)
     }
 
     /// Makes the next read begin after `index`.

@@ -112,13 +112,13 @@ struct Header {
     body_crc: u32,
 }
 
-/// Parses the header at the start of `bytes`, if it is valid for offset `place` of this segment.
-fn header(bytes: &[u8], sequence: u64, place: u64) -> Option<Header> {
+/// Parses the header at the start of `bytes`, if it is valid at `offset` in this segment.
+fn header(bytes: &[u8], sequence: u64, offset: u64) -> Option<Header> {
     let header = bytes.get(..HEADER_LEN)?;
     let valid = header[..4] == *FRAME_MAGIC
         && crc32fast::hash(&header[8..]) == u32_at(header, 4)
         && u64_at(header, 8) == sequence
-        && u64_at(header, 16) == place;
+        && u64_at(header, 16) == offset;
     valid.then(|| Header {
         synced: u64_at(header, 24),
         length: u32_at(header, 32) as usize,
@@ -136,14 +136,14 @@ pub(super) struct Frame {
 }
 
 /// The declared length of the frame at the start of `bytes`, or the header length if the header is invalid.
-pub(super) fn length(bytes: &[u8], sequence: u64, place: u64) -> usize {
-    HEADER_LEN + header(bytes, sequence, place).map_or(0, |header| header.length.next_multiple_of(ALIGNMENT))
+pub(super) fn length(bytes: &[u8], sequence: u64, offset: u64) -> usize {
+    HEADER_LEN + header(bytes, sequence, offset).map_or(0, |header| header.length.next_multiple_of(ALIGNMENT))
 }
 
-/// Validates the frame at the start of `bytes`, which is at offset `place` of its segment. Lengths are
+/// Validates the frame at the start of `bytes`, which is at `offset` in its segment. Lengths are
 /// bounds-checked before use.
-pub(super) fn read(bytes: &[u8], sequence: u64, place: u64) -> Result<Frame, &'static str> {
-    let Some(header) = header(bytes, sequence, place) else { return Err("no valid frame header") };
+pub(super) fn read(bytes: &[u8], sequence: u64, offset: u64) -> Result<Frame, &'static str> {
+    let Some(header) = header(bytes, sequence, offset) else { return Err("no valid frame header") };
     let length = HEADER_LEN + header.length.next_multiple_of(ALIGNMENT);
     if length > bytes.len() {
         return Err("the frame is longer than the rest of the file");
@@ -158,14 +158,14 @@ pub(super) fn read(bytes: &[u8], sequence: u64, place: u64) -> Result<Frame, &'s
     Ok(Frame { synced: header.synced, body, length })
 }
 
-/// Whether a later frame records that the invalid frame at `place` was durable. `bytes` is the rest of the
-/// segment from `place` on.
-pub(super) fn was_synced(bytes: &[u8], sequence: u64, place: u64) -> bool {
+/// Whether a later frame records that the invalid frame at `offset` was durable. `bytes` is the rest of the
+/// segment from `offset` on.
+pub(super) fn was_synced(bytes: &[u8], sequence: u64, offset: u64) -> bool {
     // If the header is valid, skip the body: it is client data and could imitate a frame.
-    let next = header(bytes, sequence, place)
+    let next = header(bytes, sequence, offset)
         .map_or(ALIGNMENT, |header| HEADER_LEN + header.length.next_multiple_of(ALIGNMENT));
     (next..bytes.len()).step_by(ALIGNMENT).any(|at| {
-        header(&bytes[at..], sequence, place + at as u64).is_some_and(|header| header.synced > place)
+        header(&bytes[at..], sequence, offset + at as u64).is_some_and(|header| header.synced > offset)
     })
 }
 
@@ -178,13 +178,13 @@ pub(super) fn is_blank(bytes: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    const PLACE: u64 = PREAMBLE_LEN as u64;
+    const OFFSET: u64 = PREAMBLE_LEN as u64;
 
     fn frame_of(body: &[u8]) -> Vec<u8> {
         let mut bytes = Vec::new();
         begin(&mut bytes);
         bytes.extend_from_slice(body);
-        finish(&mut bytes, 0, 7, PLACE, 3).expect("a small frame");
+        finish(&mut bytes, 0, 7, OFFSET, 3).expect("encode frame");
         bytes
     }
 
@@ -196,10 +196,10 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_reads_back_and_ends_aligned() {
+    fn frame_round_trips_and_is_aligned() {
         for length in 0..20 {
             let bytes = frame_of(&vec![9; length]);
-            let frame = read(&bytes, 7, PLACE).expect("whole");
+            let frame = read(&bytes, 7, OFFSET).expect("decode frame");
             assert_eq!((frame.synced, &bytes[frame.body.clone()]), (3, &vec![9; length][..]));
             assert_eq!(frame.length, bytes.len());
             assert_eq!(frame.length % ALIGNMENT, 0);
@@ -207,28 +207,28 @@ mod tests {
     }
 
     #[test]
-    fn d06_lengths_that_lie_are_refused_even_with_a_fitting_header_checksum() {
+    fn d06_forged_length_with_valid_header_checksum_is_rejected() {
         for length in [0, 1, 23, 25, 1 << 31, u32::MAX - 7, u32::MAX] {
             let mut bytes = frame_of(&[9; 24]);
             patch_length(&mut bytes, length);
-            assert!(read(&bytes, 7, PLACE).is_err(), "length {length}");
-            assert!(!was_synced(&bytes, 7, PLACE), "length {length}");
+            assert!(read(&bytes, 7, OFFSET).is_err(), "length {length}");
+            assert!(!was_synced(&bytes, 7, OFFSET), "length {length}");
         }
     }
 
     #[test]
-    fn a_frame_of_another_place_or_segment_is_none() {
+    fn frame_at_wrong_offset_or_segment_is_rejected() {
         let bytes = frame_of(&[9; 24]);
-        assert!(read(&bytes, 8, PLACE).is_err());
-        assert!(read(&bytes, 7, PLACE + 8).is_err());
+        assert!(read(&bytes, 8, OFFSET).is_err());
+        assert!(read(&bytes, 7, OFFSET + 8).is_err());
     }
 
     #[test]
-    fn preambles_tell_damage_from_a_newer_version() {
+    fn preamble_check_distinguishes_corruption_from_newer_version() {
         let mut bytes = Vec::new();
         put_preamble(&mut bytes);
         assert_eq!(bytes.len(), PREAMBLE_LEN);
-        check_preamble("x", &bytes).expect("ours");
+        check_preamble("x", &bytes).expect("the current version should be accepted");
         let mut newer = bytes.clone();
         newer[8] = 2;
         assert!(matches!(check_preamble("x", &newer), Err(StorageError::Corrupt { .. })));

@@ -118,13 +118,13 @@ pub(super) fn put_commit(out: &mut Vec<u8>, index: LogIndex) {
 
 pub(super) fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
     let mut head = [0; 25];
-    let long =
+    let with_identities =
         matches!(&entry.kind, EntryKind::Configuration(configuration) if has_identities(configuration));
     head[0] = match entry.kind {
         EntryKind::Command => COMMAND,
         EntryKind::Noop => NOOP,
         EntryKind::Barrier => BARRIER,
-        EntryKind::Configuration(_) if long => MEMBERS,
+        EntryKind::Configuration(_) if with_identities => MEMBERS,
         EntryKind::Configuration(_) => CONFIGURATION,
     };
     head[1..9].copy_from_slice(&entry.id.term.0.to_le_bytes());
@@ -141,12 +141,12 @@ pub(super) fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
                 out.push(u8::from(server.suffrage == Suffrage::Nonvoter));
                 put_text(out, server.id.as_str());
                 put_text(out, server.address.as_str());
-                if long {
+                if with_identities {
                     out.extend_from_slice(&server.incarnation.0.to_le_bytes());
                 }
             }
         }
-        if long {
+        if with_identities {
             out.extend_from_slice(&configuration.raw_cluster_id().to_le_bytes());
         }
     }
@@ -226,13 +226,13 @@ impl<'a> Reader<'a> {
         Ok(Entry { id, kind, data, extensions })
     }
 
-    fn configuration(&mut self, long: bool) -> Result<Configuration, &'static str> {
-        let servers = self.servers(long)?;
-        let configuration = Configuration::joint(servers, self.servers(long)?);
-        Ok(configuration.with_raw_cluster_id(if long { self.u64()? } else { 0 }))
+    fn configuration(&mut self, with_identities: bool) -> Result<Configuration, &'static str> {
+        let servers = self.servers(with_identities)?;
+        let configuration = Configuration::joint(servers, self.servers(with_identities)?);
+        Ok(configuration.with_raw_cluster_id(if with_identities { self.u64()? } else { 0 }))
     }
 
-    fn servers(&mut self, long: bool) -> Result<Vec<Server>, &'static str> {
+    fn servers(&mut self, with_identities: bool) -> Result<Vec<Server>, &'static str> {
         let count = self.u32()?;
         // The count is untrusted, so do not allocate from it.
         let mut servers = Vec::new();
@@ -243,7 +243,7 @@ impl<'a> Reader<'a> {
                 _ => return Err("unknown server suffrage"),
             };
             let (id, address) = (self.text()?.into(), self.text()?.into());
-            let incarnation = Incarnation(if long { self.u64()? } else { 0 });
+            let incarnation = Incarnation(if with_identities { self.u64()? } else { 0 });
             servers.push(Server { id, address, suffrage, incarnation });
         }
         Ok(servers)
@@ -330,13 +330,14 @@ mod tests {
     fn configuration() -> impl Strategy<Value = Configuration> {
         let number = || prop_oneof![Just(0), any::<u64>()];
         let server =
-            (text(), text(), any::<bool>(), number()).prop_map(|(id, address, votes, incarnation)| {
-                let server = if votes { Server::voter(id, address) } else { Server::nonvoter(id, address) };
+            (text(), text(), any::<bool>(), number()).prop_map(|(id, address, is_voter, incarnation)| {
+                let server =
+                    if is_voter { Server::voter(id, address) } else { Server::nonvoter(id, address) };
                 Server { incarnation: Incarnation(incarnation), ..server }
             });
         (proptest::collection::vec(server, 0..5), 0..5_usize, number()).prop_map(
-            |(mut servers, leaving, epoch)| {
-                let outgoing = servers.split_off(leaving.min(servers.len()));
+            |(mut servers, outgoing_start, epoch)| {
+                let outgoing = servers.split_off(outgoing_start.min(servers.len()));
                 Configuration::joint(servers, outgoing).with_raw_cluster_id(epoch)
             },
         )
@@ -382,19 +383,19 @@ mod tests {
 
     proptest! {
         #[test]
-        fn records_read_back_as_written(records in proptest::collection::vec(record(), 0..8)) {
+        fn records_round_trip(records in proptest::collection::vec(record(), 0..8)) {
             let mut bytes = Vec::new();
             records.iter().for_each(|record| put(&mut bytes, record));
             prop_assert_eq!(read_all(&bytes), Ok(records));
         }
 
         #[test]
-        fn any_bytes_are_read_or_refused_without_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn arbitrary_bytes_do_not_panic_the_reader(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             let _ = read_all(&bytes);
         }
 
         #[test]
-        fn a_cut_record_is_refused(record in record(), cut in any::<prop::sample::Index>()) {
+        fn truncated_record_is_rejected(record in record(), cut in any::<prop::sample::Index>()) {
             let mut bytes = Vec::new();
             put(&mut bytes, &record);
             let cut = cut.index(bytes.len() - 1) + 1;
@@ -403,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn d06_lengths_that_lie_take_no_memory() {
+    fn d06_forged_record_lengths_do_not_allocate() {
         let entry = Entry::new(EntryId::new(1, 1), EntryKind::Command, Bytes::from_static(b"abcd"));
         let mut bytes = Vec::new();
         put_entry(&mut bytes, &entry);
@@ -419,6 +420,6 @@ mod tests {
         put_entry(&mut bytes, &entry);
         let count = bytes.len() - 4;
         bytes[count..].copy_from_slice(&u32::MAX.to_le_bytes());
-        assert!(read_all(&bytes).is_err(), "a count of servers that do not follow");
+        assert!(read_all(&bytes).is_err(), "a forged server count should be rejected");
     }
 }

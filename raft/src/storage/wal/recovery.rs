@@ -9,9 +9,9 @@ use std::thread;
 use raft_types::{EntryId, LogIndex};
 
 use super::super::fs::FileSystem;
-use super::super::shape::{NUMBER_LIMIT, Shape};
+use super::super::validation::{LogState, NUMBER_LIMIT};
 use super::super::{LazyLog, Recovered, StorageError};
-use super::evicted::{Evicted, Outline, Position};
+use super::evicted::{Evicted, EvictedSummary, Position};
 use super::record::Record;
 use super::segment::{Records, Segment};
 use super::{Active, FileLog, Segments, frame, remove_segment, sealed, segment_path};
@@ -52,7 +52,7 @@ pub(super) fn existing_sequences(fs: &dyn FileSystem, directory: &Path) -> Resul
 }
 
 /// The result of recovery.
-pub(super) struct Found {
+pub(super) struct Recovery {
     pub(super) recovered: LazyLog,
     pub(super) active: Active,
     /// The last frame is durable but has no sync marker yet.
@@ -61,7 +61,7 @@ pub(super) struct Found {
 
 /// Reads and validates the whole log before changing anything on disk. Beyond the latest `bytes_max`, committed
 /// entries stay on disk.
-pub(super) fn run(log: &FileLog, bytes_max: usize) -> Result<Found, StorageError> {
+pub(super) fn run(log: &FileLog, bytes_max: usize) -> Result<Recovery, StorageError> {
     let fs = log.fs.as_ref();
     let mut found =
         if log.must_exist { existing_sequences(fs, &log.directory)? } else { sequences(fs, &log.directory)? };
@@ -84,14 +84,14 @@ pub(super) fn run(log: &FileLog, bytes_max: usize) -> Result<Found, StorageError
     let threads =
         if bytes < BYTES_FOR_THREADS { 1 } else { thread::available_parallelism().map_or(1, usize::from) };
     sealed::read(fs, before, threads.min(THREADS_MAX), &mut |(sequence, path), records| {
-        replay.take_in(*sequence, path, records)
+        replay.replay_batch(*sequence, path, records)
     })?;
     let tail = replay.last_segment(fs, last)?;
     let first_needed = replay.first_segment;
     replay.check(&log.directory, *first)?;
-    let (shape, recovered) = replay.finish(log);
+    let (log_state, recovered) = replay.finish(log);
 
-    let (file, filled) = secure_tail(log, &tail)?;
+    let (file, preallocated) = repair_tail(log, &tail)?;
     for sequence in leftovers {
         remove_segment(fs, &segment_path(&log.directory, *sequence));
     }
@@ -106,24 +106,24 @@ pub(super) fn run(log: &FileLog, bytes_max: usize) -> Result<Found, StorageError
         path: tail.path,
         offset: tail.end,
         synced: tail.end,
-        filled,
+        preallocated,
         writes: 0,
         closed: false,
-        shape,
+        log_state,
         segments,
     };
-    let unmarked = tail.proven < tail.data_end;
-    Ok(Found { recovered, active, unmarked })
+    let unmarked = tail.synced_through < tail.data_end;
+    Ok(Recovery { recovered, active, unmarked })
 }
 
 /// Truncates a torn write and syncs the rest, which may only be in the page cache. After a failed sync a page
 /// can be marked clean without being on disk, so all data not covered by a sync marker is rewritten. Returns
 /// the file and its preallocated length, or zero if no preallocated space is kept.
-fn secure_tail(log: &FileLog, tail: &Tail) -> Result<(Box<dyn super::File>, u64), StorageError> {
+fn repair_tail(log: &FileLog, tail: &Tail) -> Result<(Box<dyn super::File>, u64), StorageError> {
     let length = tail.bytes.len() as u64;
     // A segment is closed at the currently configured size, and must have no trailing zeros by then.
     let keep = tail.blank && length <= log.options.segment_bytes;
-    let secure = || -> io::Result<Box<dyn super::File>> {
+    let repair = || -> io::Result<Box<dyn super::File>> {
         let mut file = log.fs.open(&tail.path)?;
         if !tail.blank {
             tracing::warn!(
@@ -134,13 +134,13 @@ fn secure_tail(log: &FileLog, tail: &Tail) -> Result<(Box<dyn super::File>, u64)
         if !keep && tail.end < length {
             file.set_len(tail.end)?;
         }
-        file.write_at(tail.proven, &tail.bytes[tail.unproven()])?;
+        file.write_at(tail.synced_through, &tail.bytes[tail.unsynced()])?;
         file.sync_data()?;
         // A killed process may have left an unsynced directory entry.
         log.fs.sync_dir(&log.directory)?;
         Ok(file)
     };
-    let file = secure().map_err(|error| StorageError::io("repair", tail.path.display(), error))?;
+    let file = repair().map_err(|error| StorageError::io("repair", tail.path.display(), error))?;
     Ok((file, if keep { length } else { 0 }))
 }
 
@@ -164,13 +164,13 @@ struct Tail {
     /// Where the last frame that holds records ends.
     data_end: u64,
     /// A frame records that all bytes before this offset are durable.
-    proven: u64,
+    synced_through: u64,
 }
 
 impl Tail {
-    const fn unproven(&self) -> Range<usize> {
+    const fn unsynced(&self) -> Range<usize> {
         // Both are offsets in `bytes`.
-        self.proven as usize..self.end as usize
+        self.synced_through as usize..self.end as usize
     }
 }
 
@@ -183,10 +183,10 @@ struct Replay {
     /// compacted.
     start: LogIndex,
     entries: VecDeque<Entry>,
-    /// The size of `entries`, and the size beyond which committed ones move to `outline`.
+    /// The size of `entries`, and the size beyond which committed ones move to `summary`.
     bytes: usize,
     bytes_max: usize,
-    outline: Outline,
+    summary: EvictedSummary,
     first_segment: u64,
     segments: Segments,
     commit: LogIndex,
@@ -203,27 +203,27 @@ impl Replay {
         self.entries
             .back()
             .map(|entry| entry.id)
-            .or(self.outline.last())
+            .or(self.summary.last())
             .map_or(self.start, |last| last.index)
     }
 
     fn restart_after(&mut self, start: LogIndex, at: Position) {
         (self.start, self.bytes) = (start, 0);
         self.entries.clear();
-        self.outline.reset(at);
+        self.summary.reset(at);
     }
 
     fn truncate(&mut self, from: LogIndex, at: Position) -> Result<(), String> {
         if from <= self.base.index {
             return Err(format!("entries from {from} on removed, but compacted through {}", self.base));
         }
-        if let Some(last) = self.outline.last().filter(|last| from <= last.index) {
+        if let Some(last) = self.summary.last().filter(|last| from <= last.index) {
             return Err(format!("entries from {from} on removed, but committed through {last}"));
         }
         let kept = self.entries.partition_point(|entry| entry.id.index < from);
         self.bytes -= self.entries.drain(kept..).map(|entry| entry.size()).sum::<usize>();
         self.start = self.start.min(from.previous());
-        self.outline.truncate(from, at);
+        self.summary.truncate(from, at);
         self.segments.truncated(from);
         Ok(())
     }
@@ -235,7 +235,7 @@ impl Replay {
             && let Some(entry) = self.entries.pop_front()
         {
             self.bytes -= entry.size();
-            self.outline.push(entry);
+            self.summary.push(entry);
         }
     }
 
@@ -246,21 +246,22 @@ impl Replay {
         (sequence, path): &(u64, PathBuf),
     ) -> Result<Tail, StorageError> {
         let mut segment = Segment::open(fs, path, *sequence)?;
-        segment.hold_all()?;
+        segment.buffer_all()?;
         let mut records = Vec::new();
-        let (mut data_end, mut proven, mut blank) = (0, 0, true);
-        while !segment.is_over() {
-            let at = segment.place();
+        let (mut data_end, mut synced_through, mut blank) = (0, 0, true);
+        while !segment.is_at_end() {
+            let at = segment.offset();
             let first = at == frame::PREAMBLE_LEN as u64;
             match segment.frame()? {
                 Ok(frame) => {
                     let (synced, holds_records) = (frame.synced, !frame.body.is_empty());
                     segment.take(frame, &mut records)?;
                     if holds_records {
-                        data_end = segment.place();
+                        data_end = segment.offset();
                     }
                     // The first frame was durable before the segment was renamed into place.
-                    proven = proven.max(if first { segment.place() } else { synced.min(at) });
+                    synced_through =
+                        synced_through.max(if first { segment.offset() } else { synced.min(at) });
                 }
                 Err(_) if !first && frame::is_blank(segment.rest()) => break,
                 Err(detail) if first || frame::was_synced(segment.rest(), *sequence, at) => {
@@ -272,19 +273,19 @@ impl Replay {
                 }
             }
         }
-        self.take_in(*sequence, path, records)?;
+        self.replay_batch(*sequence, path, records)?;
         Ok(Tail {
             path: path.clone(),
-            end: segment.place(),
+            end: segment.offset(),
             bytes: segment.into_bytes(),
             blank,
             data_end,
-            proven,
+            synced_through,
         })
     }
 
     /// Replays a batch of records, which may or may not be the first of its segment.
-    fn take_in(&mut self, sequence: u64, path: &Path, records: Records) -> Result<(), StorageError> {
+    fn replay_batch(&mut self, sequence: u64, path: &Path, records: Records) -> Result<(), StorageError> {
         let mut records = records.into_iter();
         if self.segments.list.back().is_none_or(|(current, _)| *current != sequence) {
             self.segments.push(sequence);
@@ -319,11 +320,11 @@ impl Replay {
             );
             return Err(self.corrupt(at, detail));
         }
-        self.need_from(start.first_segment).map_err(|detail| self.corrupt(at, detail))
+        self.set_first_needed(start.first_segment).map_err(|detail| self.corrupt(at, detail))
     }
 
     /// Records that segments before `first_segment` are no longer needed. The current segment always is.
-    fn need_from(&mut self, first_segment: u64) -> Result<(), String> {
+    fn set_first_needed(&mut self, first_segment: u64) -> Result<(), String> {
         let current = self.segments.current();
         if first_segment > current {
             return Err(format!(
@@ -366,7 +367,7 @@ impl Replay {
                 if through.index >= self.last() {
                     self.restart_after(self.base.index, at);
                 }
-                self.need_from(first_segment)?;
+                self.set_first_needed(first_segment)?;
             }
             Record::Commit(index) => {
                 check_numbers(&[index.0])?;
@@ -391,14 +392,18 @@ impl Replay {
         Ok(())
     }
 
-    fn finish(&mut self, log: &FileLog) -> (Shape, LazyLog) {
+    fn finish(&mut self, log: &FileLog) -> (LogState, LazyLog) {
         let (hard_state, base, commit) = (self.hard_state.clone(), self.base, self.commit);
-        let shape = Shape { hard_state: hard_state.clone(), base, last: self.last().max(base.index), commit };
+        let log_state =
+            LogState { hard_state: hard_state.clone(), base, last: self.last().max(base.index), commit };
         self.entries.drain(..self.entries.partition_point(|entry| entry.id.index <= base.index));
-        let evicted = Evicted::new(log, &self.segments, base, std::mem::take(&mut self.outline));
+        let evicted = Evicted::new(log, &self.segments, base, std::mem::take(&mut self.summary));
         let (base, entries) =
             (evicted.as_ref().map_or(base, |evicted| evicted.last), std::mem::take(&mut self.entries).into());
-        (shape, LazyLog { recent: Recovered { hard_state, base, entries, commit }, evicted, is_lazy: true })
+        (
+            log_state,
+            LazyLog { recent: Recovered { hard_state, base, entries, commit }, evicted, is_lazy: true },
+        )
     }
 }
 

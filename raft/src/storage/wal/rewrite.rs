@@ -5,7 +5,7 @@
 use std::io;
 use std::path::Path;
 
-use super::super::shape::Shape;
+use super::super::validation::LogState;
 use super::super::{Recovered, StorageError};
 use super::{Active, FileLog, Segments, first_frame, recovery, remove_segment};
 use crate::core::{Entry, Write};
@@ -47,8 +47,9 @@ pub(super) fn run(log: &mut FileLog, state: &Recovered) -> Result<(), StorageErr
 fn fill(log: &mut FileLog, path: &Path, sequence: u64, state: &Recovered) -> Result<Active, StorageError> {
     let failed = |error| StorageError::io("rewrite", path.display(), error);
     let Recovered { hard_state, base, entries, commit } = state;
-    let shape = Shape { hard_state: hard_state.clone(), base: *base, last: base.index, commit: *commit };
-    let start = first_frame(path, sequence, &shape, sequence)?;
+    let log_state =
+        LogState { hard_state: hard_state.clone(), base: *base, last: base.index, commit: *commit };
+    let start = first_frame(path, sequence, &log_state, sequence)?;
     let mut segments = Segments::default();
     segments.push(sequence);
     let file = log.fs.create_dir_all(&log.directory).and_then(|()| log.fs.create(path)).map_err(failed)?;
@@ -57,22 +58,22 @@ fn fill(log: &mut FileLog, path: &Path, sequence: u64, state: &Recovered) -> Res
         path: path.to_owned(),
         offset: 0,
         synced: 0,
-        filled: 0,
+        preallocated: 0,
         writes: 0,
         closed: false,
-        shape,
+        log_state,
         segments,
     };
     active.append(&start)?;
     let mut rest = entries.as_slice();
     while !rest.is_empty() {
         let mut bytes = 0;
-        let fits = |entry: &&Entry| {
+        let within_frame = |entry: &&Entry| {
             let before = bytes;
             bytes += entry.size();
             before < FRAME_BYTES
         };
-        let entries: Vec<Entry> = rest.iter().take_while(fits).cloned().collect();
+        let entries: Vec<Entry> = rest.iter().take_while(within_frame).cloned().collect();
         rest = &rest[entries.len()..];
         log.encode(&mut active, &[Write { entries, ..Write::default() }])?;
         active.append(&log.buffer)?;

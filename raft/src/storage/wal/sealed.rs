@@ -10,46 +10,47 @@ use super::super::fs::FileSystem;
 use super::segment::{Records, Segment};
 
 /// The number of records at which a batch is delivered.
-const PART: usize = 1024;
+const BATCH_RECORDS: usize = 1024;
 /// The number of batches that a thread may read ahead.
-const AHEAD: usize = 8;
+const READ_AHEAD_BATCHES: usize = 8;
 
 /// A callback that receives records of one segment.
-type Take<'a> = dyn FnMut(&(u64, PathBuf), Records) -> Result<(), StorageError> + 'a;
+type Consumer<'a> = dyn FnMut(&(u64, PathBuf), Records) -> Result<(), StorageError> + 'a;
 
-/// Passes the records of these segments to `take` in order, with each segment's sequence number.
+/// Passes the records of these segments to `consume` in order, with each segment's sequence number.
 pub(super) fn read(
     fs: &dyn FileSystem,
     segments: &[(u64, PathBuf)],
     threads: usize,
-    take: &mut Take<'_>,
+    consume: &mut Consumer<'_>,
 ) -> Result<(), StorageError> {
     if threads < 2 {
         return segments
             .iter()
-            .try_for_each(|segment| read_one(fs, segment, &mut |records| take(segment, records)));
+            .try_for_each(|segment| read_one(fs, segment, &mut |records| consume(segment, records)));
     }
     thread::scope(|scope| {
-        let begin = |first| {
-            let (ready, parts) = mpsc::sync_channel::<Result<Option<Records>, StorageError>>(AHEAD);
+        let spawn_reader = |first| {
+            let (sender, batches) =
+                mpsc::sync_channel::<Result<Option<Records>, StorageError>>(READ_AHEAD_BATCHES);
             scope.spawn(move || {
                 for segment in segments.iter().skip(first).step_by(threads) {
                     // The receiver is dropped after an error.
-                    let mut hand_over = |records| {
-                        let _ = ready.send(Ok(Some(records)));
+                    let mut send = |records| {
+                        let _ = sender.send(Ok(Some(records)));
                         Ok(())
                     };
-                    let end = read_one(fs, segment, &mut hand_over).map(|()| None);
-                    let _ = ready.send(end);
+                    let end = read_one(fs, segment, &mut send).map(|()| None);
+                    let _ = sender.send(end);
                 }
             });
-            parts
+            batches
         };
-        let parts: Vec<_> = (0..threads).map(begin).collect();
+        let batches: Vec<_> = (0..threads).map(spawn_reader).collect();
         for (number, segment) in segments.iter().enumerate() {
-            let parts = &parts[number % threads];
-            while let Some(records) = parts.recv().expect("the reader ends every segment")? {
-                take(segment, records)?;
+            let batches = &batches[number % threads];
+            while let Some(records) = batches.recv().expect("the reader ends every segment")? {
+                consume(segment, records)?;
             }
         }
         Ok(())
@@ -59,15 +60,15 @@ pub(super) fn read(
 fn read_one(
     fs: &dyn FileSystem,
     (sequence, path): &(u64, PathBuf),
-    take: &mut dyn FnMut(Records) -> Result<(), StorageError>,
+    consume: &mut dyn FnMut(Records) -> Result<(), StorageError>,
 ) -> Result<(), StorageError> {
     let mut segment = Segment::open(fs, path, *sequence)?;
     let mut records = Vec::new();
-    while !segment.is_over() {
+    while !segment.is_at_end() {
         segment.take_sealed(&mut records)?;
-        if records.len() >= PART {
-            take(std::mem::take(&mut records))?;
+        if records.len() >= BATCH_RECORDS {
+            consume(std::mem::take(&mut records))?;
         }
     }
-    take(records)
+    consume(records)
 }

@@ -12,13 +12,13 @@ use std::sync::mpsc::{self, Receiver, TryRecvError};
 use super::super::fs::{File, FileSystem};
 
 /// Bytes written per sync. Kept small because the log's own syncs queue behind it.
-const PIECE: usize = 1 << 20;
+const SYNC_BYTES: usize = 1 << 20;
 
 /// A preallocated segment file, finished or in progress.
 pub(super) struct Spare {
     /// Delivers the finished file. Closed without one if preallocation failed.
     filled: Receiver<Box<dyn File>>,
-    unwanted: Arc<AtomicBool>,
+    cancelled: Arc<AtomicBool>,
 }
 
 /// The state of a [`Spare`].
@@ -36,11 +36,11 @@ impl Spare {
 
     pub(super) fn begin(fs: &Arc<dyn FileSystem>, directory: &Path, bytes: u64) -> Self {
         let path = Self::path(directory);
-        let unwanted = Arc::new(AtomicBool::new(false));
+        let cancelled = Arc::new(AtomicBool::new(false));
         let (ready, filled) = mpsc::channel();
         let work = {
-            let (fs, unwanted) = (Arc::clone(fs), Arc::clone(&unwanted));
-            move || match fill(fs.as_ref(), &path, bytes, &unwanted) {
+            let (fs, cancelled) = (Arc::clone(fs), Arc::clone(&cancelled));
+            move || match fill(fs.as_ref(), &path, bytes, &cancelled) {
                 Ok(file) => drop(ready.send(file)),
                 Err(error) => {
                     tracing::debug!(path = %path.display(), %error, "failed to preallocate a log segment");
@@ -50,7 +50,7 @@ impl Spare {
             }
         };
         fs.spawn_background(Box::new(work));
-        Self { filled, unwanted }
+        Self { filled, cancelled }
     }
 
     pub(super) fn progress(&self) -> Progress {
@@ -71,23 +71,23 @@ impl Spare {
 impl Drop for Spare {
     /// Waits for the background work, so that nothing writes to the directory of a closed log.
     fn drop(&mut self) {
-        self.unwanted.store(true, Ordering::Relaxed);
+        self.cancelled.store(true, Ordering::Relaxed);
         while self.filled.recv().is_ok() {}
     }
 }
 
-fn fill(fs: &dyn FileSystem, path: &Path, bytes: u64, unwanted: &AtomicBool) -> io::Result<Box<dyn File>> {
-    let zeros = vec![0; usize::try_from(bytes).map_or(PIECE, |bytes| bytes.min(PIECE))];
+fn fill(fs: &dyn FileSystem, path: &Path, bytes: u64, cancelled: &AtomicBool) -> io::Result<Box<dyn File>> {
+    let zeros = vec![0; usize::try_from(bytes).map_or(SYNC_BYTES, |bytes| bytes.min(SYNC_BYTES))];
     let mut file = fs.create(path)?;
     let mut at = 0;
     while at < bytes {
-        if unwanted.load(Ordering::Relaxed) {
+        if cancelled.load(Ordering::Relaxed) {
             return Err(io::Error::new(io::ErrorKind::Interrupted, "the log was closed"));
         }
-        let piece = usize::try_from(bytes - at).map_or(PIECE, |left| left.min(PIECE));
-        file.write_at(at, &zeros[..piece])?;
+        let length = usize::try_from(bytes - at).map_or(SYNC_BYTES, |left| left.min(SYNC_BYTES));
+        file.write_at(at, &zeros[..length])?;
         file.sync_data()?;
-        at += piece as u64;
+        at += length as u64;
     }
     Ok(file)
 }

@@ -10,15 +10,15 @@ pub(super) const NUMBER_LIMIT: u64 = 1 << 63;
 
 /// The log state needed to validate the next write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Shape {
+pub(super) struct LogState {
     pub(super) hard_state: HardState,
     pub(super) base: EntryId,
     pub(super) last: LogIndex,
     pub(super) commit: LogIndex,
 }
 
-impl Shape {
-    /// The shape after this write.
+impl LogState {
+    /// The state after this write.
     ///
     /// # Errors
     /// Describes why the write is invalid: a lower term, a gap, or truncation of compacted entries.
