@@ -61,18 +61,18 @@ pub(crate) enum InvalidMessage {
     Configuration(#[from] wire::MsgpackError),
     #[error("suffrage {0} is unknown")]
     Suffrage(i64),
-    #[error("this is server {here}, not {asked}")]
-    NotHere { asked: String, here: String },
-    #[error("the sender claims to be {claimed} but is authenticated as {proven}")]
-    NotProven { claimed: ServerId, proven: String },
+    #[error("this is server {actual}, not {expected}")]
+    WrongTarget { expected: String, actual: String },
+    #[error("the sender claims to be {claimed} but is authenticated as {authenticated}")]
+    SenderMismatch { claimed: ServerId, authenticated: String },
     #[error("this server does not know {0} as a server of its cluster")]
     NotAccepted(ServerId),
-    #[error("the response comes from {found}, not from {asked}")]
-    WrongServer { asked: String, found: String },
+    #[error("the response comes from {found}, not from {expected}")]
+    WrongServer { expected: String, found: String },
     #[error("{0}")]
     PeerError(String),
     #[error("the response is empty")]
-    NoAnswer,
+    EmptyResponse,
 }
 
 /// The error text that reports this server's cluster ID to a server from another cluster.
@@ -81,7 +81,7 @@ pub(crate) fn other_cluster(own: Option<ClusterId>) -> String {
 }
 
 /// Converts a rejected response to a [`SendError`].
-pub(crate) fn failure(error: &InvalidMessage) -> SendError {
+pub(crate) fn send_error(error: &InvalidMessage) -> SendError {
     match error {
         InvalidMessage::PeerError(text) if text.starts_with(OTHER_CLUSTER) => {
             SendError::OtherCluster { cluster: ClusterId::parse(&text[OTHER_CLUSTER.len()..]) }
@@ -137,19 +137,20 @@ impl Local {
     }
 
     /// Rejects a request intended for another server, whose address this server has taken over.
-    pub(crate) fn check_target(&self, asked: Asked) -> Result<Asked, InvalidMessage> {
-        match (&asked.to, &self.header.id) {
-            (Some(to), Some(here)) if to != here => {
-                Err(InvalidMessage::NotHere { asked: printable(to), here: printable(here) })
+    pub(crate) fn check_target(&self, inbound: InboundRequest) -> Result<InboundRequest, InvalidMessage> {
+        match (&inbound.to, &self.header.id) {
+            (Some(to), Some(actual)) if to != actual => {
+                Err(InvalidMessage::WrongTarget { expected: printable(to), actual: printable(actual) })
             }
-            _ => Ok(asked),
+            _ => Ok(inbound),
         }
     }
 
     /// A copy whose header also names the intended receiver and its expected identity.
-    fn meaning(&self, to: &ServerId, regard: ExpectedPeer) -> Self {
+    fn addressed_to(&self, to: &ServerId, expected_peer: ExpectedPeer) -> Self {
         let to = Some(Bytes::copy_from_slice(to.as_str().as_bytes()));
-        let ExpectedPeer { incarnation: Incarnation(incarnation), held: LogIndex(held), epoch } = regard;
+        let ExpectedPeer { incarnation: Incarnation(incarnation), held: LogIndex(held), epoch } =
+            expected_peer;
         let header = Header { to, incarnation, held, epoch, ..self.header.clone() };
         Self { header, address: self.address.clone() }
     }
@@ -159,11 +160,11 @@ impl Local {
         &self,
         to: &ServerId,
         request: &Request,
-        regard: ExpectedPeer,
+        expected_peer: ExpectedPeer,
         format: TimeFormat,
         out: &mut BytesMut,
     ) {
-        self.meaning(to, regard).encode_request(request, format, out);
+        self.addressed_to(to, expected_peer).encode_request(request, format, out);
     }
 
     /// Encodes an InstallSnapshot request, without its state, for a specific server. With a checksum, the
@@ -172,11 +173,11 @@ impl Local {
         &self,
         to: &ServerId,
         (term, meta, checksum): (Term, &SnapshotMeta, Option<u64>),
-        regard: ExpectedPeer,
+        expected_peer: ExpectedPeer,
         format: TimeFormat,
         out: &mut BytesMut,
     ) {
-        let frame = self.meaning(to, regard).snapshot(term, meta, checksum);
+        let frame = self.addressed_to(to, expected_peer).snapshot(term, meta, checksum);
         RequestFrame::InstallSnapshot(frame).encode(format, out);
     }
 
@@ -329,14 +330,14 @@ impl Local {
 }
 
 /// Builds the interim response that asks for a snapshot's state from `offset` on.
-pub(crate) fn wanted_from(offset: u64) -> ResponseFrame {
+pub(crate) fn resume_response(offset: u64) -> ResponseFrame {
     let response = InstallSnapshotResponse { offset: Some(offset), ..InstallSnapshotResponse::default() };
     ResponseFrame::ok(ResponseBody::InstallSnapshot(response))
 }
 
 /// Returns the offset that the receiver of a snapshot of `size` bytes asks for, or `None` if this is the
 /// final response.
-pub(crate) fn read_wanted_from(frame: &ResponseFrame, size: u64) -> Result<Option<u64>, InvalidMessage> {
+pub(crate) fn read_resume_offset(frame: &ResponseFrame, size: u64) -> Result<Option<u64>, InvalidMessage> {
     match &frame.body {
         Some(ResponseBody::InstallSnapshot(InstallSnapshotResponse { offset: Some(offset), .. }))
             if frame.error.is_empty() =>
@@ -414,21 +415,21 @@ fn decode_voters(bytes: Bytes, limits: &Limits) -> Result<Configuration, Invalid
 
 /// A request with its sender.
 #[derive(Debug)]
-pub(crate) struct Asked {
+pub(crate) struct InboundRequest {
     pub(crate) from: Peer,
     pub(crate) request: Request,
     /// The ID of the intended receiver. Go servers do not send it.
     pub(crate) to: Option<Bytes>,
     /// The receiver's expected identity.
-    pub(crate) regard: Option<ExpectedPeer>,
+    pub(crate) expected_peer: Option<ExpectedPeer>,
 }
 
-impl Asked {
+impl InboundRequest {
     /// Rejects a request whose sender is authenticated as a different server.
-    pub(crate) fn check_sender(self, proven: Option<&[ServerId]>) -> Result<Self, InvalidMessage> {
-        match proven {
+    pub(crate) fn check_sender(self, authenticated: Option<&[ServerId]>) -> Result<Self, InvalidMessage> {
+        match authenticated {
             Some(ids) if !ids.contains(&self.from.id) => {
-                Err(InvalidMessage::NotProven { claimed: self.from.id, proven: listed(ids) })
+                Err(InvalidMessage::SenderMismatch { claimed: self.from.id, authenticated: format_ids(ids) })
             }
             _ => Ok(self),
         }
@@ -440,7 +441,7 @@ impl Asked {
 }
 
 /// Formats authenticated server IDs for an error message.
-pub(super) fn listed(ids: &[ServerId]) -> String {
+pub(super) fn format_ids(ids: &[ServerId]) -> String {
     let ids: Vec<&str> = ids.iter().map(ServerId::as_str).collect();
     if ids.is_empty() { "no server".to_owned() } else { printable(ids.join(", ").as_bytes()) }
 }
@@ -449,14 +450,14 @@ pub(super) fn listed(ids: &[ServerId]) -> String {
 ///
 /// The sender's id is the header's, or its address if that is empty (protocol version 2). Its address is the
 /// header's, or the older field beside it.
-pub(crate) fn read_request(frame: RequestFrame, limits: &Limits) -> Result<Asked, InvalidMessage> {
+pub(crate) fn read_request(frame: RequestFrame, limits: &Limits) -> Result<InboundRequest, InvalidMessage> {
     let header = frame.header();
     let to = header.to.clone();
-    let regard = to.as_ref().map(|_| -> Result<_, InvalidMessage> {
+    let expected_peer = to.as_ref().map(|_| -> Result<_, InvalidMessage> {
         let held = LogIndex(number(header.held, "last index held")?);
         Ok(ExpectedPeer { incarnation: Incarnation(header.incarnation), held, epoch: header.epoch })
     });
-    let regard = regard.transpose()?;
+    let expected_peer = expected_peer.transpose()?;
     let (from, request) = match frame {
         RequestFrame::AppendEntries(request) if is_heartbeat(&request) => (
             sender(&request.header, request.leader.as_ref())?,
@@ -468,20 +469,20 @@ pub(crate) fn read_request(frame: RequestFrame, limits: &Limits) -> Result<Asked
         }
         RequestFrame::RequestVote(request) => {
             check_version(&request.header)?;
-            let ask = Request::Vote {
+            let vote = Request::Vote {
                 term: term(request.term)?,
                 last: entry_id(request.last_log_term, request.last_log_index)?,
                 transfer: request.leadership_transfer,
             };
-            (sender(&request.header, request.candidate.as_ref())?, ask)
+            (sender(&request.header, request.candidate.as_ref())?, vote)
         }
         RequestFrame::RequestPreVote(request) => {
             check_version(&request.header)?;
-            let ask = Request::PreVote {
+            let vote = Request::PreVote {
                 term: term(request.term)?,
                 last: entry_id(request.last_log_term, request.last_log_index)?,
             };
-            (sender(&request.header, None)?, ask)
+            (sender(&request.header, None)?, vote)
         }
         RequestFrame::InstallSnapshot(request) => {
             check_version(&request.header)?;
@@ -499,10 +500,10 @@ pub(crate) fn read_request(frame: RequestFrame, limits: &Limits) -> Result<Asked
             (sender(&request.header, None)?, Request::ReadIndex)
         }
     };
-    Ok(Asked { from, request, to, regard })
+    Ok(InboundRequest { from, request, to, expected_peer })
 }
 
-/// hashicorp/raft's test for a heartbeat. A heartbeat is answered whatever its protocol version, and carries
+/// hashicorp/raft's test for a heartbeat. A heartbeat is accepted whatever its protocol version, and carries
 /// no commit index. An append for an empty log with nothing committed looks the same and is equivalent.
 fn is_heartbeat(request: &AppendEntriesRequest) -> bool {
     let leader_given = match &request.header.addr {
@@ -525,16 +526,16 @@ fn check_version(header: &Header) -> Result<(), InvalidMessage> {
     }
 }
 
-fn sender(header: &Header, older: Option<&Bytes>) -> Result<Peer, InvalidMessage> {
-    let filled = |bytes: &&Bytes| !bytes.is_empty();
-    let address = header.addr.as_ref().filter(filled).or_else(|| older.filter(filled));
-    let id = header.id.as_ref().filter(filled).or(address).ok_or(InvalidMessage::NoSender)?;
+fn sender(header: &Header, legacy_address: Option<&Bytes>) -> Result<Peer, InvalidMessage> {
+    let non_empty = |bytes: &&Bytes| !bytes.is_empty();
+    let address = header.addr.as_ref().filter(non_empty).or_else(|| legacy_address.filter(non_empty));
+    let id = header.id.as_ref().filter(non_empty).or(address).ok_or(InvalidMessage::NoSender)?;
     let address = address.map_or(Ok(""), |address| plain_name(address, "the sender's address"))?;
     Ok(Peer { id: ServerId::from(plain_name(id, "the sender's id")?), address: ServerAddress::from(address) })
 }
 
 fn append(request: AppendEntriesRequest, limits: &Limits) -> Result<Request, InvalidMessage> {
-    let sent_in = term(request.term)?;
+    let request_term = term(request.term)?;
     let prev = entry_id(request.prev_log_term, request.prev_log_entry)?;
     let commit = LogIndex(number(request.leader_commit_index, "commit index")?);
     let logs = request.entries.unwrap_or_default();
@@ -547,23 +548,23 @@ fn append(request: AppendEntriesRequest, limits: &Limits) -> Result<Request, Inv
             return Err(InvalidMessage::Gap { expected, found: log.index });
         }
         let id = entry_id(log.term, log.index)?;
-        if id.term < last.term || id.term > sent_in {
+        if id.term < last.term || id.term > request_term {
             let (index, after) = (log.index, last.term.0);
-            return Err(InvalidMessage::EntryTerm { index, term: log.term, after, limit: sent_in.0 });
+            return Err(InvalidMessage::EntryTerm { index, term: log.term, after, limit: request_term.0 });
         }
         entries.push(entry(id, log, limits)?);
         last = id;
     }
-    Ok(Request::Append { term: sent_in, prev, entries, commit })
+    Ok(Request::Append { term: request_term, prev, entries, commit })
 }
 
 fn entry(id: EntryId, log: Log, limits: &Limits) -> Result<Entry, InvalidMessage> {
     let data = log.data.unwrap_or_default();
     // Copy the payload, so that a state machine that retains part of this entry does not pin the whole
     // receive buffer.
-    let own = |payload: &Bytes| Bytes::copy_from_slice(payload);
+    let copy = |payload: &Bytes| Bytes::copy_from_slice(payload);
     let (kind, data) = match log.kind {
-        0 => (EntryKind::Command, own(&data)),
+        0 => (EntryKind::Command, copy(&data)),
         // Go's no-op and barrier entries have no data, and any data would be ignored.
         1 => (EntryKind::Noop, Bytes::new()),
         4 => (EntryKind::Barrier, Bytes::new()),
@@ -572,7 +573,7 @@ fn entry(id: EntryId, log: Log, limits: &Limits) -> Result<Entry, InvalidMessage
         // either.
         kind => return Err(InvalidMessage::EntryType { kind, index: id.index.0 }),
     };
-    Ok(Entry { id, kind, data, extensions: log.extensions.as_ref().map(own).unwrap_or_default() })
+    Ok(Entry { id, kind, data, extensions: log.extensions.as_ref().map(copy).unwrap_or_default() })
 }
 
 fn install_snapshot(request: InstallSnapshotRequest, limits: &Limits) -> Result<Request, InvalidMessage> {
@@ -593,18 +594,18 @@ fn install_snapshot(request: InstallSnapshotRequest, limits: &Limits) -> Result<
 
 /// Converts untrusted bytes to one printable line of bounded length.
 fn printable(bytes: &[u8]) -> String {
-    let shown = &bytes[..bytes.len().min(NAME_BYTES_MAX)];
+    let truncated = &bytes[..bytes.len().min(NAME_BYTES_MAX)];
     let plain = |c: char| if c.is_control() { ' ' } else { c };
-    String::from_utf8_lossy(shown).chars().map(plain).collect()
+    String::from_utf8_lossy(truncated).chars().map(plain).collect()
 }
 
-/// Validates a response from the server `asked` and converts it for the core.
+/// Validates a response from the server `expected` and converts it for the core.
 ///
 /// A response that names another server is rejected, because the address leads to the wrong process. Go
 /// servers omit their ID from some responses.
 pub(crate) fn read_response(
     frame: ResponseFrame,
-    asked: &ServerId,
+    expected: &ServerId,
     pre_vote: Option<Term>,
 ) -> Result<Response, InvalidMessage> {
     if !frame.error.is_empty() {
@@ -620,7 +621,7 @@ pub(crate) fn read_response(
         }
         return Err(InvalidMessage::PeerError(printable(&frame.error)));
     }
-    let body = frame.body.ok_or(InvalidMessage::NoAnswer)?;
+    let body = frame.body.ok_or(InvalidMessage::EmptyResponse)?;
     let (header, response) = match body {
         ResponseBody::AppendEntries(body) => {
             let last_log = LogIndex(number(body.last_log, "last index")?);
@@ -639,7 +640,7 @@ pub(crate) fn read_response(
         }
         // An offset is valid only in the interim response, never in the final one.
         ResponseBody::InstallSnapshot(InstallSnapshotResponse { offset: Some(_), .. }) => {
-            return Err(InvalidMessage::NoAnswer);
+            return Err(InvalidMessage::EmptyResponse);
         }
         ResponseBody::InstallSnapshot(body) => {
             let incarnation = Incarnation(body.header.incarnation);
@@ -654,8 +655,8 @@ pub(crate) fn read_response(
         }
     };
     match header.id {
-        Some(id) if !id.is_empty() && id != asked.as_str() => Err(InvalidMessage::WrongServer {
-            asked: printable(asked.as_str().as_bytes()),
+        Some(id) if !id.is_empty() && id != expected.as_str() => Err(InvalidMessage::WrongServer {
+            expected: printable(expected.as_str().as_bytes()),
             found: printable(&id),
         }),
         _ => Ok(response),
@@ -665,19 +666,19 @@ pub(crate) fn read_response(
 /// Converts a request for the core and encodes it again; `None` if it is rejected. The fuzz targets check
 /// that a second round trip gives the same result.
 pub fn retell_request(frame: RequestFrame, limits: &Limits) -> Option<Bytes> {
-    let Asked { from, request, to, regard } = read_request(frame, limits).ok()?;
+    let InboundRequest { from, request, to, expected_peer } = read_request(frame, limits).ok()?;
     let (local, mut out) = (Local::new(&from), BytesMut::new());
-    match to.zip(regard) {
-        Some((to, regard)) => {
+    match to.zip(expected_peer) {
+        Some((to, expected_peer)) => {
             let to = ServerId::from(printable(&to));
-            local.encode_request_to(&to, &request, regard, TimeFormat::Legacy, &mut out);
+            local.encode_request_to(&to, &request, expected_peer, TimeFormat::Legacy, &mut out);
         }
         None => local.encode_request(&request, TimeFormat::Legacy, &mut out),
     }
     Some(out.freeze())
 }
 
-/// Like [`retell_request`], for a response from the server `from`. `pre_vote` is set if it answers a
+/// Like [`retell_request`], for a response from the server `from`. `pre_vote` is set if it responds to a
 /// pre-vote, and `size` is the size of any snapshot being sent.
 pub fn retell_response(
     frame: ResponseFrame,
@@ -685,8 +686,8 @@ pub fn retell_response(
     pre_vote: Option<Term>,
     size: u64,
 ) -> Option<ResponseFrame> {
-    if let Some(offset) = read_wanted_from(&frame, size).ok()? {
-        return Some(wanted_from(offset));
+    if let Some(offset) = read_resume_offset(&frame, size).ok()? {
+        return Some(resume_response(offset));
     }
     let response = read_response(frame, from, pre_vote).ok()?;
     Some(Local::new(&Peer { id: from.clone(), address: "".into() }).response(&response))

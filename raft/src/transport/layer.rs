@@ -30,28 +30,28 @@ pub(super) type WriteSide = Box<dyn AsyncWrite + Send + Sync + Unpin>;
 pub struct ByteStream {
     read: ReadSide,
     write: WriteSide,
-    proven: Option<Vec<ServerId>>,
+    authenticated: Option<Vec<ServerId>>,
 }
 
 impl ByteStream {
     /// Wraps a stream. Flushing the stream must send all written data.
     pub fn new(stream: impl AsyncRead + AsyncWrite + Send + Sync + 'static) -> Self {
         let (read, write) = tokio::io::split(stream);
-        Self { read: Box::new(read), write: Box::new(write), proven: None }
+        Self { read: Box::new(read), write: Box::new(write), authenticated: None }
     }
 
     /// Sets the server IDs that the peer is authenticated as. Requests from any other ID are rejected;
     /// without this call all IDs are accepted. A layer that wraps such a stream must set the IDs again.
     #[must_use]
     pub fn with_authenticated_ids(mut self, ids: Vec<ServerId>) -> Self {
-        self.proven = Some(ids);
+        self.authenticated = Some(ids);
         self
     }
 
     /// Returns the server IDs that the peer is authenticated as, or `None` if the layer does not know.
     #[must_use]
     pub fn authenticated_ids(&self) -> Option<&[ServerId]> {
-        self.proven.as_deref()
+        self.authenticated.as_deref()
     }
 
     /// Returns the first byte without consuming it.
@@ -72,7 +72,7 @@ impl From<TcpStream> for ByteStream {
     fn from(stream: TcpStream) -> Self {
         // Unlike `tokio::io::split`, the owned halves need no lock.
         let (read, write) = stream.into_split();
-        Self { read: Box::new(read), write: Box::new(write), proven: None }
+        Self { read: Box::new(read), write: Box::new(write), authenticated: None }
     }
 }
 
@@ -80,9 +80,9 @@ impl AsyncRead for ByteStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
+        buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.read).poll_read(cx, into)
+        Pin::new(&mut self.read).poll_read(cx, buffer)
     }
 }
 
@@ -183,7 +183,7 @@ impl TcpLayer {
 }
 
 /// Disables Nagle's algorithm, so that small messages are not delayed.
-fn at_once(stream: TcpStream) -> io::Result<ByteStream> {
+fn with_nodelay(stream: TcpStream) -> io::Result<ByteStream> {
     stream.set_nodelay(true)?;
     Ok(stream.into())
 }
@@ -200,13 +200,13 @@ impl StreamLayer for TcpLayer {
         });
         Box::pin(async move {
             let (stream, from) = next.await?;
-            Ok(Accepted { from, opening: Box::pin(async move { at_once(stream) }) })
+            Ok(Accepted { from, opening: Box::pin(async move { with_nodelay(stream) }) })
         })
     }
 
     fn dial(&self, to: &Peer) -> Handshake {
         let address = to.address.clone();
-        Box::pin(async move { at_once(TcpStream::connect(address.as_str()).await?) })
+        Box::pin(async move { with_nodelay(TcpStream::connect(address.as_str()).await?) })
     }
 
     fn close(&self) {
@@ -236,16 +236,16 @@ where
 
 /// Dials peers.
 #[derive(Clone)]
-pub(super) struct Reach {
+pub(super) struct Dialer {
     pub(super) layer: Arc<dyn StreamLayer>,
     pub(super) provider: Option<Arc<dyn ServerAddressProvider>>,
 }
 
-impl Reach {
+impl Dialer {
     /// Dials a peer at the provider's address, falling back to the one in the Raft configuration.
     pub(super) async fn connect(&self, to: &Peer, limit: Duration) -> Result<ByteStream, SendError> {
-        let elsewhere = self.provider.as_ref().and_then(|provider| provider.address(&to.id));
-        let address = elsewhere.unwrap_or_else(|| to.address.clone());
+        let resolved = self.provider.as_ref().and_then(|provider| provider.address(&to.id));
+        let address = resolved.unwrap_or_else(|| to.address.clone());
         let to = Peer { id: to.id.clone(), address };
         let dialled = match timeout(limit, self.layer.dial(&to)).await {
             Ok(dialled) => dialled,
@@ -255,7 +255,7 @@ impl Reach {
     }
 }
 
-impl fmt::Debug for Reach {
+impl fmt::Debug for Dialer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut out = f.debug_struct("Reach");
         out.field("layer", &self.layer).field("provider", &self.provider.is_some()).finish()

@@ -1,5 +1,5 @@
 //! An in-process transport for tests, with network partitions, latency and message loss.
-#![allow(clippy::disallowed_methods, reason = "delivers answers from tasks of its own")]
+#![allow(clippy::disallowed_methods, reason = "delivers responses from its own tasks")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
@@ -19,7 +19,7 @@ use super::{Answer, Inbox, Incoming, Responder, SendError, SnapshotState, Transp
 use crate::core::{ExpectedPeer, Peer, Request, Response, Sequence};
 
 /// The response timeout.
-const ANSWER_LIMIT: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 const CHUNK: usize = 64 << 10;
 
 /// An in-memory network. Clones are handles to the same network.
@@ -32,12 +32,12 @@ pub struct MemoryNetwork {
 struct State {
     servers: BTreeMap<ServerAddress, (ServerId, Inbox)>,
     cut: BTreeSet<(ServerAddress, ServerAddress)>,
-    weather: Option<Weather>,
+    faults: Option<FaultInjection>,
 }
 
 /// Seeded fault injection: latency and message loss.
 #[derive(Debug)]
-struct Weather {
+struct FaultInjection {
     random: Xoshiro256PlusPlus,
     milliseconds: RangeInclusive<u64>,
     loss_permille: u32,
@@ -47,11 +47,11 @@ struct Weather {
 
 /// The injected faults for one request and its response.
 #[derive(Clone, Copy, Debug)]
-struct Trip {
-    arrives: Instant,
+struct MessageFaults {
+    arrival: Instant,
     request_lost: bool,
-    back: Duration,
-    answer_lost: bool,
+    response_delay: Duration,
+    response_lost: bool,
 }
 
 impl MemoryNetwork {
@@ -63,8 +63,8 @@ impl MemoryNetwork {
 
     /// Creates the transport for a server at this address.
     pub fn transport(&self, address: impl Into<ServerAddress>) -> MemoryTransport {
-        let end = End { network: self.clone(), address: address.into(), line: Mutex::default() };
-        MemoryTransport { end: Arc::new(end) }
+        let endpoint = Endpoint { network: self.clone(), address: address.into(), pending: Mutex::default() };
+        MemoryTransport { endpoint: Arc::new(endpoint) }
     }
 
     /// Enables fault injection: random latency and message loss.
@@ -78,7 +78,8 @@ impl MemoryNetwork {
     pub fn inject_faults(&self, seed: u64, milliseconds: RangeInclusive<u64>, loss_permille: u32) {
         assert!(!milliseconds.is_empty(), "the latency range must not be empty");
         let random = Xoshiro256PlusPlus::seed_from_u64(seed);
-        self.lock().weather = Some(Weather { random, milliseconds, loss_permille, appends: BTreeMap::new() });
+        self.lock().faults =
+            Some(FaultInjection { random, milliseconds, loss_permille, appends: BTreeMap::new() });
     }
 
     /// Drops everything from `from` to `to` until [`MemoryNetwork::heal`].
@@ -106,29 +107,34 @@ impl MemoryNetwork {
         self.state.lock().expect("nothing panics while it holds the lock")
     }
 
-    fn put(&self, from: &ServerAddress, to: &Peer, incoming: Incoming) -> Result<(), SendError> {
+    fn enqueue(&self, from: &ServerAddress, to: &Peer, incoming: Incoming) -> Result<(), SendError> {
         let inbox = self.lock().inbox(from, to)?;
         inbox.try_send(incoming).map_err(|_| SendError::QueueFull { to: to.id.clone() })
     }
 
     /// Draws the faults for a message. `None` if fault injection is off and delivery is immediate.
-    fn trip(&self, from: &ServerAddress, to: &ServerAddress, is_append: bool) -> Option<Trip> {
+    fn draw_faults(
+        &self,
+        from: &ServerAddress,
+        to: &ServerAddress,
+        is_append: bool,
+    ) -> Option<MessageFaults> {
         let mut state = self.lock();
-        let Weather { random, milliseconds, loss_permille, appends } = state.weather.as_mut()?;
+        let FaultInjection { random, milliseconds, loss_permille, appends } = state.faults.as_mut()?;
         let lost = |random: &mut Xoshiro256PlusPlus| random.random_range(0..1000) < *loss_permille;
-        let (request_lost, answer_lost) = (lost(random), lost(random));
-        let takes = |random: &mut Xoshiro256PlusPlus| {
+        let (request_lost, response_lost) = (lost(random), lost(random));
+        let draw_delay = |random: &mut Xoshiro256PlusPlus| {
             Duration::from_millis(random.random_range(milliseconds.clone()))
         };
-        let (there, back) = (takes(random), takes(random));
-        let mut arrives = Instant::now() + there;
+        let (request_delay, response_delay) = (draw_delay(random), draw_delay(random));
+        let mut arrival = Instant::now() + request_delay;
         if is_append {
             // Keep appends in order. The runtime's timers have a resolution of one millisecond.
-            let last = appends.entry((from.clone(), to.clone())).or_insert(arrives);
-            arrives = arrives.max(*last + Duration::from_millis(1));
-            *last = arrives;
+            let last = appends.entry((from.clone(), to.clone())).or_insert(arrival);
+            arrival = arrival.max(*last + Duration::from_millis(1));
+            *last = arrival;
         }
-        Some(Trip { arrives, request_lost, back, answer_lost })
+        Some(MessageFaults { arrival, request_lost, response_delay, response_lost })
     }
 
     fn is_cut(&self, from: &ServerAddress, to: &ServerAddress) -> bool {
@@ -159,41 +165,41 @@ impl State {
 /// One server's end of a [`MemoryNetwork`].
 #[derive(Clone, Debug)]
 pub struct MemoryTransport {
-    end: Arc<End>,
+    endpoint: Arc<Endpoint>,
 }
 
 #[derive(Debug)]
-struct End {
+struct Endpoint {
     network: MemoryNetwork,
     address: ServerAddress,
-    line: Mutex<Line>,
+    pending: Mutex<PendingRequests>,
 }
 
 /// Requests awaiting a response.
 #[derive(Debug, Default)]
-struct Line {
+struct PendingRequests {
     local: Option<(Peer, Inbox)>,
     next: u64,
     /// Ordered by number, so the first is the oldest.
-    open: BTreeMap<u64, Open>,
+    requests: BTreeMap<u64, PendingRequest>,
     /// Whether a task is running that times out unanswered requests.
-    watched: bool,
+    has_expiry_task: bool,
 }
 
 #[derive(Debug)]
-struct Open {
+struct PendingRequest {
     to: Peer,
     sequence: Sequence,
     until: Instant,
 }
 
-impl End {
-    fn line(&self) -> MutexGuard<'_, Line> {
-        self.line.lock().expect("nothing panics while it holds the lock")
+impl Endpoint {
+    fn pending(&self) -> MutexGuard<'_, PendingRequests> {
+        self.pending.lock().expect("nothing panics while it holds the lock")
     }
 
     /// Delivers an event to this server's inbox, from a separate task if the inbox is full.
-    fn bring(inbox: Inbox, incoming: Incoming) {
+    fn deliver(inbox: Inbox, incoming: Incoming) {
         if let Err(mpsc::error::TrySendError::Full(incoming)) = inbox.try_send(incoming) {
             // Without a runtime the server is gone too.
             if let Ok(runtime) = Handle::try_current() {
@@ -203,30 +209,31 @@ impl End {
     }
 
     /// Completes a request unless it is already complete.
-    fn settle(&self, number: u64, result: Result<Response, SendError>) {
-        let (Open { to, sequence, .. }, inbox) = {
-            let mut line = self.line();
-            let Some(open) = line.open.remove(&number) else { return };
-            let Some((_, inbox)) = &line.local else { return };
-            (open, inbox.clone())
+    fn complete(&self, number: u64, result: Result<Response, SendError>) {
+        let (PendingRequest { to, sequence, .. }, inbox) = {
+            let mut pending = self.pending();
+            let Some(request) = pending.requests.remove(&number) else { return };
+            let Some((_, inbox)) = &pending.local else { return };
+            (request, inbox.clone())
         };
         let lost = result.is_ok() && self.network.is_cut(&to.address, &self.address);
         let result = if lost { Err(SendError::TimedOut) } else { result };
-        Self::bring(inbox, outcome(to.id, sequence, result));
+        Self::deliver(inbox, to_incoming(to.id, sequence, result));
     }
 
     /// Times out unanswered requests until none are pending.
-    async fn watch(self: Arc<Self>) {
+    async fn expire_requests(self: Arc<Self>) {
         loop {
             let first = {
-                let mut line = self.line();
-                let first = line.open.first_key_value().map(|(number, open)| (*number, open.until));
-                line.watched = first.is_some();
+                let mut pending = self.pending();
+                let first =
+                    pending.requests.first_key_value().map(|(number, request)| (*number, request.until));
+                pending.has_expiry_task = first.is_some();
                 first
             };
             let Some((number, until)) = first else { return };
             tokio::time::sleep_until(until).await;
-            self.settle(number, Err(SendError::TimedOut));
+            self.complete(number, Err(SendError::TimedOut));
         }
     }
 }
@@ -239,45 +246,50 @@ impl MemoryTransport {
         is_append: bool,
         incoming: impl FnOnce(Peer, Responder) -> Incoming,
     ) {
-        let End { network, address, .. } = &*self.end;
-        if let Some(trip) = network.trip(address, &to.address, is_append) {
-            let Some((me, inbox)) = self.end.line().local.clone() else { return };
-            let (responder, answer) = Responder::with_refusals();
+        let Endpoint { network, address, .. } = &*self.endpoint;
+        if let Some(faults) = network.draw_faults(address, &to.address, is_append) {
+            let Some((me, inbox)) = self.endpoint.pending().local.clone() else { return };
+            let (responder, response) = Responder::with_refusals();
             let incoming = incoming(me, responder);
-            let (network, here, to) = (network.clone(), address.clone(), to.clone());
+            let (network, local_address, to) = (network.clone(), address.clone(), to.clone());
             tokio::spawn(async move {
-                let result = travel(&network, &here, &to, trip, incoming, answer).await;
-                let lost = result.is_ok() && network.is_cut(&to.address, &here);
+                let result =
+                    deliver_with_faults(&network, &local_address, &to, faults, incoming, response).await;
+                let lost = result.is_ok() && network.is_cut(&to.address, &local_address);
                 let result = if lost { Err(SendError::TimedOut) } else { result };
-                let _ = inbox.send(outcome(to.id, sequence, result)).await;
+                let _ = inbox.send(to_incoming(to.id, sequence, result)).await;
             });
             return;
         }
         // Without fault injection, the message is delivered before this returns.
-        let (number, me, unwatched) = {
-            let mut line = self.end.line();
-            let Some((me, _)) = line.local.clone() else { return };
-            let number = line.next;
-            line.next += 1;
-            line.open.insert(number, Open { to: to.clone(), sequence, until: Instant::now() + ANSWER_LIMIT });
-            (number, me, !std::mem::replace(&mut line.watched, true))
+        let (number, me, needs_expiry_task) = {
+            let mut pending = self.endpoint.pending();
+            let Some((me, _)) = pending.local.clone() else { return };
+            let number = pending.next;
+            pending.next += 1;
+            pending.requests.insert(
+                number,
+                PendingRequest { to: to.clone(), sequence, until: Instant::now() + RESPONSE_TIMEOUT },
+            );
+            (number, me, !std::mem::replace(&mut pending.has_expiry_task, true))
         };
-        if unwatched {
-            tokio::spawn(Arc::clone(&self.end).watch());
+        if needs_expiry_task {
+            tokio::spawn(Arc::clone(&self.endpoint).expire_requests());
         }
-        let end = Arc::clone(&self.end);
-        let responder = Responder::calling(move |answer| end.settle(number, meaning(answer)));
+        let endpoint = Arc::clone(&self.endpoint);
+        let responder =
+            Responder::from_callback(move |response| endpoint.complete(number, to_send_result(response)));
         let inbox = network.lock().inbox(address, to);
         // Report the error first: dropping the responder would report a different one.
         match inbox {
             Ok(inbox) => {
                 let sent = inbox.try_send(incoming(me, responder));
                 if sent.is_err() {
-                    self.end.settle(number, Err(SendError::QueueFull { to: to.id.clone() }));
+                    self.endpoint.complete(number, Err(SendError::QueueFull { to: to.id.clone() }));
                 }
             }
             Err(error) => {
-                self.end.settle(number, Err(error));
+                self.endpoint.complete(number, Err(error));
                 drop(responder);
             }
         }
@@ -285,45 +297,45 @@ impl MemoryTransport {
 }
 
 /// Delivers a request and its response with the injected faults.
-async fn travel(
+async fn deliver_with_faults(
     network: &MemoryNetwork,
     from: &ServerAddress,
     to: &Peer,
-    trip: Trip,
+    faults: MessageFaults,
     incoming: Incoming,
-    answer: oneshot::Receiver<Answer>,
+    response: oneshot::Receiver<Answer>,
 ) -> Result<Response, SendError> {
-    tokio::time::sleep_until(trip.arrives).await;
-    if trip.request_lost {
-        drop((incoming, answer));
-        tokio::time::sleep(ANSWER_LIMIT).await;
+    tokio::time::sleep_until(faults.arrival).await;
+    if faults.request_lost {
+        drop((incoming, response));
+        tokio::time::sleep(RESPONSE_TIMEOUT).await;
         return Err(SendError::TimedOut);
     }
-    network.put(from, to, incoming)?;
-    let result = wait_for(answer).await;
-    if trip.answer_lost {
-        tokio::time::sleep(ANSWER_LIMIT).await;
+    network.enqueue(from, to, incoming)?;
+    let result = await_response(response).await;
+    if faults.response_lost {
+        tokio::time::sleep(RESPONSE_TIMEOUT).await;
         return Err(SendError::TimedOut);
     }
-    tokio::time::sleep(trip.back).await;
+    tokio::time::sleep(faults.response_delay).await;
     result
 }
 
-async fn wait_for(answer: oneshot::Receiver<Answer>) -> Result<Response, SendError> {
-    match tokio::time::timeout(ANSWER_LIMIT, answer).await {
-        Ok(answer) => meaning(answer.ok()),
+async fn await_response(response: oneshot::Receiver<Answer>) -> Result<Response, SendError> {
+    match tokio::time::timeout(RESPONSE_TIMEOUT, response).await {
+        Ok(response) => to_send_result(response.ok()),
         Err(_) => Err(SendError::TimedOut),
     }
 }
 
-fn meaning(answer: Option<Answer>) -> Result<Response, SendError> {
-    match answer {
-        Some(answer) => answer.map_err(|cluster| SendError::OtherCluster { cluster }),
+fn to_send_result(response: Option<Answer>) -> Result<Response, SendError> {
+    match response {
+        Some(response) => response.map_err(|cluster| SendError::OtherCluster { cluster }),
         None => Err(SendError::Broken(io::ErrorKind::ConnectionReset.into())),
     }
 }
 
-fn outcome(from: ServerId, sequence: Sequence, result: Result<Response, SendError>) -> Incoming {
+fn to_incoming(from: ServerId, sequence: Sequence, result: Result<Response, SendError>) -> Incoming {
     match result {
         Ok(response) => Incoming::Response { from, sequence, response },
         Err(reason) => Incoming::SendFailed { to: from, sequence, reason },
@@ -332,21 +344,21 @@ fn outcome(from: ServerId, sequence: Sequence, result: Result<Response, SendErro
 
 impl Transport for MemoryTransport {
     fn start(&self, local: Peer, inbox: Inbox) {
-        let End { network, address, .. } = &*self.end;
+        let Endpoint { network, address, .. } = &*self.endpoint;
         network.lock().servers.insert(address.clone(), (local.id.clone(), inbox.clone()));
-        self.end.line().local = Some((local, inbox));
+        self.endpoint.pending().local = Some((local, inbox));
     }
 
     fn local_address(&self) -> ServerAddress {
-        self.end.address.clone()
+        self.endpoint.address.clone()
     }
 
-    fn send(&self, to: &Peer, sequence: Sequence, request: Request, regard: ExpectedPeer) {
+    fn send(&self, to: &Peer, sequence: Sequence, request: Request, expected_peer: ExpectedPeer) {
         let is_append = matches!(request, Request::Append { .. });
         self.deliver(to, sequence, is_append, |from, responder| Incoming::Request {
             from,
             request,
-            regard: Some(regard),
+            regard: Some(expected_peer),
             responder,
         });
     }
@@ -356,7 +368,7 @@ impl Transport for MemoryTransport {
         to: &Peer,
         sequence: Sequence,
         request: Request,
-        regard: ExpectedPeer,
+        expected_peer: ExpectedPeer,
         mut state: SnapshotState,
         _checksum: Option<u64>,
     ) {
@@ -369,13 +381,13 @@ impl Transport for MemoryTransport {
             let mut chunk = vec![0; CHUNK];
             loop {
                 let read = state.read(&mut chunk);
-                let end = !matches!(read, Ok(n) if n > 0);
+                let is_last = !matches!(read, Ok(n) if n > 0);
                 let item = match read {
                     Ok(0) => break,
                     Ok(n) => Ok(Bytes::copy_from_slice(&chunk[..n])),
                     Err(error) => Err(error),
                 };
-                if chunks.send(item).await.is_err() || end {
+                if chunks.send(item).await.is_err() || is_last {
                     break;
                 }
             }
@@ -383,7 +395,7 @@ impl Transport for MemoryTransport {
         self.deliver(to, sequence, false, |from, responder| Incoming::Snapshot {
             from,
             request,
-            regard: Some(regard),
+            regard: Some(expected_peer),
             meta,
             state: receiver,
             wanted: None,
@@ -394,9 +406,9 @@ impl Transport for MemoryTransport {
     fn retain(&self, _members: &[ServerId]) {}
 
     fn shutdown(&self) {
-        self.end.network.lock().servers.remove(&self.end.address);
-        let mut line = self.end.line();
-        line.local = None;
-        line.open.clear();
+        self.endpoint.network.lock().servers.remove(&self.endpoint.address);
+        let mut pending = self.endpoint.pending();
+        pending.local = None;
+        pending.requests.clear();
     }
 }

@@ -41,9 +41,9 @@ pub trait Transport: Send + Sync + 'static {
     /// Sends a request. Exactly one [`Incoming::Response`] or [`Incoming::SendFailed`] follows within the
     /// transport's timeout. Append requests to one peer may be lost, but are never reordered.
     ///
-    /// `regard`, the expected identity of the peer, is sent with the request. A server whose ID differs from
+    /// `expected_peer` is sent with the request. A server whose ID differs from
     /// `to` must reject the request.
-    fn send(&self, to: &Peer, sequence: Sequence, request: Request, regard: ExpectedPeer);
+    fn send(&self, to: &Peer, sequence: Sequence, request: Request, expected_peer: ExpectedPeer);
 
     /// Sends a snapshot with its `meta.size` bytes of state. The outcome is reported as for
     /// [`Transport::send`].
@@ -55,7 +55,7 @@ pub trait Transport: Send + Sync + 'static {
         to: &Peer,
         sequence: Sequence,
         request: Request,
-        regard: ExpectedPeer,
+        expected_peer: ExpectedPeer,
         state: SnapshotState,
         checksum: Option<u64>,
     );
@@ -143,26 +143,26 @@ pub struct Responder(Reply);
 enum Reply {
     Response(oneshot::Sender<Response>),
     Any(oneshot::Sender<Answer>),
-    Call(Call),
+    Callback(OnceCallback),
 }
 
 /// A callback that receives the response, or `None` if there is none.
-type Taker = Box<dyn FnOnce(Option<Answer>) + Send + Sync>;
+type Callback = Box<dyn FnOnce(Option<Answer>) + Send + Sync>;
 
 /// Calls the callback exactly once.
-struct Call(Option<Taker>);
+struct OnceCallback(Option<Callback>);
 
-impl Call {
-    fn answer(&mut self, answer: Option<Answer>) {
-        if let Some(take) = self.0.take() {
-            take(answer);
+impl OnceCallback {
+    fn invoke(&mut self, response: Option<Answer>) {
+        if let Some(callback) = self.0.take() {
+            callback(response);
         }
     }
 }
 
-impl Drop for Call {
+impl Drop for OnceCallback {
     fn drop(&mut self) {
-        self.answer(None);
+        self.invoke(None);
     }
 }
 
@@ -184,9 +184,9 @@ impl Responder {
         (Self(Reply::Any(sender)), receiver)
     }
 
-    /// Calls `take` with the response, or with `None` if the responder is dropped without one.
-    fn calling(take: impl FnOnce(Option<Answer>) + Send + Sync + 'static) -> Self {
-        Self(Reply::Call(Call(Some(Box::new(take)))))
+    /// Calls `callback` with the response, or with `None` if the responder is dropped without one.
+    fn from_callback(callback: impl FnOnce(Option<Answer>) + Send + Sync + 'static) -> Self {
+        Self(Reply::Callback(OnceCallback(Some(Box::new(callback)))))
     }
 
     /// Sends the response. It is discarded if the requester is gone.
@@ -194,7 +194,7 @@ impl Responder {
         match self.0 {
             Reply::Response(sender) => drop(sender.send(response)),
             Reply::Any(sender) => drop(sender.send(Ok(response))),
-            Reply::Call(mut call) => call.answer(Some(Ok(response))),
+            Reply::Callback(mut callback) => callback.invoke(Some(Ok(response))),
         }
     }
 
@@ -204,7 +204,7 @@ impl Responder {
         match self.0 {
             Reply::Response(_) => {}
             Reply::Any(sender) => drop(sender.send(Err(cluster))),
-            Reply::Call(mut call) => call.answer(Some(Err(cluster))),
+            Reply::Callback(mut callback) => callback.invoke(Some(Err(cluster))),
         }
     }
 }

@@ -48,7 +48,7 @@ use self::rustls::version::TLS13;
 use self::rustls::{
     ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme,
 };
-use super::convert::listed;
+use super::convert::format_ids;
 use super::layer::{Accepted, ByteStream, Handshake, StreamLayer};
 use crate::core::Peer;
 
@@ -81,7 +81,7 @@ const ID_SCHEME: &str = "raft:";
 const HANDSHAKE: u8 = 0x16;
 
 /// Returns the TLS configuration for the next connection.
-type Current = dyn Fn() -> MutualTls + Send + Sync;
+type ConfigProvider = dyn Fn() -> MutualTls + Send + Sync;
 type Revoke = dyn Fn(Vec<CertificateDer<'static>>) -> Revocation + Send + Sync;
 type NameOf = dyn Fn(&Peer) -> io::Result<ServerName<'static>> + Send + Sync;
 
@@ -112,26 +112,26 @@ impl Names {
 #[derive(Clone)]
 pub struct TlsLayer {
     inner: Arc<dyn StreamLayer>,
-    current: Arc<Current>,
+    current: Arc<ConfigProvider>,
     revoke: Option<Arc<Revoke>>,
     names: Names,
     /// Whether certificates must carry the ids of their servers.
-    ids: bool,
+    requires_ids: bool,
     /// Whether plaintext connections are also allowed.
-    or_plain: bool,
+    allows_plaintext: bool,
 }
 
 impl TlsLayer {
     /// Wraps `inner` in TLS, using the given rustls configurations.
     pub fn new(inner: impl StreamLayer, server: Arc<ServerConfig>, client: Arc<ClientConfig>) -> Self {
-        let both = MutualTls { server, client };
+        let config = MutualTls { server, client };
         Self {
             inner: Arc::new(inner),
-            current: Arc::new(move || both.clone()),
+            current: Arc::new(move || config.clone()),
             revoke: None,
             names: Names::Of(Arc::new(dialled_host)),
-            ids: false,
-            or_plain: false,
+            requires_ids: false,
+            allows_plaintext: false,
         }
     }
 
@@ -166,7 +166,7 @@ impl TlsLayer {
     /// not authenticated.
     #[must_use]
     pub const fn allow_plaintext(mut self) -> Self {
-        self.or_plain = true;
+        self.allows_plaintext = true;
         self
     }
 
@@ -179,7 +179,7 @@ impl TlsLayer {
     /// shared by all certificates also counts as an ID, so no server may use it as its ID.
     #[must_use]
     pub fn with_server_ids(mut self) -> Self {
-        self.ids = true;
+        self.requires_ids = true;
         self
     }
 
@@ -203,9 +203,9 @@ impl TlsLayer {
     }
 
     /// Performs the server side of the handshake.
-    async fn open(self, below: Handshake) -> io::Result<ByteStream> {
-        let mut plain = below.await?;
-        if self.or_plain {
+    async fn open(self, inner: Handshake) -> io::Result<ByteStream> {
+        let mut plain = inner.await?;
+        if self.allows_plaintext {
             let first = plain.peek().await?;
             if first != HANDSHAKE {
                 return Ok(plain);
@@ -216,17 +216,17 @@ impl TlsLayer {
             Ok(stream) => stream,
             Err((error, plain)) => {
                 linger(plain).await;
-                return Err(no_handshake(&error));
+                return Err(handshake_error(&error));
             }
         };
         if let Names::Fixed(name) = &self.names {
             check_name(stream.get_ref().1.peer_certificates(), name)?;
         }
-        if !self.ids {
+        if !self.requires_ids {
             return Ok(self.established(stream.into()));
         }
-        let proven = server_ids(stream.get_ref().1.peer_certificates())?;
-        Ok(self.established(stream.into()).with_authenticated_ids(proven))
+        let authenticated = server_ids(stream.get_ref().1.peer_certificates())?;
+        Ok(self.established(stream.into()).with_authenticated_ids(authenticated))
     }
 
     /// Dials a peer and performs the client side of the handshake.
@@ -234,8 +234,8 @@ impl TlsLayer {
         let name = self.names.of(to)?;
         let plain = self.inner.dial(to).await?;
         let connector = TlsConnector::from((self.current)().client);
-        let stream = connector.connect(name, plain).await.map_err(|error| no_handshake(&error))?;
-        if self.ids {
+        let stream = connector.connect(name, plain).await.map_err(|error| handshake_error(&error))?;
+        if self.requires_ids {
             check_id(&server_ids(stream.get_ref().1.peer_certificates())?, &to.id)?;
         }
         Ok(self.established(stream.into()))
@@ -255,8 +255,8 @@ impl StreamLayer for TlsLayer {
 
     fn accept(&self) -> Pin<Box<dyn Future<Output = io::Result<Accepted>> + Send + '_>> {
         Box::pin(async {
-            let Accepted { from, opening } = self.inner.accept().await?;
-            Ok(Accepted { from, opening: Box::pin(self.clone().open(opening)) })
+            let Accepted { from, opening: handshake } = self.inner.accept().await?;
+            Ok(Accepted { from, opening: Box::pin(self.clone().open(handshake)) })
         })
     }
 
@@ -264,7 +264,7 @@ impl StreamLayer for TlsLayer {
         let (layer, to) = (self.clone(), to.clone());
         Box::pin(async move {
             match layer.connect(&to).await {
-                Err(error) if layer.or_plain => {
+                Err(error) if layer.allows_plaintext => {
                     tracing::warn!(to = %to.id, %error, "TLS connection failed; falling back to plaintext");
                     layer.inner.dial(&to).await
                 }
@@ -300,7 +300,7 @@ async fn linger(mut plain: ByteStream) {
 }
 
 /// Wraps a handshake error, adding a hint at the likely cause.
-fn no_handshake(error: &io::Error) -> io::Error {
+fn handshake_error(error: &io::Error) -> io::Error {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     let hint = match (inner, error.kind()) {
         (Some(rustls::Error::InvalidMessage(_)), _) => "; the other side does not seem to speak TLS",
@@ -313,9 +313,9 @@ fn no_handshake(error: &io::Error) -> io::Error {
 }
 
 /// Verifies that the peer's certificate is valid for `name`.
-fn check_name(shown: Option<&[CertificateDer<'_>]>, name: &ServerName<'_>) -> io::Result<()> {
+fn check_name(chain: Option<&[CertificateDer<'_>]>, name: &ServerName<'_>) -> io::Result<()> {
     // The rustls configuration has already decided whether a certificate is required.
-    let Some(certificate) = shown.and_then(<[_]>::first) else { return Ok(()) };
+    let Some(certificate) = chain.and_then(<[_]>::first) else { return Ok(()) };
     let checked =
         ParsedCertificate::try_from(certificate).and_then(|parsed| verify_server_name(&parsed, name));
     checked.map_err(|error| {
@@ -329,8 +329,8 @@ fn check_name(shown: Option<&[CertificateDer<'_>]>, name: &ServerName<'_>) -> io
 ///
 /// # Errors
 /// The certificate cannot be parsed.
-pub fn server_ids(shown: Option<&[CertificateDer<'_>]>) -> io::Result<Vec<ServerId>> {
-    let Some(certificate) = shown.and_then(<[_]>::first) else { return Ok(Vec::new()) };
+pub fn server_ids(chain: Option<&[CertificateDer<'_>]>) -> io::Result<Vec<ServerId>> {
+    let Some(certificate) = chain.and_then(<[_]>::first) else { return Ok(Vec::new()) };
     let parsed = webpki::EndEntityCert::try_from(certificate)
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, format!("bad certificate: {error}")))?;
     let uris = parsed.valid_uri_names().filter_map(|uri| uri.strip_prefix(ID_SCHEME));
@@ -338,37 +338,40 @@ pub fn server_ids(shown: Option<&[CertificateDer<'_>]>) -> io::Result<Vec<Server
 }
 
 /// Verifies that the dialled peer is the intended server.
-fn check_id(proven: &[ServerId], meant: &ServerId) -> io::Result<()> {
-    if proven.contains(meant) {
+fn check_id(authenticated: &[ServerId], expected: &ServerId) -> io::Result<()> {
+    if authenticated.contains(expected) {
         return Ok(());
     }
-    let text = format!("no TLS connection: expected {meant}, but the certificate is for {}", listed(proven));
+    let text = format!(
+        "no TLS connection: expected {expected}, but the certificate is for {}",
+        format_ids(authenticated)
+    );
     Err(io::Error::new(io::ErrorKind::InvalidData, text))
 }
 
 /// Rejects client-only certificates, because the CA may also sign certificates for API clients.
 #[derive(Debug)]
 struct ServersOnly {
-    any: Arc<dyn ClientCertVerifier>,
+    inner: Arc<dyn ClientCertVerifier>,
     roots: Arc<RootCertStore>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl ClientCertVerifier for ServersOnly {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.any.root_hint_subjects()
+        self.inner.root_hint_subjects()
     }
 
     fn verify_client_cert(
         &self,
         certificate: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let verified = self.any.verify_client_cert(certificate, between, now)?;
+        let verified = self.inner.verify_client_cert(certificate, intermediates, now)?;
         let parsed = ParsedCertificate::try_from(certificate)?;
         let algorithms = self.algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, between, now, algorithms)?;
+        verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, algorithms)?;
         Ok(verified)
     }
 
@@ -378,7 +381,7 @@ impl ClientCertVerifier for ServersOnly {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.any.verify_tls12_signature(message, certificate, signed)
+        self.inner.verify_tls12_signature(message, certificate, signed)
     }
 
     fn verify_tls13_signature(
@@ -387,11 +390,11 @@ impl ClientCertVerifier for ServersOnly {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.any.verify_tls13_signature(message, certificate, signed)
+        self.inner.verify_tls13_signature(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.any.supported_verify_schemes()
+        self.inner.supported_verify_schemes()
     }
 }
 
@@ -419,12 +422,12 @@ impl MutualTls {
     pub fn new(
         certificates: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
-        authorities: RootCertStore,
+        ca_certificates: RootCertStore,
     ) -> Result<Self, TlsError> {
         let provider = crypto_provider();
-        let roots = Arc::new(authorities);
+        let roots = Arc::new(ca_certificates);
         let verifier = ServersOnly {
-            any: WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
+            inner: WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
                 .build()?,
             roots: Arc::clone(&roots),
             algorithms: provider.signature_verification_algorithms,
@@ -450,10 +453,10 @@ impl MutualTls {
     pub fn from_pem_files(
         certificates: impl AsRef<Path>,
         key: impl AsRef<Path>,
-        authorities: impl AsRef<Path>,
+        ca_certificates: impl AsRef<Path>,
     ) -> Result<Self, TlsError> {
         let chain = read_certificates(certificates)?;
-        Self::new(chain, read_key(key)?, read_ca_certificates(authorities)?)
+        Self::new(chain, read_key(key)?, read_ca_certificates(ca_certificates)?)
     }
 }
 
@@ -482,8 +485,8 @@ pub fn read_key(path: impl AsRef<Path>) -> Result<PrivateKeyDer<'static>, TlsErr
 /// As [`read_certificates`]; [`TlsError::Unusable`].
 pub fn read_ca_certificates(path: impl AsRef<Path>) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
-    for authority in read_certificates(path)? {
-        roots.add(authority)?;
+    for certificate in read_certificates(path)? {
+        roots.add(certificate)?;
     }
     Ok(roots)
 }
@@ -573,7 +576,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_name_is_the_host_in_the_address() {
+    fn default_server_name_is_the_dialled_host() {
         let name = |address: &str| {
             dialled_host(&Peer { id: "n".into(), address: address.into() })
                 .map(|name| name.to_str().into_owned())

@@ -17,14 +17,18 @@ fn configuration() -> Configuration {
 }
 
 #[test]
-fn identities_in_a_configuration_arrive_and_are_absent_where_there_are_none() {
+fn incarnations_and_epoch_round_trip_or_are_omitted() {
     let plain = encode_configuration(&configuration());
     assert!(
         !plain.windows(11).any(|part| part == b"Incarnation")
             && !plain.windows(5).any(|part| part == b"Epoch")
     );
-    let named = Server { incarnation: Incarnation(u64::MAX - 7), ..Server::voter("n3", "10.0.0.3:8300") };
-    let joint = Configuration::joint(vec![named.clone()], vec![named, Server::voter("n1", "10.0.0.1:8300")]);
+    let with_incarnation =
+        Server { incarnation: Incarnation(u64::MAX - 7), ..Server::voter("n3", "10.0.0.3:8300") };
+    let joint = Configuration::joint(
+        vec![with_incarnation.clone()],
+        vec![with_incarnation, Server::voter("n1", "10.0.0.1:8300")],
+    );
     for configuration in [configuration(), joint.clone(), joint.with_raw_cluster_id(99)] {
         let read = decode_configuration(encode_configuration(&configuration), &Limits::default());
         assert_eq!(read.as_ref(), Ok(&configuration));
@@ -32,19 +36,19 @@ fn identities_in_a_configuration_arrive_and_are_absent_where_there_are_none() {
     }
 }
 
-/// Through the wire and back, byte by byte lengths included.
-fn through(request: &Request, format: TimeFormat) -> Asked {
+/// Encodes a request and decodes it through a frame buffer.
+fn round_trip(request: &Request, format: TimeFormat) -> InboundRequest {
     let mut out = BytesMut::new();
     local().encode_request(request, format, &mut out);
     let mut buffer = FrameBuffer::new(Limits::default());
     buffer.space().extend_from_slice(&out);
-    let frame = buffer.take_request().expect("our own frames are valid").expect("and complete");
+    let frame = buffer.take_request().expect("valid frame").expect("complete frame");
     assert!(buffer.is_empty());
-    read_request(frame, &Limits::default()).expect("and make sense")
+    read_request(frame, &Limits::default()).expect("valid request")
 }
 
 #[test]
-fn an_entry_does_not_keep_what_arrived_with_it() {
+fn decoded_entries_do_not_pin_the_receive_buffer() {
     let payload = |size: usize| Bytes::from(vec![7; size]);
     let large = Entry::new(EntryId::new(1, 1), EntryKind::Command, payload(100_000));
     let small = Entry::new(EntryId::new(1, 2), EntryKind::Command, payload(3));
@@ -54,11 +58,11 @@ fn an_entry_does_not_keep_what_arrived_with_it() {
     let mut out = BytesMut::new();
     local().encode_request(&request, TimeFormat::default(), &mut out);
     let frame = out.freeze();
-    let decoded = RequestFrame::decode(&frame, &Limits::default()).expect("our own frames are valid");
+    let decoded = RequestFrame::decode(&frame, &Limits::default()).expect("valid frame");
     assert!(!frame.is_unique());
-    let kept = read_request(decoded, &Limits::default()).expect("and make sense");
-    assert!(frame.is_unique(), "{:?}", kept.from);
-    assert_eq!(kept.request, request);
+    let inbound = read_request(decoded, &Limits::default()).expect("valid request");
+    assert!(frame.is_unique(), "{:?}", inbound.from);
+    assert_eq!(inbound.request, request);
 }
 
 fn append_frame() -> AppendEntriesRequest {
@@ -73,41 +77,47 @@ fn append_frame() -> AppendEntriesRequest {
     }
 }
 
-fn meaning(request: AppendEntriesRequest) -> Result<Request, InvalidMessage> {
-    read_request(RequestFrame::AppendEntries(request), &Limits::default()).map(|asked| asked.request)
+fn decode_append(request: AppendEntriesRequest) -> Result<Request, InvalidMessage> {
+    read_request(RequestFrame::AppendEntries(request), &Limits::default()).map(|inbound| inbound.request)
 }
 
 #[test]
-fn entries_that_do_not_follow_one_another_are_refused() {
-    assert!(meaning(append_frame()).is_ok());
-    let spoil = |change: &dyn Fn(&mut AppendEntriesRequest)| {
+fn non_consecutive_or_invalid_entries_are_rejected() {
+    assert!(decode_append(append_frame()).is_ok());
+    let error_after = |change: &dyn Fn(&mut AppendEntriesRequest)| {
         let mut request = append_frame();
         change(&mut request);
-        meaning(request).expect_err("this must be refused")
+        decode_append(request).expect_err("the request should be rejected")
     };
     let log = |request: &mut AppendEntriesRequest, at: usize, change: &dyn Fn(&mut Log)| {
         change(&mut request.entries.as_mut().expect("there are entries")[at]);
     };
-    let gap = spoil(&|r| log(r, 1, &|l| l.index = 6));
+    let gap = error_after(&|r| log(r, 1, &|l| l.index = 6));
     assert_eq!(gap, InvalidMessage::Gap { expected: 5, found: 6 });
-    let not_after_prev = spoil(&|r| r.prev_log_entry = 4);
+    let not_after_prev = error_after(&|r| r.prev_log_entry = 4);
     assert_eq!(not_after_prev, InvalidMessage::Gap { expected: 5, found: 4 });
     assert!(matches!(
-        spoil(&|r| log(r, 1, &|l| l.term = 8)),
+        error_after(&|r| log(r, 1, &|l| l.term = 8)),
         InvalidMessage::EntryTerm { term: 8, limit: 7, .. }
     ));
-    assert!(matches!(spoil(&|r| log(r, 0, &|l| l.term = 1)), InvalidMessage::EntryTerm { after: 2, .. }));
-    assert!(matches!(spoil(&|r| r.prev_log_entry = u64::MAX), InvalidMessage::Number { .. }));
-    assert!(matches!(spoil(&|r| r.term = NUMBER_LIMIT), InvalidMessage::Number { .. }));
+    assert!(matches!(
+        error_after(&|r| log(r, 0, &|l| l.term = 1)),
+        InvalidMessage::EntryTerm { after: 2, .. }
+    ));
+    assert!(matches!(error_after(&|r| r.prev_log_entry = u64::MAX), InvalidMessage::Number { .. }));
+    assert!(matches!(error_after(&|r| r.term = NUMBER_LIMIT), InvalidMessage::Number { .. }));
     for kind in [2, 3, 6, 255] {
-        assert_eq!(spoil(&|r| log(r, 0, &|l| l.kind = kind)), InvalidMessage::EntryType { kind, index: 4 });
+        assert_eq!(
+            error_after(&|r| log(r, 0, &|l| l.kind = kind)),
+            InvalidMessage::EntryType { kind, index: 4 }
+        );
     }
-    // The bytes "x" are no configuration.
-    assert!(matches!(spoil(&|r| log(r, 0, &|l| l.kind = 5)), InvalidMessage::Configuration(_)));
+    // The payload "x" is not a valid configuration.
+    assert!(matches!(error_after(&|r| log(r, 0, &|l| l.kind = 5)), InvalidMessage::Configuration(_)));
 }
 
 #[test]
-fn versions_other_than_two_and_three_are_refused_except_in_heartbeats() {
+fn unsupported_protocol_versions_are_rejected_except_in_heartbeats() {
     let version = |protocol_version, entries: bool| {
         let mut request = append_frame();
         request.header.protocol_version = protocol_version;
@@ -115,56 +125,57 @@ fn versions_other_than_two_and_three_are_refused_except_in_heartbeats() {
             request =
                 AppendEntriesRequest { header: request.header, term: 7, ..AppendEntriesRequest::default() };
         }
-        meaning(request)
+        decode_append(request)
     };
-    for refused in [-1, 0, 1, 4, i64::MAX] {
-        assert_eq!(version(refused, true), Err(InvalidMessage::Protocol));
-        assert_eq!(version(refused, false), Ok(Request::Heartbeat { term: Term(7), features: Features(0) }));
+    for rejected in [-1, 0, 1, 4, i64::MAX] {
+        assert_eq!(version(rejected, true), Err(InvalidMessage::Protocol));
+        assert_eq!(version(rejected, false), Ok(Request::Heartbeat { term: Term(7), features: Features(0) }));
     }
     assert!(version(2, true).is_ok() && version(3, true).is_ok());
 }
 
 #[test]
-fn a_heartbeat_is_what_hashicorp_takes_for_one() {
+fn heartbeat_detection_matches_hashicorp_raft() {
     let heartbeat =
         || AppendEntriesRequest { header: local().header, term: 7, ..AppendEntriesRequest::default() };
-    let is = |change: &dyn Fn(&mut AppendEntriesRequest)| {
+    let is_heartbeat_after = |change: &dyn Fn(&mut AppendEntriesRequest)| {
         let mut request = heartbeat();
         change(&mut request);
         is_heartbeat(&request)
     };
-    assert!(is(&|_| {}));
-    assert!(is(&|r| r.entries = Some(Vec::new())));
-    assert!(is(&|r| {
+    assert!(is_heartbeat_after(&|_| {}));
+    assert!(is_heartbeat_after(&|r| r.entries = Some(Vec::new())));
+    assert!(is_heartbeat_after(&|r| {
         r.header.addr = None;
         r.leader = Some(Bytes::new());
     }));
-    assert!(!is(&|r| r.header.addr = None));
-    assert!(!is(&|r| r.term = 0));
-    assert!(!is(&|r| r.leader_commit_index = 1));
-    assert!(!is(&|r| r.prev_log_entry = 1));
-    assert!(!is(&|r| r.entries = Some(vec![Log::default()])));
+    assert!(!is_heartbeat_after(&|r| r.header.addr = None));
+    assert!(!is_heartbeat_after(&|r| r.term = 0));
+    assert!(!is_heartbeat_after(&|r| r.leader_commit_index = 1));
+    assert!(!is_heartbeat_after(&|r| r.prev_log_entry = 1));
+    assert!(!is_heartbeat_after(&|r| r.entries = Some(vec![Log::default()])));
 }
 
 #[test]
-fn a_sender_without_an_id_is_known_by_its_address() {
-    let sent_by = |id: Option<&'static [u8]>, addr: Option<&'static [u8]>, older: &'static [u8]| {
-        let bytes = |b: &'static [u8]| Bytes::from_static(b);
-        let (id, addr) = (id.map(bytes), addr.map(bytes));
-        let header = Header { protocol_version: 3, id, addr, ..Header::default() };
-        sender(&header, Some(&bytes(older)))
-    };
-    let known = |id: &str, address: &str| Ok(Peer { id: id.into(), address: address.into() });
-    assert_eq!(sent_by(Some(b"n1"), Some(b"a:1"), b"old:1"), known("n1", "a:1"));
-    assert_eq!(sent_by(None, Some(b"a:1"), b"old:1"), known("a:1", "a:1"));
-    assert_eq!(sent_by(Some(b""), None, b"old:1"), known("old:1", "old:1"));
-    assert_eq!(sent_by(None, None, b""), Err(InvalidMessage::NoSender));
-    assert!(matches!(sent_by(Some(b"\xff\xfe"), None, b""), Err(InvalidMessage::Name { .. })));
-    assert!(matches!(sent_by(Some(&[b'n'; 4096]), None, b""), Err(InvalidMessage::Name { .. })));
+fn sender_id_falls_back_to_address() {
+    let sender_of =
+        |id: Option<&'static [u8]>, addr: Option<&'static [u8]>, legacy_address: &'static [u8]| {
+            let bytes = |b: &'static [u8]| Bytes::from_static(b);
+            let (id, addr) = (id.map(bytes), addr.map(bytes));
+            let header = Header { protocol_version: 3, id, addr, ..Header::default() };
+            sender(&header, Some(&bytes(legacy_address)))
+        };
+    let ok_peer = |id: &str, address: &str| Ok(Peer { id: id.into(), address: address.into() });
+    assert_eq!(sender_of(Some(b"n1"), Some(b"a:1"), b"old:1"), ok_peer("n1", "a:1"));
+    assert_eq!(sender_of(None, Some(b"a:1"), b"old:1"), ok_peer("a:1", "a:1"));
+    assert_eq!(sender_of(Some(b""), None, b"old:1"), ok_peer("old:1", "old:1"));
+    assert_eq!(sender_of(None, None, b""), Err(InvalidMessage::NoSender));
+    assert!(matches!(sender_of(Some(b"\xff\xfe"), None, b""), Err(InvalidMessage::Name { .. })));
+    assert!(matches!(sender_of(Some(&[b'n'; 4096]), None, b""), Err(InvalidMessage::Name { .. })));
 }
 
 #[test]
-fn snapshots_of_both_versions_are_read() {
+fn both_snapshot_versions_are_decoded() {
     let request = |snapshot_version| InstallSnapshotRequest {
         header: local().header,
         snapshot_version,
@@ -204,18 +215,18 @@ fn staging_servers_do_not_vote() {
 }
 
 #[test]
-fn a_server_without_pre_vote_consents() {
+fn missing_pre_vote_support_counts_as_granted() {
     let frame = || ResponseFrame::refused("raft: unexpected command");
-    let consent = read_response(frame(), &"n2".into(), Some(Term(5)));
+    let response = read_response(frame(), &"n2".into(), Some(Term(5)));
     assert_eq!(
-        consent,
+        response,
         Ok(Response::PreVote { term: Term(4), granted: true, incarnation: Incarnation::BOOTSTRAP })
     );
     assert!(matches!(read_response(frame(), &"n2".into(), None), Err(InvalidMessage::PeerError(_))));
 }
 
 #[test]
-fn an_answer_of_another_server_counts_for_nothing() {
+fn response_from_wrong_server_is_rejected() {
     let response = Response::Append {
         term: Term(1),
         success: true,
@@ -229,7 +240,7 @@ fn an_answer_of_another_server_counts_for_nothing() {
 }
 
 #[test]
-fn timeout_now_without_a_term_has_the_bytes_of_go() {
+fn timeout_now_without_term_matches_go_encoding() {
     let mut ours = BytesMut::new();
     local().encode_request(&Request::TimeoutNow { term: None }, TimeFormat::Legacy, &mut ours);
     assert_eq!(ours, &b"\x03\x83\xa4Addr\xad10.0.0.1:8300\xa2ID\xa2n1\xafProtocolVersion\x03"[..]);
@@ -307,21 +318,21 @@ fn any_response() -> impl Strategy<Value = (Call, Response)> {
     let incarnation = any::<u64>().prop_map(Incarnation);
     let last_log = any_number().prop_map(LogIndex);
     (any_number().prop_map(Term), any::<bool>(), last_log, 0..6, incarnation).prop_map(
-        |(term, yes, last_log, kind, incarnation)| match kind {
+        |(term, flag, last_log, kind, incarnation)| match kind {
             0 => (
                 Call::AppendEntries,
                 Response::Append {
                     term,
-                    success: yes,
+                    success: flag,
                     last_log,
                     features: Features(term.0 % 2),
                     incarnation,
                 },
             ),
-            1 => (Call::RequestVote, Response::Vote { term, granted: yes, incarnation }),
-            2 => (Call::RequestPreVote, Response::PreVote { term, granted: yes, incarnation }),
-            3 => (Call::InstallSnapshot, Response::InstallSnapshot { term, success: yes, incarnation }),
-            4 => (Call::ReadIndex, Response::ReadIndex { term, index: yes.then_some(last_log) }),
+            1 => (Call::RequestVote, Response::Vote { term, granted: flag, incarnation }),
+            2 => (Call::RequestPreVote, Response::PreVote { term, granted: flag, incarnation }),
+            3 => (Call::InstallSnapshot, Response::InstallSnapshot { term, success: flag, incarnation }),
+            4 => (Call::ReadIndex, Response::ReadIndex { term, index: flag.then_some(last_log) }),
             _ => (Call::TimeoutNow, Response::TimeoutNow),
         },
     )
@@ -329,39 +340,39 @@ fn any_response() -> impl Strategy<Value = (Call, Response)> {
 
 proptest! {
     #[test]
-    fn requests_arrive_as_they_were_sent(request in any_request(), legacy in any::<bool>()) {
+    fn requests_round_trip(request in any_request(), legacy in any::<bool>()) {
         let format = if legacy { TimeFormat::Legacy } else { TimeFormat::Timestamp };
-        let asked = through(&request, format);
-        prop_assert_eq!(&asked.from, &peer());
-        prop_assert_eq!(&asked.request, &request);
-        prop_assert_eq!(&asked.regard, &None);
-        prop_assert!(local().check_target(asked).is_ok(), "a Go server does not say whom it means");
+        let inbound = round_trip(&request, format);
+        prop_assert_eq!(&inbound.from, &peer());
+        prop_assert_eq!(&inbound.request, &request);
+        prop_assert_eq!(&inbound.expected_peer, &None);
+        prop_assert!(local().check_target(inbound).is_ok(), "Go sends no target id, which is valid");
     }
 
     #[test]
-    fn what_a_request_says_of_its_receiver_arrives(
+    fn expected_peer_round_trips(
         request in any_request(), incarnation in any::<u64>(), held in any_number(), epoch in any::<u64>()
     ) {
-        let regard = ExpectedPeer { incarnation: Incarnation(incarnation), held: LogIndex(held), epoch };
+        let expected_peer = ExpectedPeer { incarnation: Incarnation(incarnation), held: LogIndex(held), epoch };
         let mut buffer = FrameBuffer::new(Limits::default());
-        local().encode_request_to(&"n2".into(), &request, regard, TimeFormat::Legacy, buffer.space());
-        let frame = buffer.take_request().expect("valid").expect("complete");
-        let asked = read_request(frame, &Limits::default()).expect("sense");
-        prop_assert_eq!((&asked.regard, &asked.request), (&Some(regard), &request));
-        let refused = local().check_target(asked).expect_err("it is for n2");
-        prop_assert_eq!(refused.to_string(), "this is server n1, not n2");
+        local().encode_request_to(&"n2".into(), &request, expected_peer, TimeFormat::Legacy, buffer.space());
+        let frame = buffer.take_request().expect("valid frame").expect("complete frame");
+        let inbound = read_request(frame, &Limits::default()).expect("valid request");
+        prop_assert_eq!((&inbound.expected_peer, &inbound.request), (&Some(expected_peer), &request));
+        let rejected = local().check_target(inbound).expect_err("a request for n2 should be rejected");
+        prop_assert_eq!(rejected.to_string(), "this is server n1, not n2");
     }
 
     #[test]
-    fn responses_arrive_as_they_were_sent((call, response) in any_response()) {
+    fn responses_round_trip((call, response) in any_response()) {
         let mut buffer = FrameBuffer::new(Limits::default());
         local().response(&response).encode(buffer.space());
-        let frame = buffer.take_response(call).expect("valid").expect("complete");
+        let frame = buffer.take_response(call).expect("valid frame").expect("complete frame");
         prop_assert_eq!(read_response(frame, &"n1".into(), None), Ok(response));
     }
 
     #[test]
-    fn a_request_cut_anywhere_is_incomplete(request in any_request(), cut in any::<prop::sample::Index>()) {
+    fn truncated_request_is_incomplete(request in any_request(), cut in any::<prop::sample::Index>()) {
         let mut out = BytesMut::new();
         local().encode_request(&request, TimeFormat::Legacy, &mut out);
         out.truncate(cut.index(out.len()));
@@ -371,7 +382,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_requests_never_panic(request in any_request(), at in any::<prop::sample::Index>(), to in any::<u8>()) {
+    fn corrupted_requests_never_panic(request in any_request(), at in any::<prop::sample::Index>(), to in any::<u8>()) {
         let mut out = BytesMut::new();
         local().encode_request(&request, TimeFormat::Legacy, &mut out);
         let at = at.index(out.len());

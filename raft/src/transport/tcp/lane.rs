@@ -1,7 +1,7 @@
 //! A lane sends one class of requests to one peer, over one connection at a time, and matches the responses.
 //!
 //! Invariant: every queued job produces exactly one report. Until that report is in the inbox, the job is in
-//! `jobs`, `waiting` or `flow.sent`, wherever the task is cancelled.
+//! `jobs`, `waiting` or `pipeline.sent`, wherever the task is cancelled.
 
 use std::collections::VecDeque;
 use std::io;
@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::super::convert::{self, InvalidMessage};
 use super::super::wire::{Call, FrameBuffer};
 use super::repoll::repolled;
-use super::{ANSWER_LIMITS, AnswerError, Context, TcpOptions, next_answer, write_out};
+use super::{Context, RESPONSE_LIMITS, ResponseError, TcpOptions, read_response_frame, write_and_flush};
 use crate::core::{ExpectedPeer, Peer, Request, Sequence};
 use crate::transport::layer::{ByteStream, ReadSide, WriteSide};
 use crate::transport::{Incoming, SendError};
@@ -26,9 +26,9 @@ use crate::transport::{Incoming, SendError};
 /// Requests are batched up to about this many bytes per write.
 const WRITE_BYTES: usize = 256 << 10;
 /// A write buffer that grew beyond this for one large request is freed.
-const BUFFER_KEPT: usize = 1 << 20;
+const BUFFER_RETAINED_MAX: usize = 1 << 20;
 /// The maximum backoff between dial attempts.
-const PAUSE_MAX: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_millis(100);
 
 /// The address to dial for a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,7 +44,7 @@ pub(super) struct Target {
 pub(super) struct Job {
     pub(super) sequence: Sequence,
     pub(super) request: Request,
-    pub(super) regard: ExpectedPeer,
+    pub(super) expected_peer: ExpectedPeer,
 }
 
 /// The class of requests that a lane carries.
@@ -68,15 +68,15 @@ struct Sent {
 
 /// The in-flight requests, oldest first.
 #[derive(Debug)]
-struct Flow {
+struct Pipeline {
     sent: Mutex<VecDeque<Sent>>,
     /// Notifies the reader that a response is expected.
-    more: Notify,
+    response_expected: Notify,
     /// The remaining capacity of the pipeline.
-    room: Semaphore,
+    capacity: Semaphore,
 }
 
-impl Flow {
+impl Pipeline {
     fn sent(&self) -> MutexGuard<'_, VecDeque<Sent>> {
         // Nothing that holds the lock panics.
         self.sent.lock().unwrap_or_else(PoisonError::into_inner)
@@ -87,15 +87,15 @@ impl Flow {
     }
 
     /// Removes the oldest request once it has been reported.
-    fn settle(&self) {
+    fn complete_oldest(&self) {
         self.sent().pop_front();
-        self.room.add_permits(1);
+        self.capacity.add_permits(1);
     }
 }
 
 /// Why a connection ended. Everything in flight on it fails.
 #[derive(Debug)]
-enum End {
+enum CloseReason {
     /// The peer closed it, or it broke.
     Broken(io::Error),
     /// A write or response timed out.
@@ -110,7 +110,7 @@ enum End {
     Dropped,
 }
 
-impl End {
+impl CloseReason {
     fn reason(&self) -> SendError {
         let broken = |text: &str| SendError::Broken(io::Error::new(io::ErrorKind::ConnectionAborted, text));
         match self {
@@ -129,11 +129,11 @@ pub(super) struct Lane {
     context: Arc<Context>,
     peer: ServerId,
     target: Arc<watch::Sender<Target>>,
-    moves: watch::Receiver<Target>,
+    target_changes: watch::Receiver<Target>,
     jobs: mpsc::Receiver<Job>,
     /// Taken from the queue and not sent yet.
     waiting: VecDeque<Job>,
-    flow: Flow,
+    pipeline: Pipeline,
     stop: CancellationToken,
 }
 
@@ -146,13 +146,13 @@ impl Lane {
         jobs: mpsc::Receiver<Job>,
         stop: CancellationToken,
     ) -> Self {
-        let flow = Flow {
+        let pipeline = Pipeline {
             sent: Mutex::default(),
-            more: Notify::new(),
-            room: Semaphore::new(TcpOptions::places(context.options.pipeline_max)),
+            response_expected: Notify::new(),
+            capacity: Semaphore::new(TcpOptions::clamp_capacity(context.options.pipeline_max)),
         };
-        let moves = target.subscribe();
-        Self { kind, context, peer, target, moves, jobs, waiting: VecDeque::new(), flow, stop }
+        let target_changes = target.subscribe();
+        Self { kind, context, peer, target, target_changes, jobs, waiting: VecDeque::new(), pipeline, stop }
     }
 
     /// Sends until the peer is dropped, then fails what is left.
@@ -163,11 +163,11 @@ impl Lane {
             () = repolled(self.work()) => {}
         }
         self.jobs.close();
-        self.fail_sent(&End::Dropped).await;
+        self.fail_sent(&CloseReason::Dropped).await;
         while let Ok(job) = self.jobs.try_recv() {
             self.waiting.push_back(job);
         }
-        self.fail_waiting(&|| End::Dropped.reason()).await;
+        self.fail_waiting(&|| CloseReason::Dropped.reason()).await;
     }
 
     async fn work(&mut self) {
@@ -180,15 +180,15 @@ impl Lane {
                 }
             }
             if failures > 1 {
-                sleep(pause(failures)).await;
+                sleep(backoff(failures)).await;
             }
-            let address = self.moves.borrow_and_update().address.clone();
+            let address = self.target_changes.borrow_and_update().address.clone();
             let to = Peer { id: self.peer.clone(), address };
-            match self.context.reach.connect(&to, self.context.options.connect_timeout).await {
+            match self.context.dialer.connect(&to, self.context.options.connect_timeout).await {
                 Ok(stream) => {
                     tracing::debug!(peer = ?to.id.as_str(), address = ?to.address.as_str(), lane = ?self.kind, "connected");
-                    let answered = self.converse(stream, failures > 0).await;
-                    failures = if answered { 0 } else { failures + 1 };
+                    let responded = self.serve_connection(stream, failures > 0).await;
+                    failures = if responded { 0 } else { failures + 1 };
                 }
                 Err(error) => {
                     if failures == 0 {
@@ -201,52 +201,52 @@ impl Lane {
         }
     }
 
-    /// Uses one connection until it closes. Returns whether the peer responded at least once. With `again`
+    /// Uses one connection until it closes. Returns whether the peer responded at least once. With `is_retry`
     /// (the previous attempt failed), a connection that got no response is logged at debug level only.
-    async fn converse(&mut self, stream: ByteStream, again: bool) -> bool {
+    async fn serve_connection(&mut self, stream: ByteStream, is_retry: bool) -> bool {
         let (read, write) = stream.into_split();
-        let Self { context, peer, moves, jobs, waiting, flow, kind, .. } = self;
-        let mut answered = false;
+        let Self { context, peer, target_changes, jobs, waiting, pipeline, kind, .. } = self;
+        let mut responded = false;
         let limit = match kind {
             LaneKind::Entries => context.options.append_timeout,
             LaneKind::Control => context.options.control_timeout,
         };
-        let reading = Answers { context, peer, flow, limit, answered: &mut answered };
+        let reading = ResponseReader { context, peer, pipeline, limit, responded: &mut responded };
         let end = tokio::select! {
-            end = write_requests(context, peer, jobs, waiting, flow, write) => end,
+            end = write_requests(context, peer, jobs, waiting, pipeline, write) => end,
             end = reading.read(read) => end,
-            _ = moves.changed() => End::Moved,
+            _ = target_changes.changed() => CloseReason::Moved,
         };
         match &end {
-            End::Idle | End::Moved | End::Dropped => {}
-            End::Broken(_) | End::TimedOut | End::Refused(_) => {
+            CloseReason::Idle | CloseReason::Moved | CloseReason::Dropped => {}
+            CloseReason::Broken(_) | CloseReason::TimedOut | CloseReason::Refused(_) => {
                 let error = end.reason();
-                if again && !answered {
+                if is_retry && !responded {
                     tracing::debug!(peer = ?self.peer.as_str(), lane = ?self.kind, %error, "lost the connection to the peer again");
                 } else {
                     tracing::warn!(peer = ?self.peer.as_str(), lane = ?self.kind, %error, "lost the connection to the peer");
                 }
             }
         }
-        if self.kind == LaneKind::Control && matches!(end, End::TimedOut) {
+        if self.kind == LaneKind::Control && matches!(end, CloseReason::TimedOut) {
             self.target.send_modify(|target| target.resets += 1);
         }
         self.fail_sent(&end).await;
-        answered
+        responded
     }
 
-    async fn fail_sent(&self, end: &End) {
-        while let Some(sent) = self.flow.oldest() {
+    async fn fail_sent(&self, end: &CloseReason) {
+        while let Some(sent) = self.pipeline.oldest() {
             let (to, sequence) = (self.peer.clone(), sent.sequence);
-            self.context.put(Incoming::SendFailed { to, sequence, reason: end.reason() }).await;
-            self.flow.settle();
+            self.context.deliver(Incoming::SendFailed { to, sequence, reason: end.reason() }).await;
+            self.pipeline.complete_oldest();
         }
     }
 
     async fn fail_waiting(&mut self, reason: &(dyn Fn() -> SendError + Sync)) {
         while let Some(job) = self.waiting.front() {
             let (to, sequence) = (self.peer.clone(), job.sequence);
-            self.context.put(Incoming::SendFailed { to, sequence, reason: reason() }).await;
+            self.context.deliver(Incoming::SendFailed { to, sequence, reason: reason() }).await;
             self.waiting.pop_front();
         }
     }
@@ -273,8 +273,8 @@ impl Lane {
 
 /// The backoff before dialling after this many consecutive failures; the first retry is immediate. Kept short
 /// so that a recovered peer is reached quickly.
-fn pause(failures: u32) -> Duration {
-    (Duration::from_millis(5) * 2_u32.pow(failures.min(10))).min(PAUSE_MAX)
+fn backoff(failures: u32) -> Duration {
+    (Duration::from_millis(5) * 2_u32.pow(failures.min(10))).min(BACKOFF_MAX)
 }
 
 async fn write_requests(
@@ -282,30 +282,30 @@ async fn write_requests(
     peer: &ServerId,
     jobs: &mut mpsc::Receiver<Job>,
     waiting: &mut VecDeque<Job>,
-    flow: &Flow,
+    pipeline: &Pipeline,
     mut write: WriteSide,
-) -> End {
+) -> CloseReason {
     let mut out = BytesMut::new();
     loop {
         if waiting.is_empty() {
             match jobs.recv().await {
                 Some(job) => waiting.push_back(job),
-                None => return End::Dropped,
+                None => return CloseReason::Dropped,
             }
         }
         // Wait for pipeline capacity for the first request, then batch as many more as fit.
-        let Ok(room) = flow.room.acquire().await else { return End::Dropped };
-        room.forget();
+        let Ok(permit) = pipeline.capacity.acquire().await else { return CloseReason::Dropped };
+        permit.forget();
         loop {
             let Some(job) = waiting.pop_front() else { break };
             let format = context.options.time_format;
-            context.local.encode_request_to(peer, &job.request, job.regard, format, &mut out);
+            context.local.encode_request_to(peer, &job.request, job.expected_peer, format, &mut out);
             let pre_vote = match job.request {
                 Request::PreVote { term, .. } => Some(term),
                 _ => None,
             };
             let call = call_of(&job.request);
-            flow.sent().push_back(Sent { sequence: job.sequence, call, pre_vote, bytes: out.len() });
+            pipeline.sent().push_back(Sent { sequence: job.sequence, call, pre_vote, bytes: out.len() });
             if out.len() >= WRITE_BYTES {
                 break;
             }
@@ -317,20 +317,20 @@ async fn write_requests(
             if waiting.is_empty() {
                 break;
             }
-            match flow.room.try_acquire() {
-                Ok(room) => room.forget(),
+            match pipeline.capacity.try_acquire() {
+                Ok(permit) => permit.forget(),
                 Err(_) => break,
             }
         }
-        flow.more.notify_one();
-        let limit = context.options.allowance(context.options.io_timeout, out.len());
-        match timeout(limit, write_out(&mut write, &out)).await {
+        pipeline.response_expected.notify_one();
+        let limit = context.options.transfer_timeout(context.options.io_timeout, out.len());
+        match timeout(limit, write_and_flush(&mut write, &out)).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => return End::Broken(error),
-            Err(_) => return End::TimedOut,
+            Ok(Err(error)) => return CloseReason::Broken(error),
+            Err(_) => return CloseReason::TimedOut,
         }
         out.clear();
-        if out.capacity() > BUFFER_KEPT {
+        if out.capacity() > BUFFER_RETAINED_MAX {
             out = BytesMut::new();
         }
     }
@@ -348,19 +348,19 @@ const fn call_of(request: &Request) -> Call {
 }
 
 /// The reading side of a connection.
-struct Answers<'a> {
+struct ResponseReader<'a> {
     context: &'a Context,
     peer: &'a ServerId,
-    flow: &'a Flow,
+    pipeline: &'a Pipeline,
     limit: Duration,
-    answered: &'a mut bool,
+    responded: &'a mut bool,
 }
 
-impl Answers<'_> {
-    async fn read(mut self, mut from: ReadSide) -> End {
-        let mut frames = FrameBuffer::new(ANSWER_LIMITS);
+impl ResponseReader<'_> {
+    async fn read(mut self, mut from: ReadSide) -> CloseReason {
+        let mut frames = FrameBuffer::new(RESPONSE_LIMITS);
         loop {
-            let Some(oldest) = self.flow.oldest() else {
+            let Some(oldest) = self.pipeline.oldest() else {
                 match self.watch(&mut from, &mut frames).await {
                     None => continue,
                     Some(end) => return end,
@@ -368,51 +368,55 @@ impl Answers<'_> {
             };
             let options = &self.context.options;
             // A vote is synced before it is sent, like an entry.
-            let synced =
+            let sync_timeout =
                 if oldest.call == Call::RequestVote { options.append_timeout } else { Duration::ZERO };
-            let limit = options.allowance(self.limit.max(synced), oldest.bytes);
-            let answer = match timeout(limit, next_answer(&mut from, &mut frames, oldest.call)).await {
-                Ok(Ok(answer)) => answer,
-                Ok(Err(AnswerError::Io(error))) => return End::Broken(error),
-                Ok(Err(AnswerError::Wire(error))) => return End::Refused(error.to_string()),
-                Err(_) => return End::TimedOut,
+            let limit = options.transfer_timeout(self.limit.max(sync_timeout), oldest.bytes);
+            let frame = match timeout(limit, read_response_frame(&mut from, &mut frames, oldest.call)).await {
+                Ok(Ok(frame)) => frame,
+                Ok(Err(ResponseError::Io(error))) => return CloseReason::Broken(error),
+                Ok(Err(ResponseError::Wire(error))) => return CloseReason::Refused(error.to_string()),
+                Err(_) => return CloseReason::TimedOut,
             };
-            *self.answered = true;
-            let meaning = convert::read_response(answer, self.peer, oldest.pre_vote);
-            let wrong = matches!(meaning, Err(InvalidMessage::WrongServer { .. }));
-            if let Err(error) = &meaning {
+            *self.responded = true;
+            let decoded = convert::read_response(frame, self.peer, oldest.pre_vote);
+            let is_wrong_server = matches!(decoded, Err(InvalidMessage::WrongServer { .. }));
+            if let Err(error) = &decoded {
                 tracing::debug!(peer = ?self.peer.as_str(), %error, "the peer refused a request");
             }
-            if wrong {
+            if is_wrong_server {
                 // Closing the connection fails this request along with the others.
-                return End::Refused(meaning.map_or_else(|error| error.to_string(), |_| String::new()));
+                return CloseReason::Refused(
+                    decoded.map_or_else(|error| error.to_string(), |_| String::new()),
+                );
             }
             let (from, sequence) = (self.peer.clone(), oldest.sequence);
-            let incoming = match meaning {
+            let incoming = match decoded {
                 Ok(response) => Incoming::Response { from, sequence, response },
-                Err(error) => Incoming::SendFailed { to: from, sequence, reason: convert::failure(&error) },
+                Err(error) => {
+                    Incoming::SendFailed { to: from, sequence, reason: convert::send_error(&error) }
+                }
             };
-            if !self.context.put(incoming).await {
-                return End::Dropped;
+            if !self.context.deliver(incoming).await {
+                return CloseReason::Dropped;
             }
-            self.flow.settle();
+            self.pipeline.complete_oldest();
         }
     }
 
     /// Watches the connection while no response is expected, so that a disconnect is detected before the next
     /// request.
-    async fn watch(&mut self, from: &mut ReadSide, frames: &mut FrameBuffer) -> Option<End> {
+    async fn watch(&mut self, from: &mut ReadSide, frames: &mut FrameBuffer) -> Option<CloseReason> {
         let idle = self.context.options.idle_timeout;
         tokio::select! {
-            () = self.flow.more.notified() => None,
+            () = self.pipeline.response_expected.notified() => None,
             read = timeout(idle, from.read_buf(frames.space())) => match read {
-                Ok(Ok(0)) => Some(End::Broken(io::ErrorKind::UnexpectedEof.into())),
-                Ok(Ok(_)) if self.flow.oldest().is_none() => {
-                    Some(End::Refused("unexpected data with no request in flight".to_owned()))
+                Ok(Ok(0)) => Some(CloseReason::Broken(io::ErrorKind::UnexpectedEof.into())),
+                Ok(Ok(_)) if self.pipeline.oldest().is_none() => {
+                    Some(CloseReason::Refused("unexpected data with no request in flight".to_owned()))
                 }
                 Ok(Ok(_)) => None,
-                Ok(Err(error)) => Some(End::Broken(error)),
-                Err(_) => Some(End::Idle),
+                Ok(Err(error)) => Some(CloseReason::Broken(error)),
+                Err(_) => Some(CloseReason::Idle),
             },
         }
     }

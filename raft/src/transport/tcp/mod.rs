@@ -33,7 +33,7 @@ use tokio_util::task::TaskTracker;
 
 use self::lane::{Job, Lane, LaneKind, Target};
 use super::convert::Local;
-use super::layer::{Reach, ServerAddressProvider, StreamLayer, TcpLayer};
+use super::layer::{Dialer, ServerAddressProvider, StreamLayer, TcpLayer};
 use super::wire::{Call, FrameBuffer, Limits, ResponseFrame, TimeFormat, WireError};
 use super::{Inbox, Incoming, SendError, SnapshotState, Transport};
 use crate::core::{ExpectedPeer, Peer, Request, Sequence};
@@ -103,26 +103,26 @@ impl Default for TcpOptions {
 
 impl TcpOptions {
     /// `base` plus the time to transfer `bytes` at `rate_min`.
-    fn allowance(&self, base: Duration, bytes: usize) -> Duration {
-        let takes = Duration::from_millis((bytes as u64).saturating_mul(1000) / self.rate_min.max(1));
-        base.saturating_add(takes)
+    fn transfer_timeout(&self, base: Duration, bytes: usize) -> Duration {
+        let transfer_time = Duration::from_millis((bytes as u64).saturating_mul(1000) / self.rate_min.max(1));
+        base.saturating_add(transfer_time)
     }
 
     /// Clamps a queue length to the range that tokio supports.
-    fn places(length: usize) -> usize {
+    fn clamp_capacity(length: usize) -> usize {
         length.clamp(1, Semaphore::MAX_PERMITS)
     }
 }
 
 /// The deadline for a timeout that starts now.
 fn deadline(limit: Duration) -> Instant {
-    Instant::now() + limit.min(FAR)
+    Instant::now() + limit.min(TIMEOUT_MAX)
 }
 
 /// Size limits for responses, which carry little more than an error text.
-const ANSWER_LIMITS: Limits = Limits { frame_bytes_max: 1 << 20, items_max: 0 };
+const RESPONSE_LIMITS: Limits = Limits { frame_bytes_max: 1 << 20, items_max: 0 };
 /// The cap on timeouts: effectively forever, without overflowing the clock.
-const FAR: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+const TIMEOUT_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 /// The chunk size for streaming snapshots.
 const CHUNK: usize = 64 << 10;
 /// Chunks that may wait between disk and socket.
@@ -138,7 +138,7 @@ pub struct TcpTransport {
     runtime: Handle,
     stop: CancellationToken,
     tasks: TaskTracker,
-    reach: Reach,
+    dialer: Dialer,
     senders: SenderFilter,
     state: Mutex<State>,
 }
@@ -165,7 +165,7 @@ struct State {
 #[derive(Debug)]
 struct Context {
     options: TcpOptions,
-    reach: Reach,
+    dialer: Dialer,
     senders: SenderFilter,
     local: Local,
     inbox: Inbox,
@@ -177,7 +177,7 @@ struct Context {
 impl Context {
     /// Delivers an event to the inbox, waiting for capacity until shutdown. Returns false if it was not
     /// delivered. Cancel safe: if dropped before completion, nothing is delivered.
-    async fn put(&self, incoming: Incoming) -> bool {
+    async fn deliver(&self, incoming: Incoming) -> bool {
         match self.inbox.try_send(incoming) {
             Ok(()) => true,
             Err(mpsc::error::TrySendError::Closed(_)) => false,
@@ -205,7 +205,7 @@ impl Links {
         let target = Arc::new(watch::Sender::new(Target { address: to.address.clone(), resets: 0 }));
         let stop = context.stop.child_token();
         let lane = |kind| {
-            let (sender, jobs) = mpsc::channel(TcpOptions::places(context.options.queue_max));
+            let (sender, jobs) = mpsc::channel(TcpOptions::clamp_capacity(context.options.queue_max));
             let lane =
                 Lane::new(kind, Arc::clone(context), to.id.clone(), Arc::clone(&target), jobs, stop.clone());
             context.tasks.spawn_on(lane.run(), &context.runtime);
@@ -216,7 +216,7 @@ impl Links {
     }
 
     /// Follows a change of address.
-    fn aim_at(&self, address: &ServerAddress) {
+    fn set_address(&self, address: &ServerAddress) {
         self.target.send_if_modified(|target| {
             let moved = target.address != *address;
             if moved {
@@ -259,7 +259,7 @@ impl TcpTransport {
             runtime: Handle::current(),
             stop: CancellationToken::new(),
             tasks: TaskTracker::new(),
-            reach: Reach { layer: Arc::new(layer), provider: None },
+            dialer: Dialer { layer: Arc::new(layer), provider: None },
             senders: SenderFilter(Arc::new(|_| true)),
             state: Mutex::new(State { started: false, context: None, peers: BTreeMap::new() }),
         })
@@ -269,7 +269,7 @@ impl TcpTransport {
     /// Raft configuration. Does not affect this server's advertised address.
     #[must_use]
     pub fn with_address_provider(mut self, provider: impl ServerAddressProvider) -> Self {
-        self.reach.provider = Some(Arc::new(provider));
+        self.dialer.provider = Some(Arc::new(provider));
         self
     }
 
@@ -304,7 +304,7 @@ fn fail(context: &Arc<Context>, to: ServerId, sequence: Sequence, reason: SendEr
     let failed = Incoming::SendFailed { to, sequence, reason };
     if let Err(mpsc::error::TrySendError::Full(failed)) = context.inbox.try_send(failed) {
         let waiting = Arc::clone(context);
-        context.tasks.spawn_on(async move { waiting.put(failed).await }, &context.runtime);
+        context.tasks.spawn_on(async move { waiting.deliver(failed).await }, &context.runtime);
     }
 }
 
@@ -317,7 +317,7 @@ impl Transport for TcpTransport {
         state.started = true;
         let context = Arc::new(Context {
             options: self.options.clone(),
-            reach: self.reach.clone(),
+            dialer: self.dialer.clone(),
             senders: self.senders.clone(),
             local: Local::new(&local),
             inbox,
@@ -333,18 +333,18 @@ impl Transport for TcpTransport {
         self.address.clone()
     }
 
-    fn send(&self, to: &Peer, sequence: Sequence, request: Request, regard: ExpectedPeer) {
+    fn send(&self, to: &Peer, sequence: Sequence, request: Request, expected_peer: ExpectedPeer) {
         let mut state = self.state();
         let Some(context) = state.context.clone() else { return };
         let links = state.peers.entry(to.id.clone()).or_insert_with(|| Links::start(&context, to));
-        links.aim_at(&to.address);
+        links.set_address(&to.address);
         let lane = match request {
             // A ReadIndex response waits for a quorum, so it must not block the control lane. Its sender is a
             // follower and has no entries to send.
             Request::Append { .. } | Request::ReadIndex => &links.entries,
             _ => &links.control,
         };
-        let reason = match lane.try_send(Job { sequence, request, regard }) {
+        let reason = match lane.try_send(Job { sequence, request, expected_peer }) {
             Ok(()) => return,
             Err(mpsc::error::TrySendError::Full(_)) => SendError::QueueFull { to: to.id.clone() },
             Err(mpsc::error::TrySendError::Closed(_)) => {
@@ -360,14 +360,14 @@ impl Transport for TcpTransport {
         to: &Peer,
         sequence: Sequence,
         request: Request,
-        regard: ExpectedPeer,
+        expected_peer: ExpectedPeer,
         snapshot: SnapshotState,
         checksum: Option<u64>,
     ) {
         let mut state = self.state();
         let Some(context) = state.context.clone() else { return };
         let links = state.peers.entry(to.id.clone()).or_insert_with(|| Links::start(&context, to));
-        links.aim_at(&to.address);
+        links.set_address(&to.address);
         let permit = Arc::clone(&links.snapshot).try_acquire_owned();
         let stop = links.stop.clone();
         drop(state);
@@ -375,9 +375,17 @@ impl Transport for TcpTransport {
             return fail(&context, to.id.clone(), sequence, SendError::QueueFull { to: to.id.clone() });
         };
         let to = to.clone();
-        let sending =
-            snapshot::Sending { to, sequence, request, regard, state: snapshot, checksum, stop, permit };
-        context.tasks.spawn_on(sending.run(Arc::clone(&context)), &context.runtime);
+        let transfer = snapshot::Transfer {
+            to,
+            sequence,
+            request,
+            expected_peer,
+            state: snapshot,
+            checksum,
+            stop,
+            permit,
+        };
+        context.tasks.spawn_on(transfer.run(Arc::clone(&context)), &context.runtime);
     }
 
     fn retain(&self, members: &[ServerId]) {
@@ -393,7 +401,7 @@ impl Transport for TcpTransport {
     fn shutdown(&self) {
         self.stop.cancel();
         self.tasks.close();
-        self.reach.layer.close();
+        self.dialer.layer.close();
         let mut state = self.state();
         state.context = None;
         state.peers.clear();
@@ -408,31 +416,31 @@ impl Drop for TcpTransport {
 
 /// An error reading a response.
 #[derive(Debug, thiserror::Error)]
-enum AnswerError {
+enum ResponseError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
     Wire(#[from] WireError),
 }
 
-impl From<AnswerError> for SendError {
-    fn from(error: AnswerError) -> Self {
+impl From<ResponseError> for SendError {
+    fn from(error: ResponseError) -> Self {
         match error {
-            AnswerError::Io(error) => Self::Broken(error),
-            AnswerError::Wire(error) => Self::Refused(error.to_string()),
+            ResponseError::Io(error) => Self::Broken(error),
+            ResponseError::Wire(error) => Self::Refused(error.to_string()),
         }
     }
 }
 
 /// Reads the next response. Cancel safe: partial data stays in the buffer.
-async fn next_answer(
+async fn read_response_frame(
     from: &mut (impl AsyncRead + Unpin),
     frames: &mut FrameBuffer,
     call: Call,
-) -> Result<ResponseFrame, AnswerError> {
+) -> Result<ResponseFrame, ResponseError> {
     loop {
-        if let Some(answer) = frames.take_response(call)? {
-            return Ok(answer);
+        if let Some(response) = frames.take_response(call)? {
+            return Ok(response);
         }
         if from.read_buf(frames.space()).await? == 0 {
             return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
@@ -441,7 +449,7 @@ async fn next_answer(
 }
 
 /// Writes all bytes and flushes, because a layer may buffer writes.
-async fn write_out(to: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
+async fn write_and_flush(to: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
     to.write_all(bytes).await?;
     to.flush().await
 }

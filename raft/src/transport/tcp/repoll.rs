@@ -62,11 +62,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_task_is_woken_only_for_a_future_that_never_rests() {
+    fn task_is_woken_only_after_the_poll_limit() {
         for (wakes, task_is_woken) in [(0, false), (POLLS_MAX - 1, false), (usize::MAX, true)] {
             let task = Arc::new(Relay(Mutex::new(State::Running)));
             let mut polls = 0;
-            let restless = poll_fn(|context| {
+            let self_waking = poll_fn(|context| {
                 polls += 1;
                 if polls <= wakes {
                     context.waker().wake_by_ref();
@@ -74,7 +74,7 @@ mod tests {
                 Poll::<()>::Pending
             });
             let waker = Waker::from(Arc::clone(&task));
-            assert!(pin!(repolled(restless)).poll(&mut Context::from_waker(&waker)).is_pending());
+            assert!(pin!(repolled(self_waking)).poll(&mut Context::from_waker(&waker)).is_pending());
             assert_eq!(matches!(*task.state(), State::Woken), task_is_woken);
             assert_eq!(polls, wakes.min(POLLS_MAX - 1) + 1);
         }

@@ -18,10 +18,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, mpsc, onesho
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use super::super::convert::{self, Asked};
+use super::super::convert::{self, InboundRequest};
 use super::super::wire::{FrameBuffer, RequestFrame, ResponseFrame, WireError};
 use super::repoll::repolled;
-use super::{CHUNK, CHUNKS_WAITING, Context, FAR, TcpOptions, deadline, write_out};
+use super::{CHUNK, CHUNKS_WAITING, Context, TIMEOUT_MAX, TcpOptions, deadline, write_and_flush};
 use crate::core::{ExpectedPeer, Peer, Request, SnapshotMeta};
 use crate::transport::layer::{Accepted, ByteStream, Handshake, ReadSide, WriteSide};
 use crate::transport::{Answer, Incoming, Responder, ResumeOffset};
@@ -38,19 +38,20 @@ const SKIP_RATE: u64 = 16 << 20;
 const LARGE: usize = 256 << 10;
 /// The number of large messages that may be received concurrently, which bounds memory across connections. A
 /// server has one leader, which sends one message at a time.
-const LARGE_AT_ONCE: usize = 4;
+const LARGE_CONCURRENT_MAX: usize = 4;
 /// The delay after a failed accept, which usually means that file descriptors ran out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Accepts connections until the shutdown.
 pub(super) async fn accept(context: Arc<Context>) {
-    let connections = Arc::new(Connections { open: Mutex::default(), large: Semaphore::new(LARGE_AT_ONCE) });
+    let connections =
+        Arc::new(Connections { open: Mutex::default(), large: Semaphore::new(LARGE_CONCURRENT_MAX) });
     loop {
         let accepted = tokio::select! {
             () = context.stop.cancelled() => return,
-            accepted = context.reach.layer.accept() => accepted,
+            accepted = context.dialer.layer.accept() => accepted,
         };
-        let Accepted { from, opening } = match accepted {
+        let Accepted { from, opening: handshake } = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
@@ -58,174 +59,175 @@ pub(super) async fn accept(context: Arc<Context>) {
                 continue;
             }
         };
-        let Some(place) = connections.admit(&context) else {
+        let Some(slot) = connections.admit(&context) else {
             tracing::warn!(%from, limit = context.options.connections_max, "too many connections, refusing one");
             continue;
         };
-        let connection = Connection { context: Arc::clone(&context), from, place };
-        context.tasks.spawn_on(connection.run(opening), &context.runtime);
+        let connection = Connection { context: Arc::clone(&context), from, slot };
+        context.tasks.spawn_on(connection.run(handshake), &context.runtime);
     }
 }
 
 /// The connections that are open.
 #[derive(Debug)]
 struct Connections {
-    open: Mutex<Open>,
+    open: Mutex<OpenConnections>,
     large: Semaphore,
 }
 
 #[derive(Debug, Default)]
-struct Open {
+struct OpenConnections {
     next: u64,
     /// In order of arrival.
-    places: BTreeMap<u64, (CancellationToken, Arc<AtomicBool>)>,
+    slots: BTreeMap<u64, (CancellationToken, Arc<AtomicBool>)>,
 }
 
 impl Connections {
     /// Admits a connection. At the limit, evicts the oldest one that never sent a request, or returns `None`
     /// if there is none.
-    fn admit(self: &Arc<Self>, context: &Context) -> Option<Place> {
+    fn admit(self: &Arc<Self>, context: &Context) -> Option<Slot> {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        if open.places.len() >= context.options.connections_max {
-            let stranger = open.places.iter().find(|(_, (_, proven))| !proven.load(Ordering::Relaxed));
-            let number = *stranger?.0;
-            if let Some((stop, _)) = open.places.remove(&number) {
+        if open.slots.len() >= context.options.connections_max {
+            let unused = open.slots.iter().find(|(_, (_, has_request))| !has_request.load(Ordering::Relaxed));
+            let number = *unused?.0;
+            if let Some((stop, _)) = open.slots.remove(&number) {
                 stop.cancel();
             }
         }
         let number = open.next;
         open.next += 1;
-        let (stop, proven) = (context.stop.child_token(), Arc::new(AtomicBool::new(false)));
-        open.places.insert(number, (stop.clone(), Arc::clone(&proven)));
-        Some(Place { connections: Arc::clone(self), number, stop, proven })
+        let (stop, has_request) = (context.stop.child_token(), Arc::new(AtomicBool::new(false)));
+        open.slots.insert(number, (stop.clone(), Arc::clone(&has_request)));
+        Some(Slot { connections: Arc::clone(self), number, stop, has_request })
     }
 }
 
 /// A connection's slot in [`Connections`], released on drop.
 #[derive(Debug)]
-struct Place {
+struct Slot {
     connections: Arc<Connections>,
     number: u64,
     stop: CancellationToken,
     /// Whether a whole request has arrived.
-    proven: Arc<AtomicBool>,
+    has_request: Arc<AtomicBool>,
 }
 
-impl Drop for Place {
+impl Drop for Slot {
     fn drop(&mut self) {
         let mut open = self.connections.open.lock().unwrap_or_else(PoisonError::into_inner);
-        open.places.remove(&self.number);
+        open.slots.remove(&self.number);
     }
 }
 
 /// Why a connection is closed from this side.
 #[derive(Debug, thiserror::Error)]
-enum Closing {
+enum CloseReason {
     #[error(transparent)]
     Wire(#[from] WireError),
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error("connection setup failed: {0}")]
-    Opening(io::Error),
+    Setup(io::Error),
     #[error("timed out waiting for {0}")]
-    Slow(&'static str),
+    TimedOut(&'static str),
     #[error("the request was dropped")]
-    NoAnswer,
+    RequestDropped,
 }
 
 /// A pending response, queued in request order.
 #[derive(Debug)]
 enum Pending {
     /// The core will respond. The permit bounds the total size of pending requests.
-    Answer(oneshot::Receiver<Answer>, Option<OwnedSemaphorePermit>),
+    Response(oneshot::Receiver<Answer>, Option<OwnedSemaphorePermit>),
     /// The request is invalid, for this reason.
     Refused(String),
     /// Asks the sender to resume a snapshot at this offset.
-    WantedFrom(u64),
+    ResumeFrom(u64),
 }
 
 #[derive(Debug)]
 struct Connection {
     context: Arc<Context>,
     from: SocketAddr,
-    place: Place,
+    slot: Slot,
 }
 
 impl Connection {
     /// Completes connection setup with a timeout, then serves the connection until it closes.
-    async fn run(self, opening: Handshake) {
+    async fn run(self, handshake: Handshake) {
         let limit = self.context.options.io_timeout;
         let opened = tokio::select! {
-            () = self.place.stop.cancelled() => return,
-            opened = timeout(limit, opening) => opened,
+            () = self.slot.stop.cancelled() => return,
+            opened = timeout(limit, handshake) => opened,
         };
-        let closing = match opened {
+        let reason = match opened {
             Ok(Ok(stream)) => repolled(self.serve(stream)).await,
-            Ok(Err(error)) => Some(Closing::Opening(error)),
-            Err(_) => Some(Closing::Slow("the handshake")),
+            Ok(Err(error)) => Some(CloseReason::Setup(error)),
+            Err(_) => Some(CloseReason::TimedOut("the handshake")),
         };
-        match closing {
+        match reason {
             // A port probe, such as a TCP health check, is not worth a warning.
-            Some(Closing::Opening(error)) if is_gone(&error) => {
+            Some(CloseReason::Setup(error)) if is_disconnect(&error) => {
                 tracing::debug!(from = %self.from, %error, "the peer disconnected during connection setup");
             }
-            Some(error @ (Closing::Wire(_) | Closing::Slow(_) | Closing::Opening(_))) => {
+            Some(error @ (CloseReason::Wire(_) | CloseReason::TimedOut(_) | CloseReason::Setup(_))) => {
                 tracing::warn!(from = %self.from, %error, "closing a connection");
             }
-            Some(error @ (Closing::Io(_) | Closing::NoAnswer)) => {
+            Some(error @ (CloseReason::Io(_) | CloseReason::RequestDropped)) => {
                 tracing::debug!(from = %self.from, %error, "closing a connection");
             }
             None => {}
         }
     }
 
-    async fn serve(&self, stream: ByteStream) -> Option<Closing> {
-        let proven = stream.authenticated_ids().map(<[_]>::to_vec);
+    async fn serve(&self, stream: ByteStream) -> Option<CloseReason> {
+        let authenticated = stream.authenticated_ids().map(<[_]>::to_vec);
         let (read, write) = stream.into_split();
-        let (pending, answers) = mpsc::channel(TcpOptions::places(self.context.options.pipeline_max));
-        let reading = Requests::new(self, read, proven, pending).read();
-        let writing = write_answers(&self.context, write, answers);
+        let (pending, responses) =
+            mpsc::channel(TcpOptions::clamp_capacity(self.context.options.pipeline_max));
+        let reading = RequestReader::new(self, read, authenticated, pending).read();
+        let writing = write_responses(&self.context, write, responses);
         tokio::pin!(reading, writing);
         tokio::select! {
-            () = self.place.stop.cancelled() => None,
+            () = self.slot.stop.cancelled() => None,
             end = &mut writing => end.err(),
             end = &mut reading => match end {
                 // The peer has finished sending but may still be waiting for responses.
                 Ok(()) => {
                     let limit = self.context.options.io_timeout;
                     tokio::select! {
-                        () = self.place.stop.cancelled() => None,
+                        () = self.slot.stop.cancelled() => None,
                         end = timeout(limit, &mut writing) => {
-                            end.unwrap_or(Err(Closing::Slow("pending responses"))).err()
+                            end.unwrap_or(Err(CloseReason::TimedOut("pending responses"))).err()
                         }
                     }
                 }
-                Err(closing) => Some(closing),
+                Err(reason) => Some(reason),
             },
         }
     }
 }
 
 /// Whether the error is an ordinary disconnect by the peer.
-fn is_gone(error: &io::Error) -> bool {
+fn is_disconnect(error: &io::Error) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, NotConnected, UnexpectedEof};
     matches!(error.kind(), BrokenPipe | ConnectionAborted | ConnectionReset | NotConnected | UnexpectedEof)
 }
 
 /// The reading side of a connection.
-struct Requests<'a> {
+struct RequestReader<'a> {
     connection: &'a Connection,
     context: &'a Context,
     read: ReadSide,
     /// The server IDs that the peer is authenticated as, if the layer knows them.
-    proven: Option<Vec<ServerId>>,
+    authenticated: Option<Vec<ServerId>>,
     /// A rejection was already logged as a warning. A rejected peer may retry many times per second.
     refused: bool,
     frames: FrameBuffer,
     pending: mpsc::Sender<Pending>,
     /// Bounds the total size of pending requests to that of one maximum-size message.
-    room: Arc<Semaphore>,
-    room_max: usize,
+    pending_bytes: Arc<Semaphore>,
+    pending_bytes_max: usize,
     /// When the wait for the rest of the current message began.
     since: Option<Instant>,
     /// Held while a large message arrives.
@@ -234,26 +236,27 @@ struct Requests<'a> {
     skipped: u64,
 }
 
-impl<'a> Requests<'a> {
+impl<'a> RequestReader<'a> {
     fn new(
         connection: &'a Connection,
         read: ReadSide,
-        proven: Option<Vec<ServerId>>,
+        authenticated: Option<Vec<ServerId>>,
         pending: mpsc::Sender<Pending>,
     ) -> Self {
         let context: &Context = &connection.context;
         let limits = context.options.limits;
-        let room_max = limits.frame_bytes_max.clamp(1, Semaphore::MAX_PERMITS.min(u32::MAX as usize));
+        let pending_bytes_max =
+            limits.frame_bytes_max.clamp(1, Semaphore::MAX_PERMITS.min(u32::MAX as usize));
         Self {
             connection,
             context,
             read,
-            proven,
+            authenticated,
             refused: false,
             frames: FrameBuffer::new(limits),
             pending,
-            room: Arc::new(Semaphore::new(room_max)),
-            room_max,
+            pending_bytes: Arc::new(Semaphore::new(pending_bytes_max)),
+            pending_bytes_max,
             since: None,
             large: None,
             skipped: 0,
@@ -261,14 +264,14 @@ impl<'a> Requests<'a> {
     }
 
     /// Reads until the other side closes.
-    async fn read(mut self) -> Result<(), Closing> {
+    async fn read(mut self) -> Result<(), CloseReason> {
         loop {
             let before = self.frames.len();
             match self.frames.take_request()? {
                 Some(frame) => {
                     self.since = None;
                     self.large = None;
-                    self.connection.place.proven.store(true, Ordering::Relaxed);
+                    self.connection.slot.has_request.store(true, Ordering::Relaxed);
                     let size = before - self.frames.len();
                     if !self.handle(frame, size).await? {
                         return Ok(());
@@ -284,33 +287,33 @@ impl<'a> Requests<'a> {
     }
 
     /// Reads some bytes. False at the end of the stream.
-    async fn fill(&mut self) -> Result<bool, Closing> {
+    async fn fill(&mut self) -> Result<bool, CloseReason> {
         let options = &self.context.options;
-        let between = self.frames.is_empty();
-        let deadline = if !between {
+        let is_between_messages = self.frames.is_empty();
+        let deadline = if !is_between_messages {
             let since = *self.since.get_or_insert_with(Instant::now);
-            since + options.allowance(options.io_timeout, self.frames.len()).min(FAR)
-        } else if self.connection.place.proven.load(Ordering::Relaxed) {
+            since + options.transfer_timeout(options.io_timeout, self.frames.len()).min(TIMEOUT_MAX)
+        } else if self.connection.slot.has_request.load(Ordering::Relaxed) {
             deadline(options.idle_timeout)
         } else {
             deadline(options.io_timeout)
         };
         if self.frames.len() > LARGE && self.large.is_none() {
-            let permit = timeout_at(deadline, self.connection.place.connections.large.acquire()).await;
-            self.large = permit.map_err(|_| Closing::Slow("other large requests"))?.ok();
+            let permit = timeout_at(deadline, self.connection.slot.connections.large.acquire()).await;
+            self.large = permit.map_err(|_| CloseReason::TimedOut("other large requests"))?.ok();
         }
         match timeout_at(deadline, self.read.read_buf(self.frames.space())).await {
             Ok(read) => Ok(read? > 0),
-            Err(_) if between => {
+            Err(_) if is_between_messages => {
                 tracing::debug!(from = %self.connection.from, "closing an idle connection");
                 Ok(false)
             }
-            Err(_) => Err(Closing::Slow("a request")),
+            Err(_) => Err(CloseReason::TimedOut("a request")),
         }
     }
 
     /// Validates and dispatches a request. Returns false if the connection is no longer usable.
-    async fn handle(&mut self, frame: RequestFrame, size: usize) -> Result<bool, Closing> {
+    async fn handle(&mut self, frame: RequestFrame, size: usize) -> Result<bool, CloseReason> {
         let (body, checksum) = match &frame {
             RequestFrame::InstallSnapshot(request) => match request.checksum {
                 // The sender waits for the resume offset before sending any state.
@@ -319,16 +322,16 @@ impl<'a> Requests<'a> {
             },
             _ => (0, None),
         };
-        let asked = convert::read_request(frame, &self.context.options.limits);
-        let asked = asked.and_then(|asked| asked.check_sender(self.proven.as_deref()));
-        let asked = asked.and_then(|asked| asked.check_accepted(&*self.context.senders.0));
-        match asked.and_then(|asked| self.context.local.check_target(asked)) {
-            Ok(Asked { from, request, regard, .. }) => match request {
+        let inbound = convert::read_request(frame, &self.context.options.limits);
+        let inbound = inbound.and_then(|inbound| inbound.check_sender(self.authenticated.as_deref()));
+        let inbound = inbound.and_then(|inbound| inbound.check_accepted(&*self.context.senders.0));
+        match inbound.and_then(|inbound| self.context.local.check_target(inbound)) {
+            Ok(InboundRequest { from, request, expected_peer, .. }) => match request {
                 Request::InstallSnapshot { ref meta, .. } => {
-                    let (meta, regard) = (meta.clone(), (regard, checksum));
-                    self.snapshot(from, request, regard, meta).await
+                    let (meta, expected_peer) = (meta.clone(), (expected_peer, checksum));
+                    self.snapshot(from, request, expected_peer, meta).await
                 }
-                request => self.request(from, request, regard, size).await,
+                request => self.request(from, request, expected_peer, size).await,
             },
             Err(error) => {
                 if std::mem::replace(&mut self.refused, true) {
@@ -337,7 +340,7 @@ impl<'a> Requests<'a> {
                     tracing::warn!(from = %self.connection.from, %error, "refusing a request");
                 }
                 let usable = self.drain(body, DRAIN_MAX).await?;
-                self.expect(Pending::Refused(error.to_string())).await?;
+                self.enqueue(Pending::Refused(error.to_string())).await?;
                 Ok(usable)
             }
         }
@@ -347,23 +350,23 @@ impl<'a> Requests<'a> {
         &mut self,
         from: Peer,
         request: Request,
-        regard: Option<ExpectedPeer>,
+        expected_peer: Option<ExpectedPeer>,
         size: usize,
-    ) -> Result<bool, Closing> {
-        let permits = u32::try_from(size.min(self.room_max)).unwrap_or(u32::MAX);
-        let permit = Arc::clone(&self.room).acquire_many_owned(permits).await.ok();
-        let (responder, answer) = Responder::with_refusals();
-        self.expect(Pending::Answer(answer, permit)).await?;
-        self.deliver(Incoming::Request { from, request, regard, responder }).await
+    ) -> Result<bool, CloseReason> {
+        let permits = u32::try_from(size.min(self.pending_bytes_max)).unwrap_or(u32::MAX);
+        let permit = Arc::clone(&self.pending_bytes).acquire_many_owned(permits).await.ok();
+        let (responder, result) = Responder::with_refusals();
+        self.enqueue(Pending::Response(result, permit)).await?;
+        self.deliver(Incoming::Request { from, request, regard: expected_peer, responder }).await
     }
 
     /// Queues a pending response.
-    async fn expect(&self, pending: Pending) -> Result<(), Closing> {
-        self.pending.send(pending).await.map_err(|_| Closing::NoAnswer)
+    async fn enqueue(&self, pending: Pending) -> Result<(), CloseReason> {
+        self.pending.send(pending).await.map_err(|_| CloseReason::RequestDropped)
     }
 
-    async fn deliver(&self, incoming: Incoming) -> Result<bool, Closing> {
-        if self.context.put(incoming).await { Ok(true) } else { Err(Closing::NoAnswer) }
+    async fn deliver(&self, incoming: Incoming) -> Result<bool, CloseReason> {
+        if self.context.deliver(incoming).await { Ok(true) } else { Err(CloseReason::RequestDropped) }
     }
 
     /// Streams a snapshot to the inbox as it arrives. Either the whole state is read or the connection is
@@ -372,64 +375,75 @@ impl<'a> Requests<'a> {
         &mut self,
         from: Peer,
         request: Request,
-        (regard, checksum): (Option<ExpectedPeer>, Option<u64>),
+        (expected_peer, checksum): (Option<ExpectedPeer>, Option<u64>),
         meta: SnapshotMeta,
-    ) -> Result<bool, Closing> {
+    ) -> Result<bool, CloseReason> {
         let (chunks, state) = mpsc::channel(CHUNKS_WAITING);
-        let (responder, answer) = Responder::with_refusals();
-        let mut left = meta.size;
-        let (wanted, said) = match checksum.map(|checksum| (checksum, oneshot::channel())) {
-            Some((checksum, (from, said))) => (Some(ResumeOffset { checksum, from }), Some(said)),
+        let (responder, result) = Responder::with_refusals();
+        let mut remaining = meta.size;
+        let (resume, offset_receiver) = match checksum.map(|checksum| (checksum, oneshot::channel())) {
+            Some((checksum, (from, offset_receiver))) => {
+                (Some(ResumeOffset { checksum, from }), Some(offset_receiver))
+            }
             None => (None, None),
         };
-        let drain_max = if regard.is_none() { u64::MAX } else { DRAIN_MAX };
-        self.deliver(Incoming::Snapshot { from, request, regard, meta, state, wanted, responder }).await?;
-        if let Some(said) = said {
-            match said.await {
+        let drain_max = if expected_peer.is_none() { u64::MAX } else { DRAIN_MAX };
+        self.deliver(Incoming::Snapshot {
+            from,
+            request,
+            regard: expected_peer,
+            meta,
+            state,
+            wanted: resume,
+            responder,
+        })
+        .await?;
+        if let Some(offset_receiver) = offset_receiver {
+            match offset_receiver.await {
                 Ok(offset) => {
-                    self.skipped = left.min(offset);
-                    left -= self.skipped;
-                    self.expect(Pending::WantedFrom(offset)).await?;
+                    self.skipped = remaining.min(offset);
+                    remaining -= self.skipped;
+                    self.enqueue(Pending::ResumeFrom(offset)).await?;
                 }
                 // No offset was requested, so no state follows.
-                Err(_) => left = 0,
+                Err(_) => remaining = 0,
             }
         }
         let mut usable = true;
-        while left > 0 {
+        while remaining > 0 {
             // If the receiver stops reading early, drain the rest.
             if chunks.is_closed() {
-                usable = self.drain(left, drain_max).await?;
+                usable = self.drain(remaining, drain_max).await?;
                 break;
             }
-            match self.chunk(left).await {
+            match self.chunk(remaining).await {
                 Ok(chunk) => {
-                    left -= chunk.len() as u64;
+                    remaining -= chunk.len() as u64;
                     let _ = chunks.send(Ok(chunk)).await;
                 }
                 Err(error) => {
-                    let text = io::Error::new(error.kind(), format!("{left} bytes missing: {error}"));
+                    let text = io::Error::new(error.kind(), format!("{remaining} bytes missing: {error}"));
                     let _ = chunks.send(Err(text)).await;
                     return Err(error.into());
                 }
             }
         }
         drop(chunks);
-        self.expect(Pending::Answer(answer, None)).await?;
+        self.enqueue(Pending::Response(result, None)).await?;
         Ok(usable)
     }
 
     /// Reads the next snapshot chunk: a full one, the remainder, or the bytes buffered with the request.
-    async fn chunk(&mut self, left: u64) -> io::Result<Bytes> {
-        let wanted = left.min(CHUNK as u64) as usize;
+    async fn chunk(&mut self, remaining: u64) -> io::Result<Bytes> {
+        let length = remaining.min(CHUNK as u64) as usize;
         if !self.frames.is_empty() {
-            return Ok(self.frames.take_bytes(wanted));
+            return Ok(self.frames.take_bytes(length));
         }
-        let mut chunk = BytesMut::with_capacity(wanted);
+        let mut chunk = BytesMut::with_capacity(length);
         let read = &mut self.read;
         let filling = async {
-            while chunk.len() < wanted {
-                let space = wanted - chunk.len();
+            while chunk.len() < length {
+                let space = length - chunk.len();
                 if read.read_buf(&mut (&mut chunk).limit(space)).await? == 0 {
                     return Err(io::Error::from(io::ErrorKind::UnexpectedEof));
                 }
@@ -443,30 +457,30 @@ impl<'a> Requests<'a> {
         Ok(chunk.freeze())
     }
 
-    /// Discards `left` bytes. Returns false without reading if that is more than `most`.
-    async fn drain(&mut self, mut left: u64, most: u64) -> Result<bool, Closing> {
-        if left > most {
+    /// Discards `remaining` bytes. Returns false without reading if that is more than `limit`.
+    async fn drain(&mut self, mut remaining: u64, limit: u64) -> Result<bool, CloseReason> {
+        if remaining > limit {
             return Ok(false);
         }
-        while left > 0 {
-            left -= self.chunk(left).await?.len() as u64;
+        while remaining > 0 {
+            remaining -= self.chunk(remaining).await?.len() as u64;
         }
         Ok(true)
     }
 }
 
 /// Writes responses in request order until the channel closes.
-async fn write_answers(
+async fn write_responses(
     context: &Context,
     mut write: WriteSide,
-    mut answers: mpsc::Receiver<Pending>,
-) -> Result<(), Closing> {
+    mut responses: mpsc::Receiver<Pending>,
+) -> Result<(), CloseReason> {
     let mut out = BytesMut::new();
     let mut next = None;
     loop {
         let pending = match next.take() {
             Some(pending) => pending,
-            None => match answers.recv().await {
+            None => match responses.recv().await {
                 Some(pending) => pending,
                 None => return Ok(()),
             },
@@ -475,12 +489,12 @@ async fn write_answers(
         // Batch any further responses that are ready.
         let mut dropped = None;
         while out.len() < WRITE_BYTES
-            && let Ok(pending) = answers.try_recv()
+            && let Ok(pending) = responses.try_recv()
         {
             match ready(context, pending) {
                 Ok(Ok(frame)) => frame.encode(&mut out),
-                Ok(Err(closing)) => {
-                    dropped = Some(closing);
+                Ok(Err(reason)) => {
+                    dropped = Some(reason);
                     break;
                 }
                 Err(pending) => {
@@ -489,43 +503,43 @@ async fn write_answers(
                 }
             }
         }
-        timeout(context.options.io_timeout, write_out(&mut write, &out))
+        timeout(context.options.io_timeout, write_and_flush(&mut write, &out))
             .await
-            .map_err(|_| Closing::Slow("the peer to read responses"))??;
+            .map_err(|_| CloseReason::TimedOut("the peer to read responses"))??;
         out.clear();
-        if let Some(closing) = dropped {
-            return Err(closing);
+        if let Some(reason) = dropped {
+            return Err(reason);
         }
     }
 }
 
-fn said(context: &Context, answer: Answer) -> ResponseFrame {
-    match answer {
+fn response_frame(context: &Context, result: Answer) -> ResponseFrame {
+    match result {
         Ok(response) => context.local.response(&response),
         Err(cluster) => ResponseFrame::refused(convert::other_cluster(cluster)),
     }
 }
 
-async fn wait(context: &Context, pending: Pending) -> Result<ResponseFrame, Closing> {
+async fn wait(context: &Context, pending: Pending) -> Result<ResponseFrame, CloseReason> {
     match pending {
-        Pending::Answer(answer, _permit) => match answer.await {
-            Ok(answer) => Ok(said(context, answer)),
-            Err(_) => Err(Closing::NoAnswer),
+        Pending::Response(result, _permit) => match result.await {
+            Ok(result) => Ok(response_frame(context, result)),
+            Err(_) => Err(CloseReason::RequestDropped),
         },
         Pending::Refused(text) => Ok(ResponseFrame::refused(text)),
-        Pending::WantedFrom(offset) => Ok(convert::wanted_from(offset)),
+        Pending::ResumeFrom(offset) => Ok(convert::resume_response(offset)),
     }
 }
 
 /// Returns the response if it is ready, or else gives `pending` back.
-fn ready(context: &Context, pending: Pending) -> Result<Result<ResponseFrame, Closing>, Pending> {
+fn ready(context: &Context, pending: Pending) -> Result<Result<ResponseFrame, CloseReason>, Pending> {
     match pending {
-        Pending::Answer(mut answer, permit) => match answer.try_recv() {
-            Ok(answer) => Ok(Ok(said(context, answer))),
-            Err(oneshot::error::TryRecvError::Closed) => Ok(Err(Closing::NoAnswer)),
-            Err(oneshot::error::TryRecvError::Empty) => Err(Pending::Answer(answer, permit)),
+        Pending::Response(mut result, permit) => match result.try_recv() {
+            Ok(result) => Ok(Ok(response_frame(context, result))),
+            Err(oneshot::error::TryRecvError::Closed) => Ok(Err(CloseReason::RequestDropped)),
+            Err(oneshot::error::TryRecvError::Empty) => Err(Pending::Response(result, permit)),
         },
         Pending::Refused(text) => Ok(Ok(ResponseFrame::refused(text))),
-        Pending::WantedFrom(offset) => Ok(Ok(convert::wanted_from(offset))),
+        Pending::ResumeFrom(offset) => Ok(Ok(convert::resume_response(offset))),
     }
 }

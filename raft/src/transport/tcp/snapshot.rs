@@ -11,7 +11,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::super::convert::{self, InvalidMessage};
 use super::super::wire::{Call, FrameBuffer};
-use super::{ANSWER_LIMITS, CHUNK, CHUNKS_WAITING, Context, TcpOptions, next_answer, write_out};
+use super::{
+    CHUNK, CHUNKS_WAITING, Context, RESPONSE_LIMITS, TcpOptions, read_response_frame, write_and_flush,
+};
 use crate::core::{ExpectedPeer, Peer, Request, Response, Sequence};
 use crate::transport::layer::WriteSide;
 use crate::transport::{Incoming, SendError, SnapshotState};
@@ -21,11 +23,11 @@ use crate::transport::{Incoming, SendError, SnapshotState};
 const INSTALL_RATE: u64 = 1 << 20;
 
 /// An outgoing snapshot transfer.
-pub(super) struct Sending {
+pub(super) struct Transfer {
     pub(super) to: Peer,
     pub(super) sequence: Sequence,
     pub(super) request: Request,
-    pub(super) regard: ExpectedPeer,
+    pub(super) expected_peer: ExpectedPeer,
     pub(super) state: SnapshotState,
     /// Set if the peer supports resuming from an offset.
     pub(super) checksum: Option<u64>,
@@ -34,17 +36,17 @@ pub(super) struct Sending {
     pub(super) permit: OwnedSemaphorePermit,
 }
 
-impl Sending {
+impl Transfer {
     pub(super) async fn run(self, context: Arc<Context>) {
-        let Self { to, sequence, request, regard, state, checksum, stop, permit } = self;
+        let Self { to, sequence, request, expected_peer, state, checksum, stop, permit } = self;
         let sent = tokio::select! {
             () = stop.cancelled() => Err(SendError::Broken(io::ErrorKind::ConnectionAborted.into())),
-            sent = send(&context, &to, &request, regard, (state, checksum)) => sent,
+            sent = send(&context, &to, &request, expected_peer, (state, checksum)) => sent,
         };
         drop(permit);
         let id = to.id;
         context
-            .put(match sent {
+            .deliver(match sent {
                 Ok(response) => Incoming::Response { from: id, sequence, response },
                 Err(reason) => Incoming::SendFailed { to: id, sequence, reason },
             })
@@ -56,7 +58,7 @@ async fn send(
     context: &Context,
     to: &Peer,
     request: &Request,
-    regard: ExpectedPeer,
+    expected_peer: ExpectedPeer,
     (state, checksum): (SnapshotState, Option<u64>),
 ) -> Result<Response, SendError> {
     let Request::InstallSnapshot { term, meta } = request else {
@@ -64,40 +66,41 @@ async fn send(
         return Err(SendError::Broken(io::Error::new(io::ErrorKind::InvalidInput, text)));
     };
     let options = &context.options;
-    let stream = context.reach.connect(to, options.connect_timeout).await?;
+    let stream = context.dialer.connect(to, options.connect_timeout).await?;
     let (mut read, mut write) = stream.into_split();
     let mut head = BytesMut::new();
-    let what = (*term, meta, checksum);
-    context.local.encode_snapshot_to(&to.id, what, regard, options.time_format, &mut head);
-    let mut frames = FrameBuffer::new(ANSWER_LIMITS);
+    let snapshot = (*term, meta, checksum);
+    context.local.encode_snapshot_to(&to.id, snapshot, expected_peer, options.time_format, &mut head);
+    let mut frames = FrameBuffer::new(RESPONSE_LIMITS);
     let limit = options.snapshot_timeout.saturating_add(Duration::from_secs(meta.size / INSTALL_RATE));
     let refused = |error: InvalidMessage| SendError::Refused(error.to_string());
     let mut offset = 0;
     if checksum.is_some() {
         write_one(&mut write, &head.split().freeze(), options).await.map_err(SendError::Broken)?;
         // The peer may verify all its partial data before it sends the offset.
-        let said = timeout(limit, next_answer(&mut read, &mut frames, Call::InstallSnapshot)).await;
-        let said = said.map_err(|_| SendError::TimedOut)??;
-        let Some(wanted) = convert::read_wanted_from(&said, meta.size).map_err(refused)? else {
-            return convert::read_response(said, &to.id, None).map_err(refused);
+        let interim =
+            timeout(limit, read_response_frame(&mut read, &mut frames, Call::InstallSnapshot)).await;
+        let interim = interim.map_err(|_| SendError::TimedOut)??;
+        let Some(resume_offset) = convert::read_resume_offset(&interim, meta.size).map_err(refused)? else {
+            return convert::read_response(interim, &to.id, None).map_err(refused);
         };
-        tracing::debug!(follower = %to.id, last = %meta.last, offset = wanted, "sending snapshot data");
-        offset = wanted;
+        tracing::debug!(follower = %to.id, last = %meta.last, offset = resume_offset, "sending snapshot data");
+        offset = resume_offset;
     }
     let chunks = read_chunks(context, state, offset, meta.size);
     let writing = write_all(&mut write, head.freeze(), chunks, options);
-    let reading = next_answer(&mut read, &mut frames, Call::InstallSnapshot);
+    let reading = read_response_frame(&mut read, &mut frames, Call::InstallSnapshot);
     tokio::pin!(reading);
     // A peer that rejects the snapshot responds before it has received all of it.
-    let answer = tokio::select! {
+    let response = tokio::select! {
         biased;
-        answer = &mut reading => answer,
+        response = &mut reading => response,
         written = writing => {
             written.map_err(SendError::Broken)?;
             timeout(limit, reading).await.map_err(|_| SendError::TimedOut)?
         }
     };
-    convert::read_response(answer?, &to.id, None).map_err(refused)
+    convert::read_response(response?, &to.id, None).map_err(refused)
 }
 
 /// Reads the state from `offset` on a blocking thread, a few chunks ahead of the connection.
@@ -113,11 +116,11 @@ fn read_chunks(
             let _ = sender.blocking_send(Err(error));
             return;
         }
-        let mut left = size - offset;
-        while left > 0 {
-            let mut chunk = vec![0; left.min(CHUNK as u64) as usize];
+        let mut remaining = size - offset;
+        while remaining > 0 {
+            let mut chunk = vec![0; remaining.min(CHUNK as u64) as usize];
             let read = state.read_exact(&mut chunk).map(|()| Bytes::from(chunk));
-            left = left.saturating_sub(CHUNK as u64);
+            remaining = remaining.saturating_sub(CHUNK as u64);
             let failed = read.is_err();
             if sender.blocking_send(read).is_err() || failed {
                 return;
@@ -150,6 +153,6 @@ async fn write_all(
 }
 
 async fn write_one(write: &mut WriteSide, chunk: &Bytes, options: &TcpOptions) -> io::Result<()> {
-    let limit = options.allowance(options.io_timeout, chunk.len());
-    timeout(limit, write_out(write, chunk)).await?
+    let limit = options.transfer_timeout(options.io_timeout, chunk.len());
+    timeout(limit, write_and_flush(write, chunk)).await?
 }

@@ -77,25 +77,25 @@ impl RequestFrame {
             Self::InstallSnapshot(request) => put_install_snapshot(request, out),
             Self::TimeoutNow(request) => {
                 out.put_u8(Call::TimeoutNow.byte());
-                put_map(out, 3 + request.header.own_keys() + u8::from(request.term.is_some()));
+                put_map(out, 3 + request.header.extension_count() + u8::from(request.term.is_some()));
                 request.header.put_addr(out);
                 request.header.put_id(out);
                 request.header.put_version(out);
                 if let Some(term) = request.term {
                     put_number(out, b"Term", term);
                 }
-                request.header.put_own(out);
+                request.header.put_extensions(out);
             }
             Self::RequestPreVote(request) => {
                 out.put_u8(Call::RequestPreVote.byte());
-                put_map(out, 6 + request.header.own_keys());
+                put_map(out, 6 + request.header.extension_count());
                 request.header.put_addr(out);
                 request.header.put_id(out);
                 put_number(out, b"LastLogIndex", request.last_log_index);
                 put_number(out, b"LastLogTerm", request.last_log_term);
                 request.header.put_version(out);
                 put_number(out, b"Term", request.term);
-                request.header.put_own(out);
+                request.header.put_extensions(out);
             }
             Self::ReadIndex(request) => request.put(out),
         }
@@ -131,14 +131,14 @@ impl RequestFrame {
             Call::RequestPreVote => Self::RequestPreVote(read_record(&mut from, limits)?.unwrap_or_default()),
             Call::ReadIndex => Self::ReadIndex(read_record(&mut from, limits)?.unwrap_or_default()),
         };
-        nothing_left(&from)?;
+        expect_end(&from)?;
         Ok(request)
     }
 }
 
 fn put_request_vote(request: &RequestVoteRequest, out: &mut BytesMut) {
     out.put_u8(Call::RequestVote.byte());
-    put_map(out, 8 + request.header.own_keys());
+    put_map(out, 8 + request.header.extension_count());
     request.header.put_addr(out);
     put_bytes(out, b"Candidate", request.candidate.as_deref());
     request.header.put_id(out);
@@ -147,12 +147,12 @@ fn put_request_vote(request: &RequestVoteRequest, out: &mut BytesMut) {
     put_flag(out, b"LeadershipTransfer", request.leadership_transfer);
     request.header.put_version(out);
     put_number(out, b"Term", request.term);
-    request.header.put_own(out);
+    request.header.put_extensions(out);
 }
 
 fn put_install_snapshot(request: &InstallSnapshotRequest, out: &mut BytesMut) {
     out.put_u8(Call::InstallSnapshot.byte());
-    put_map(out, 12 + u8::from(request.checksum.is_some()) + request.header.own_keys());
+    put_map(out, 12 + u8::from(request.checksum.is_some()) + request.header.extension_count());
     request.header.put_addr(out);
     if let Some(checksum) = request.checksum {
         put_number(out, b"Checksum", checksum);
@@ -170,7 +170,7 @@ fn put_install_snapshot(request: &InstallSnapshotRequest, out: &mut BytesMut) {
     put_raw(out, b"SnapshotVersion");
     put_signed(out, request.snapshot_version);
     put_number(out, b"Term", request.term);
-    request.header.put_own(out);
+    request.header.put_extensions(out);
 }
 
 impl ResponseFrame {
@@ -192,7 +192,7 @@ impl ResponseFrame {
         match &self.body {
             None => out.put_u8(0xc0),
             Some(ResponseBody::AppendEntries(response)) => {
-                put_map(out, 7 + u8::from(response.features != 0) + response.header.own_keys());
+                put_map(out, 7 + u8::from(response.features != 0) + response.header.extension_count());
                 response.header.put_addr(out);
                 if response.features != 0 {
                     put_number(out, b"Features", response.features);
@@ -203,20 +203,20 @@ impl ResponseFrame {
                 response.header.put_version(out);
                 put_flag(out, b"Success", response.success);
                 put_number(out, b"Term", response.term);
-                response.header.put_own(out);
+                response.header.put_extensions(out);
             }
             Some(ResponseBody::RequestVote(response)) => {
-                put_map(out, 6 + response.header.own_keys());
+                put_map(out, 6 + response.header.extension_count());
                 response.header.put_addr(out);
                 put_flag(out, b"Granted", response.granted);
                 response.header.put_id(out);
                 put_bytes(out, b"Peers", response.peers.as_deref());
                 response.header.put_version(out);
                 put_number(out, b"Term", response.term);
-                response.header.put_own(out);
+                response.header.put_extensions(out);
             }
             Some(ResponseBody::InstallSnapshot(response)) => {
-                put_map(out, 5 + u8::from(response.offset.is_some()) + response.header.own_keys());
+                put_map(out, 5 + u8::from(response.offset.is_some()) + response.header.extension_count());
                 response.header.put_addr(out);
                 response.header.put_id(out);
                 if let Some(offset) = response.offset {
@@ -225,7 +225,7 @@ impl ResponseFrame {
                 response.header.put_version(out);
                 put_flag(out, b"Success", response.success);
                 put_number(out, b"Term", response.term);
-                response.header.put_own(out);
+                response.header.put_extensions(out);
             }
             Some(ResponseBody::TimeoutNow(response)) => {
                 put_map(out, 3);
@@ -234,13 +234,13 @@ impl ResponseFrame {
                 response.header.put_version(out);
             }
             Some(ResponseBody::RequestPreVote(response)) => {
-                put_map(out, 5 + response.header.own_keys());
+                put_map(out, 5 + response.header.extension_count());
                 response.header.put_addr(out);
                 put_flag(out, b"Granted", response.granted);
                 response.header.put_id(out);
                 response.header.put_version(out);
                 put_number(out, b"Term", response.term);
-                response.header.put_own(out);
+                response.header.put_extensions(out);
             }
             Some(ResponseBody::ReadIndex(response)) => response.put(out),
         }
@@ -261,12 +261,12 @@ impl ResponseFrame {
             Call::RequestPreVote => read_record(&mut from, limits)?.map(ResponseBody::RequestPreVote),
             Call::ReadIndex => read_record(&mut from, limits)?.map(ResponseBody::ReadIndex),
         };
-        nothing_left(&from)?;
+        expect_end(&from)?;
         Ok(Self { error, body })
     }
 }
 
-fn nothing_left(from: &Reader) -> Result<(), WireError> {
+fn expect_end(from: &Reader) -> Result<(), WireError> {
     match from.remaining() {
         0 => Ok(()),
         count => Err(WireError::TrailingBytes { count }),

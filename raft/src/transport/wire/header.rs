@@ -47,14 +47,14 @@ impl Header {
         put_raw_or_nil(out, self.id.as_deref());
     }
 
-    /// How many keys [`Header::put_own`] writes.
-    pub(super) fn own_keys(&self) -> u8 {
+    /// How many keys [`Header::put_extensions`] writes.
+    pub(super) fn extension_count(&self) -> u8 {
         let numbers = [self.epoch, self.held, self.incarnation];
         u8::from(self.to.is_some()) + numbers.map(|number| u8::from(number != 0)).iter().sum::<u8>()
     }
 
     /// Writes the extension fields, after the standard ones.
-    pub(super) fn put_own(&self, out: &mut BytesMut) {
+    pub(super) fn put_extensions(&self, out: &mut BytesMut) {
         let numbers: [(&[u8], u64); 3] =
             [(b"Epoch", self.epoch), (b"Held", self.held), (b"Incarnation", self.incarnation)];
         for (name, number) in numbers.into_iter().filter(|(_, number)| *number != 0) {

@@ -364,7 +364,7 @@ impl AppendEntriesRequest {
     /// that many entries and call [`AppendEntriesRequest::put_tail`]. `self.entries` is ignored.
     pub(crate) fn put_head(&self, out: &mut BytesMut, entries: Option<usize>) {
         out.put_u8(Call::AppendEntries.byte());
-        put_map(out, 9 + self.header.own_keys() + u8::from(self.features != 0));
+        put_map(out, 9 + self.header.extension_count() + u8::from(self.features != 0));
         self.header.put_addr(out);
         put_raw(out, b"Entries");
         match entries {
@@ -384,7 +384,7 @@ impl AppendEntriesRequest {
         put_number(out, b"PrevLogTerm", self.prev_log_term);
         self.header.put_version(out);
         put_number(out, b"Term", self.term);
-        self.header.put_own(out);
+        self.header.put_extensions(out);
     }
 }
 
@@ -548,7 +548,7 @@ impl Record for TimeoutNowRequest {
     }
 }
 
-/// Answers an [`AppendEntriesRequest`].
+/// The response to an [`AppendEntriesRequest`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AppendEntriesResponse {
     pub header: Header,
@@ -577,7 +577,7 @@ impl Record for AppendEntriesResponse {
     }
 }
 
-/// Answers a [`RequestVoteRequest`]. `peers` is of use to servers before protocol version 2 only.
+/// The response to a [`RequestVoteRequest`]. `peers` is of use to servers before protocol version 2 only.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RequestVoteResponse {
     pub header: Header,
@@ -600,7 +600,7 @@ impl Record for RequestVoteResponse {
     }
 }
 
-/// Answers a [`RequestPreVoteRequest`].
+/// The response to a [`RequestPreVoteRequest`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RequestPreVoteResponse {
     pub header: Header,
@@ -621,7 +621,7 @@ impl Record for RequestPreVoteResponse {
     }
 }
 
-/// Answers an [`InstallSnapshotRequest`]. Go leaves the header empty.
+/// The response to an [`InstallSnapshotRequest`]. Go leaves the header empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct InstallSnapshotResponse {
     pub header: Header,
@@ -646,7 +646,7 @@ impl Record for InstallSnapshotResponse {
     }
 }
 
-/// Answers a [`TimeoutNowRequest`]. Go leaves the header empty.
+/// The response to a [`TimeoutNowRequest`]. Go leaves the header empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TimeoutNowResponse {
     pub header: Header,
