@@ -1,15 +1,19 @@
+//! Fixtures, and tests of requests and connections.
+
+mod bad_clients;
+mod snapshots;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use raft_types::{Configuration, EntryId, Incarnation, LogIndex, Term};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::super::wire::RequestFrame;
 use super::*;
 use crate::core::{Entry, EntryKind, ExpectedPeer, Features, Response, SnapshotMeta};
-use crate::transport::{Responder, ResumeOffset, convert};
+use crate::transport::{Responder, ResumeOffset};
 
 /// A timeout that no passing test reaches.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -181,6 +185,10 @@ async fn assert_still_serving(node: &mut Node) {
     let sequence = other.send(&node.peer, Request::Heartbeat { term: Term(5), features: Features(0) });
     node.request().await.2.respond(append_response(0));
     assert_eq!(other.response().await, (sequence, append_response(0)));
+}
+
+fn state(len: usize) -> Vec<u8> {
+    (0..len).map(|n| (n * 31 % 251) as u8).collect()
 }
 
 #[tokio::test]
@@ -492,290 +500,6 @@ async fn full_inbox_loses_no_responses() {
             "{received:?}"
         );
     }
-}
-
-fn state(len: usize) -> Vec<u8> {
-    (0..len).map(|n| (n * 31 % 251) as u8).collect()
-}
-
-#[tokio::test]
-async fn large_snapshot_arrives_intact() {
-    let (mut a, mut b) = pair().await;
-    let sent = state((5 << 20) + 123);
-    let sequence = a.send_snapshot(&b.peer, sent.len() as u64, sent.clone());
-    let (meta, mut chunks, responder) = b.snapshot().await;
-    assert_eq!(meta, SnapshotMeta { size: sent.len() as u64, ..snapshot_meta() });
-    let mut received = Vec::new();
-    while let Some(chunk) = timeout(TIMEOUT, chunks.recv()).await.expect("timed out") {
-        received.extend_from_slice(&chunk.expect("read chunk"));
-    }
-    assert!(received == sent, "the state differs: received {} of {} bytes", received.len(), sent.len());
-    let response = Response::InstallSnapshot { term: Term(3), success: true, incarnation: INCARNATION };
-    responder.respond(response);
-    assert_eq!(a.response().await, (sequence, response));
-}
-
-#[tokio::test]
-async fn resumable_snapshot_is_sent_from_requested_offset() {
-    let size = (5 << 20) + 123;
-    let sent = state(size);
-    for offset in [0, 1, 4 << 20, size] {
-        let (mut a, mut b) = pair().await;
-        let sequence = a.send_resumable_snapshot(&b.peer, size as u64, sent.clone(), Some(u64::MAX));
-        let (resume, mut chunks, responder) = b.resumable_snapshot().await;
-        assert_eq!(resume.checksum, u64::MAX);
-        resume.from.send(offset as u64).expect("the sender should wait for the offset");
-        let mut received = Vec::new();
-        while let Some(chunk) = timeout(TIMEOUT, chunks.recv()).await.expect("timed out") {
-            received.extend_from_slice(&chunk.expect("read chunk"));
-        }
-        assert!(
-            received == sent[offset..],
-            "the state from offset {offset} differs: received {} bytes",
-            received.len()
-        );
-        let response = Response::InstallSnapshot { term: Term(3), success: true, incarnation: INCARNATION };
-        responder.respond(response);
-        assert_eq!(a.response().await, (sequence, response));
-        assert_still_serving(&mut b).await;
-    }
-}
-
-#[tokio::test]
-async fn declined_resumable_snapshot_sends_no_state() {
-    let (mut a, mut b) = pair().await;
-    let size = 64 << 20;
-    let sequence = a.send_resumable_snapshot(&b.peer, size as u64, state(size), Some(7));
-    let (resume, chunks, responder) = b.resumable_snapshot().await;
-    let response = Response::InstallSnapshot { term: Term(9), success: false, incarnation: INCARNATION };
-    responder.respond(response);
-    drop((resume, chunks));
-    assert_eq!(a.response().await, (sequence, response));
-    assert_still_serving(&mut b).await;
-    // If the receiver sends no offset, as while another snapshot is arriving, the sender is notified.
-    let sequence = a.send_resumable_snapshot(&b.peer, 10, state(10), Some(7));
-    drop(b.resumable_snapshot().await);
-    assert_eq!(a.failure().await.0, sequence);
-}
-
-/// Sends one response frame regardless of the request, and returns all bytes received.
-async fn respond_with(listener: TcpListener, response: ResponseFrame) -> Vec<u8> {
-    let (mut stream, _) = listener.accept().await.expect("accept");
-    let mut out = BytesMut::new();
-    response.encode(&mut out);
-    stream.write_all(&out).await.expect("write");
-    read_until_closed(stream).await
-}
-
-#[tokio::test]
-async fn resume_offset_beyond_the_end_is_rejected() {
-    let mut a = Node::start("a", TcpOptions::default()).await;
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
-    let receiver =
-        Peer { id: "o".into(), address: listener.local_addr().expect("local address").to_string().into() };
-    let decode_request = |bytes: Vec<u8>| RequestFrame::decode(&bytes.into(), &Limits::default());
-    let sequence = a.send_resumable_snapshot(&receiver, 10, state(10), Some(7));
-    let received = respond_with(listener, convert::resume_response(11)).await;
-    let (failed, reason) = a.failure().await;
-    assert_eq!(failed, sequence);
-    assert!(reason.to_string().contains("byte 11 of a snapshot of 10 bytes"), "{reason}");
-    decode_request(received).expect("only the request should be sent, without state");
-}
-
-/// As hashicorp/raft sends it: the request without a checksum, followed by the whole state.
-#[tokio::test]
-async fn snapshot_without_checksum_is_one_stream() {
-    let mut a = Node::start("a", TcpOptions::default()).await;
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
-    let go =
-        Peer { id: "go".into(), address: listener.local_addr().expect("local address").to_string().into() };
-    let meta = SnapshotMeta { size: 1000, ..snapshot_meta() };
-    let request = Request::InstallSnapshot { term: Term(3), meta };
-    let mut expected = BytesMut::new();
-    let (local, expected_peer) = (Local::new(&a.peer), ExpectedPeer::default());
-    local.encode_request_to(&go.id, &request, expected_peer, TimeFormat::Legacy, &mut expected);
-    expected.extend_from_slice(&state(1000));
-    a.send_snapshot(&go, 1000, state(1000));
-    let (mut stream, _) = listener.accept().await.expect("accept");
-    let mut received = vec![0; expected.len()];
-    timeout(TIMEOUT, stream.read_exact(&mut received))
-        .await
-        .expect("timed out")
-        .expect("read request and state");
-    assert!(received == expected, "the {} received bytes differ from the expected ones", received.len());
-    assert!(!received.windows(8).any(|key| key == b"Checksum"));
-}
-
-#[tokio::test]
-async fn declined_snapshot_gets_response_and_server_keeps_serving() {
-    for size in [0, 100, 10 << 20] {
-        let (mut a, mut b) = pair().await;
-        let sequence = a.send_snapshot(&b.peer, size as u64, state(size));
-        let (_, chunks, responder) = b.snapshot().await;
-        let response = Response::InstallSnapshot { term: Term(9), success: false, incarnation: INCARNATION };
-        responder.respond(response);
-        drop(chunks);
-        assert_eq!(a.response().await, (sequence, response));
-        assert_still_serving(&mut b).await;
-    }
-}
-
-#[tokio::test]
-async fn truncated_snapshot_fails_on_both_sides() {
-    let (mut a, mut b) = pair().await;
-    let sequence = a.send_snapshot(&b.peer, 1 << 20, state(200_000));
-    let (_, mut chunks, _responder) = b.snapshot().await;
-    let (failed, reason) = a.failure().await;
-    assert_eq!(failed, sequence);
-    assert!(matches!(reason, SendError::Broken(_)), "{reason}");
-    let mut end = None;
-    while let Some(chunk) = timeout(TIMEOUT, chunks.recv()).await.expect("timed out") {
-        end = Some(chunk);
-    }
-    assert!(end.expect("at least one chunk").is_err(), "the receiver should see the truncation");
-    assert_still_serving(&mut b).await;
-}
-
-#[tokio::test]
-async fn concurrent_snapshot_to_same_peer_fails_immediately() {
-    let (mut a, mut b) = pair().await;
-    let first = a.send_snapshot(&b.peer, 10, state(10));
-    let second = a.send_snapshot(&b.peer, 10, state(10));
-    assert_eq!(a.failure().await.0, second);
-    let (_, chunks, responder) = b.snapshot().await;
-    drop(chunks);
-    responder.respond(Response::InstallSnapshot { term: Term(3), success: true, incarnation: INCARNATION });
-    assert_eq!(a.response().await.0, first);
-}
-
-#[tokio::test]
-async fn garbage_closes_the_connection_without_response() {
-    let mut b = Node::start("b", TcpOptions::default()).await;
-    let garbage: [&[u8]; 6] = [
-        b"GET / HTTP/1.1\r\nHost: b\r\n\r\n",
-        b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03",
-        b"\x05\x80",
-        b"\x01\x05",
-        b"\x01\x81\xa4Term\xc1",
-        // A request that announces 4 GiB.
-        b"\x00\x81\xa7Entries\xdd\xff\xff\xff\xff",
-    ];
-    for bytes in garbage {
-        let mut stream = dial(&b).await;
-        stream.write_all(bytes).await.expect("write");
-        assert_eq!(read_until_closed(stream).await, b"", "{bytes:x?} should get no response");
-    }
-    assert_still_serving(&mut b).await;
-}
-
-#[tokio::test]
-async fn stalled_clients_are_disconnected() {
-    let mut b = Node::start("b", short_timeouts()).await;
-    let silent = dial(&b).await;
-    let mut partial_request = dial(&b).await;
-    partial_request.write_all(b"\x00\x89\xa4Addr").await.expect("write");
-    let mut body = dial(&b).await;
-    let mut head = BytesMut::new();
-    let meta = SnapshotMeta { size: 1 << 40, ..snapshot_meta() };
-    let leader = Peer { id: "l".into(), address: "l:1".into() };
-    let request = Request::InstallSnapshot { term: Term(1), meta };
-    let expected_peer = ExpectedPeer::default();
-    Local::new(&leader).encode_request_to(
-        &"b".into(),
-        &request,
-        expected_peer,
-        TimeFormat::Legacy,
-        &mut head,
-    );
-    body.write_all(&head).await.expect("write");
-    let (_, mut chunks, _responder) = b.snapshot().await;
-    for stream in [silent, partial_request, body] {
-        assert_eq!(read_until_closed(stream).await, b"");
-    }
-    let end = timeout(TIMEOUT, chunks.recv()).await.expect("timed out");
-    assert!(matches!(end, Some(Err(_))), "{end:?}");
-    // Trickling bytes does not keep a connection alive either.
-    let mut trickle = dial(&b).await;
-    trickle.write_all(b"\x00\x81\xa2ID\xdb\x00\x10\x00\x00").await.expect("write");
-    let trickling = async {
-        while trickle.write_all(b"x").await.is_ok() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(TIMEOUT, trickling).await.expect("the trickling connection should be closed");
-    assert_still_serving(&mut b).await;
-}
-
-#[tokio::test]
-async fn large_request_succeeds_after_stalled_large_requests() {
-    let mut a = Node::start("a", TcpOptions::default()).await;
-    // The large request is sent only once, and must arrive within this timeout.
-    let mut b = Node::start("b", TcpOptions { io_timeout: Duration::from_secs(2), ..short_timeouts() }).await;
-    // More large messages than are allowed at once; each sends 1 MiB of 32 MiB and then stalls.
-    let head = b"\x00\x81\xa2ID\xdb\x02\x00\x00\x00";
-    let mut stalled = tokio::task::JoinSet::new();
-    for _ in 0..8 {
-        let mut stream = dial(&b).await;
-        stalled.spawn(async move {
-            // The server closes the connection during this write, without reading everything.
-            let _ = stream.write_all(&[&head[..], &vec![b'x'; 1 << 20]].concat()).await;
-            read_until_closed(stream).await
-        });
-    }
-    while let Some(response) = stalled.join_next().await {
-        assert_eq!(response.expect("the client task should not panic"), b"");
-    }
-    let Request::Append { term, prev, mut entries, commit } = append(0) else { unreachable!() };
-    entries[0].data = Bytes::from(state(8 << 20));
-    let large = Request::Append { term, prev, entries, commit };
-    let sequence = a.send(&b.peer, large.clone());
-    let (_, request, responder) = b.request().await;
-    assert!(request == large, "the large request should arrive intact");
-    responder.respond(append_response(4));
-    assert_eq!(a.response().await.0, sequence);
-}
-
-#[tokio::test]
-async fn silent_connections_are_evicted_for_peers() {
-    let options = TcpOptions { connections_max: 3, ..TcpOptions::default() };
-    let mut b = Node::start("b", options).await;
-    let mut silent = Vec::new();
-    for _ in 0..20 {
-        silent.push(dial(&b).await);
-    }
-    assert_still_serving(&mut b).await;
-}
-
-#[tokio::test]
-async fn invalid_requests_get_an_error_response() {
-    let mut b = Node::start("b", TcpOptions::default()).await;
-    let mut stream = dial(&b).await;
-    let vote =
-        |version: &[u8]| [b"\x01\x83\xa4Addr\xa3a:1\xafProtocolVersion", version, b"\xa4Term\x05"].concat();
-    // Version 1, then a log entry of type 2, then a proper request on the same connection.
-    stream.write_all(&vote(b"\x01")).await.expect("write");
-    let entry = b"\x00\x84\xa4Addr\xa3a:1\xafProtocolVersion\x03\xa4Term\x05\xa7Entries\x91\x83\xa5Index\x01\xa4Term\x05\xa4Type\x02";
-    stream.write_all(entry).await.expect("write");
-    stream.write_all(&vote(b"\x03")).await.expect("write");
-    let (from, request, responder) = b.request().await;
-    assert_eq!((from.id.as_str(), request.term()), ("a:1", Some(Term(5))));
-    responder.respond(Response::Vote { term: Term(5), granted: true, incarnation: INCARNATION });
-    let mut frames = FrameBuffer::new(Limits::default());
-    let mut errors = Vec::new();
-    for call in [Call::RequestVote, Call::AppendEntries, Call::RequestVote] {
-        let response = timeout(TIMEOUT, read_response_frame(&mut stream, &mut frames, call)).await;
-        let response = response.expect("timed out").expect("read response");
-        assert_eq!(response.body.is_none(), !response.error.is_empty());
-        errors.push(String::from_utf8(response.error.to_vec()).expect("the error should be UTF-8"));
-    }
-    assert_eq!(
-        errors,
-        [
-            "operation not supported with current protocol version",
-            "log entry type 2 at index 1 is not supported",
-            "",
-        ],
-    );
 }
 
 #[tokio::test]
