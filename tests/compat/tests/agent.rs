@@ -38,16 +38,16 @@ use autopilot_agent::{
 };
 
 #[tokio::test]
-async fn an_agent_runs_on_a_task_of_its_own() {
-    let (folder, free) = (tempfile::tempdir().expect("a directory"), ([127, 0, 0, 1], 0).into());
+async fn agent_runs_on_a_spawned_task() {
+    let (dir, any_port) = (tempfile::tempdir().expect("a directory"), ([127, 0, 0, 1], 0).into());
     let config = autopilot_agent::config::AgentConfig {
-        data_dir: folder.path().into(),
-        raft_addr: free,
-        http_addr: free,
-        gossip_addr: free,
+        data_dir: dir.path().into(),
+        raft_addr: any_port,
+        http_addr: any_port,
+        gossip_addr: any_port,
         ..Default::default()
     };
     #[allow(clippy::disallowed_methods, reason = "programs spawn it")]
     let task = tokio::spawn(autopilot_agent::run(config, async {}));
-    task.await.expect("no panic").expect("it starts and stops");
+    task.await.expect("no panic").expect("a clean start and stop");
 }

@@ -1,5 +1,5 @@
-//! How released programs call the handles: with which arguments, and what they do with the answers. None of this runs.
-#![allow(dead_code, reason = "it is enough that it compiles")]
+//! How released programs call the handles: the argument and result types. This code is only compiled.
+#![allow(dead_code, reason = "only compiled, never run")]
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -24,9 +24,9 @@ use raft::{
     ServerAddress, ServerId, StateMachine, Stats, Term, Time, compat,
 };
 
-type Done = Result<(), Box<dyn Error + Send + Sync>>;
+type TestResult = Result<(), Box<dyn Error + Send + Sync>>;
 
-async fn put_together(path: &Path, mut machine: impl StateMachine + Clone) -> Done {
+async fn build_server(path: &Path, mut machine: impl StateMachine + Clone) -> TestResult {
     let mut directory: DataDirectory = DataDirectory::open(path)?;
     let id: Option<ServerId> = directory.server_id();
     let id = id.unwrap_or_else(|| "n1".into());
@@ -45,7 +45,7 @@ async fn put_together(path: &Path, mut machine: impl StateMachine + Clone) -> Do
     Ok(())
 }
 
-async fn write_and_read(raft: &Raft) -> Done {
+async fn write_and_read(raft: &Raft) -> TestResult {
     let Applied { id, response }: Applied = raft.propose("command").await?;
     let _: (EntryId, Bytes) = (id, response);
     let _: Applied = raft.propose_with(vec![1], Bytes::from_static(b"extension")).await?;
@@ -64,19 +64,19 @@ async fn write_and_read(raft: &Raft) -> Done {
     Ok(())
 }
 
-async fn change_members(raft: &Raft, id: ServerId, address: ServerAddress) -> Done {
-    let founders = vec![Server::voter(id.clone(), address.clone()), Server::nonvoter("n2", "127.0.0.1:2")];
-    raft.bootstrap(Configuration::new(founders)).await?;
+async fn change_members(raft: &Raft, id: ServerId, address: ServerAddress) -> TestResult {
+    let voters = vec![Server::voter(id.clone(), address.clone()), Server::nonvoter("n2", "127.0.0.1:2")];
+    raft.bootstrap(Configuration::new(voters)).await?;
     let ConfigurationState { configuration, index, committed: _ } = raft.configuration();
-    let mut moved: LogIndex = raft.add_voter(id.clone(), address.clone(), Some(index)).await?;
-    moved = moved.max(raft.add_voter_unchecked(id.clone(), address.clone(), None).await?);
-    moved = moved.max(raft.add_nonvoter(id.clone(), address.clone(), None).await?);
-    moved = moved.max(raft.demote_voter(id.clone(), None).await?);
-    moved = moved.max(raft.remove_server(id.clone(), None).await?);
+    let mut latest: LogIndex = raft.add_voter(id.clone(), address.clone(), Some(index)).await?;
+    latest = latest.max(raft.add_voter_unchecked(id.clone(), address.clone(), None).await?);
+    latest = latest.max(raft.add_nonvoter(id.clone(), address.clone(), None).await?);
+    latest = latest.max(raft.demote_voter(id.clone(), None).await?);
+    latest = latest.max(raft.remove_server(id.clone(), None).await?);
     let changes = vec![ConfigurationChange::RemoveServer { id: id.clone() }];
-    moved = moved.max(raft.change_membership(changes.clone(), None).await?);
-    moved = moved.max(raft.change_membership_unchecked(changes.clone(), None).await?);
-    let _: LogIndex = moved.max(compat::add_peer(raft, address.clone()).await?);
+    latest = latest.max(raft.change_membership(changes.clone(), None).await?);
+    latest = latest.max(raft.change_membership_unchecked(changes.clone(), None).await?);
+    let _: LogIndex = latest.max(compat::add_peer(raft, address.clone()).await?);
     let _: LogIndex = compat::remove_peer(raft, &address).await?;
     let _: LogIndex = compat::set_peers(raft, &[address]).await?;
     raft.transfer_leadership(Some(id.clone())).await?;
@@ -88,27 +88,27 @@ async fn change_members(raft: &Raft, id: ServerId, address: ServerAddress) -> Do
     let _: (&[Server], &[Server], u64) = (next.servers(), next.outgoing(), next.epoch());
     let joint = Configuration::joint(next.servers().to_vec(), next.outgoing().to_vec()).in_epoch(1);
     let _: (Configuration, Configuration) = (joint.settled(), joint.as_founders());
-    let founder: Option<Incarnation> = joint.server(&id).map(|server| server.incarnation);
-    assert!(founder.is_none_or(|incarnation| incarnation.is_founder()));
+    let first_incarnation: Option<Incarnation> = joint.server(&id).map(|server| server.incarnation);
+    assert!(first_incarnation.is_none_or(|incarnation| incarnation.is_founder()));
     Ok(())
 }
 
-async fn watch(raft: &Raft) -> Done {
+async fn observe(raft: &Raft) -> TestResult {
     let _: (&ServerId, &ServerAddress, bool) = (raft.id(), raft.address(), raft.has_state());
     let metrics: Arc<Metrics> = raft.metrics().borrow_and_update().clone();
     let _: (Role, Term, &Option<Peer>, bool) = (metrics.role, metrics.term, &metrics.leader, metrics.ready);
-    let silence: Option<Duration> = metrics.last_leader_contact.map(|at: Time| raft.now().since(at));
+    let since_contact: Option<Duration> = metrics.last_leader_contact.map(|at: Time| raft.now().since(at));
     let stats: Stats = raft.stats();
-    let _: (BTreeMap<&'static str, String>, Option<Duration>) = (stats.to_map(), silence);
+    let _: (BTreeMap<&'static str, String>, Option<Duration>) = (stats.to_map(), since_contact);
     let _: Option<Leadership> = raft.leadership().next().await;
-    let mut observer = raft.observe(|seen| matches!(seen, Observation::Leader { .. }));
+    let mut observer = raft.observe(|observation| matches!(observation, Observation::Leader { .. }));
     let _: (Option<Observation>, u64) = (observer.next().await, observer.dropped());
     raft.reload_config(ReloadableConfig { trailing_logs: 1, ..raft.reloadable_config() }).await?;
     raft.shutdown().await;
     Ok(())
 }
 
-async fn look_after(run: &Autopilot) -> Done {
+async fn operate(run: &Autopilot) -> TestResult {
     let state: Arc<State> = run.state();
     let (_, _): (Arc<Plan>, Arc<Hand>) = (run.last_plan(), run.hand());
     let _: (Status, Term, Time, bool) =

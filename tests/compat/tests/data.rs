@@ -1,19 +1,19 @@
-//! Data directories of a release open whole. `make-data` wrote those beside it, with the release's own answers.
+//! The data directories of releases open without loss. `make-data` wrote them, along with that release's API responses.
 
 use std::net::TcpListener;
 use std::path::Path;
 
 use live_tests::http::{get, put};
-use live_tests::{Agent, wait};
+use live_tests::{Agent, wait_for};
 use serde_json::Value;
 
-/// The ports in the data, and one before them that is held while they are in use: another run of this test waits for it.
-const PORTS: u16 = 11870;
+/// The port before those stored in the data. The test binds it as a lock, so that a concurrent run waits.
+const LOCK_PORT: u16 = 11870;
 
 fn copy(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).expect("a folder");
+    std::fs::create_dir_all(to).expect("a directory");
     for entry in std::fs::read_dir(from).expect("the data") {
-        let entry = entry.expect("readable");
+        let entry = entry.expect("a directory entry");
         let target = to.join(entry.file_name());
         if entry.file_type().expect("a type").is_dir() {
             copy(&entry.path(), &target);
@@ -23,93 +23,102 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Whether everything in `old` is in `new` too. Objects may have gained keys, and moments are only told to a second or two.
-fn holds(old: &Value, new: &Value) -> bool {
+/// Returns whether `new` contains everything in `old`. Objects may gain keys. `Since` is imprecise, and so is ignored.
+fn is_subset(old: &Value, new: &Value) -> bool {
     match (old, new) {
         (Value::Object(old), Value::Object(new)) => {
-            let same = |key: &str, old, new| key == "Since" || holds(old, new);
+            let same = |key: &str, old, new| key == "Since" || is_subset(old, new);
             old.iter().all(|(key, value)| new.get(key).is_some_and(|found| same(key, value, found)))
         }
         (Value::Array(old), Value::Array(new)) => {
-            old.len() == new.len() && old.iter().zip(new).all(|(old, new)| holds(old, new))
+            old.len() == new.len() && old.iter().zip(new).all(|(old, new)| is_subset(old, new))
         }
         _ => old == new,
     }
 }
 
-fn forget(object: &mut Value, keys: &[&str]) {
+fn remove_keys(object: &mut Value, keys: &[&str]) {
     object.as_object_mut().expect("an object").retain(|key, _| !keys.contains(&key.as_str()));
 }
 
-/// Starts the servers of a release with this binary and compares what they say with what the release said.
-fn opens_whole(release: &str) {
+/// Starts this binary on a release's data, and compares its responses with those of the release.
+fn check_release_data(release: &str) {
     let release = Path::new(env!("CARGO_MANIFEST_DIR")).join("data").join(release);
-    let _ports = wait("the ports", || TcpListener::bind(("127.0.0.1", PORTS)).map_err(|e| e.to_string()));
-    let folder = tempfile::TempDir::new().expect("a temporary folder");
-    copy(&release, folder.path());
+    let _ports =
+        wait_for("the ports", || TcpListener::bind(("127.0.0.1", LOCK_PORT)).map_err(|e| e.to_string()));
+    let dir = tempfile::TempDir::new().expect("a temporary directory");
+    copy(&release, dir.path());
     let mut agents: Vec<Agent> = Vec::new();
     for number in 1..=3 {
-        let mut agent = Agent::new(folder.path(), &format!("n{number}"));
-        agent.raft = format!("127.0.0.1:{}", PORTS + number);
+        let mut agent = Agent::new(dir.path(), &format!("n{number}"));
+        agent.raft = format!("127.0.0.1:{}", LOCK_PORT + number);
         let joins: Vec<&str> = agents.iter().flat_map(|other| ["--join", &other.gossip]).collect();
         agent.start(&joins);
         agents.push(agent);
     }
-    for (answer, path) in [
+    for (name, path) in [
         ("keys", "/v1/kv/?recurse&stale"),
         ("configuration", "/v1/operator/autopilot/configuration"),
         ("orders", "/v1/operator/autopilot/orders"),
         ("tombstones", "/v1/operator/autopilot/tombstones"),
         ("members", "/v1/operator/raft/configuration"),
     ] {
-        let text = std::fs::read_to_string(release.join(answer).with_extension("json")).expect("an answer");
+        let text =
+            std::fs::read_to_string(release.join(name).with_extension("json")).expect("a recorded response");
         let mut old: Value = serde_json::from_str(&text).expect("JSON");
-        if answer == "members" {
-            // Another server may lead, which has written since.
-            forget(&mut old, &["Index"]);
+        if name == "members" {
+            // The leader may differ, and has appended entries since.
+            remove_keys(&mut old, &["Index"]);
             for server in old["Servers"].as_array_mut().expect("a list") {
-                forget(server, &["Leader", "LastIndex"]);
+                remove_keys(server, &["Leader", "LastIndex"]);
             }
         }
         for agent in &agents {
-            wait(answer, || {
+            wait_for(name, || {
                 let new = get(&agent.url(path))?;
-                if holds(&old, &new.json()) { Ok(()) } else { Err(format!("{}: {}", new.status, new.body)) }
+                if is_subset(&old, &new.json()) {
+                    Ok(())
+                } else {
+                    Err(format!("{}: {}", new.status, new.body))
+                }
             });
         }
     }
-    wait("a write", || put(&agents[0].url("/v1/kv/new"), b"value").and_then(live_tests::http::Answer::ok));
+    wait_for("a write", || {
+        put(&agents[0].url("/v1/kv/new"), b"value").and_then(live_tests::http::Response::ok)
+    });
     for agent in &agents {
-        wait("the new value", || get(&agent.url("/v1/kv/new?raw&stale"))?.ok());
+        wait_for("the new value", || get(&agent.url("/v1/kv/new?raw&stale"))?.ok());
     }
 }
 
 #[test]
-fn data_of_1dd91e5_opens_whole() {
-    opens_whole("1dd91e5");
+fn data_of_1dd91e5_opens_without_loss() {
+    check_release_data("1dd91e5");
 }
 
-/// The counter example of that release wrote the directory and the backup: 70 increments, the backup, 30 more and SIGKILL.
+/// The counter example of that release wrote the directory and the backup: 70 increments, the backup, 30 more and
+/// SIGKILL.
 #[test]
-fn a_typed_state_and_backup_of_17c2dac_open_whole() {
+fn typed_state_and_backup_of_17c2dac_open() {
     let release = Path::new(env!("CARGO_MANIFEST_DIR")).join("data/17c2dac-counter");
-    let folder = tempfile::TempDir::new().expect("a temporary folder");
-    copy(&release, folder.path());
-    let mut agent = Agent::new(folder.path(), "n1");
+    let dir = tempfile::TempDir::new().expect("a temporary directory");
+    copy(&release, dir.path());
+    let mut agent = Agent::new(dir.path(), "n1");
     agent.example = Some("counter");
     agent.start(&[]);
-    let counter = |method| wait("the counter", || agent.ask(method, "/counter", b"")?.ok());
+    let counter = |method| wait_for("the counter", || agent.request(method, "/counter", b"")?.ok());
     assert_eq!([counter("GET"), counter("POST")], ["100", "101"]);
     let backup = std::fs::read(release.join("backup.snap")).expect("the backup");
-    wait("the restore", || agent.ask("PUT", "/v1/snapshot", &backup)?.ok());
+    wait_for("the restore", || agent.request("PUT", "/v1/snapshot", &backup)?.ok());
     assert_eq!([counter("GET"), counter("POST")], ["70", "71"]);
 }
 
 #[test]
-fn an_answer_may_only_gain() {
+fn responses_may_only_gain_keys() {
     let old = serde_json::json!({"a": [1, {"b": null}]});
-    assert!(holds(&old, &serde_json::json!({"a": [1, {"b": null, "c": 2}], "d": 3})));
-    for less in [serde_json::json!({"a": [1]}), serde_json::json!({"a": [1, {}]}), serde_json::json!({})] {
-        assert!(!holds(&old, &less), "{less}");
+    assert!(is_subset(&old, &serde_json::json!({"a": [1, {"b": null, "c": 2}], "d": 3})));
+    for smaller in [serde_json::json!({"a": [1]}), serde_json::json!({"a": [1, {}]}), serde_json::json!({})] {
+        assert!(!is_subset(&old, &smaller), "{smaller}");
     }
 }

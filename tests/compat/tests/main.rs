@@ -1,4 +1,4 @@
-//! What a release left behind goes on working: the data that it wrote, and the programs that were written for it.
+//! Backward compatibility: the data that releases wrote, and the programs written against them, keep working.
 
 #![allow(deprecated, reason = "these programs use the names of their release")]
 #![allow(clippy::disallowed_methods, reason = "these programs start tasks, as drivers do")]

@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use live_tests::{Agent, Cluster, wait};
+use live_tests::{Agent, Cluster, wait_for};
 use serde_json::Value;
 
 const SESSIONS: u32 = 10_000;
@@ -17,18 +17,18 @@ const ROUNDS: u32 = 3;
 
 /// Returns a server's CPU time and resident memory in KiB.
 fn usage(agent: &Agent) -> (Duration, u64) {
-    let stat = std::fs::read_to_string(format!("/proc/{}/stat", agent.process().expect("a process")))
-        .expect("Linux");
+    let stat =
+        std::fs::read_to_string(format!("/proc/{}/stat", agent.pid().expect("a process"))).expect("Linux");
     let ticks: u64 =
         stat.split(' ').skip(13).take(2).map(|ticks| ticks.parse::<u64>().expect("a number")).sum();
     (Duration::from_millis(ticks * 10), agent.usage().expect("Linux").memory)
 }
 
 fn term(agent: &Agent) -> Value {
-    agent.ask("GET", "/v1/agent/self", b"").expect("a response").json()["Stats"]["raft"]["term"].clone()
+    agent.request("GET", "/v1/agent/self", b"").expect("a response").json()["Stats"]["raft"]["term"].clone()
 }
 
-/// Runs `work` on one thread per client, each with a connection of its own to one of the servers.
+/// Runs `work` on one thread per client, each with its own connection to one of the servers.
 fn clients<T: Send>(
     cluster: &Cluster,
     work: impl Fn(usize, &dyn Fn(&str, &str) -> String) -> T + Sync,
@@ -49,7 +49,7 @@ fn clients<T: Send>(
 }
 
 fn main() {
-    let mut cluster = Cluster::start_placed(3, |_, agent| agent.hurries = false);
+    let mut cluster = Cluster::start_with(3, |_, agent| agent.fast_intervals = false);
     let before: Vec<_> = cluster.agents.iter().map(usage).collect();
     let ids = clients(&cluster, |_, put| {
         let create = |_| {
@@ -60,14 +60,14 @@ fn main() {
         (0..SESSIONS / CLIENTS).map(create).collect::<Vec<_>>()
     });
 
-    let (began, created) = (Instant::now(), cluster.agents.iter().map(usage).collect::<Vec<_>>());
+    let (started, created) = (Instant::now(), cluster.agents.iter().map(usage).collect::<Vec<_>>());
     clients(&cluster, |number, put| {
         for (id, sent) in ids[number].iter().cycle().zip(0..SESSIONS / CLIENTS * ROUNDS) {
-            std::thread::sleep((RENEWAL / (SESSIONS / CLIENTS) * sent).saturating_sub(began.elapsed()));
+            std::thread::sleep((RENEWAL / (SESSIONS / CLIENTS) * sent).saturating_sub(started.elapsed()));
             put(&format!("session/renew/{id}"), "");
         }
     });
-    let (elapsed, leader) = (began.elapsed(), cluster.leader());
+    let (elapsed, leader) = (started.elapsed(), cluster.leader());
     for (number, agent) in cluster.agents.iter().enumerate() {
         let ((cpu, memory), role) = (usage(agent), if number == leader { "leader" } else { "follower" });
         let cores = cpu.saturating_sub(created[number].0).as_secs_f64() / elapsed.as_secs_f64();
@@ -78,18 +78,18 @@ fn main() {
             assert_eq!(put(&format!("kv/locks/{id}?acquire={id}"), ""), "true");
         }
     });
-    let grown =
+    let growth =
         cluster.agents.iter().zip(&before).map(|(agent, before)| usage(agent).1.saturating_sub(before.1));
-    println!("with one lock per session: {:?} KiB more memory", grown.collect::<Vec<_>>());
+    println!("with one lock per session: {:?} KiB more memory", growth.collect::<Vec<_>>());
 
     // The next leader starts all timers at the same moment.
     cluster.agents[leader].kill();
     let agent = &cluster.agents[cluster.leader()];
     let (elected, before) = (Instant::now(), term(agent));
     std::thread::sleep(Duration::from_secs(25));
-    wait("the expiry", || {
+    wait_for("the expiry", || {
         agent
-            .ask("GET", "/v1/session/list", b"")?
+            .request("GET", "/v1/session/list", b"")?
             .ok()
             .and_then(|list| (list == "[]").then_some(()).ok_or_else(String::new))
     });

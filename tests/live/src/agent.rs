@@ -9,11 +9,11 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::mpsc;
 
-use crate::PATIENCE;
-use crate::http::{Access, Answer, request_with};
+use crate::TIMEOUT;
+use crate::http::{Access, Response, request_with};
 use crate::usage::Usage;
 
-/// The binary that `LIVE_BINARY` names, or one built from the present source with the profile of this test.
+/// Returns the binary that `LIVE_BINARY` names, or builds one from the current source with this test's profile.
 ///
 /// # Panics
 /// If it does not build.
@@ -25,9 +25,9 @@ pub fn binary() -> &'static Path {
         }
         let test = std::env::current_exe().expect("the path of this test");
         // target/<profile>/deps/<test>
-        let folder = test.ancestors().nth(2).expect("a test lies two folders deep");
+        let dir = test.ancestors().nth(2).expect("a test binary in target/<profile>/deps");
         let mut build = Command::new(std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned()));
-        // With examples besides, cargo builds it from the very parts that `cargo test --workspace` has built already.
+        // Selecting examples too makes cargo reuse the artifacts of `cargo test --workspace`.
         build.args(["build", "--quiet", "--workspace", "--bin", "autopilot", "--example", "growth"]);
         build.args(["--example", "counter", "--example", "notes"]);
         build.current_dir(env!("CARGO_MANIFEST_DIR")).stdin(Stdio::null());
@@ -40,17 +40,16 @@ pub fn binary() -> &'static Path {
                 build.env_remove(name);
             }
         }
-        if folder.ends_with("release") {
+        if dir.ends_with("release") {
             build.arg("--release");
         }
-        build.arg("--target-dir").arg(folder.parent().expect("the target folder"));
-        assert!(build.status().expect("cargo runs").success(), "the agent does not build");
-        folder.join("autopilot")
+        build.arg("--target-dir").arg(dir.parent().expect("the target directory"));
+        assert!(build.status().expect("failed to run cargo").success(), "failed to build the agent");
+        dir.join("autopilot")
     })
 }
 
-/// A port that nothing uses, below those that the system gives to outgoing connections: a server that is down for a while
-/// finds it free when it comes back.
+/// Returns an unused port below the ephemeral range, so that it is still free when its server restarts.
 ///
 /// # Panics
 /// If there is none.
@@ -66,12 +65,12 @@ pub fn free_port() -> u16 {
     panic!("no free port");
 }
 
-/// A server that runs or ran.
+/// A server process, running or stopped.
 #[derive(Debug)]
 pub struct Agent {
-    /// Its name, also its id.
+    /// The node name, which is also the id.
     pub name: String,
-    /// Where its data lies.
+    /// The data directory.
     pub data: PathBuf,
     /// HTTP, as `127.0.0.1:port`.
     pub http: String,
@@ -79,45 +78,45 @@ pub struct Agent {
     pub raft: String,
     /// Gossip, as `127.0.0.1:port`.
     pub gossip: String,
-    /// The network namespace that it runs in, if not the one of the test.
+    /// The network namespace to run in, if not the test's own.
     pub namespace: Option<String>,
-    /// Whether autopilot works in shorter intervals than it does by default.
-    pub hurries: bool,
-    /// Flags beyond those that every server gets.
+    /// Whether autopilot uses shorter intervals than the default.
+    pub fast_intervals: bool,
+    /// Additional command-line flags.
     pub flags: Vec<String>,
     /// Environment variables that name files.
     pub env: Vec<(&'static str, PathBuf)>,
     /// The example of `autopilot-node` that it runs in place of `autopilot agent`.
     pub example: Option<&'static str>,
-    /// How the test gets in.
+    /// The credentials for requests to this server.
     pub access: Access,
     log: PathBuf,
     child: Option<Child>,
 }
 
 impl Agent {
-    /// A server that has not started yet, with ports of its own, below this folder.
+    /// Creates a stopped server with unused ports, whose data and log go under `dir`.
     #[must_use]
-    pub fn new(folder: &Path, name: &str) -> Self {
+    pub fn new(dir: &Path, name: &str) -> Self {
         let address = || format!("127.0.0.1:{}", free_port());
         Self {
             name: name.to_owned(),
-            data: folder.join(name),
+            data: dir.join(name),
             http: address(),
             raft: address(),
             gossip: address(),
             namespace: None,
-            hurries: true,
+            fast_intervals: true,
             flags: Vec::new(),
             env: Vec::new(),
             example: None,
             access: Access::default(),
-            log: folder.join(format!("{name}.log")),
+            log: dir.join(format!("{name}.log")),
             child: None,
         }
     }
 
-    /// The command that starts it.
+    /// Returns the command that starts the server.
     #[must_use]
     pub fn command(&self) -> Command {
         let example = self.example.map(|name| binary().with_file_name("examples").join(name));
@@ -125,7 +124,7 @@ impl Agent {
         let mut command = match &self.namespace {
             None => Command::new(program),
             Some(namespace) => {
-                // Becomes the server itself, so that signals reach it.
+                // `ip` execs the server, so signals reach it.
                 let mut command = Command::new("ip");
                 command.args(["netns", "exec", namespace]).arg(program);
                 command
@@ -134,7 +133,7 @@ impl Agent {
         command.args(example.is_none().then_some("agent"));
         command.args(["--node-name", &self.name, "--node-id", &self.name, "--data-dir"]).arg(&self.data);
         command.args(["--raft-addr", &self.raft, "--http-addr", &self.http, "--gossip-addr", &self.gossip]);
-        if self.hurries {
+        if self.fast_intervals {
             command.args([
                 "--autopilot-server-stabilization-time",
                 "2s",
@@ -147,51 +146,51 @@ impl Agent {
         command
     }
 
-    /// Starts it and waits until it says that it is ready.
+    /// Starts the server and waits until it reports that it is ready.
     ///
     /// # Panics
-    /// If it does not, with its log.
-    pub fn start(&mut self, more: &[&str]) {
+    /// If it does not become ready. The message includes its log.
+    pub fn start(&mut self, extra_flags: &[&str]) {
         let log = File::options().create(true).append(true).open(&self.log).expect("a log file");
         let mut command = self.command();
-        command.args(more).stdout(Stdio::piped()).stderr(log);
-        let mut child = command.spawn().expect("the binary runs");
+        command.args(extra_flags).stdout(Stdio::piped()).stderr(log);
+        let mut child = command.spawn().expect("failed to spawn the binary");
         let output = child.stdout.take().expect("a pipe");
         self.child = Some(child);
         let (sender, ready) = mpsc::channel();
         std::thread::spawn(move || {
             let mut lines = BufReader::new(output).lines().map_while(Result::ok);
             let _ = sender.send(lines.find(|line| line.starts_with("agent ready: ")));
-            // Whatever else it says must not fill the pipe.
+            // Drain the remaining output, so that the pipe does not fill up.
             lines.for_each(drop);
         });
-        let line = ready.recv_timeout(PATIENCE).ok().flatten();
+        let line = ready.recv_timeout(TIMEOUT).ok().flatten();
         let Some(line) = line else { panic!("{} is not ready:\n{}", self.name, self.log_tail()) };
-        for part in [&self.http, &self.raft, &self.gossip] {
-            assert!(line.contains(part.as_str()), "{line:?} lacks {part}");
+        for address in [&self.http, &self.raft, &self.gossip] {
+            assert!(line.contains(address.as_str()), "{line:?} lacks {address}");
         }
         assert!(line.ends_with(&format!(" id={}", self.name)), "{line}");
     }
 
-    /// Whether it runs.
+    /// Returns whether the server is running.
     #[must_use]
     pub const fn is_up(&self) -> bool {
         self.child.is_some()
     }
 
-    /// The number of its process, if it runs.
+    /// Returns the process id, if the server is running.
     #[must_use]
-    pub fn process(&self) -> Option<u32> {
+    pub fn pid(&self) -> Option<u32> {
         self.child.as_ref().map(Child::id)
     }
 
-    /// What its process takes; `None` if it does not run, or the system does not show it.
+    /// Returns the resource usage, or `None` if the server is stopped or the system does not report it.
     #[must_use]
     pub fn usage(&self) -> Option<Usage> {
-        Usage::of(self.process()?)
+        Usage::of(self.pid()?)
     }
 
-    /// Kills it with SIGKILL and waits until it is gone.
+    /// Kills the server with SIGKILL and waits for it to exit.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             let _ = child.kill();
@@ -199,43 +198,43 @@ impl Agent {
         }
     }
 
-    /// Sends it a signal, such as `STOP`; nothing happens if it does not run.
+    /// Sends a signal, such as `STOP`. Does nothing if the server is stopped.
     pub fn signal(&self, name: &str) {
         if let Some(child) = &self.child {
             let _ = Command::new("kill").arg(format!("-{name}")).arg(child.id().to_string()).status();
         }
     }
 
-    /// Asks it to stop with SIGTERM and waits until it has.
+    /// Sends SIGTERM and waits for the server to exit.
     ///
     /// # Panics
-    /// If it does not run, or does not stop.
+    /// If it is not running, or does not exit.
     pub fn terminate(&mut self) -> ExitStatus {
         let id = self.child.as_ref().expect("a running server").id().to_string();
-        assert!(Command::new("kill").args(["-TERM", &id]).status().expect("kill runs").success());
-        self.ended()
+        assert!(Command::new("kill").args(["-TERM", &id]).status().expect("failed to run kill").success());
+        self.wait_for_exit()
     }
 
-    /// Waits until it has ended by itself.
+    /// Waits for the server to exit by itself.
     ///
     /// # Panics
-    /// If it does not run, or does not end.
-    pub fn ended(&mut self) -> ExitStatus {
+    /// If it is not running, or does not exit.
+    pub fn wait_for_exit(&mut self) -> ExitStatus {
         let mut child = self.child.take().expect("a running server");
-        crate::wait("the server to end", || match child.try_wait() {
+        crate::wait_for("the server to exit", || match child.try_wait() {
             Ok(Some(status)) => Ok(status),
-            Ok(None) => Err("it still runs".to_owned()),
+            Ok(None) => Err("still running".to_owned()),
             Err(error) => Err(error.to_string()),
         })
     }
 
-    /// All of its log.
+    /// Returns the whole log.
     #[must_use]
     pub fn log(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    /// The end of its log.
+    /// Returns the last lines of the log.
     #[must_use]
     pub fn log_tail(&self) -> String {
         let text = self.log();
@@ -243,18 +242,18 @@ impl Agent {
         lines[lines.len().saturating_sub(30)..].join("\n")
     }
 
-    /// A URL at this server.
+    /// Returns the URL of `path` on this server.
     #[must_use]
     pub fn url(&self, path: &str) -> String {
         let scheme = if self.access.ca.is_some() { "https" } else { "http" };
         format!("{scheme}://{}{path}", self.http)
     }
 
-    /// Sends it a request.
+    /// Sends a request to this server.
     ///
     /// # Errors
     /// As [`request`](crate::http::request).
-    pub fn ask(&self, method: &str, path: &str, body: &[u8]) -> Result<Answer, String> {
+    pub fn request(&self, method: &str, path: &str, body: &[u8]) -> Result<Response, String> {
         request_with(&self.access, method, &self.url(path), body)
     }
 }
@@ -268,27 +267,34 @@ impl Drop for Agent {
     }
 }
 
-/// Runs the binary until it ends by itself.
-///
-/// # Panics
-/// If it does not end.
-pub fn run(command: &mut Command) -> Output {
-    run_with(command.stdin(Stdio::null()))
+/// Lengthens a server's timeouts, so that a busy machine causes neither elections nor unhealthy servers.
+pub fn relax_timeouts(agent: &mut Agent) {
+    let flags = ["--raft-election-timeout", "2s", "--autopilot-last-contact-threshold", "5s"];
+    agent.flags.extend(flags.map(str::to_owned));
 }
 
-/// The same with the standard input that the command has.
+/// Runs a command to completion, with an empty standard input.
 ///
 /// # Panics
-/// If it does not end.
-pub fn run_with(command: &mut Command) -> Output {
-    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the binary runs");
-    let deadline = std::time::Instant::now() + PATIENCE;
-    while child.try_wait().expect("a child").is_none() {
+/// If it does not exit in time.
+pub fn run(command: &mut Command) -> Output {
+    run_with_stdin(command.stdin(Stdio::null()))
+}
+
+/// Like [`run`], but keeps the command's standard input.
+///
+/// # Panics
+/// If it does not exit in time.
+pub fn run_with_stdin(command: &mut Command) -> Output {
+    let mut child =
+        command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("failed to spawn the binary");
+    let deadline = std::time::Instant::now() + TIMEOUT;
+    while child.try_wait().expect("the process status").is_none() {
         if std::time::Instant::now() > deadline {
             let _ = child.kill();
-            panic!("{command:?} does not end");
+            panic!("{command:?} did not exit");
         }
         std::thread::sleep(std::time::Duration::from_millis(20));
     }
-    child.wait_with_output().expect("its output")
+    child.wait_with_output().expect("the output")
 }

@@ -1,28 +1,28 @@
-//! Several servers that belong together.
+//! A cluster of server processes.
 
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::{Agent, wait};
+use crate::{Agent, wait_for};
 
-/// A cluster, with its data in a temporary folder that goes when it goes.
+/// A cluster whose data is in a temporary directory. Deleted on drop.
 #[derive(Debug)]
 pub struct Cluster {
-    /// The servers, in the order in which they came.
+    /// The servers, in the order in which they were added.
     pub agents: Vec<Agent>,
-    folder: TempDir,
-    /// The size of the first configuration.
+    dir: TempDir,
+    /// The size of the initial configuration.
     expect: usize,
 }
 
-/// A member of the consensus group, as the API shows it.
+/// A member of the Raft configuration, as the API reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its id.
+    /// The server id.
     pub id: String,
-    /// Whether it votes.
+    /// Whether it is a voter.
     pub voter: bool,
-    /// Whether it leads.
+    /// Whether it is the leader.
     pub leader: bool,
 }
 
@@ -33,81 +33,81 @@ impl Cluster {
     /// If they do not come up.
     #[must_use]
     pub fn start(count: usize) -> Self {
-        Self::start_placed(count, |_, _| {})
+        Self::start_with(count, |_, _| {})
     }
 
-    /// The same, with each server's addresses and namespace as `place` says.
+    /// Like [`Cluster::start`], but calls `configure` on each server first. Servers are numbered from 1.
     ///
     /// # Panics
     /// If they do not come up.
     #[must_use]
-    pub fn start_placed(count: usize, place: impl Fn(usize, &mut Agent)) -> Self {
-        let folder = TempDir::new().expect("a temporary folder");
-        let mut cluster = Self { agents: Vec::new(), folder, expect: count };
+    pub fn start_with(count: usize, configure: impl Fn(usize, &mut Agent)) -> Self {
+        let dir = TempDir::new().expect("a temporary directory");
+        let mut cluster = Self { agents: Vec::new(), dir, expect: count };
         for number in 1..=count {
-            let mut agent = Agent::new(cluster.folder.path(), &format!("n{number}"));
-            place(number, &mut agent);
+            let mut agent = Agent::new(cluster.dir.path(), &format!("n{number}"));
+            configure(number, &mut agent);
             cluster.agents.push(agent);
             cluster.restart(number - 1);
         }
-        cluster.settle();
+        cluster.wait_until_stable();
         cluster
     }
 
-    /// Starts one more server that joins the others.
-    pub fn add(&mut self, name: &str, more: &[&str]) -> usize {
-        self.add_placed(name, more, |_| {})
+    /// Starts another server that joins the running ones, and returns its index.
+    pub fn add(&mut self, name: &str, extra_flags: &[&str]) -> usize {
+        self.add_with(name, extra_flags, |_| {})
     }
 
-    /// Like [`Cluster::add`], after `place` has changed the server.
-    pub fn add_placed(&mut self, name: &str, more: &[&str], place: impl Fn(&mut Agent)) -> usize {
-        let mut agent = Agent::new(self.folder.path(), name);
-        place(&mut agent);
+    /// Like [`Cluster::add`], but calls `configure` on the server first.
+    pub fn add_with(&mut self, name: &str, extra_flags: &[&str], configure: impl Fn(&mut Agent)) -> usize {
+        let mut agent = Agent::new(self.dir.path(), name);
+        configure(&mut agent);
         self.agents.push(agent);
-        self.restart_with(self.agents.len() - 1, more);
+        self.restart_with(self.agents.len() - 1, extra_flags);
         self.agents.len() - 1
     }
 
-    /// Starts a server again, at the same addresses and with the same data.
-    pub fn restart(&mut self, which: usize) {
+    /// Restarts a stopped server with the same addresses and data.
+    pub fn restart(&mut self, server: usize) {
         let expect = self.expect.to_string();
-        self.restart_with(which, &["--bootstrap-expect", &expect]);
+        self.restart_with(server, &["--bootstrap-expect", &expect]);
     }
 
-    fn restart_with(&mut self, which: usize, more: &[&str]) {
+    fn restart_with(&mut self, server: usize, extra_flags: &[&str]) {
         let joins: Vec<String> = self
             .agents
             .iter()
             .enumerate()
-            .filter(|(n, a)| *n != which && a.is_up())
+            .filter(|(n, a)| *n != server && a.is_up())
             .map(|(_, a)| a.gossip.clone())
             .collect();
-        let mut arguments = more.to_vec();
+        let mut arguments = extra_flags.to_vec();
         for join in &joins {
             arguments.extend(["--join", join]);
         }
-        self.agents[which].start(&arguments);
+        self.agents[server].start(&arguments);
     }
 
-    /// The folder that holds all data.
+    /// Returns the directory that holds all data and logs.
     #[must_use]
-    pub fn folder(&self) -> &std::path::Path {
-        self.folder.path()
+    pub fn dir(&self) -> &std::path::Path {
+        self.dir.path()
     }
 
-    /// Leaves that folder, with the servers' logs, where it is when the cluster goes.
-    pub fn keep_folder(&mut self) {
-        self.folder.disable_cleanup(true);
+    /// Keeps that directory when the cluster is dropped.
+    pub fn keep_dir(&mut self) {
+        self.dir.disable_cleanup(true);
     }
 
-    /// The consensus group as one server sees it.
+    /// Returns the Raft configuration, queried through one server.
     ///
     /// # Errors
-    /// Why it does not say.
-    pub fn members(&self, asked: usize) -> Result<Vec<Member>, String> {
-        let body = self.agents[asked].ask("GET", "/v1/operator/raft/configuration", b"")?.ok()?;
-        let answer: Value = serde_json::from_str(&body).map_err(|error| error.to_string())?;
-        let servers = answer["Servers"].as_array().ok_or("no servers")?;
+    /// If the request fails.
+    pub fn members(&self, via: usize) -> Result<Vec<Member>, String> {
+        let body = self.agents[via].request("GET", "/v1/operator/raft/configuration", b"")?.ok()?;
+        let response: Value = serde_json::from_str(&body).map_err(|error| error.to_string())?;
+        let servers = response["Servers"].as_array().ok_or("no servers")?;
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         Ok(servers
             .iter()
@@ -119,55 +119,55 @@ impl Cluster {
             .collect())
     }
 
-    /// The servers that run.
+    /// Returns the indexes of the running servers.
     #[must_use]
     pub fn running(&self) -> Vec<usize> {
         (0..self.agents.len()).filter(|n| self.agents[*n].is_up()).collect()
     }
 
-    /// The server that leads.
+    /// Waits for a leader and returns its index.
     ///
     /// # Panics
-    /// If none does for too long.
+    /// On timeout.
     #[must_use]
     pub fn leader(&self) -> usize {
-        wait("a leader", || {
-            for asked in self.running() {
-                let Ok(members) = self.members(asked) else { continue };
+        wait_for("a leader", || {
+            for via in self.running() {
+                let Ok(members) = self.members(via) else { continue };
                 let leader = members.iter().find(|member| member.leader).map(|member| member.id.clone());
-                if let Some(at) =
+                if let Some(index) =
                     leader.and_then(|id| self.agents.iter().position(|a| a.name == id && a.is_up()))
                 {
-                    return Ok(at);
+                    return Ok(index);
                 }
             }
-            Err("nobody names one that runs".to_owned())
+            Err("no server reports a running leader".to_owned())
         })
     }
 
-    /// A running voter that does not lead.
+    /// Returns the index of a running server other than the leader.
     ///
     /// # Panics
-    /// If there is none for too long.
+    /// If there is none.
     #[must_use]
     pub fn follower(&self) -> usize {
         let leader = self.leader();
         self.running().into_iter().find(|n| *n != leader).expect("another server")
     }
 
-    /// Waits until autopilot finds everything healthy and every running server votes.
+    /// Waits until autopilot reports the cluster as healthy and every running server is a voter.
     ///
     /// # Panics
-    /// If that takes too long.
-    pub fn settle(&self) {
-        wait("a healthy cluster of voters", || {
+    /// On timeout.
+    pub fn wait_until_stable(&self) {
+        wait_for("a healthy cluster of voters", || {
             let running = self.running();
-            for asked in &running {
-                let answer = self.agents[*asked].ask("GET", "/v1/operator/autopilot/health", b"")?;
-                if answer.json()["Healthy"] != true {
-                    return Err(format!("{}: {} {}", self.agents[*asked].name, answer.status, answer.body));
+            for via in &running {
+                let response = self.agents[*via].request("GET", "/v1/operator/autopilot/health", b"")?;
+                if response.json()["Healthy"] != true {
+                    return Err(format!("{}: {} {}", self.agents[*via].name, response.status, response.body));
                 }
-                let voters = self.members(*asked)?.iter().filter(|member| member.voter).count();
+                let voters = self.members(*via)?.iter().filter(|member| member.voter).count();
                 if voters != running.len() {
                     return Err(format!("{voters} of {} vote", running.len()));
                 }
@@ -179,33 +179,33 @@ impl Cluster {
     /// Writes a key through one server.
     ///
     /// # Errors
-    /// Why it was not acknowledged. It may have been written.
+    /// If the write was not acknowledged. It may still have been applied.
     pub fn write(&self, through: usize, key: &str, value: &str) -> Result<(), String> {
-        let answer = self.agents[through].ask("PUT", &format!("/v1/kv/{key}"), value.as_bytes())?;
-        let body = answer.ok()?;
+        let response = self.agents[through].request("PUT", &format!("/v1/kv/{key}"), value.as_bytes())?;
+        let body = response.ok()?;
         if body.trim() == "true" { Ok(()) } else { Err(body) }
     }
 
-    /// Reads a key from what one server holds itself.
+    /// Reads a key from one server's local state.
     ///
     /// # Errors
-    /// Why there is no value.
+    /// If the key is missing or the request fails.
     pub fn read_local(&self, from: usize, key: &str) -> Result<String, String> {
-        self.agents[from].ask("GET", &format!("/v1/kv/{key}?raw&stale"), b"")?.ok()
+        self.agents[from].request("GET", &format!("/v1/kv/{key}?raw&stale"), b"")?.ok()
     }
 
-    /// Checks that the cluster accepts a write and gives it back everywhere.
+    /// Asserts that a write through each running server is replicated to all of them.
     ///
     /// # Panics
-    /// If it does not.
-    pub fn serves(&self, mark: &str) {
+    /// If it is not.
+    pub fn assert_serves(&self, label: &str) {
         for through in self.running() {
-            let key = format!("serves/{}/{through}", mark.replace(' ', "-"));
-            wait("a write", || self.write(through, &key, mark));
+            let key = format!("serves/{}/{through}", label.replace(' ', "-"));
+            wait_for("a write", || self.write(through, &key, label));
             for from in self.running() {
-                wait("the value", || {
+                wait_for("the value", || {
                     let value = self.read_local(from, &key)?;
-                    if value == mark { Ok(()) } else { Err(value) }
+                    if value == label { Ok(()) } else { Err(value) }
                 });
             }
         }

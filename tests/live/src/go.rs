@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// Builds the module in this folder of `tests/live` into the folder `output`, and returns the path of the program.
+/// Builds a Go module, given relative to `tests/live`, into the directory `output`. Returns the program's path.
 ///
 /// # Panics
 /// If Go is missing, a dependency cannot be downloaded, or the build fails.

@@ -7,66 +7,66 @@ use std::time::Duration;
 
 use raft::transport::tls::crypto_provider;
 use serde_json::Value;
-use ureq::http::{Request, Response};
+use ureq::http::Request;
 use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
 
-/// An answer of whatever status.
+/// An HTTP response of any status.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Answer {
+pub struct Response {
     /// The HTTP status.
     pub status: u16,
     /// The body.
     pub body: String,
-    /// `x-consul-index`, or 0; for one key that is there, the index of its last change.
+    /// `x-consul-index`, or 0. For an existing key, this is the index of its last change.
     pub index: u64,
-    /// Whether it promises that nothing was changed.
+    /// Whether the server guarantees that nothing was changed.
     pub not_applied: bool,
-    /// Whether it has the header for an unknown outcome.
+    /// Whether the server reports the outcome as unknown.
     pub outcome_unknown: bool,
-    /// In how many seconds to come back, if it says so.
+    /// `retry-after`, in seconds.
     pub retry_after: Option<u64>,
 }
 
-impl Answer {
-    /// The body as JSON; null if it is none.
+impl Response {
+    /// Parses the body as JSON, or returns null if it is invalid.
     #[must_use]
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.body).unwrap_or(Value::Null)
     }
 
-    /// The body of a success.
+    /// Returns the body if the status is 200.
     ///
     /// # Errors
-    /// Status and body of anything else.
+    /// The status and body of any other response.
     pub fn ok(self) -> Result<String, String> {
         if self.status == 200 { Ok(self.body) } else { Err(format!("{}: {}", self.status, self.body.trim())) }
     }
 }
 
-/// What lets a client into a locked server.
+/// A client's credentials for a secured server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Access {
-    /// The authority that signed the certificates of the servers, a PEM file. With one, HTTPS is spoken.
+    /// The PEM file of the CA that signed the servers' certificates. If set, requests use HTTPS.
     pub ca: Option<PathBuf>,
     /// The token.
     pub token: Option<String>,
-    /// Headers beside that.
+    /// Additional headers.
     pub headers: Vec<(&'static str, String)>,
 }
 
-/// Sends one request, on a connection of its own.
+/// Sends one request on a new connection.
 ///
 /// # Errors
-/// No answer: refused, broken off or later than ten seconds. It may have been carried out.
-pub fn request(method: &str, url: &str, body: &[u8]) -> Result<Answer, String> {
+/// If the connection is refused or lost, or no response arrives within ten seconds. The request may have been applied.
+pub fn request(method: &str, url: &str, body: &[u8]) -> Result<Response, String> {
     request_with(&Access::default(), method, url, body)
 }
 
-/// The same to a server that may be locked.
+/// Like [`request`], with credentials.
 ///
 /// # Errors
-/// As [`request`]; an authority that cannot be read; a certificate that is not from it.
-pub fn request_with(access: &Access, method: &str, url: &str, body: &[u8]) -> Result<Answer, String> {
+/// As [`request`], or if the CA file is unreadable or did not sign the server's certificate.
+pub fn request_with(access: &Access, method: &str, url: &str, body: &[u8]) -> Result<Response, String> {
     // Without optimization, zeroing the default buffers of each connection dominates the CPU time of a test.
     let config = ureq::Agent::config_builder()
         .input_buffer_size(16 << 10)
@@ -75,7 +75,7 @@ pub fn request_with(access: &Access, method: &str, url: &str, body: &[u8]) -> Re
         .http_status_as_error(false)
         .allow_non_standard_methods(true);
     let config = match &access.ca {
-        Some(ca) => config.tls_config(trusting(ca)?),
+        Some(ca) => config.tls_config(tls_config(ca)?),
         None => config,
     };
     let agent = ureq::Agent::new_with_config(config.build());
@@ -83,7 +83,7 @@ pub fn request_with(access: &Access, method: &str, url: &str, body: &[u8]) -> Re
     let token = access.token.iter().map(|token| ("x-consul-token", token));
     let headers = access.headers.iter().map(|(name, value)| (*name, value));
     let request = token.chain(headers).fold(request, |request, (name, value)| request.header(name, value));
-    let answered = if body.is_empty() && matches!(method, "GET" | "DELETE" | "HEAD") {
+    let result = if body.is_empty() && matches!(method, "GET" | "DELETE" | "HEAD") {
         request
             .body(())
             .map_err(|error| error.to_string())
@@ -94,21 +94,21 @@ pub fn request_with(access: &Access, method: &str, url: &str, body: &[u8]) -> Re
             .map_err(|error| error.to_string())
             .and_then(|r| agent.run(r).map_err(|e| e.to_string()))
     };
-    read(answered?)
+    read(result?)
 }
 
-fn trusting(ca: &Path) -> Result<TlsConfig, String> {
+fn tls_config(ca: &Path) -> Result<TlsConfig, String> {
     let pem = std::fs::read(ca).map_err(|error| format!("{}: {error}", ca.display()))?;
-    let found = parse_pem(&pem).filter_map(|item| match item {
+    let certificates = parse_pem(&pem).filter_map(|item| match item {
         Ok(PemItem::Certificate(certificate)) => Some(certificate),
         _ => None,
     });
-    let roots = RootCerts::new_with_certs(&found.collect::<Vec<_>>());
+    let roots = RootCerts::new_with_certs(&certificates.collect::<Vec<_>>());
     let provider = crypto_provider();
     Ok(TlsConfig::builder().root_certs(roots).unversioned_rustls_crypto_provider(provider).build())
 }
 
-fn read(mut response: Response<ureq::Body>) -> Result<Answer, String> {
+fn read(mut response: ureq::http::Response<ureq::Body>) -> Result<Response, String> {
     let status = response.status().as_u16();
     let header = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok());
     let index = header("x-consul-index").and_then(|text| text.parse().ok()).unwrap_or(0);
@@ -117,46 +117,46 @@ fn read(mut response: Response<ureq::Body>) -> Result<Answer, String> {
     let retry_after = header("retry-after").and_then(|text| text.parse().ok());
     let body = response.body_mut().read_to_vec().map_err(|error| error.to_string())?;
     let body = String::from_utf8_lossy(&body).into_owned();
-    Ok(Answer { status, body, index, not_applied, outcome_unknown, retry_after })
+    Ok(Response { status, body, index, not_applied, outcome_unknown, retry_after })
 }
 
-/// A GET.
+/// Sends a GET.
 ///
 /// # Errors
 /// As [`request`].
-pub fn get(url: &str) -> Result<Answer, String> {
+pub fn get(url: &str) -> Result<Response, String> {
     request("GET", url, b"")
 }
 
-/// A PUT.
+/// Sends a PUT.
 ///
 /// # Errors
 /// As [`request`].
-pub fn put(url: &str, body: &[u8]) -> Result<Answer, String> {
+pub fn put(url: &str, body: &[u8]) -> Result<Response, String> {
     request("PUT", url, body)
 }
 
-/// Sends a GET on a connection that stays open, and reads nothing yet.
+/// Sends a GET and returns the open connection, without reading the response.
 ///
 /// # Errors
-/// The server does not listen, or takes nothing.
-pub fn begin(server: &str, path: &str) -> std::io::Result<TcpStream> {
+/// If connecting or writing fails.
+pub fn send_get(server: &str, path: &str) -> std::io::Result<TcpStream> {
     let mut stream = TcpStream::connect(server)?;
     stream.set_read_timeout(Some(Duration::from_secs(30)))?;
     stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes())?;
     Ok(stream)
 }
 
-/// Reads a list of keys until its end, or that of the connection. True for one that was sent to its end; and how many bytes came.
+/// Reads a chunked list of keys until it or the connection ends. Returns whether it was complete, and the bytes read.
 pub fn read_list(stream: &mut TcpStream) -> (bool, usize) {
-    let (mut size, mut last, mut buffer) = (0, Vec::new(), vec![0; 1 << 16]);
+    let (mut size, mut tail, mut buffer) = (0, Vec::new(), vec![0; 1 << 16]);
     loop {
         match stream.read(&mut buffer) {
             Ok(read) if read > 0 => {
                 size += read;
-                last.extend_from_slice(&buffer[..read]);
-                last.drain(..last.len().saturating_sub(8));
-                if last.ends_with(b"]\r\n0\r\n\r\n") {
+                tail.extend_from_slice(&buffer[..read]);
+                tail.drain(..tail.len().saturating_sub(8));
+                if tail.ends_with(b"]\r\n0\r\n\r\n") {
                     return (true, size);
                 }
             }

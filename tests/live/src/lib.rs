@@ -1,7 +1,7 @@
-//! Real servers: processes of the binary `autopilot` on loopback, with their data on a real disk.
+//! A harness that runs the `autopilot` binary as real processes on loopback, with data on a real disk.
 //!
-//! [`Cluster`] starts, kills and restarts [`Agent`]s; [`http`] talks to them. Every wait has a deadline and says what it
-//! waited for; nothing here asserts how long a thing takes.
+//! [`Cluster`] starts, kills and restarts [`Agent`]s, and [`http`] sends them requests. Every wait has a deadline and
+//! names what it waits for. Nothing here asserts how long an operation takes.
 
 #![allow(
     clippy::disallowed_methods,
@@ -45,8 +45,8 @@ struct Engines;
 struct Nodes;
 
 pub mod agent;
-pub mod blocks;
 pub mod cluster;
+pub mod doc_examples;
 pub mod go;
 pub mod http;
 pub mod nemesis;
@@ -56,22 +56,41 @@ pub mod usage;
 pub use agent::Agent;
 pub use cluster::Cluster;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// How long anything may take before a test gives up on it. Far beyond what a slow machine needs.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+/// How long a test waits for anything. Far more than a slow machine needs.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Asks again and again until the answer is there.
+/// Calls `poll` until it succeeds, and returns its value.
 ///
 /// # Panics
-/// If it is not within [`PATIENCE`]; the message says what was waited for and the last reason why it was not there.
-pub fn wait<T>(what: &str, mut ask: impl FnMut() -> Result<T, String>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+/// After [`TIMEOUT`]. The message includes `what` and the last error.
+pub fn wait_for<T>(what: &str, poll: impl FnMut() -> Result<T, String>) -> T {
+    wait_for_within(TIMEOUT, what, poll)
+}
+
+/// Like [`wait_for`], with another timeout.
+///
+/// # Panics
+/// After `timeout`.
+pub fn wait_for_within<T>(timeout: Duration, what: &str, mut poll: impl FnMut() -> Result<T, String>) -> T {
+    let deadline = Instant::now() + timeout;
     loop {
-        match ask() {
-            Ok(found) => return found,
-            Err(reason) => assert!(Instant::now() < deadline, "waited in vain for {what}: {reason}"),
+        match poll() {
+            Ok(value) => return value,
+            Err(reason) => assert!(Instant::now() < deadline, "timed out waiting for {what}: {reason}"),
         }
         std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+/// Sets a stop flag on drop, so that scoped threads exit even if the test panics.
+#[derive(Debug)]
+pub struct StopOnDrop<'a>(pub &'a AtomicBool);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
     }
 }

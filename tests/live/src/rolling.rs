@@ -1,4 +1,4 @@
-//! Runs `rolling-restart` with a command that hands each restart to the test, which owns the servers' processes.
+//! Runs `rolling-restart` with a command that delegates each restart to the test, which owns the server processes.
 
 use std::fs::{self, File};
 use std::process::{Child, Command, Stdio};
@@ -6,18 +6,18 @@ use std::process::{Child, Command, Stdio};
 use tempfile::TempDir;
 
 use crate::agent::binary;
-use crate::wait;
+use crate::wait_for;
 
 /// Writes the server's name and host to a file, and exits once the test has removed it.
-pub const HANDOVER: &str = r#"printf '%s %s' "$AUTOPILOT_SERVER_NAME" "$AUTOPILOT_SERVER_HOST" > next; mv next request
+pub const RESTART_HOOK: &str = r#"printf '%s %s' "$AUTOPILOT_SERVER_NAME" "$AUTOPILOT_SERVER_HOST" > next; mv next request
     while [ -e request ]; do sleep 0.02; done"#;
 
 /// One process of `rolling-restart`.
 #[derive(Debug)]
 pub struct RollingRestart {
     process: Child,
-    folder: TempDir,
-    /// What the hosts of all servers start with.
+    dir: TempDir,
+    /// The address prefix that all servers share.
     network: String,
 }
 
@@ -28,29 +28,29 @@ impl RollingRestart {
     /// If the binary does not run.
     #[must_use]
     pub fn start(address: &str, exec: &str, flags: &[&str]) -> Self {
-        let folder = TempDir::new().expect("a temporary folder");
+        let dir = TempDir::new().expect("a temporary directory");
         let output =
-            File::options().create(true).append(true).open(folder.path().join("output")).expect("a file");
+            File::options().create(true).append(true).open(dir.path().join("output")).expect("a file");
         let mut command = Command::new(binary());
         command
             .args(["operator", "autopilot", "rolling-restart", "--http-addr", address, "--exec", exec])
             .args(flags);
         command
-            .current_dir(folder.path())
+            .current_dir(dir.path())
             .stdin(Stdio::null())
             .stderr(output.try_clone().expect("a file"))
             .stdout(output);
         let host = address.rsplit('/').next().unwrap_or(address);
         let network = host.rsplit_once('.').map_or("", |(network, _)| network).to_owned();
-        Self { process: command.spawn().expect("the binary runs"), folder, network }
+        Self { process: command.spawn().expect("failed to spawn the binary"), dir, network }
     }
 
-    /// Waits until [`HANDOVER`] runs and returns the server's name, or `None` once the run has exited.
+    /// Waits until [`RESTART_HOOK`] runs and returns the server's name, or `None` once the run has exited.
     ///
     /// # Panics
     /// If neither happens.
-    pub fn request(&mut self) -> Option<String> {
-        wait("the next server", || match fs::read_to_string(self.folder.path().join("request")) {
+    pub fn next_server(&mut self) -> Option<String> {
+        wait_for("the next server", || match fs::read_to_string(self.dir.path().join("request")) {
             Ok(request) => {
                 let (name, host) = request.split_once(' ').expect("a name and a host");
                 assert!(host.starts_with(&self.network), "{host} is not in {}", self.network);
@@ -61,12 +61,12 @@ impl RollingRestart {
         })
     }
 
-    /// Lets [`HANDOVER`] exit.
+    /// Lets [`RESTART_HOOK`] exit.
     ///
     /// # Panics
     /// If it is not running.
     pub fn proceed(&self) {
-        fs::remove_file(self.folder.path().join("request")).expect("a request");
+        fs::remove_file(self.dir.path().join("request")).expect("a request");
     }
 
     /// Sends SIGINT.
@@ -89,14 +89,15 @@ impl RollingRestart {
     /// If the code differs.
     #[track_caller]
     pub fn exits(&mut self, code: i32) -> String {
-        let status =
-            wait("the run to exit", || self.process.try_wait().ok().flatten().ok_or_else(|| self.output()));
+        let status = wait_for("the run to exit", || {
+            self.process.try_wait().ok().flatten().ok_or_else(|| self.output())
+        });
         assert_eq!(status.code(), Some(code), "{}", self.output());
         self.output()
     }
 
     fn output(&self) -> String {
-        fs::read_to_string(self.folder.path().join("output")).unwrap_or_default()
+        fs::read_to_string(self.dir.path().join("output")).unwrap_or_default()
     }
 }
 

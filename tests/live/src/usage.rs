@@ -1,27 +1,27 @@
-//! What a process takes.
+//! The resource usage of a process.
 
 use std::fs;
 use std::path::Path;
 
-/// What a process takes at one moment.
+/// One sample of a process's resource usage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Usage {
     /// Memory (RSS) in KiB.
     pub memory: u64,
-    /// The most memory that it ever took, in KiB.
+    /// Peak memory in KiB.
     pub peak: u64,
-    /// Open files, connections among them.
+    /// Open files, including sockets.
     pub files: u64,
     /// Threads.
     pub threads: u64,
 }
 
 impl Usage {
-    /// What this process takes; `None` if there is none, or where the system does not show it as Linux does.
+    /// Samples a process. Returns `None` if it does not exist, or the system has no Linux-style `/proc`.
     #[must_use]
-    pub fn of(process: u32) -> Option<Self> {
-        let folder = Path::new("/proc").join(process.to_string());
-        let status = fs::read_to_string(folder.join("status")).ok()?;
+    pub fn of(pid: u32) -> Option<Self> {
+        let dir = Path::new("/proc").join(pid.to_string());
+        let status = fs::read_to_string(dir.join("status")).ok()?;
         let number = |name: &str| {
             let value = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
             value.split_whitespace().next()?.parse().ok()
@@ -29,7 +29,7 @@ impl Usage {
         Some(Self {
             memory: number("VmRSS")?,
             peak: number("VmHWM")?,
-            files: u64::try_from(fs::read_dir(folder.join("fd")).ok()?.count()).ok()?,
+            files: u64::try_from(fs::read_dir(dir.join("fd")).ok()?.count()).ok()?,
             threads: number("Threads")?,
         })
     }

@@ -1,5 +1,5 @@
-//! Tests of real processes, in one program: most of them wait, and do so beside each other. `soak` judges how a cluster bears load,
-//! so it runs alone.
+//! Tests of real processes. They mostly wait, so they share one binary and run concurrently. `soak` measures behaviour
+//! under load, so it runs alone.
 
 #![allow(
     clippy::disallowed_methods,

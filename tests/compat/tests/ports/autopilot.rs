@@ -1,4 +1,4 @@
-//! What autopilot needs from outside.
+//! Custom implementations of autopilot's ports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -13,11 +13,11 @@ use autopilot::{
 use raft::core::Role;
 use raft::{ChangeError, ConfigurationChange, LeadershipWatch, LogIndex, Raft, ServerAddress, ServerId};
 
-/// The engine, without the adapter that `autopilot` has for it.
+/// An engine adapter that does not use the one in `autopilot`.
 #[derive(Debug)]
 pub(super) struct Engine(pub(super) Raft);
 
-fn refused(error: ChangeError) -> ClusterError {
+fn to_cluster_error(error: ChangeError) -> ClusterError {
     match error {
         ChangeError::NotLeader { leader } => ClusterError::NotLeader { leader: leader.map(|peer| peer.id) },
         ChangeError::NotReady => ClusterError::NotReady,
@@ -39,7 +39,7 @@ impl Cluster for Engine {
         let now = self.0.now();
         let metrics = self.0.metrics();
         let metrics = metrics.borrow();
-        let own = ServerStats {
+        let local_stats = ServerStats {
             last_contact: Some(Duration::ZERO),
             last_term: metrics.last.term,
             last_index: metrics.last.index,
@@ -62,7 +62,7 @@ impl Cluster for Engine {
             configuration_index: metrics.configuration_index,
             configuration_committed: metrics.configuration_committed,
             last: metrics.last,
-            stats: peers.chain([(self.0.id().clone(), own)]).collect(),
+            stats: peers.chain([(self.0.id().clone(), local_stats)]).collect(),
             installing: BTreeSet::new(),
         })
     }
@@ -73,7 +73,7 @@ impl Cluster for Engine {
         address: ServerAddress,
         expected: Option<LogIndex>,
     ) -> Result<LogIndex, ClusterError> {
-        self.0.add_nonvoter(id, address, expected).await.map_err(refused)
+        self.0.add_nonvoter(id, address, expected).await.map_err(to_cluster_error)
     }
 
     async fn add_voter(
@@ -82,11 +82,11 @@ impl Cluster for Engine {
         address: ServerAddress,
         expected: Option<LogIndex>,
     ) -> Result<LogIndex, ClusterError> {
-        self.0.add_voter(id, address, expected).await.map_err(refused)
+        self.0.add_voter(id, address, expected).await.map_err(to_cluster_error)
     }
 
     async fn demote_voter(&self, id: ServerId, expected: Option<LogIndex>) -> Result<LogIndex, ClusterError> {
-        self.0.demote_voter(id, expected).await.map_err(refused)
+        self.0.demote_voter(id, expected).await.map_err(to_cluster_error)
     }
 
     async fn remove_server(
@@ -94,7 +94,7 @@ impl Cluster for Engine {
         id: ServerId,
         expected: Option<LogIndex>,
     ) -> Result<LogIndex, ClusterError> {
-        self.0.remove_server(id, expected).await.map_err(refused)
+        self.0.remove_server(id, expected).await.map_err(to_cluster_error)
     }
 
     async fn change_members(
@@ -102,7 +102,7 @@ impl Cluster for Engine {
         changes: Vec<ConfigurationChange>,
         expected: Option<LogIndex>,
     ) -> Result<LogIndex, ClusterError> {
-        self.0.change_membership(changes, expected).await.map_err(refused)
+        self.0.change_membership(changes, expected).await.map_err(to_cluster_error)
     }
 
     async fn transfer_leadership(&self, to: ServerId) -> Result<(), ClusterError> {
@@ -111,12 +111,12 @@ impl Cluster for Engine {
     }
 }
 
-/// Who leads, without the stream that `autopilot` can make of it.
+/// A leadership source that does not use the one in `autopilot`.
 #[derive(Debug)]
-pub(super) struct Pulse(pub(super) LeadershipWatch);
+pub(super) struct LeadershipFeed(pub(super) LeadershipWatch);
 
 #[async_trait]
-impl LeadershipSource for Pulse {
+impl LeadershipSource for LeadershipFeed {
     async fn next(&mut self) -> Option<Leadership> {
         Some(match self.0.next().await? {
             raft::Leadership::Leader { term } => Leadership::Leader { term },
@@ -125,7 +125,7 @@ impl LeadershipSource for Pulse {
     }
 }
 
-/// Servers that are alive as long as the process, and what the leader wants remembered.
+/// A fixed list of live servers, and an in-memory ledger.
 #[derive(Debug)]
 pub(super) struct Registry {
     servers: Vec<KnownServer>,
@@ -177,12 +177,12 @@ impl ApplicationIntegration for Registry {
     }
 
     async fn load_ledger(&self) -> Result<Option<StoredLedger>, ApplicationError> {
-        let ledger = self.ledger.lock().expect("nobody panics").clone();
+        let ledger = self.ledger.lock().expect("a poisoned lock").clone();
         Ok(ledger.map(|ledger| StoredLedger { ledger, age: Duration::ZERO, age_min: Duration::ZERO }))
     }
 
     async fn store_ledger(&self, ledger: &Arc<Ledger>) -> Result<(), ApplicationError> {
-        *self.ledger.lock().expect("nobody panics") = Some(ledger.encode());
+        *self.ledger.lock().expect("a poisoned lock") = Some(ledger.encode());
         Ok(())
     }
 
@@ -191,21 +191,21 @@ impl ApplicationIntegration for Registry {
     }
 }
 
-/// Everybody who is well votes.
+/// Promotes every healthy server.
 #[derive(Debug)]
-pub(super) struct Everybody;
+pub(super) struct PromoteAll;
 
-impl Promoter for Everybody {
+impl Promoter for PromoteAll {
     fn name(&self) -> &str {
-        "everybody"
+        "promote-all"
     }
 
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
         let PromoterInput { now, config: _, state, hand } = *input;
         let mut changes = Changes::default();
-        let fit = |server: &&ServerState| server.is_promotable(now) && !hand.holds_back(&server.id, now);
-        for server in state.servers.values().filter(fit) {
-            changes.promote(&server.id, "it is well");
+        let eligible = |server: &&ServerState| server.is_promotable(now) && !hand.holds_back(&server.id, now);
+        for server in state.servers.values().filter(eligible) {
+            changes.promote(&server.id, "it is healthy");
         }
         changes
     }

@@ -1,5 +1,5 @@
-//! A cluster on stores, a transport, an engine, an application and a policy of its own, each written for a release without help
-//! from what the crates bring along.
+//! Runs a cluster with custom stores, transport, engine adapter, application and promoter. Each is written against a
+//! release, without the implementations that the crates provide.
 
 mod autopilot;
 mod raft;
@@ -10,8 +10,8 @@ use ::autopilot::{Autopilot, supervise};
 use ::raft::core::Role;
 use ::raft::{Config, Configuration, Raft, Server};
 
-use self::autopilot::{Engine, Everybody, Pulse, Registry};
-use self::raft::{Journal, Network, Shelf, Sum};
+use self::autopilot::{Engine, LeadershipFeed, PromoteAll, Registry};
+use self::raft::{MapSnapshots, Network, Sum, VecLog};
 
 async fn start(id: &str, network: &Network) -> Raft {
     let config = Config {
@@ -20,48 +20,54 @@ async fn start(id: &str, network: &Network) -> Raft {
         trailing_logs: 0,
         ..Config::default()
     };
-    let builder = Raft::builder(id, Sum::default()).config(config).log_store(Journal::default());
-    let builder = builder.snapshots(Shelf::default()).transport(network.line(id));
-    builder.start().await.expect("it starts")
+    let builder = Raft::builder(id, Sum::default()).config(config).log_store(VecLog::default());
+    let builder = builder.snapshots(MapSnapshots::default()).transport(network.transport(id));
+    builder.start().await.expect("failed to start")
 }
 
-async fn story() {
+async fn scenario() {
     let network = Network::default();
     let first = start("a", &network).await;
     let second = start("b", &network).await;
     let third = start("c", &network).await;
-    let founders = [&first, &second].map(|raft| Server::voter(raft.id().clone(), raft.address().clone()));
-    first.bootstrap(Configuration::new(founders.to_vec())).await.expect("it is empty");
+    let voters = [&first, &second].map(|raft| Server::voter(raft.id().clone(), raft.address().clone()));
+    first.bootstrap(Configuration::new(voters.to_vec())).await.expect("an empty server");
     let mut metrics = first.metrics();
-    let leads = metrics.wait_for(|metrics| metrics.role == Role::Leader && metrics.ready);
-    leads.await.expect("the founder, whom nobody disturbs, leads");
+    let elected = metrics.wait_for(|metrics| metrics.role == Role::Leader && metrics.ready);
+    elected.await.expect("the bootstrapping server to be elected");
     assert_eq!(first.propose("40").await.expect("a quorum").response, "40");
-    // The newcomer needs it.
-    first.snapshot().await.expect("there is something new");
+    // The new server will need this snapshot.
+    first.snapshot().await.expect("new entries to snapshot");
     assert_eq!(first.propose("2").await.expect("a quorum").response, "42");
 
     let registry = Registry::of(&[&first, &second, &third]);
-    let builder = Autopilot::builder(Engine(first.clone()), registry).promoter(Everybody);
+    let builder = Autopilot::builder(Engine(first.clone()), registry).promoter(PromoteAll);
     let builder = builder.update_interval(Duration::from_millis(50));
     let supervisor =
-        supervise(Pulse(first.leadership()), builder.reconcile_interval(Duration::from_millis(50)));
+        supervise(LeadershipFeed(first.leadership()), builder.reconcile_interval(Duration::from_millis(50)));
     let mut runs = supervisor.changes();
-    let run = runs.wait_for(Option::is_some).await.expect("it runs").clone().expect("it runs");
-    run.add_server(third.id().clone(), third.address().clone()).await.expect("it is alive");
+    let run = runs.wait_for(Option::is_some).await.expect("a running supervisor").clone().expect("a run");
+    run.add_server(third.id().clone(), third.address().clone()).await.expect("failed to add the server");
     let mut states = run.state_changes();
-    states.wait_for(|state| state.voters.len() == 3).await.expect("the newcomer votes");
+    states.wait_for(|state| state.voters.len() == 3).await.expect("the new server to be promoted");
     supervisor.stop().await;
     assert_eq!(first.propose("1").await.expect("a quorum").response, "43");
-    let through = first.stats().applied_index;
-    third.metrics().wait_for(|metrics| metrics.applied_index >= through).await.expect("it follows");
-    assert!(third.stats().last_snapshot.index.0 > 0, "it took the snapshot");
+    let applied = first.stats().applied_index;
+    third
+        .metrics()
+        .wait_for(|metrics| metrics.applied_index >= applied)
+        .await
+        .expect("the new server to catch up");
+    assert!(third.stats().last_snapshot.index.0 > 0, "the new server must have installed the snapshot");
     for raft in [first, second, third] {
         raft.shutdown().await;
     }
 }
 
 #[test]
-fn a_program_with_parts_of_its_own_runs() {
+fn program_with_custom_ports_runs() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    runtime.block_on(async { tokio::time::timeout(live_tests::PATIENCE, story()).await.expect("it ends") });
+    runtime.block_on(async {
+        tokio::time::timeout(live_tests::TIMEOUT, scenario()).await.expect("the scenario timed out")
+    });
 }

@@ -1,4 +1,4 @@
-//! What the Raft library needs from outside.
+//! Custom implementations of the Raft library's ports.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -44,11 +44,11 @@ impl StateMachine for Sum {
     }
 }
 
-/// A log that lasts as long as the process.
+/// An in-memory log.
 #[derive(Debug, Default)]
-pub(super) struct Journal(Recovered);
+pub(super) struct VecLog(Recovered);
 
-impl LogStore for Journal {
+impl LogStore for VecLog {
     fn recover(&mut self) -> Result<Recovered, StorageError> {
         Ok(self.0.clone())
     }
@@ -63,7 +63,7 @@ impl LogStore for Journal {
                 truncate_from,
                 entries: new,
                 compact_through,
-                commit: known,
+                commit: new_commit,
             } = write.clone();
             *hard_state = vote.unwrap_or_else(|| hard_state.clone());
             if let Some(last) = reset_to {
@@ -76,7 +76,7 @@ impl LogStore for Journal {
                 *base = through;
                 entries.retain(|entry| entry.id.index > through.index);
             }
-            *commit = known.unwrap_or_default().max(*commit);
+            *commit = new_commit.unwrap_or_default().max(*commit);
         }
         Ok(())
     }
@@ -86,32 +86,32 @@ type Snapshots = BTreeMap<EntryId, (SnapshotMeta, Vec<u8>)>;
 
 /// Keeps every snapshot.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Shelf(Arc<Mutex<Snapshots>>);
+pub(super) struct MapSnapshots(Arc<Mutex<Snapshots>>);
 
 #[derive(Debug)]
 struct Sink {
-    shelf: Shelf,
+    store: MapSnapshots,
     meta: SnapshotMeta,
     state: Vec<u8>,
 }
 
-impl SnapshotStore for Shelf {
+impl SnapshotStore for MapSnapshots {
     fn create(&self, meta: &SnapshotMeta) -> Result<Box<dyn SnapshotSink>, StorageError> {
-        Ok(Box::new(Sink { shelf: self.clone(), meta: meta.clone(), state: Vec::new() }))
+        Ok(Box::new(Sink { store: self.clone(), meta: meta.clone(), state: Vec::new() }))
     }
 
     fn latest(&self) -> Result<Option<SnapshotMeta>, StorageError> {
-        Ok(self.0.lock().expect("nobody panics").last_key_value().map(|(_, (meta, _))| meta.clone()))
+        Ok(self.0.lock().expect("a poisoned lock").last_key_value().map(|(_, (meta, _))| meta.clone()))
     }
 
     fn open(&self, last: EntryId) -> Result<(SnapshotMeta, Box<dyn Read + Send>), StorageError> {
-        let kept = self.0.lock().expect("nobody panics").get(&last).cloned();
-        let (meta, state) = kept.ok_or(StorageError::NoSnapshot { last })?;
+        let snapshot = self.0.lock().expect("a poisoned lock").get(&last).cloned();
+        let (meta, state) = snapshot.ok_or(StorageError::NoSnapshot { last })?;
         Ok((meta, Box::new(io::Cursor::new(state))))
     }
 
     fn remove(&self, last: EntryId) -> Result<(), StorageError> {
-        self.0.lock().expect("nobody panics").remove(&last);
+        self.0.lock().expect("a poisoned lock").remove(&last);
         Ok(())
     }
 }
@@ -128,59 +128,59 @@ impl io::Write for Sink {
 
 impl SnapshotSink for Sink {
     fn finish(self: Box<Self>) -> Result<SnapshotMeta, StorageError> {
-        let Self { shelf, meta, state } = *self;
+        let Self { store, meta, state } = *self;
         let meta = SnapshotMeta { size: state.len() as u64, ..meta };
-        shelf.0.lock().expect("nobody panics").insert(meta.last, (meta.clone(), state));
+        store.0.lock().expect("a poisoned lock").insert(meta.last, (meta.clone(), state));
         Ok(meta)
     }
 }
 
-/// Servers of this process, by address.
+/// The servers of this process, by address.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Network(Arc<Mutex<BTreeMap<ServerAddress, (Peer, Inbox)>>>);
 
-/// One server's end of it.
+/// One server's endpoint in the network.
 #[derive(Debug)]
-pub(super) struct Line {
+pub(super) struct ChannelTransport {
     network: Network,
     address: ServerAddress,
 }
 
 impl Network {
-    pub(super) fn line(&self, id: &str) -> Line {
-        Line { network: self.clone(), address: format!("{id}:1").into() }
+    pub(super) fn transport(&self, id: &str) -> ChannelTransport {
+        ChannelTransport { network: self.clone(), address: format!("{id}:1").into() }
     }
 
     fn find(&self, address: &ServerAddress) -> Option<(Peer, Inbox)> {
-        self.0.lock().expect("nobody panics").get(address).cloned()
+        self.0.lock().expect("a poisoned lock").get(address).cloned()
     }
 }
 
-impl Line {
-    fn carry(&self, to: &Peer, sequence: Sequence, pack: impl FnOnce(Peer, Responder) -> Incoming) {
-        let Some((me, inbox)) = self.network.find(&self.address) else { return };
-        let (responder, answer) = Responder::new();
+impl ChannelTransport {
+    fn deliver(&self, to: &Peer, sequence: Sequence, wrap: impl FnOnce(Peer, Responder) -> Incoming) {
+        let Some((local, inbox)) = self.network.find(&self.address) else { return };
+        let (responder, reply) = Responder::new();
         let target = self.network.find(&to.address).filter(|(peer, _)| peer.id == to.id);
-        let sent = target.is_some_and(|(_, inbox)| inbox.try_send(pack(me, responder)).is_ok());
+        let sent = target.is_some_and(|(_, inbox)| inbox.try_send(wrap(local, responder)).is_ok());
         let from = to.id.clone();
         tokio::spawn(async move {
-            let answer = tokio::time::timeout(Duration::from_secs(2), answer).await;
+            let reply = tokio::time::timeout(Duration::from_secs(2), reply).await;
             let _ =
-                inbox.send(incoming(from, sequence, answer.ok().and_then(Result::ok).filter(|_| sent))).await;
+                inbox.send(incoming(from, sequence, reply.ok().and_then(Result::ok).filter(|_| sent))).await;
         });
     }
 }
 
-fn incoming(from: ServerId, sequence: Sequence, answer: Option<Response>) -> Incoming {
-    match answer {
+fn incoming(from: ServerId, sequence: Sequence, reply: Option<Response>) -> Incoming {
+    match reply {
         Some(response) => Incoming::Response { from, sequence, response },
         None => Incoming::SendFailed { to: from, sequence, reason: SendError::TimedOut },
     }
 }
 
-impl Transport for Line {
+impl Transport for ChannelTransport {
     fn start(&self, local: Peer, inbox: Inbox) {
-        self.network.0.lock().expect("nobody panics").insert(self.address.clone(), (local, inbox));
+        self.network.0.lock().expect("a poisoned lock").insert(self.address.clone(), (local, inbox));
     }
 
     fn local_address(&self) -> ServerAddress {
@@ -189,7 +189,7 @@ impl Transport for Line {
 
     fn send(&self, to: &Peer, sequence: Sequence, request: Request, regard: Regard) {
         let regard = Some(regard);
-        self.carry(to, sequence, |from, responder| Incoming::Request { from, request, regard, responder });
+        self.deliver(to, sequence, |from, responder| Incoming::Request { from, request, regard, responder });
     }
 
     fn send_snapshot(
@@ -208,7 +208,7 @@ impl Transport for Line {
             let read = state.read_to_end(&mut bytes).map(|_| Bytes::from(bytes));
             let _ = chunks.blocking_send(read);
         });
-        self.carry(to, sequence, |from, responder| Incoming::Snapshot {
+        self.deliver(to, sequence, |from, responder| Incoming::Snapshot {
             from,
             request,
             regard: Some(regard),
@@ -222,6 +222,6 @@ impl Transport for Line {
     fn retain(&self, _members: &[ServerId]) {}
 
     fn shutdown(&self) {
-        self.network.0.lock().expect("nobody panics").remove(&self.address);
+        self.network.0.lock().expect("a poisoned lock").remove(&self.address);
     }
 }

@@ -1,4 +1,4 @@
-//! What programs name of the crate `autopilot`.
+//! The exhaustive public types of the crate `autopilot`.
 
 use autopilot::{
     Action, Actor, AppliedStep, ApplyReport, BlockedBy, Capabilities, ChangePolicy, Changes, ClusterView,

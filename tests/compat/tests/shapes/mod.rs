@@ -1,18 +1,18 @@
-//! The public types that a program may put together or take apart by hand, as released programs do. A field or variant that
-//! came, went or changed its type breaks them, and this does not compile then. Add what is new only where the type may grow:
-//! where it is `#[non_exhaustive]`, and therefore not here.
-#![allow(dead_code, clippy::too_many_arguments, reason = "nothing of this runs")]
+//! The public types that released programs may construct or destructure. Adding, removing or retyping a field or
+//! variant breaks those programs, and stops this module from compiling. Only `#[non_exhaustive]` types may grow, so
+//! they are not listed here.
+#![allow(dead_code, clippy::too_many_arguments, reason = "only compiled, never run")]
 
-/// Structs without names for their parts.
+/// Tuple and unit structs.
 macro_rules! tuples {
     ($($name:ident $(($type:ty))?;)*) => {$(variant!($name, $name $(($type))?);)*};
 }
 
 /// Structs whose fields are all public.
 macro_rules! structs {
-    ($($name:ident $(<$life:lifetime>)? { $($field:ident: $type:ty),* $(,)? })*) => {$(
+    ($($name:ident $(<$lifetime:lifetime>)? { $($field:ident: $type:ty),* $(,)? })*) => {$(
         const _: () = {
-            fn make$(<$life>)?($($field: $type),*) -> $name$(<$life>)? {
+            fn make$(<$lifetime>)?($($field: $type),*) -> $name$(<$lifetime>)? {
                 $name { $($field),* }
             }
         };

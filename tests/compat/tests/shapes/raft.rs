@@ -1,4 +1,4 @@
-//! What programs name of the crate `raft`.
+//! The exhaustive public types of the crate `raft`.
 
 use bytes::Bytes;
 use raft::core::{Peer, SnapshotMeta};

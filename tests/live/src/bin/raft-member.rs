@@ -1,5 +1,5 @@
-//! One server of the `raft` crate, driven by lines on its standard input: `hashicorp/main.go` is the same program on
-//! hashicorp/raft.
+//! One server of the `raft` crate, driven by commands on its standard input. `tests/mixed/hashicorp/main.go` is the
+//! same program on hashicorp/raft.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -14,18 +14,18 @@ use raft::transport::{TcpOptions, TcpTransport};
 use raft::{Config, Configuration, Raft, Role, Server, SnapshotWriter, StateMachine, Suffrage};
 
 #[derive(Debug, Default)]
-struct Content {
+struct KvState {
     values: BTreeMap<String, String>,
     restored: u64,
 }
 
-/// A command is the text `key=value`, a snapshot all of them, sorted, one a line.
+/// A command is the text `key=value`. A snapshot has all pairs, sorted, one per line.
 #[derive(Clone, Debug, Default)]
-struct Shared(Arc<Mutex<Content>>);
+struct KvStore(Arc<Mutex<KvState>>);
 
-impl Shared {
-    fn read<T>(&self, read: impl FnOnce(&Content) -> T) -> T {
-        read(&self.0.lock().expect("nobody panics"))
+impl KvStore {
+    fn read<T>(&self, read: impl FnOnce(&KvState) -> T) -> T {
+        read(&self.0.lock().expect("a poisoned lock"))
     }
 
     fn lines(&self) -> String {
@@ -43,9 +43,9 @@ fn pair(text: &str) -> (String, String) {
     (key.to_owned(), value.to_owned())
 }
 
-impl StateMachine for Shared {
+impl StateMachine for KvStore {
     fn apply(&mut self, commands: &[Entry]) -> Vec<bytes::Bytes> {
-        let mut content = self.0.lock().expect("nobody panics");
+        let mut content = self.0.lock().expect("a poisoned lock");
         content.values.extend(commands.iter().map(|entry| pair(&String::from_utf8_lossy(&entry.data))));
         vec![bytes::Bytes::new(); commands.len()]
     }
@@ -57,30 +57,30 @@ impl StateMachine for Shared {
 
     fn restore(&mut self, state: &mut dyn Read) -> io::Result<()> {
         let text = io::read_to_string(state)?;
-        let mut content = self.0.lock().expect("nobody panics");
+        let mut content = self.0.lock().expect("a poisoned lock");
         content.values = text.lines().map(pair).collect();
         content.restored += 1;
         Ok(())
     }
 }
 
-/// Opens what is in the folder. With founders, as in `n1=127.0.0.1:1,n2=127.0.0.1:2`, it begins a cluster of them.
+/// Opens the data directory. With `voters`, such as `n1=127.0.0.1:1,n2=127.0.0.1:2`, it also bootstraps a cluster.
 async fn start(
     id: &str,
     address: &str,
-    folder: &str,
-    founders: Option<&str>,
-    state: Shared,
+    dir: &str,
+    voters: Option<&str>,
+    state: KvStore,
 ) -> Result<Raft, Box<dyn Error>> {
     let config = Config {
         heartbeat_interval: Duration::from_millis(100),
         election_timeout: Duration::from_secs(1),
-        // Few, so that a newcomer needs the snapshot. Snapshots are taken when the test says so.
+        // Few enough that a new server needs the snapshot. Only the test triggers snapshots.
         trailing_logs: 5,
         snapshot_threshold: 1 << 20,
         ..Config::default()
     };
-    let mut directory = DataDirectory::open(folder)?;
+    let mut directory = DataDirectory::open(dir)?;
     let raft = Raft::builder(id, state)
         .config(config)
         .log_store(directory.log(LogOptions::default())?)
@@ -88,8 +88,8 @@ async fn start(
         .transport(TcpTransport::bind(address, TcpOptions::default()).await?)
         .start()
         .await?;
-    if let Some(founders) = founders {
-        let servers = founders.split(',').map(pair).map(|(id, address)| Server::voter(id, address));
+    if let Some(voters) = voters {
+        let servers = voters.split(',').map(pair).map(|(id, address)| Server::voter(id, address));
         raft.bootstrap(Configuration::new(servers.collect())).await?;
     }
     Ok(raft)
@@ -109,7 +109,7 @@ fn members(raft: &Raft) -> String {
     ids.join(" ")
 }
 
-async fn answer(raft: &Raft, state: &Shared, words: &[&str]) -> Result<String, Box<dyn Error>> {
+async fn execute(raft: &Raft, state: &KvStore, words: &[&str]) -> Result<String, Box<dyn Error>> {
     match *words {
         ["leads"] => return Ok((raft.metrics().borrow().role == Role::Leader).to_string()),
         ["content"] => return Ok(state.lines().replace('\n', " ")),
@@ -120,27 +120,27 @@ async fn answer(raft: &Raft, state: &Shared, words: &[&str]) -> Result<String, B
         ["remove", id] => drop(raft.remove_server(id.into(), None).await?),
         ["transfer", id] => raft.transfer_leadership(Some(id.into())).await?,
         ["snapshot"] => drop(raft.snapshot().await?),
-        _ => return Err("this is not understood".into()),
+        _ => return Err("unknown command".into()),
     }
     Ok("done".to_owned())
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [id, address, folder, founders @ ..] = &arguments[..] else {
-        return Err("usage: member ID ADDRESS FOLDER [FOUNDERS]".into());
+    let [id, address, dir, voters @ ..] = &arguments[..] else {
+        return Err("usage: raft-member ID ADDRESS DIR [VOTERS]".into());
     };
-    let state = Shared::default();
+    let state = KvStore::default();
     let runtime = tokio::runtime::Runtime::new()?;
-    let founders = founders.first().map(String::as_str);
-    let raft = runtime.block_on(start(id, address, folder, founders, state.clone()))?;
+    let voters = voters.first().map(String::as_str);
+    let raft = runtime.block_on(start(id, address, dir, voters, state.clone()))?;
     println!("ready");
-    // It ends with whoever started it.
+    // Exits when the parent process closes standard input.
     for line in io::stdin().lines() {
         let line = line?;
         let words: Vec<&str> = line.split_whitespace().collect();
-        let answer = runtime.block_on(answer(&raft, &state, &words));
-        println!("{}", answer.unwrap_or_else(|error| format!("error: {error}").replace('\n', " ")));
+        let response = runtime.block_on(execute(&raft, &state, &words));
+        println!("{}", response.unwrap_or_else(|error| format!("error: {error}").replace('\n', " ")));
     }
     Ok(())
 }

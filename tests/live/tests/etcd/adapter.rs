@@ -1,11 +1,11 @@
-//! The library, as a program of one's own uses it.
+//! The etcd adapter, used as a library.
 
 use std::time::Duration;
 
 use autopilot::{Cluster, ClusterError, EventKind};
 use autopilot_etcd::{EtcdCluster, Options, Settings, Watcher, WatcherMode};
 use base64::prelude::*;
-use live_tests::wait;
+use live_tests::wait_for;
 use serde_json::json;
 use tokio::runtime::Runtime;
 
@@ -19,12 +19,12 @@ pub(super) fn adapter(etcd: &Etcd) -> EtcdCluster {
 
 #[test]
 #[ignore = "slow: runs etcd"]
-fn a_change_is_refused_when_somebody_else_has_changed_the_members() {
-    let etcd = Etcd::of_three();
+fn change_is_refused_after_concurrent_membership_change() {
+    let etcd = Etcd::with_three_voters();
     let (runtime, adapter) = (Runtime::new().unwrap(), adapter(&etcd));
-    let view = wait("a view", || runtime.block_on(adapter.view()).map_err(|error| error.to_string()));
-    etcd.add();
-    wait("a refusal", || match runtime.block_on(adapter.remove_server(view.id.clone(), None)) {
+    let view = wait_for("a view", || runtime.block_on(adapter.view()).map_err(|error| error.to_string()));
+    etcd.add_learner();
+    wait_for("a refusal", || match runtime.block_on(adapter.remove_server(view.id.clone(), None)) {
         Err(ClusterError::ConfigurationMoved { index }) if index > view.configuration_index => Ok(()),
         other => Err(format!("{other:?}")),
     });
@@ -32,22 +32,26 @@ fn a_change_is_refused_when_somebody_else_has_changed_the_members() {
 
 #[test]
 #[ignore = "slow: runs etcd"]
-fn a_watcher_that_has_lost_the_lock_unawares_changes_nothing() {
-    let mut etcd = Etcd::of_three();
-    etcd.add();
+fn watcher_that_lost_its_lock_changes_nothing() {
+    let mut etcd = Etcd::with_three_voters();
+    etcd.add_learner();
     let mut settings = Settings::default();
     settings.act_as = Some("this test".to_owned());
     (settings.config.server_stabilization_time, settings.intervals.reconcile) =
         (Duration::ZERO, Duration::ZERO);
     let (runtime, mut watcher) = (Runtime::new().unwrap(), Watcher::new(adapter(&etcd), settings));
-    wait("the lock", || match runtime.block_on(watcher.poll()) {
+    wait_for("the lock", || match runtime.block_on(watcher.poll()) {
         Ok(report) if report.duty == WatcherMode::Acting => Ok(()),
         other => Err(format!("{other:?}")),
     });
-    // Its lease lives on, and its autopilot runs on without another look.
-    etcd.insist(0, "kv/put", &json!({ "key": BASE64_STANDARD.encode("/autopilot/lock"), "value": "YQ==" }));
+    // Its lease stays valid, and its autopilot keeps running without another poll.
+    etcd.call_until_ok(
+        0,
+        "kv/put",
+        &json!({ "key": BASE64_STANDARD.encode("/autopilot/lock"), "value": "YQ==" }),
+    );
     etcd.start(3, 4, "existing");
-    wait("a refusal", || {
+    wait_for("a refusal", || {
         let mut failed = watcher.events().into_iter().filter(|event| event.what == EventKind::Failed);
         failed
             .find(|event| event.reason.to_string().contains("does not hold the lock"))

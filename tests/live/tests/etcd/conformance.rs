@@ -11,7 +11,7 @@ use serde_json::json;
 use tokio::runtime::Runtime;
 
 use super::adapter::adapter;
-use super::members::{Etcd, commits, url};
+use super::members::{Etcd, try_write, url};
 use super::proxy::{self, Faults};
 
 struct Suite {
@@ -19,19 +19,19 @@ struct Suite {
     etcd: Etcd,
     /// The proxy on each member's peer URL.
     peers: Vec<Arc<Mutex<Faults>>>,
-    /// Whether a cut lets heartbeats through.
-    cut_entries_only: bool,
+    /// Whether a partition lets heartbeats through.
+    drop_entries_only: bool,
 }
 
 impl Suite {
     fn new() -> Self {
         let (mut etcd, mut peers) = (Etcd::new(), Vec::new());
         for member in &mut etcd.members {
-            let hidden = url();
-            member.flags.push(format!("--listen-peer-urls={hidden}"));
-            peers.push(proxy::start(&member.peer, &hidden));
+            let backend = url();
+            member.flags.push(format!("--listen-peer-urls={backend}"));
+            peers.push(proxy::start(&member.peer, &backend));
         }
-        Self { adapter: Arc::new(adapter(&etcd)), etcd: etcd.found(3), peers, cut_entries_only: false }
+        Self { adapter: Arc::new(adapter(&etcd)), etcd: etcd.bootstrap(3), peers, drop_entries_only: false }
     }
 
     fn member(&self, server: &Server) -> usize {
@@ -50,7 +50,7 @@ impl TestCluster for Suite {
     }
 
     async fn start_newcomer(&mut self) {
-        self.etcd.wait_for("n0 n1 n2 (n3)");
+        self.etcd.wait_for_members("n0 n1 n2 (n3)");
         self.etcd.start(3, 4, "existing");
     }
 
@@ -63,7 +63,7 @@ impl TestCluster for Suite {
 impl FaultyCluster for Suite {
     async fn write(&self, server: &Server) -> bool {
         let client = self.etcd.members[self.member(server)].client.clone();
-        tokio::task::spawn_blocking(move || commits(&client).is_ok()).await.unwrap()
+        tokio::task::spawn_blocking(move || try_write(&client).is_ok()).await.unwrap()
     }
 
     async fn voters(&self, server: &Server) -> Option<BTreeSet<ServerAddress>> {
@@ -78,7 +78,7 @@ impl FaultyCluster for Suite {
 
     async fn cut_off(&mut self, server: &Server) {
         for (member, peer) in self.peers.iter().enumerate() {
-            peer.lock().discard.push(if self.cut_entries_only {
+            peer.lock().discard.push(if self.drop_entries_only {
                 format!("/raft/stream/msgapp/{}", server.id)
             } else if member == self.member(server) {
                 "/raft".to_owned()
@@ -99,9 +99,9 @@ impl FaultyCluster for Suite {
 }
 
 fn check(scenario: FaultScenario) {
-    // The adapter confirms the quorum before it sends a change, so a full cut would leave none in flight.
+    // The adapter confirms the quorum before it sends a change, so a full partition would leave none in flight.
     let mut suite =
-        Suite { cut_entries_only: scenario == FaultScenario::RestartWithinChange, ..Suite::new() };
+        Suite { drop_entries_only: scenario == FaultScenario::RestartWithinChange, ..Suite::new() };
     let runtime = Runtime::new().unwrap();
     runtime.block_on(fault_conformance(&mut suite, scenario));
     runtime.shutdown_background();
@@ -109,48 +109,48 @@ fn check(scenario: FaultScenario) {
 
 #[test]
 #[ignore = "slow: runs etcd"]
-fn etcd_passes_the_suite_for_engines() {
+fn etcd_passes_cluster_conformance() {
     Runtime::new().unwrap().block_on(cluster_conformance(&mut Suite::new()));
 }
 
 #[test]
 #[ignore = "slow: runs etcd"]
-fn a_hung_learner_is_not_promoted() {
+fn hung_learner_is_not_promoted() {
     check(FaultScenario::HungNonvoter);
 }
 
 #[test]
 #[ignore = "slow: runs etcd"]
-fn a_hung_follower_costs_the_tolerance() {
+fn hung_follower_reduces_failure_tolerance() {
     check(FaultScenario::HungFollower);
 }
 
 #[test]
 #[ignore = "slow: runs etcd"]
-fn a_hung_leader_is_replaced() {
+fn hung_leader_is_replaced() {
     check(FaultScenario::HungLeader);
 }
 
 #[test]
 #[ignore = "slow: runs etcd"]
-fn a_cut_off_learner_is_promoted_only_after_its_return() {
+fn partitioned_learner_is_promoted_after_healing() {
     check(FaultScenario::CutOffNonvoter);
 }
 
 #[test]
 #[ignore = "slow: runs etcd"]
-fn a_cut_off_follower_costs_the_tolerance() {
+fn partitioned_follower_reduces_failure_tolerance() {
     check(FaultScenario::CutOffFollower);
 }
 
 #[test]
 #[ignore = "slow: runs etcd"]
-fn a_cut_off_leader_is_replaced() {
+fn partitioned_leader_is_replaced() {
     check(FaultScenario::CutOffLeader);
 }
 
 #[test]
 #[ignore = "slow: runs etcd"]
-fn a_promotion_survives_a_restart_of_the_leader() {
+fn promotion_survives_leader_restart() {
     check(FaultScenario::RestartWithinChange);
 }

@@ -1,14 +1,14 @@
-//! Processes of etcd on loopback: the program that `ETCD` names, or the one on the path.
+//! etcd processes on loopback. The binary is the one that `ETCD` names, or `etcd` on the path.
 
 use std::process::{Child, Command, Stdio};
 
 use live_tests::agent::free_port;
 use live_tests::http::request;
-use live_tests::wait;
+use live_tests::wait_for;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-/// Killed when it is dropped.
+/// A child process that is killed on drop.
 pub(super) struct Process(pub(super) Child);
 
 impl Process {
@@ -28,17 +28,17 @@ pub(super) struct Member {
     pub(super) name: String,
     pub(super) client: String,
     pub(super) peer: String,
-    /// These come last, so they win.
+    /// Passed last, so they override the defaults.
     pub(super) flags: Vec<String>,
     /// Hangs the disk until it is dropped, which must happen before the process can be reaped.
     pub(super) tracer: Option<Process>,
     pub(super) process: Option<Process>,
 }
 
-/// Places for four members, `n0` to `n3`.
+/// Up to four members, `n0` to `n3`.
 pub(super) struct Etcd {
     pub(super) members: Vec<Member>,
-    pub(super) folder: TempDir,
+    pub(super) dir: TempDir,
 }
 
 fn program() -> Command {
@@ -50,17 +50,17 @@ pub(super) fn url() -> String {
 }
 
 /// Sends one write to a client URL.
-pub(super) fn commits(client: &str) -> Result<(), String> {
+pub(super) fn try_write(client: &str) -> Result<(), String> {
     request("POST", &format!("{client}/v3/kv/put"), br#"{"key":"YQ=="}"#)?.ok().map(drop)
 }
 
 impl Etcd {
-    /// Nothing runs yet.
+    /// Allocates addresses, without starting any member.
     pub(super) fn new() -> Self {
         let version = program().arg("--version").output().expect("etcd is installed (Debian: etcd-server)");
-        let refused = regex::Regex::new(r"etcd Version: 3\.([0-3]\.|5\.1?\d\s|6\.[0-3]\s)").unwrap();
+        let unsupported = regex::Regex::new(r"etcd Version: 3\.([0-3]\.|5\.1?\d\s|6\.[0-3]\s)").unwrap();
         assert!(
-            !refused.is_match(&String::from_utf8_lossy(&version.stdout)),
+            !unsupported.is_match(&String::from_utf8_lossy(&version.stdout)),
             "autopilot promotes no learner on this etcd; name another in ETCD"
         );
         let member = |number| Member {
@@ -71,17 +71,17 @@ impl Etcd {
             tracer: None,
             process: None,
         };
-        Self { members: (0..4).map(member).collect(), folder: tempfile::tempdir().unwrap() }
+        Self { members: (0..4).map(member).collect(), dir: tempfile::tempdir().unwrap() }
     }
 
-    pub(super) fn of_three() -> Self {
-        Self::new().found(3)
+    pub(super) fn with_three_voters() -> Self {
+        Self::new().bootstrap(3)
     }
 
-    /// Starts a cluster of the first members.
-    pub(super) fn found(mut self, count: usize) -> Self {
+    /// Starts a new cluster of the first `count` members.
+    pub(super) fn bootstrap(mut self, count: usize) -> Self {
         (0..count).for_each(|member| self.start(member, count, "new"));
-        (0..count).for_each(|member| drop(self.insist(member, "kv/range", &json!({ "key": "YQ==" }))));
+        (0..count).for_each(|member| drop(self.call_until_ok(member, "kv/range", &json!({ "key": "YQ==" }))));
         self
     }
 
@@ -90,7 +90,7 @@ impl Etcd {
             self.members[..count].iter().map(|it| format!("{}={}", it.name, it.peer)).collect();
         let Member { name, client, peer, flags, process, .. } = &mut self.members[member];
         let mut command = program();
-        command.current_dir(self.folder.path()).args(["--name", name, "--bcrypt-cost", "4", "--pre-vote"]);
+        command.current_dir(self.dir.path()).args(["--name", name, "--bcrypt-cost", "4", "--pre-vote"]);
         command.args(["--listen-client-urls", client, "--advertise-client-urls", client]);
         command.args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]);
         command.args(["--initial-cluster", &all.join(","), "--initial-cluster-state", state]).args(flags);
@@ -105,13 +105,13 @@ impl Etcd {
     /// Blocks every sync of the member.
     pub(super) fn hang_disk(&mut self, member: usize) {
         let Member { name, tracer, process, .. } = &mut self.members[member];
-        let log = self.folder.path().join(format!("{name}.strace"));
+        let log = self.dir.path().join(format!("{name}.strace"));
         let mut strace = Command::new("strace");
         strace.args(["-f", "-p", &process.as_ref().unwrap().0.id().to_string()]);
         strace.args(["-e", "trace=fsync,fdatasync", "-e", "inject=fsync,fdatasync:delay_enter=600s"]);
         strace.stderr(std::fs::File::create(&log).unwrap());
         *tracer = Some(Process(strace.spawn().expect("strace is installed")));
-        wait("strace to attach", || {
+        wait_for("strace to attach", || {
             let output = std::fs::read_to_string(&log).unwrap();
             if output.contains("attached") { Ok(()) } else { Err(output) }
         });
@@ -123,41 +123,42 @@ impl Etcd {
             .map_err(|it| it.to_string())
     }
 
-    pub(super) fn insist(&self, member: usize, path: &str, body: &Value) -> Value {
-        wait(path, || self.call(member, path, body))
+    /// Repeats a call until it succeeds.
+    pub(super) fn call_until_ok(&self, member: usize, path: &str, body: &Value) -> Value {
+        wait_for(path, || self.call(member, path, body))
     }
 
     /// Makes `n3` a learner, without starting it.
-    pub(super) fn add(&self) {
-        self.insist(
+    pub(super) fn add_learner(&self) {
+        self.call_until_ok(
             0,
             "cluster/member/add",
             &json!({ "peerURLs": [self.members[3].peer], "isLearner": true }),
         );
-        self.wait_for("n0 n1 n2 (n3)");
+        self.wait_for_members("n0 n1 n2 (n3)");
     }
 
-    pub(super) fn join(&mut self) {
-        self.add();
+    pub(super) fn join_learner(&mut self) {
+        self.add_learner();
         self.start(3, 4, "existing");
     }
 
-    /// The members as this one lists them, learners in brackets.
+    /// Returns the member list according to `member`, with learners in parentheses.
     pub(super) fn listed_by(&self, member: usize) -> String {
-        let list = self.insist(member, "cluster/member/list", &json!({}));
-        let shown = |member: &Member| {
+        let list = self.call_until_ok(member, "cluster/member/list", &json!({}));
+        let label = |member: &Member| {
             let listed = list["members"].as_array()?.iter().find(|it| it["peerURLs"][0] == member.peer)?;
             Some(if listed["isLearner"] == true { format!("({})", member.name) } else { member.name.clone() })
         };
-        self.members.iter().filter_map(shown).collect::<Vec<_>>().join(" ")
+        self.members.iter().filter_map(label).collect::<Vec<_>>().join(" ")
     }
 
-    /// Until the running founders among these list them so.
-    pub(super) fn wait_for(&self, members: &str) {
+    /// Waits until each running initial member among `members` reports exactly this list.
+    pub(super) fn wait_for_members(&self, members: &str) {
         for member in (0..3)
             .filter(|it| self.members[*it].process.is_some() && members.contains(&self.members[*it].name))
         {
-            wait(members, || match self.listed_by(member) {
+            wait_for(members, || match self.listed_by(member) {
                 listed if listed == members => Ok(()),
                 listed => Err(listed),
             });
@@ -165,10 +166,10 @@ impl Etcd {
     }
 
     pub(super) fn status(&self, member: usize) -> Value {
-        self.insist(member, "maintenance/status", &json!({}))
+        self.call_until_ok(member, "maintenance/status", &json!({}))
     }
 
-    pub(super) fn leads(&self, member: usize) -> bool {
+    pub(super) fn is_leader(&self, member: usize) -> bool {
         let status = self.status(member);
         status["leader"] == status["header"]["member_id"]
     }

@@ -3,33 +3,33 @@
 use std::process::{Command, Stdio};
 
 use live_tests::agent::{binary, run};
-use live_tests::wait;
+use live_tests::wait_for;
 use tempfile::NamedTempFile;
 
 use super::members::{Etcd, Process};
 
-/// In the folder of this etcd, and with no variable that could name another.
+/// Builds the command in etcd's directory, with a clean environment so that no variable names another cluster.
 pub(super) fn command(etcd: &Etcd, flags: &str) -> Command {
     let mut command = Command::new(binary());
-    command.env_clear().env("ETCDCTL_ENDPOINTS", &etcd.members[0].client).current_dir(etcd.folder.path());
+    command.env_clear().env("ETCDCTL_ENDPOINTS", &etcd.members[0].client).current_dir(etcd.dir.path());
     command.args(["watch", "etcd"]).args(flags.split_whitespace());
     command
 }
 
-/// Looks with `--once` until that ends with this code and says this.
-pub(super) fn once(etcd: &Etcd, flags: &str, code: i32, words: &str) -> String {
-    wait(words, || {
+/// Repeats `--once` until it exits with `code` and prints `text`. Returns the output.
+pub(super) fn run_once(etcd: &Etcd, flags: &str, code: i32, text: &str) -> String {
+    wait_for(text, || {
         let output = run(command(etcd, flags).arg("--once"));
-        let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        if output.status.code() == Some(code) && said.contains(words) { Ok(said) } else { Err(said) }
+        let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        if output.status.code() == Some(code) && printed.contains(text) { Ok(printed) } else { Err(printed) }
     })
 }
 
 pub(super) struct Watcher {
     pub(super) process: Process,
     output: NamedTempFile,
-    /// How much of the output was waited for.
-    passed: usize,
+    /// The offset up to which the output has been consumed.
+    offset: usize,
 }
 
 impl Watcher {
@@ -38,29 +38,29 @@ impl Watcher {
         let mut command = command(etcd, flags);
         command.args(["--autopilot-reconcile-interval=1s", "--autopilot-server-stabilization-time=1s"]);
         let child = command.stdin(Stdio::null()).stdout(output.reopen().unwrap()).spawn().unwrap();
-        Self { process: Process(child), output, passed: 0 }
+        Self { process: Process(child), output, offset: 0 }
     }
 
     pub(super) fn output(&self) -> String {
         std::fs::read_to_string(self.output.path()).unwrap()
     }
 
-    /// Waits until it says this, after what was waited for before.
-    pub(super) fn says(&mut self, words: &str) {
-        self.passed +=
-            wait(words, || self.output()[self.passed..].find(words).ok_or_else(String::new)) + words.len();
+    /// Waits for `text` to appear after the previous match.
+    pub(super) fn wait_for_output(&mut self, text: &str) {
+        self.offset +=
+            wait_for(text, || self.output()[self.offset..].find(text).ok_or_else(String::new)) + text.len();
     }
 
-    /// Waits for some more looks of a watcher with `--format json`: time enough to do what it must not.
-    pub(super) fn goes_on(&mut self) {
-        self.passed = self.output().len();
-        (0..4).for_each(|_| self.says("\n"));
+    /// Waits for four more polls of a watcher with `--format json`, which is time enough for a wrong action.
+    pub(super) fn wait_for_polls(&mut self) {
+        self.offset = self.output().len();
+        (0..4).for_each(|_| self.wait_for_output("\n"));
     }
 }
 
 impl Drop for Watcher {
     fn drop(&mut self) {
-        // The harness shows it for a test that has failed.
+        // The test harness shows this only on failure.
         println!("{}", self.output());
     }
 }

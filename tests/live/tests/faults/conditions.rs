@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use live_tests::rolling::{HANDOVER, RollingRestart};
-use live_tests::{Agent, Cluster, wait};
+use live_tests::rolling::{RESTART_HOOK, RollingRestart};
+use live_tests::{Agent, Cluster, wait_for};
 
 use super::quorum::{compile, delay_syncs, delayable_disk, operator};
 use crate::linearizable::namespaces::Namespaces;
@@ -33,12 +33,12 @@ fn write_until(addresses: &[String], stop: &AtomicBool) -> BTreeSet<String> {
 fn voters(cluster: &Cluster) -> Result<Vec<usize>, String> {
     let members = cluster.members(cluster.leader())?;
     let votes =
-        |at: &usize| members.iter().any(|member| member.voter && member.id == cluster.agents[*at].name);
+        |index: &usize| members.iter().any(|member| member.voter && member.id == cluster.agents[*index].name);
     Ok(cluster.running().into_iter().filter(votes).collect())
 }
 
 fn wait_for_three_voters(cluster: &Cluster, without: Option<usize>) -> Vec<usize> {
-    wait("three running voters", || {
+    wait_for("three running voters", || {
         let voters = voters(cluster)?;
         let done = voters.len() == 3 && without.is_none_or(|server| !voters.contains(&server));
         if done { Ok(voters) } else { Err(format!("{voters:?} vote")) }
@@ -46,69 +46,69 @@ fn wait_for_three_voters(cluster: &Cluster, without: Option<usize>) -> Vec<usize
 }
 
 fn wait_until_healthy(cluster: &Cluster) {
-    wait("four healthy servers", || {
-        let state = cluster.agents[cluster.leader()].ask("GET", "/v1/operator/autopilot/state", b"")?;
+    wait_for("four healthy servers", || {
+        let state = cluster.agents[cluster.leader()].request("GET", "/v1/operator/autopilot/state", b"")?;
         let healthy = state.json()["Healthy"] == true && state.json()["OptimisticFailureTolerance"] == 2;
         if healthy { Ok(()) } else { Err(state.body) }
     });
 }
 
-fn commits(cluster: &Cluster, after: &str) {
-    wait(after, || cluster.write(cluster.running()[0], "probe", after));
+fn wait_for_commit(cluster: &Cluster, after: &str) {
+    wait_for(after, || cluster.write(cluster.running()[0], "probe", after));
 }
 
-fn kill_the_leader(cluster: &mut Cluster) {
+fn kill_leader(cluster: &mut Cluster) {
     let leader = cluster.leader();
     cluster.agents[leader].kill();
-    commits(cluster, "a write after the leader's death");
+    wait_for_commit(cluster, "a write after the leader's death");
     cluster.restart(leader);
 }
 
-fn drain_the_leader(cluster: &Cluster) {
+fn drain_leader(cluster: &Cluster) {
     let leader = cluster.leader();
     let agent = &cluster.agents[leader];
     let route = format!("/v1/operator/autopilot/drain?server={}", agent.name);
-    wait("the drain is accepted", || agent.ask("PUT", &route, b"")?.ok());
+    wait_for("the drain to be accepted", || agent.request("PUT", &route, b"")?.ok());
     wait_for_three_voters(cluster, Some(leader));
-    commits(cluster, "a write after the drain");
-    wait("the drain is lifted", || agent.ask("DELETE", &route, b"")?.ok());
+    wait_for_commit(cluster, "a write after the drain");
+    wait_for("the drain to be lifted", || agent.request("DELETE", &route, b"")?.ok());
 }
 
 fn restart_all(cluster: &mut Cluster) {
-    let mut run = RollingRestart::start(&cluster.agents[cluster.leader()].http, HANDOVER, &[]);
-    while let Some(name) = run.request() {
-        let at = cluster.agents.iter().position(|agent| agent.name == name).expect("a server");
-        cluster.agents[at].terminate();
-        commits(cluster, "a write while a server restarts");
-        cluster.restart(at);
+    let mut run = RollingRestart::start(&cluster.agents[cluster.leader()].http, RESTART_HOOK, &[]);
+    while let Some(name) = run.next_server() {
+        let index = cluster.agents.iter().position(|agent| agent.name == name).expect("a server");
+        cluster.agents[index].terminate();
+        wait_for_commit(cluster, "a write while a server restarts");
+        cluster.restart(index);
         run.proceed();
     }
     run.exits(0);
 }
 
 /// Two voters die, one after the other. Writes survive only if the standby has replaced the first.
-fn replace_a_voter(cluster: &mut Cluster) {
+fn replace_voter(cluster: &mut Cluster) {
     for _ in 0..2 {
         let (voters, leader) = (wait_for_three_voters(cluster, None), cluster.leader());
         let follower = voters.into_iter().find(|voter| *voter != leader).expect("a follower");
         cluster.agents[follower].kill();
-        commits(cluster, "a write after a voter's death");
+        wait_for_commit(cluster, "a write after a voter's death");
     }
 }
 
 fn operate(sync_ms: u32, round_trip_ms: u32) {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let mut namespaces = Namespaces::create(4).unwrap();
-    namespaces.delay_links(&compile(folder.path(), "link_delay", &[]), round_trip_ms);
-    let prepare_disk = delayable_disk(folder.path());
-    let place = |number: usize, agent: &mut Agent| {
-        namespaces.place(number, agent);
+    namespaces.delay_links(&compile(dir.path(), "link_delay", &[]), round_trip_ms);
+    let prepare_disk = delayable_disk(dir.path());
+    let configure = |number: usize, agent: &mut Agent| {
+        namespaces.assign(number, agent);
         prepare_disk(agent);
-        agent.hurries = false;
+        agent.fast_intervals = false;
     };
-    let mut cluster = Cluster::start_placed(3, place);
-    wait("a voter target", || operator(&cluster.agents[0], &["set-config", "--target-voters", "3"]));
-    cluster.add_placed("n4", &[], |agent| place(4, agent));
+    let mut cluster = Cluster::start_with(3, configure);
+    wait_for("a voter target", || operator(&cluster.agents[0], &["set-config", "--target-voters", "3"]));
+    cluster.add_with("n4", &[], |agent| configure(4, agent));
     cluster.agents.iter().for_each(|agent| delay_syncs(agent, sync_ms));
 
     let stop = Arc::new(AtomicBool::new(false));
@@ -116,7 +116,7 @@ fn operate(sync_ms: u32, round_trip_ms: u32) {
         (cluster.agents.iter().map(|agent| agent.http.clone()).collect(), stop.clone());
     let writer = thread::spawn(move || write_until(&addresses, &stopped));
     let operations: [fn(&mut Cluster); 4] =
-        [kill_the_leader, |cluster| drain_the_leader(cluster), restart_all, replace_a_voter];
+        [kill_leader, |cluster| drain_leader(cluster), restart_all, replace_voter];
     for operation in operations {
         wait_until_healthy(&cluster);
         operation(&mut cluster);
@@ -124,18 +124,18 @@ fn operate(sync_ms: u32, round_trip_ms: u32) {
     stop.store(true, Ordering::Relaxed);
     let acknowledged = writer.join().unwrap();
     assert!(!acknowledged.is_empty());
-    for at in cluster.running() {
-        wait("every acknowledged key", || {
-            let body = cluster.agents[at].ask("GET", "/v1/kv/load/?keys&stale", b"")?.ok()?;
-            let held: BTreeSet<String> = serde_json::from_str(&body).map_err(|error| error.to_string())?;
-            acknowledged.difference(&held).next().map_or(Ok(()), |key| Err(format!("{key} is missing")))
+    for index in cluster.running() {
+        wait_for("every acknowledged key", || {
+            let body = cluster.agents[index].request("GET", "/v1/kv/load/?keys&stale", b"")?.ok()?;
+            let stored: BTreeSet<String> = serde_json::from_str(&body).map_err(|error| error.to_string())?;
+            acknowledged.difference(&stored).next().map_or(Ok(()), |key| Err(format!("{key} is missing")))
         });
     }
 }
 
 #[test]
 #[ignore = "slow, and needs root, ip, a TUN device and a C compiler"]
-fn the_slowest_disks_and_links() {
+fn operations_succeed_on_slowest_disks_and_links() {
     operate(600, 250);
 }
 

@@ -1,4 +1,4 @@
-//! Disks that fill up: by what clients store, and to the last byte by something else.
+//! Disks that fill up, first with client data and then completely with an unrelated file.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -6,36 +6,37 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use live_tests::http::{get, put, request};
-use live_tests::{Cluster, wait};
+use live_tests::{Cluster, wait_for};
 
-/// Small disks of their own, in memory. They go when this goes.
+/// Small tmpfs mounts. Unmounted on drop.
 struct Disks(Vec<PathBuf>);
 
 impl Disks {
     const SIZE: &str = "size=64m";
 
-    fn mount(&mut self, at: &Path) -> Result<(), String> {
-        fs::create_dir_all(at).map_err(|error| error.to_string())?;
-        let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", Self::SIZE, "tmpfs"]).arg(at).output();
+    fn mount(&mut self, path: &Path) -> Result<(), String> {
+        fs::create_dir_all(path).map_err(|error| error.to_string())?;
+        let mounted =
+            Command::new("mount").args(["-t", "tmpfs", "-o", Self::SIZE, "tmpfs"]).arg(path).output();
         let mounted = mounted.map_err(|error| format!("mount: {error}"))?;
         if !mounted.status.success() {
             return Err(String::from_utf8_lossy(&mounted.stderr).into_owned());
         }
-        self.0.push(at.to_owned());
+        self.0.push(path.to_owned());
         Ok(())
     }
 
-    /// Writes a file until nothing fits any more.
+    /// Fills each disk completely.
     fn fill(&self) {
         for disk in &self.0 {
-            let mut file = File::create(disk.join("something-else")).expect("a name fits");
+            let mut file = File::create(disk.join("something-else")).expect("space for a directory entry");
             while file.write_all(&[b'x'; 4096]).is_ok() {}
         }
     }
 
     fn clear(&self) {
         for disk in &self.0 {
-            fs::remove_file(disk.join("something-else")).expect("it is there");
+            fs::remove_file(disk.join("something-else")).expect("the filler file");
         }
     }
 }
@@ -43,7 +44,7 @@ impl Disks {
 impl Drop for Disks {
     fn drop(&mut self) {
         for disk in &self.0 {
-            // A server that was killed a moment ago may still be there.
+            // A server that was just killed may still hold the mount.
             let _ = Command::new("umount").arg("--lazy").arg(disk).status();
         }
     }
@@ -51,48 +52,48 @@ impl Drop for Disks {
 
 #[test]
 #[ignore = "needs permission to mount a tmpfs"]
-fn a_full_disk_takes_no_more_data_and_everything_else_goes_on() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+fn full_disk_refuses_writes_but_keeps_serving() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let mut disks = Disks(Vec::new());
     for name in ["n1", "n2", "n3"] {
-        disks.mount(&folder.path().join(name)).expect("this test needs permission to mount a tmpfs");
+        disks.mount(&dir.path().join(name)).expect("this test needs permission to mount a tmpfs");
     }
-    let mut cluster = Cluster::start_placed(3, |number, agent| agent.data = disks.0[number - 1].join("data"));
+    let mut cluster = Cluster::start_with(3, |number, agent| agent.data = disks.0[number - 1].join("data"));
     let url = |cluster: &Cluster, path: &str| cluster.agents[cluster.follower()].url(path);
     let store = |cluster: &Cluster, key: &str, bytes: usize| {
-        put(&url(cluster, &format!("/v1/kv/{key}")), &vec![b'v'; bytes]).and_then(|answer| answer.ok())
+        put(&url(cluster, &format!("/v1/kv/{key}")), &vec![b'v'; bytes]).and_then(|response| response.ok())
     };
 
-    // Clients store more than there is room for.
+    // Clients write until the disks are full.
     let mut stored = 0;
     let refused = loop {
-        assert!(stored < 2000, "the disks take more than they can hold");
+        assert!(stored < 2000, "the disks accept more than their size");
         match store(&cluster, &format!("data/{stored}"), 128 << 10) {
             Ok(_) => stored += 1,
             Err(error) if error.starts_with("507") => break error,
-            // Leadership went to a server with more room.
+            // Leadership moved to a server with more free space.
             Err(_) => {}
         }
     };
     assert!(refused.contains("not enough disk space: ") && refused.contains("MiB left"), "{refused}");
     assert_eq!(cluster.running().len(), 3);
 
-    // Something else takes the rest, and a server is started again.
+    // Another file takes the remaining space, and a server restarts.
     disks.fill();
-    wait("health to report the refusal of writes", || {
+    wait_for("health to report the refusal of writes", || {
         let health = get(&url(&cluster, "/v1/operator/autopilot/health"))?;
         let reported = health.status == 429 && health.json()["Notes"][0]["Code"] == "out-of-space";
         if reported { Ok(()) } else { Err(health.body) }
     });
     let key = url(&cluster, "/v1/kv/data/0?raw");
-    assert_eq!(wait("a read", || get(&key)?.ok()).len(), 128 << 10);
+    assert_eq!(wait_for("a read", || get(&key)?.ok()).len(), 128 << 10);
     let follower = cluster.follower();
     cluster.agents[follower].kill();
     cluster.restart(follower);
-    wait("a deletion", || request("DELETE", &url(&cluster, "/v1/kv/data/?recurse"), b"")?.ok());
-    assert_eq!(get(&key).map(|answer| answer.status), Ok(404));
+    wait_for("a deletion", || request("DELETE", &url(&cluster, "/v1/kv/data/?recurse"), b"")?.ok());
+    assert_eq!(get(&key).map(|response| response.status), Ok(404));
 
     disks.clear();
-    wait("room again", || store(&cluster, "after", 128 << 10));
-    cluster.settle();
+    wait_for("a write after freeing space", || store(&cluster, "after", 128 << 10));
+    cluster.wait_until_stable();
 }

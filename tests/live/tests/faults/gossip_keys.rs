@@ -1,54 +1,54 @@
-//! The keys of gossip are changed on a running cluster.
+//! Gossip key rotation on a running cluster.
 
 use std::process::Command;
 
 use live_tests::agent::{binary, run};
 use live_tests::http::get;
-use live_tests::{Agent, Cluster, wait};
+use live_tests::{Agent, Cluster, wait_for};
 
 fn new_key() -> String {
-    let made = run(Command::new(binary()).arg("keygen"));
-    assert!(made.status.success());
-    String::from_utf8(made.stdout).expect("text")
+    let output = run(Command::new(binary()).arg("keygen"));
+    assert!(output.status.success());
+    String::from_utf8(output.stdout).expect("valid UTF-8")
 }
 
-fn take(agent: &Agent, keys: &str) {
-    std::fs::write(agent.data.with_extension("keys"), keys).expect("written");
+fn write_keys(agent: &Agent, keys: &str) {
+    std::fs::write(agent.data.with_extension("keys"), keys).expect("failed to write the file");
 }
 
-/// How many servers this one sees alive, and how many not.
-fn sees(agent: &Agent) -> Result<(usize, usize), String> {
+/// Returns how many members this server considers alive, and how many not.
+fn member_counts(agent: &Agent) -> Result<(usize, usize), String> {
     let members = get(&agent.url("/v1/agent/members"))?.json();
     let members = members.as_array().ok_or("no members")?;
     let alive = members.iter().filter(|member| member["Status"] == 1).count();
     Ok((alive, members.len() - alive))
 }
 
-fn wait_for(agent: &Agent, expected: (usize, usize)) {
-    wait("the members", || match sees(agent)? {
-        seen if seen == expected => Ok(()),
-        seen => Err(format!("{} sees {seen:?}", agent.name)),
+fn wait_for_member_counts(agent: &Agent, expected: (usize, usize)) {
+    wait_for("the members", || match member_counts(agent)? {
+        counts if counts == expected => Ok(()),
+        counts => Err(format!("{} sees {counts:?}", agent.name)),
     });
 }
 
 #[test]
 #[ignore = "slow"]
-fn keys_are_changed_one_server_at_a_time_and_nobody_misses_anybody() {
+fn key_rotation_loses_no_gossip() {
     let (old, new) = (new_key(), new_key());
-    let mut cluster = Cluster::start_placed(3, |_, agent| {
-        take(agent, &old);
+    let mut cluster = Cluster::start_with(3, |_, agent| {
+        write_keys(agent, &old);
         let file = agent.data.with_extension("keys").display().to_string();
         agent.flags = vec!["--gossip-keys-file".to_owned(), file];
     });
     for (step, keys) in [old.clone() + &new, new.clone() + &old, new.clone()].iter().enumerate() {
         for agent in &cluster.agents {
-            take(agent, keys);
+            write_keys(agent, keys);
             agent.signal("HUP");
-            wait("the keys to be read again", || {
-                let times = agent.log().matches("gossip keys changed").count();
-                if times == step + 1 { Ok(()) } else { Err(agent.log_tail()) }
+            wait_for("the keys to be reloaded", || {
+                let reloads = agent.log().matches("gossip keys changed").count();
+                if reloads == step + 1 { Ok(()) } else { Err(agent.log_tail()) }
             });
-            // Everybody speaks to everybody several times.
+            // Long enough for several exchanges between every pair of servers.
             std::thread::sleep(std::time::Duration::from_secs(1));
         }
     }
@@ -58,15 +58,15 @@ fn keys_are_changed_one_server_at_a_time_and_nobody_misses_anybody() {
             "a datagram was lost:\n{}",
             agent.log_tail()
         );
-        wait_for(agent, (3, 0));
+        wait_for_member_counts(agent, (3, 0));
     }
 
-    let stranger = cluster.add("n4", &[]);
-    let stranger = &cluster.agents[stranger];
-    let asked = &cluster.agents[0];
-    wait("the stranger to be refused", || {
-        if asked.log().contains("rejected a gossip datagram") { Ok(()) } else { Err(asked.log_tail()) }
+    let keyless = cluster.add("n4", &[]);
+    let keyless = &cluster.agents[keyless];
+    let observer = &cluster.agents[0];
+    wait_for("the server without keys to be refused", || {
+        if observer.log().contains("rejected a gossip datagram") { Ok(()) } else { Err(observer.log_tail()) }
     });
-    wait_for(asked, (3, 0));
-    assert_eq!(sees(stranger), Ok((1, 0)));
+    wait_for_member_counts(observer, (3, 0));
+    assert_eq!(member_counts(keyless), Ok((1, 0)));
 }

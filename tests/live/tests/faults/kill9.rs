@@ -1,4 +1,4 @@
-//! What was acknowledged survives `kill -9`.
+//! Acknowledged writes survive `kill -9`.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use live_tests::http::{get, put};
 use live_tests::nemesis::seed;
-use live_tests::{Cluster, wait};
+use live_tests::{Cluster, wait_for};
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
 const KILLS: usize = 20;
 const WRITERS: u64 = 3;
 
-/// Writes unique keys through servers picked at random until told to stop; returns what was acknowledged.
+/// Writes unique keys through random servers until `stop` is set, and returns the acknowledged ones.
 fn write(
     seed: u64,
     servers: &[String],
@@ -28,9 +28,9 @@ fn write(
         number += 1;
         let (key, value) = (format!("w/{seed}/{number}"), random.random::<u64>().to_string());
         let server = &servers[random.random_range(0..servers.len())];
-        let answer = put(&format!("http://{server}/v1/kv/{key}"), value.as_bytes());
-        if answer.is_ok_and(|answer| answer.status == 200 && answer.body.trim() == "true") {
-            *newest.lock().expect("no writer panics") = Some((key.clone(), value.clone()));
+        let response = put(&format!("http://{server}/v1/kv/{key}"), value.as_bytes());
+        if response.is_ok_and(|response| response.status == 200 && response.body.trim() == "true") {
+            *newest.lock().expect("a writer panicked") = Some((key.clone(), value.clone()));
             acknowledged.insert(key, value);
         }
         std::thread::sleep(Duration::from_millis(random.random_range(5..40)));
@@ -38,7 +38,7 @@ fn write(
     acknowledged
 }
 
-/// Kills one server after another at random moments; each is back and follows before the next one goes.
+/// Kills servers at random moments. Each one restarts and catches up before the next is killed.
 fn kill_and_restart(
     cluster: &mut Cluster,
     random: &mut Xoshiro256PlusPlus,
@@ -50,8 +50,8 @@ fn kill_and_restart(
         cluster.agents[victim].kill();
         std::thread::sleep(Duration::from_millis(random.random_range(0..700)));
         cluster.restart(victim);
-        wait("the restarted server to follow", || {
-            let Some((key, value)) = newest.lock().expect("no writer panics").clone() else { return Ok(()) };
+        wait_for("the restarted server to catch up", || {
+            let Some((key, value)) = newest.lock().expect("a writer panicked").clone() else { return Ok(()) };
             let found = cluster.read_local(victim, &key)?;
             if found == value { Ok(()) } else { Err(format!("{key} is {found}")) }
         });
@@ -69,29 +69,32 @@ fn acknowledged_writes_survive_twenty_kills() {
     let stop = AtomicBool::new(false);
     let newest = Mutex::new(None);
     let mut acknowledged = BTreeMap::new();
-    let next = AtomicU64::new(seed.wrapping_mul(WRITERS));
+    let next_seed = AtomicU64::new(seed.wrapping_mul(WRITERS));
     std::thread::scope(|scope| {
         let writers: Vec<_> = (0..WRITERS)
-            .map(|_| scope.spawn(|| write(next.fetch_add(1, Ordering::Relaxed), &servers, &stop, &newest)))
+            .map(|_| {
+                scope.spawn(|| write(next_seed.fetch_add(1, Ordering::Relaxed), &servers, &stop, &newest))
+            })
             .collect();
-        let killer = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+        let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             kill_and_restart(&mut cluster, &mut random, &newest);
         }));
         stop.store(true, Ordering::Relaxed);
         for writer in writers {
-            acknowledged.extend(writer.join().expect("a writer does not panic"));
+            acknowledged.extend(writer.join().expect("a writer panicked"));
         }
-        if let Err(panic) = killer {
+        if let Err(panic) = outcome {
             std::panic::resume_unwind(panic);
         }
     });
     println!("{} writes were acknowledged", acknowledged.len());
-    assert!(acknowledged.len() > KILLS, "a cluster that is never without a quorum for long serves writes");
-    cluster.settle();
+    assert!(acknowledged.len() > KILLS, "too few writes for a cluster that mostly has a quorum");
+    cluster.wait_until_stable();
     for server in &servers {
         for (key, value) in &acknowledged {
-            let found =
-                wait("an acknowledged key", || get(&format!("http://{server}/v1/kv/{key}?raw&stale"))?.ok());
+            let found = wait_for("an acknowledged key", || {
+                get(&format!("http://{server}/v1/kv/{key}?raw&stale"))?.ok()
+            });
             assert_eq!(&found, value, "{key} at {server}");
         }
     }

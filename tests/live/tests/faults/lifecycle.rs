@@ -1,12 +1,12 @@
-//! A cluster grows, loses its leader and is made whole again, by itself.
+//! A cluster grows, loses its leader and heals without an operator.
 
 use std::process::{Command, Stdio};
 
 use live_tests::agent::binary;
-use live_tests::{Cluster, wait};
+use live_tests::{Cluster, wait_for};
 
-fn voters(cluster: &Cluster, count: usize) {
-    wait("the voters", || {
+fn wait_for_voters(cluster: &Cluster, count: usize) {
+    wait_for("the voters", || {
         let members = cluster.members(cluster.leader())?;
         let voters = members.iter().filter(|member| member.voter).count();
         if voters == count && members.len() == count { Ok(()) } else { Err(format!("{members:?}")) }
@@ -14,71 +14,73 @@ fn voters(cluster: &Cluster, count: usize) {
 }
 
 #[test]
-fn servers_join_are_promoted_and_replace_the_dead() {
+fn servers_join_get_promoted_and_replace_dead_voter() {
     let mut cluster = Cluster::start(3);
     cluster.add("n4", &[]);
     cluster.add("n5", &[]);
-    voters(&cluster, 5);
+    wait_for_voters(&cluster, 5);
     let value = "written before the leader dies";
-    wait("a write", || cluster.write(0, "kept", value));
+    wait_for("a write", || cluster.write(0, "kept", value));
 
     let dead = cluster.leader();
     let name = cluster.agents[dead].name.clone();
     cluster.agents[dead].kill();
     let leader = cluster.leader();
     assert_ne!(leader, dead);
-    wait("the dead server to be removed", || {
+    wait_for("the dead server to be removed", || {
         let members = cluster.members(cluster.leader())?;
         if members.iter().any(|member| member.id == name) { Err(format!("{members:?}")) } else { Ok(()) }
     });
-    voters(&cluster, 4);
+    wait_for_voters(&cluster, 4);
 
     let replacement = cluster.add("n6", &[]);
-    voters(&cluster, 5);
-    cluster.settle();
-    wait("the replacement to hold everything", || {
+    wait_for_voters(&cluster, 5);
+    cluster.wait_until_stable();
+    wait_for("the replacement to catch up", || {
         let found = cluster.read_local(replacement, "kept")?;
         if found == value { Ok(()) } else { Err(found) }
     });
-    cluster.serves("whole again");
+    cluster.assert_serves("after the replacement");
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_server_that_is_asked_to_stop_does_and_comes_back() {
+fn server_stops_on_sigterm_and_rejoins() {
     let mut cluster = Cluster::start(3);
     let follower = cluster.follower();
     let status = cluster.agents[follower].terminate();
     assert!(status.success(), "{status}");
-    cluster.serves("two of three");
+    cluster.assert_serves("two of three");
     cluster.restart(follower);
-    cluster.settle();
-    cluster.serves("all three");
+    cluster.wait_until_stable();
+    cluster.assert_serves("all three");
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_server_that_leaves_is_removed_and_ends() {
+fn leaving_server_is_removed_and_exits() {
     let mut cluster = Cluster::start(3);
     cluster.add("n4", &[]);
-    voters(&cluster, 4);
-    let answer = live_tests::http::put(&cluster.agents[3].url("/v1/agent/leave"), b"");
-    assert_eq!(answer.map(|answer| answer.status), Ok(200));
-    let status = cluster.agents[3].ended();
+    wait_for_voters(&cluster, 4);
+    let response = live_tests::http::put(&cluster.agents[3].url("/v1/agent/leave"), b"");
+    assert_eq!(response.map(|response| response.status), Ok(200));
+    let status = cluster.agents[3].wait_for_exit();
     assert!(status.success(), "{status}");
-    voters(&cluster, 3);
-    cluster.serves("the rest");
+    wait_for_voters(&cluster, 3);
+    cluster.assert_serves("after the leave");
 }
 
-fn signal(name: &str, process: &str) {
-    assert!(Command::new("kill").args([&format!("-{name}"), process]).status().expect("kill runs").success());
+fn signal(name: &str, pid: &str) {
+    assert!(
+        Command::new("kill").args([&format!("-{name}"), pid]).status().expect("failed to run kill").success()
+    );
 }
 
-/// One of its servers does not stop when asked, so that the first one alone would take its time.
+/// One server is frozen, so the graceful shutdown after the first interrupt would take long.
 #[test]
-fn a_second_interrupt_ends_a_local_cluster_at_once_and_leaves_no_data() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let data = folder.path().join("data");
+fn second_interrupt_stops_dev_and_deletes_its_data() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let data = dir.path().join("data");
     let mut dev = Command::new(binary());
     dev.arg("dev")
         .arg("--data-dir")
@@ -86,9 +88,9 @@ fn a_second_interrupt_ends_a_local_cluster_at_once_and_leaves_no_data() {
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null());
-    let mut dev = dev.spawn().expect("the binary runs");
+    let mut dev = dev.spawn().expect("failed to spawn the binary");
     let id = dev.id().to_string();
-    let servers = wait("three servers", || {
+    let servers = wait_for("three servers", || {
         let listed = std::fs::read_to_string(format!("/proc/{id}/task/{id}/children"));
         let listed = listed.map_err(|error| error.to_string())?;
         let servers: Vec<String> = listed.split_whitespace().map(str::to_owned).collect();
@@ -98,10 +100,10 @@ fn a_second_interrupt_ends_a_local_cluster_at_once_and_leaves_no_data() {
     signal("INT", &id);
     std::thread::sleep(std::time::Duration::from_millis(500));
     signal("INT", &id);
-    let status = wait("the end", || match dev.try_wait() {
+    let status = wait_for("dev to exit", || match dev.try_wait() {
         Ok(Some(status)) => Ok(status),
         other => Err(format!("{other:?}")),
     });
     assert_eq!(status.code(), Some(130));
-    assert!(!data.exists(), "its data is left behind");
+    assert!(!data.exists(), "the data directory was not deleted");
 }

@@ -1,17 +1,17 @@
-//! Real processes that are killed, replaced and fed nonsense.
+//! Real processes that are killed, replaced and given invalid input.
 
 mod bad_input;
 mod conditions;
+mod demo;
 mod full_disk;
 mod gossip_keys;
-mod hand;
 mod kill9;
+mod large_responses;
 mod leaving;
 mod lifecycle;
-mod long_reads;
 mod lost_disks;
+mod overrides;
 mod quorum;
+mod rejoin;
 mod reporting;
-mod returns;
-mod stories;
 mod tls;

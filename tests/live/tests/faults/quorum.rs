@@ -1,11 +1,11 @@
-//! Routine operations and partial failures never cost the quorum. The tests judge by whether writes commit.
+//! Routine operations and partial failures never cost the quorum. The tests check that writes commit.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use live_tests::agent::{binary, run};
-use live_tests::{Agent, Cluster, wait};
+use live_tests::{Agent, Cluster, wait_for};
 
 use crate::linearizable::namespaces::Namespaces;
 
@@ -19,23 +19,22 @@ pub(super) fn operator(agent: &Agent, arguments: &[&str]) -> Result<String, Stri
 }
 
 fn wait_for_output(agent: &Agent, arguments: &[&str], expected: &str) {
-    wait(expected, || {
+    wait_for(expected, || {
         let (Ok(text) | Err(text)) = operator(agent, arguments);
         if text.contains(expected) { Ok(()) } else { Err(text) }
     });
 }
 
-/// Compiles a C file of this folder into `folder`.
-pub(super) fn compile(folder: &Path, name: &str, flags: &[&str]) -> PathBuf {
-    let (source, output) =
-        (format!("{}/tests/faults/{name}.c", env!("CARGO_MANIFEST_DIR")), folder.join(name));
+/// Compiles a C file of this directory into `dir`.
+pub(super) fn compile(dir: &Path, name: &str, flags: &[&str]) -> PathBuf {
+    let (source, output) = (format!("{}/tests/faults/{name}.c", env!("CARGO_MANIFEST_DIR")), dir.join(name));
     assert!(Command::new("cc").arg(source).args(flags).arg("-o").arg(&output).status().unwrap().success());
     output
 }
 
 /// Returns a function that prepares a server for [`delay_syncs`].
-pub(super) fn delayable_disk(folder: &Path) -> impl Fn(&mut Agent) {
-    let library = compile(folder, "sync_delay", &["-shared", "-fPIC", "-ldl"]);
+pub(super) fn delayable_disk(dir: &Path) -> impl Fn(&mut Agent) {
+    let library = compile(dir, "sync_delay", &["-shared", "-fPIC", "-ldl"]);
     move |agent| {
         agent.env =
             vec![("LD_PRELOAD", library.clone()), ("SYNC_DELAY_FILE", agent.data.with_extension("delay"))];
@@ -48,13 +47,13 @@ pub(super) fn delay_syncs(agent: &Agent, milliseconds: u32) {
 
 #[test]
 #[ignore = "slow, and needs a C compiler"]
-fn safe_to_stop_counts_on_no_hung_or_slow_disk_and_its_hold_ends_with_the_restart() {
-    let folder = tempfile::tempdir().unwrap();
-    let prepare = delayable_disk(folder.path());
-    let mut cluster = Cluster::start_placed(3, |_, agent| prepare(agent));
+fn safe_to_stop_discounts_hung_and_slow_disks() {
+    let dir = tempfile::tempdir().unwrap();
+    let prepare = delayable_disk(dir.path());
+    let mut cluster = Cluster::start_with(3, |_, agent| prepare(agent));
     let leader = cluster.leader();
     let [bad, good] = [1, 2].map(|offset| (leader + offset) % 3);
-    let [bad_name, good_name] = [bad, good].map(|at| cluster.agents[at].name.clone());
+    let [bad_name, good_name] = [bad, good].map(|index| cluster.agents[index].name.clone());
     let agent = &cluster.agents[leader];
 
     delay_syncs(&cluster.agents[bad], u32::MAX);
@@ -66,12 +65,12 @@ fn safe_to_stop_counts_on_no_hung_or_slow_disk_and_its_hold_ends_with_the_restar
     operator(agent, &["safe-to-stop", &good_name]).expect_err("commits would wait for the slow disk");
 
     delay_syncs(&cluster.agents[bad], 0);
-    wait("approval", || operator(agent, &["safe-to-stop", &good_name]));
+    wait_for("approval", || operator(agent, &["safe-to-stop", &good_name]));
     wait_for_output(agent, &["safe-to-stop", &bad_name], "[stop-hold]");
     cluster.agents[good].terminate();
-    wait("a write", || cluster.write(leader, "while-stopped", "x"));
+    wait_for("a write", || cluster.write(leader, "while-stopped", "x"));
     cluster.restart(good);
-    wait("the end of the hold", || {
+    wait_for("the end of the hold", || {
         let ended = cluster.agents.iter().any(|agent| agent.log().contains("hold has ended"));
         if ended { Ok(()) } else { Err(cluster.agents[leader].log_tail()) }
     });
@@ -79,52 +78,52 @@ fn safe_to_stop_counts_on_no_hung_or_slow_disk_and_its_hold_ends_with_the_restar
 
 #[test]
 #[ignore = "slow"]
-fn an_instance_refresh_in_three_zones_outlasts_the_removal_budget() {
-    let zone = |at: usize| format!("--zone=zone-{}", at % 3);
-    let mut cluster = Cluster::start_placed(3, |number, agent| agent.flags.push(zone(number - 1)));
+fn instance_refresh_completes_despite_removal_budget() {
+    let zone = |index: usize| format!("--zone=zone-{}", index % 3);
+    let mut cluster = Cluster::start_with(3, |number, agent| agent.flags.push(zone(number - 1)));
     let settings = r#"{"RedundancyZoneTag": "zone", "Removal": {"Budget": 1}}"#;
-    wait("the policy", || operator(&cluster.agents[0], &["set-config", "--json", settings]));
+    wait_for("the policy", || operator(&cluster.agents[0], &["set-config", "--json", settings]));
     for old in 0..4 {
         let new = cluster.add(&format!("n{}", old + 4), &[&zone(old)]);
         wait_for_output(&cluster.agents[new], &["explain", &cluster.agents[new].name], "[healthy]");
         cluster.agents[old].kill();
-        wait("the three running servers to be the voters", || {
+        wait_for("the three running servers to be the voters", || {
             let mut voters: Vec<_> =
                 cluster.members(new)?.into_iter().filter(|it| it.voter).map(|it| it.id).collect();
             voters.sort();
             let running = cluster.agents[old + 1..].iter().map(|agent| &agent.name);
             if voters.iter().eq(running) { Ok(()) } else { Err(format!("{voters:?}")) }
         });
-        cluster.serves(&format!("replacement {old}"));
+        cluster.assert_serves(&format!("replacement {old}"));
     }
 }
 
 #[test]
 #[ignore = "slow"]
-fn at_default_intervals_a_standby_replaces_a_killed_leader_in_one_step() {
-    let mut cluster = Cluster::start_placed(3, |number, agent| {
-        agent.hurries = false;
+fn standby_is_swapped_for_killed_leader() {
+    let mut cluster = Cluster::start_with(3, |number, agent| {
+        agent.fast_intervals = false;
         agent.flags.push(format!("--zone=zone-{}", number % 3));
     });
     let settings = r#"{"RedundancyZoneTag": "zone", "ServerStabilizationTime": "2s"}"#;
-    wait("the policy", || operator(&cluster.agents[0], &["set-config", "--json", settings]));
+    wait_for("the policy", || operator(&cluster.agents[0], &["set-config", "--json", settings]));
     let leader = cluster.leader();
     let zone = format!("--zone=zone-{}", (leader + 1) % 3);
-    let standby = cluster.add_placed("standby", &[&zone], |agent| agent.hurries = false);
+    let standby = cluster.add_with("standby", &[&zone], |agent| agent.fast_intervals = false);
     wait_for_output(&cluster.agents[standby], &["explain", "standby"], "[healthy]");
     cluster.agents[leader].kill();
     wait_for_output(&cluster.agents[standby], &["events"], "swapped");
-    wait("a write", || cluster.write(standby, "after", "x"));
+    wait_for("a write", || cluster.write(standby, "after", "x"));
 }
 
 #[test]
 #[ignore = "needs network namespaces and nftables"]
-fn followers_take_writes_after_a_firewall_blocks_connections_to_the_leader() {
+fn followers_accept_writes_when_firewall_blocks_leader() {
     let namespaces = Namespaces::create(3).unwrap();
-    let cluster = Cluster::start_placed(3, |number, agent| namespaces.place(number, agent));
+    let cluster = Cluster::start_with(3, |number, agent| namespaces.assign(number, agent));
     let leader = cluster.leader();
     namespaces.block_inbound(leader);
-    wait("a write", || cluster.write((leader + 1) % 3, "after", "x"));
+    wait_for("a write", || cluster.write((leader + 1) % 3, "after", "x"));
 }
 
 /// `SOAK` sets the duration in seconds.
@@ -132,27 +131,27 @@ fn followers_take_writes_after_a_firewall_blocks_connections_to_the_leader() {
 #[ignore = "saturates every core, so it must run alone"]
 fn full_cpu_and_write_load_causes_no_membership_change() {
     let seconds = std::env::var("SOAK").map_or(20, |text| text.parse().expect("SOAK in seconds"));
-    let mut cluster = Cluster::start_placed(5, |number, agent| {
-        agent.hurries = false;
+    let mut cluster = Cluster::start_with(5, |number, agent| {
+        agent.fast_intervals = false;
         agent.flags.push(format!("--zone=zone-{}", number % 3));
     });
     let agent = &cluster.agents[0];
-    wait("the policy", || operator(agent, &["set-config", "--json", r#"{"RedundancyZoneTag": "zone"}"#]));
+    wait_for("the policy", || operator(agent, &["set-config", "--json", r#"{"RedundancyZoneTag": "zone"}"#]));
     let configuration = || {
-        wait("three voters and two standbys", || {
-            let json = agent.ask("GET", "/v1/operator/raft/configuration", b"")?.json();
+        wait_for("three voters and two standbys", || {
+            let json = agent.request("GET", "/v1/operator/raft/configuration", b"")?.json();
             let voters = json["Servers"].as_array().into_iter().flatten().filter(|it| it["Voter"] == true);
             json["Index"].as_u64().filter(|_| voters.count() == 3).ok_or(json.to_string())
         })
     };
-    let (before, end) = (configuration(), Instant::now() + Duration::from_secs(seconds));
+    let (before, deadline) = (configuration(), Instant::now() + Duration::from_secs(seconds));
     let writes: usize = std::thread::scope(|scope| {
         for _ in 0..std::thread::available_parallelism().unwrap().get() {
-            scope.spawn(|| while Instant::now() < end {});
+            scope.spawn(|| while Instant::now() < deadline {});
         }
         let cluster = &cluster;
         let write = move |client: usize| {
-            let turns = (0..).take_while(|_| Instant::now() < end);
+            let turns = (0..).take_while(|_| Instant::now() < deadline);
             turns
                 .filter(|turn| cluster.write(client % 5, &format!("{client}/{}", turn % 100), "x").is_ok())
                 .count()
@@ -163,7 +162,7 @@ fn full_cpu_and_write_load_causes_no_membership_change() {
     println!("{writes} writes acknowledged in {seconds} s");
     assert!(writes > 0);
     if configuration() != before {
-        cluster.keep_folder();
-        panic!("the membership changed; logs are in {}", cluster.folder().display());
+        cluster.keep_dir();
+        panic!("the membership changed; logs are in {}", cluster.dir().display());
     }
 }

@@ -1,4 +1,4 @@
-//! Servers that reach each other over TLS, and one that does not.
+//! Raft over TLS, and a server without TLS.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -7,41 +7,41 @@ use std::path::Path;
 use std::time::Duration;
 
 use live_tests::agent::run;
-use live_tests::{Agent, Cluster, wait};
+use live_tests::{Agent, Cluster, wait_for};
 use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
 use tempfile::TempDir;
 
-/// What every server's certificate carries.
+/// The name that every server certificate contains.
 const NAME: &str = "raft.example";
 
-/// An authority, and a certificate of it for each server in the same folder.
+/// A CA and the server certificates that it issued, in one directory.
 struct Certificates {
-    folder: TempDir,
+    dir: TempDir,
     issuer: Issuer<'static, KeyPair>,
 }
 
 impl Certificates {
     fn new() -> Self {
-        let folder = TempDir::new().expect("a temporary folder");
+        let dir = TempDir::new().expect("a temporary directory");
         let key = KeyPair::generate().expect("a key");
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let own = params.self_signed(&key).expect("signed");
-        fs::write(folder.path().join("ca.pem"), own.pem()).expect("written");
-        Self { folder, issuer: Issuer::new(params, key) }
+        let ca = params.self_signed(&key).expect("failed to sign");
+        fs::write(dir.path().join("ca.pem"), ca.pem()).expect("failed to write the file");
+        Self { dir, issuer: Issuer::new(params, key) }
     }
 
-    /// The flags of a server with a certificate of its own, which says that it is this one.
+    /// Issues a certificate for `id`, and returns the flags that use it.
     fn flags(&self, id: &str) -> Vec<String> {
         let key = KeyPair::generate().expect("a key");
         let mut params = CertificateParams::new(vec![NAME.to_owned(), id.to_owned()]).expect("names");
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        let certificate = params.signed_by(&key, &self.issuer).expect("signed");
-        let file = |name: &str| self.folder.path().join(name);
+        let certificate = params.signed_by(&key, &self.issuer).expect("failed to sign");
+        let file = |name: &str| self.dir.path().join(name);
         let (cert_file, key_file) = (file(&format!("{id}.pem")), file(&format!("{id}-key.pem")));
-        fs::write(&cert_file, certificate.pem()).expect("written");
-        fs::write(&key_file, key.serialize_pem()).expect("written");
+        fs::write(&cert_file, certificate.pem()).expect("failed to write the file");
+        fs::write(&key_file, key.serialize_pem()).expect("failed to write the file");
         let path = |path: &Path| path.to_str().expect("a UTF-8 path").to_owned();
         [
             ("--raft-tls-cert", path(&cert_file)),
@@ -57,40 +57,39 @@ impl Certificates {
 }
 
 #[test]
-fn servers_over_tls_survive_a_loss_and_one_without_stays_outside() {
+fn tls_cluster_fails_over_and_excludes_plaintext_server() {
     let certificates = Certificates::new();
-    let mut cluster =
-        Cluster::start_placed(3, |_, agent| agent.flags.extend(certificates.flags(&agent.name)));
-    cluster.serves("over TLS");
+    let mut cluster = Cluster::start_with(3, |_, agent| agent.flags.extend(certificates.flags(&agent.name)));
+    cluster.assert_serves("over TLS");
 
-    let mut plain = TcpStream::connect(&cluster.agents[0].raft).expect("it listens");
-    plain.set_read_timeout(Some(Duration::from_secs(20))).expect("a limit");
-    plain.write_all(&[0; 64]).expect("sent");
-    let mut answer = Vec::new();
-    plain.read_to_end(&mut answer).expect("it is closed in order");
-    assert_eq!(answer.first(), Some(&0x15), "an alert: {answer:x?}");
+    let mut plain = TcpStream::connect(&cluster.agents[0].raft).expect("failed to connect");
+    plain.set_read_timeout(Some(Duration::from_secs(20))).expect("failed to set the timeout");
+    plain.write_all(&[0; 64]).expect("failed to send");
+    let mut response = Vec::new();
+    plain.read_to_end(&mut response).expect("a clean close");
+    assert_eq!(response.first(), Some(&0x15), "expected a TLS alert: {response:x?}");
 
-    let lost = cluster.leader();
-    cluster.agents[lost].kill();
-    cluster.serves("two of three");
-    cluster.restart(lost);
-    cluster.settle();
+    let killed = cluster.leader();
+    cluster.agents[killed].kill();
+    cluster.assert_serves("two of three");
+    cluster.restart(killed);
+    cluster.wait_until_stable();
 
-    let outside = cluster.add("plain", &[]);
-    wait("the reason in the leader's log", || {
+    let plaintext = cluster.add("plain", &[]);
+    wait_for("the reason in the leader's log", || {
         let log = cluster.agents[cluster.leader()].log_tail();
         if log.contains("may not speak TLS") { Ok(()) } else { Err(log) }
     });
-    let members = cluster.members(cluster.leader()).expect("it says");
+    let members = cluster.members(cluster.leader()).expect("the members");
     assert!(!members.iter().any(|member| member.id == "plain" && member.voter), "{members:?}");
-    cluster.agents[outside].kill();
-    cluster.serves("as before");
+    cluster.agents[plaintext].kill();
+    cluster.assert_serves("as before");
 }
 
 #[test]
-fn a_server_with_the_certificate_of_another_does_not_start() {
+fn another_servers_certificate_fails_startup() {
     let certificates = Certificates::new();
-    let mut agent = Agent::new(certificates.folder.path(), "n4");
+    let mut agent = Agent::new(certificates.dir.path(), "n4");
     agent.flags = certificates.flags("n1");
     let output = run(&mut agent.command());
     let text = String::from_utf8_lossy(&output.stderr);
@@ -101,11 +100,11 @@ fn a_server_with_the_certificate_of_another_does_not_start() {
 }
 
 #[test]
-fn files_for_tls_that_cannot_be_used_stop_a_start() {
+fn unusable_tls_files_fail_startup() {
     let certificates = Certificates::new();
     let mut flags = certificates.flags("n1");
     flags[1] = flags[3].clone();
-    let mut agent = Agent::new(certificates.folder.path(), "n1");
+    let mut agent = Agent::new(certificates.dir.path(), "n1");
     agent.flags = flags;
     let output = run(&mut agent.command());
     let text = String::from_utf8_lossy(&output.stderr).into_owned();

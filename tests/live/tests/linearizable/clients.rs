@@ -1,4 +1,4 @@
-//! The clients, and what they saw.
+//! Concurrent clients that record a history.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use live_tests::{Cluster, PATIENCE, wait};
+use live_tests::{Cluster, TIMEOUT, wait_for};
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value as Json, json};
@@ -19,41 +19,41 @@ use ureq::http::{Request, Response};
 
 const CLIENTS: u32 = 5;
 const KEYS: Key = 3;
-/// Reads that wait for a server that is stopped.
-const SLEEPERS: u32 = 8;
-/// How many reads of each mode a run must have answered.
+/// The number of reads queued on a frozen server.
+const QUEUED_READS: u32 = 8;
+/// The minimum number of completed reads per mode in a run.
 const READS_MIN: usize = 20;
-/// How many faults a run must have.
+/// The minimum number of faults in a run.
 pub(crate) const FAULTS_MIN: usize = 3;
-/// How long a client waits for an answer: shorter than most pauses, so that many outcomes are unknown.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(1500);
-/// The header that promises that nothing was changed.
+/// The request timeout. It is shorter than most pauses, so that many outcomes are unknown.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
+/// The header that guarantees that nothing was changed.
 const NOT_APPLIED: &str = "x-autopilot-not-applied";
-/// How long the faults last unless told, where that gives enough to judge by.
+/// The default duration of the faults. It is extended while there are too few operations to check.
 const SECONDS: u64 = 15;
 
 /// What all clients share.
 pub(crate) struct Clients {
     servers: Vec<String>,
-    began: Instant,
-    ends: Instant,
+    started: Instant,
+    deadline: Instant,
     stop: AtomicBool,
     next_value: AtomicU64,
-    /// Counts the kills of each server, before each.
-    pub(crate) lives: Vec<AtomicU64>,
+    /// The process generation of each server, incremented before each kill.
+    pub(crate) generations: Vec<AtomicU64>,
     history: Mutex<Vec<Recorded>>,
 }
 
-/// What a read that promises to be fresh rested on.
+/// How a linearizable read was served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Mode {
-    /// The lease of the leader.
+    /// By the leader, under its lease.
     Lease,
-    /// A quorum that confirmed the leader, which read.
+    /// By the leader, after a quorum confirmed it.
     ReadIndexAtLeader,
-    /// The same, and another server read.
+    /// By a follower, after a quorum confirmed the leader.
     ReadIndexAtFollower,
-    /// Its place in the log.
+    /// Through the log.
     Log,
 }
 
@@ -61,39 +61,39 @@ impl Mode {
     const ALL: [Self; 4] = [Self::Lease, Self::ReadIndexAtLeader, Self::ReadIndexAtFollower, Self::Log];
 }
 
-/// An operation, and for an answered read what it rested on.
+/// An operation and, for a completed read, its mode.
 type Recorded = (Operation, Option<Mode>);
 
-/// What the clients saw.
-pub(crate) struct Seen {
-    /// Faults meanwhile.
+/// The result of a run.
+pub(crate) struct Run {
+    /// The number of injected faults.
     pub(crate) faults: usize,
-    /// Everything that promises to be linearizable.
+    /// All operations that must be linearizable.
     recorded: Vec<Recorded>,
 }
 
-/// What a client got.
-struct Got {
+/// An HTTP response.
+struct KvResponse {
     status: u16,
-    /// Certainly nothing was changed.
+    /// Whether the server guarantees that nothing was changed.
     not_applied: bool,
-    /// `x-consul-index`; for one key that is there, the index of its last change.
+    /// `x-consul-index`. For an existing key, this is the index of its last change.
     index: u64,
-    /// Milliseconds since who answered last heard a leader; 0 for the leader itself.
+    /// Milliseconds since the responding server's last contact with a leader, or 0 on the leader.
     last_contact: u64,
     /// `x-autopilot-read-by`.
     read_by: String,
     body: String,
 }
 
-impl Got {
+impl KvResponse {
     fn mode(&self) -> Mode {
         match self.read_by.as_str() {
             "lease" => Mode::Lease,
             "log" => Mode::Log,
             "read-index" if self.last_contact == 0 => Mode::ReadIndexAtLeader,
             "read-index" => Mode::ReadIndexAtFollower,
-            other => panic!("a fresh read that rests on {other:?}: {} {}", self.status, self.body),
+            other => panic!("unknown read mode {other:?}: {} {}", self.status, self.body),
         }
     }
 }
@@ -104,27 +104,27 @@ struct Client<'a> {
     shared: &'a Clients,
     random: Xoshiro256PlusPlus,
     http: ureq::Agent,
-    /// What it saw last: the value and its index, for conditions.
-    seen: BTreeMap<Key, (Option<Value>, u64)>,
-    /// The newest index that a server's own state showed in one life.
-    stale: BTreeMap<(usize, u64, Key), u64>,
+    /// The last value and index read for each key, for compare-and-set.
+    last_read: BTreeMap<Key, (Option<Value>, u64)>,
+    /// The highest index of a stale read, by server, generation and key.
+    stale_indexes: BTreeMap<(usize, u64, Key), u64>,
 }
 
-/// Lets clients work while `faults` happen, then ends them and tells what they saw. `faults` says how many there were.
-pub(crate) fn watch(
+/// Runs clients while `faults` injects faults, and returns their history. `faults` returns the number it injected.
+pub(crate) fn record(
     cluster: &mut Cluster,
     seed: u64,
     faults: impl FnOnce(&mut Cluster, &Clients) -> usize,
-) -> Seen {
+) -> Run {
     let seconds = std::env::var("LIVE_SECONDS").ok().and_then(|text| text.parse().ok()).unwrap_or(SECONDS);
-    let began = Instant::now();
+    let started = Instant::now();
     let shared = Clients {
         servers: cluster.agents.iter().map(|agent| agent.http.clone()).collect(),
-        began,
-        ends: began + Duration::from_secs(seconds),
+        started,
+        deadline: started + Duration::from_secs(seconds),
         stop: AtomicBool::new(false),
         next_value: AtomicU64::new(1),
-        lives: cluster.agents.iter().map(|_| AtomicU64::new(0)).collect(),
+        generations: cluster.agents.iter().map(|_| AtomicU64::new(0)).collect(),
         history: Mutex::new(Vec::new()),
     };
     let faults = std::thread::scope(|scope| {
@@ -134,51 +134,51 @@ pub(crate) fn watch(
             .collect();
         let outcome = catch_unwind(AssertUnwindSafe(|| {
             let count = faults(cluster, shared);
-            cluster.settle();
+            cluster.wait_until_stable();
             count
         }));
         shared.stop.store(true, Ordering::Relaxed);
         for client in clients {
-            client.join().expect("a client does not panic");
+            client.join().expect("a client panicked");
         }
         outcome.unwrap_or_else(|panic| resume_unwind(panic))
     });
     Client::new(CLIENTS, seed, &shared).read_everywhere();
-    Seen { faults, recorded: shared.history.into_inner().expect("no client panics") }
+    Run { faults, recorded: shared.history.into_inner().expect("a client panicked") }
 }
 
-impl Seen {
-    /// All of it.
+impl Run {
+    /// Returns the whole history.
     pub(crate) fn history(&self) -> Vec<Operation> {
         self.recorded.iter().map(|(operation, _)| operation.clone()).collect()
     }
 
-    /// The same without the reads of one mode: a read changes nothing, so the rest is a history too.
+    /// Returns the history without the reads of one mode. Reads change nothing, so the rest is still a valid history.
     pub(crate) fn history_without(&self, mode: Mode) -> Vec<Operation> {
         let others = self.recorded.iter().filter(|(_, read)| *read != Some(mode));
         others.map(|(operation, _)| operation.clone()).collect()
     }
 
-    /// Answered reads of each mode.
+    /// Counts the completed reads of each mode.
     pub(crate) fn reads(&self) -> BTreeMap<Mode, usize> {
         reads(&self.recorded)
     }
 
-    /// Fails if the history is wrong, or too short to say anything about some way to read or write.
-    pub(crate) fn judge(&self) {
+    /// Asserts that the history is linearizable, and has enough operations of each kind to be meaningful.
+    pub(crate) fn assert_linearizable(&self) {
         let history = &self.history();
         let unknown = history.iter().filter(|operation| operation.end == End::Unknown).count();
         let refused = history.iter().filter(|operation| operation.end == End::Refused).count();
-        let answered = history.len() - unknown - refused;
+        let completed = history.len() - unknown - refused;
         println!("{} faults", self.faults);
-        println!("{answered} operations answered, {refused} refused, {unknown} of unknown outcome");
-        println!("answered reads: {:?}", self.reads());
+        println!("{completed} operations completed, {refused} refused, {unknown} with unknown outcome");
+        println!("completed reads: {:?}", self.reads());
         match check(history, STEPS_MAX) {
             Verdict::Linearizable => {}
             Verdict::Violation(violation) => {
                 panic!("not linearizable: {violation}; the shortened history, in ns:{}", shortened(history));
             }
-            Verdict::Unknown { key } => panic!("the history of key {key} is too hard to judge"),
+            Verdict::Unknown { key } => panic!("the search of key {key} exceeded its step limit"),
         }
         let kinds = [
             history.iter().filter(|o| matches!(o.end, End::Answered(_, Answer::Found(Some(_))))).count(),
@@ -186,12 +186,12 @@ impl Seen {
             history.iter().filter(|o| matches!(o.end, End::Answered(_, Answer::Done))).count(),
         ];
         println!(
-            "{} values read, {} conditions held, {} writes and deletions done",
+            "{} values read, {} successful compare-and-sets, {} writes and deletions",
             kinds[0], kinds[1], kinds[2]
         );
-        assert!(kinds.iter().all(|count| *count > 10), "clients got too little done to say anything");
+        assert!(kinds.iter().all(|count| *count > 10), "too few operations completed");
         for (mode, count) in self.reads() {
-            assert!(count >= READS_MIN, "only {count} reads by {mode:?} were answered");
+            assert!(count >= READS_MIN, "only {count} reads by {mode:?} completed");
         }
     }
 }
@@ -201,7 +201,7 @@ fn reads(recorded: &[Recorded]) -> BTreeMap<Mode, usize> {
     Mode::ALL.into_iter().map(|mode| (mode, count(mode))).collect()
 }
 
-/// A few operations that already show what is wrong, one a line.
+/// Formats a minimal history that still shows the violation, one operation per line.
 pub(crate) fn shortened(history: &[Operation]) -> String {
     shorten(history, STEPS_MAX).iter().map(|operation| format!("\n  {operation}")).collect()
 }
@@ -211,58 +211,56 @@ fn name(key: Key) -> String {
 }
 
 impl Clients {
-    /// Whether the faults should go on after so many: until their time is over, and on a slow machine until there is enough to
-    /// judge by.
-    pub(crate) fn goes_on(&self, faults: usize) -> bool {
+    /// Returns whether to inject more faults: until the deadline, and on a slow machine until there is enough to check.
+    pub(crate) fn should_continue(&self, faults: usize) -> bool {
         let enough = || {
-            let recorded = self.history.lock().expect("no client panics");
+            let recorded = self.history.lock().expect("a client panicked");
             faults >= FAULTS_MIN && reads(&recorded).values().all(|count| *count >= READS_MIN)
         };
         let now = Instant::now();
-        now < self.ends || (now < self.ends + PATIENCE && !enough())
+        now < self.deadline || (now < self.deadline + TIMEOUT && !enough())
     }
 
-    /// One more client writes through one server and reads by default at another for a while, on a key of its own.
-    pub(crate) fn write_and_read(&self, write_at: usize, read_at: usize, lasts: Duration) {
+    /// Runs an extra client that writes through one server and reads through another, on a separate key.
+    pub(crate) fn write_and_read(&self, write_at: usize, read_at: usize, duration: Duration) {
         let mut client = Client::new(CLIENTS + 1, 0, self);
-        let ends = Instant::now() + lasts;
-        while Instant::now() < ends {
+        let deadline = Instant::now() + duration;
+        while Instant::now() < deadline {
             client.put(write_at, KEYS);
             client.read(read_at, KEYS, "?raw");
         }
     }
 
-    /// For a server that is stopped: something is written without it, then many reads that were sent to it meanwhile arrive when
-    /// `wake` lets it go on.
-    pub(crate) fn ask_who_wakes(&self, write_at: usize, read_at: usize, wake: impl FnOnce()) {
+    /// Commits a write while `read_at` is frozen, queues reads on that server, and then calls `wake` to resume it.
+    pub(crate) fn read_across_freeze(&self, write_at: usize, read_at: usize, wake: impl FnOnce()) {
         Client::new(CLIENTS + 1, 0, self).put(write_at, KEYS);
         std::thread::scope(|scope| {
-            for number in 0..SLEEPERS {
+            for number in 0..QUEUED_READS {
                 scope.spawn(move || Client::new(CLIENTS + 2 + number, 0, self).read(read_at, KEYS, "?raw"));
             }
-            // Enough for the requests to reach its sockets; a later one is answered too.
+            // Long enough for the requests to reach its sockets. A late request is still served.
             std::thread::sleep(Duration::from_millis(100));
             wake();
         });
     }
 
-    /// What was seen until now.
-    pub(crate) fn so_far(&self) -> Vec<Operation> {
-        let recorded = self.history.lock().expect("no client panics");
+    /// Returns the history so far.
+    pub(crate) fn history_so_far(&self) -> Vec<Operation> {
+        let recorded = self.history.lock().expect("a client panicked");
         recorded.iter().map(|(operation, _)| operation.clone()).collect()
     }
 
     fn now(&self) -> u64 {
-        u64::try_from(self.began.elapsed().as_nanos()).expect("a test takes less than centuries")
+        u64::try_from(self.started.elapsed().as_nanos()).expect("a duration that fits in u64")
     }
 }
 
 impl<'a> Client<'a> {
     fn new(number: u32, seed: u64, shared: &'a Clients) -> Self {
         let config = ureq::Agent::config_builder()
-            .timeout_global(Some(ANSWER_TIMEOUT))
+            .timeout_global(Some(REQUEST_TIMEOUT))
             .http_status_as_error(false)
-            // A connection of its own for each request: nothing is ever sent a second time.
+            // A new connection per request, so that no request is resent.
             .max_idle_connections(0)
             .build();
         Self {
@@ -270,8 +268,8 @@ impl<'a> Client<'a> {
             shared,
             random: Xoshiro256PlusPlus::seed_from_u64(seed.wrapping_mul(31) + u64::from(number) + 1),
             http: ureq::Agent::new_with_config(config),
-            seen: BTreeMap::new(),
-            stale: BTreeMap::new(),
+            last_read: BTreeMap::new(),
+            stale_indexes: BTreeMap::new(),
         }
     }
 
@@ -286,30 +284,43 @@ impl<'a> Client<'a> {
                 }
                 55..=84 => self.compare_and_set(server, key),
                 85..=89 => self.delete(server, key),
-                _ => self.look_at_own_state(server, key),
+                _ => self.stale_read(server, key),
             }
             std::thread::sleep(Duration::from_millis(self.random.random_range(0..10)));
         }
     }
 
-    /// Sends a request about one key.
-    fn send(&self, method: &str, server: usize, key: Key, query: &str, body: &str) -> Result<Got, String> {
-        self.ask(method, server, &format!("/v1/kv/{}{query}", name(key)), body)
+    /// Sends a request for one key.
+    fn send(
+        &self,
+        method: &str,
+        server: usize,
+        key: Key,
+        query: &str,
+        body: &str,
+    ) -> Result<KvResponse, String> {
+        self.request(method, server, &format!("/v1/kv/{}{query}", name(key)), body)
     }
 
     /// Runs a transaction of one operation on one key.
-    fn transact(&self, server: usize, key: Key, verb: &str, more: &Json) -> Result<Got, String> {
+    fn transact(
+        &self,
+        server: usize,
+        key: Key,
+        verb: &str,
+        extra_fields: &Json,
+    ) -> Result<KvResponse, String> {
         let mut operation = json!({"Verb": verb, "Key": name(key)});
         let fields =
-            more.as_object().into_iter().flatten().map(|(name, value)| (name.clone(), value.clone()));
+            extra_fields.as_object().into_iter().flatten().map(|(name, value)| (name.clone(), value.clone()));
         operation.as_object_mut().expect("an object").extend(fields);
-        self.ask("PUT", server, "/v1/txn", &json!([{"KV": operation}]).to_string())
+        self.request("PUT", server, "/v1/txn", &json!([{"KV": operation}]).to_string())
     }
 
-    fn ask(&self, method: &str, server: usize, path: &str, body: &str) -> Result<Got, String> {
+    fn request(&self, method: &str, server: usize, path: &str, body: &str) -> Result<KvResponse, String> {
         let url = format!("http://{}{path}", self.shared.servers[server]);
         let request = Request::builder().method(method).uri(url);
-        let answered = if body.is_empty() {
+        let sent = if body.is_empty() {
             request
                 .body(())
                 .map_err(|e| e.to_string())
@@ -320,39 +331,39 @@ impl<'a> Client<'a> {
                 .map_err(|e| e.to_string())
                 .and_then(|r| self.http.run(r).map_err(|e| e.to_string()))
         };
-        let mut response: Response<ureq::Body> = answered?;
+        let mut response: Response<ureq::Body> = sent?;
         let header = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok());
         let number = |name| header(name).and_then(|text| text.parse().ok()).unwrap_or(0);
         let (index, last_contact) = (number("x-consul-index"), number("x-consul-lastcontact"));
         let not_applied = header(NOT_APPLIED).is_some();
         let read_by = header("x-autopilot-read-by").unwrap_or_default().to_owned();
         let body = response.body_mut().read_to_string().map_err(|error| error.to_string())?;
-        Ok(Got { status: response.status().as_u16(), not_applied, index, last_contact, read_by, body })
+        Ok(KvResponse { status: response.status().as_u16(), not_applied, index, last_contact, read_by, body })
     }
 
     fn record(&self, key: Key, action: Action, invoked: u64, end: End, read: Option<Mode>) {
         let operation = Operation { client: self.number, key, action, invoked, end };
-        self.shared.history.lock().expect("no client panics").push((operation, read));
+        self.shared.history.lock().expect("a client panicked").push((operation, read));
     }
 
-    /// Sends a write and records how it ended.
-    fn write(&mut self, key: Key, action: Action, send: impl FnOnce(&Self) -> Result<Got, String>) {
+    /// Sends a write and records its outcome.
+    fn write(&mut self, key: Key, action: Action, send: impl FnOnce(&Self) -> Result<KvResponse, String>) {
         let invoked = self.shared.now();
-        let got = send(self);
+        let response = send(self);
         let conditional = matches!(action, Action::CompareAndSet(..));
-        let end = match got {
-            Ok(got) if got.status == 200 => {
-                // What a transaction did is a list; it is not answered with `false`.
-                let held = got.body.trim() != "false";
-                assert!(held || conditional, "an unconditional write is never false: {}", got.body);
-                let told = if conditional { Answer::Held(held) } else { Answer::Done };
-                End::Answered(self.shared.now(), told)
+        let end = match response {
+            Ok(response) if response.status == 200 => {
+                // A successful transaction returns a list, never `false`.
+                let succeeded = response.body.trim() != "false";
+                assert!(succeeded || conditional, "an unconditional write returned false: {}", response.body);
+                let result = if conditional { Answer::Held(succeeded) } else { Answer::Done };
+                End::Answered(self.shared.now(), result)
             }
-            Ok(got) if got.status == 409 => {
-                assert!(conditional, "an unconditional write is never undone: {}", got.body);
+            Ok(response) if response.status == 409 => {
+                assert!(conditional, "an unconditional write was rolled back: {}", response.body);
                 End::Answered(self.shared.now(), Answer::Held(false))
             }
-            Ok(got) if got.not_applied => End::Refused,
+            Ok(response) if response.not_applied => End::Refused,
             // Each request has its own connection, so nothing was sent.
             Err(error) if error.contains("Connection refused") => End::Refused,
             Ok(_) | Err(_) => End::Unknown,
@@ -360,12 +371,12 @@ impl<'a> Client<'a> {
         self.record(key, action, invoked, end, None);
     }
 
-    fn fresh(&self) -> Value {
+    fn unique_value(&self) -> Value {
         self.shared.next_value.fetch_add(1, Ordering::Relaxed)
     }
 
     fn put(&mut self, server: usize, key: Key) {
-        let value = self.fresh();
+        let value = self.unique_value();
         self.write(key, Action::Put(value), |this| this.send("PUT", server, key, "", &value.to_string()));
     }
 
@@ -373,27 +384,27 @@ impl<'a> Client<'a> {
         self.write(key, Action::Delete, |this| this.send("DELETE", server, key, "", ""));
     }
 
-    /// Writes if the key is still what this client saw last. Values are unique, so the index that the server compares
-    /// stands for the value.
+    /// Writes if the key still has the value that this client last read. Values are unique, so the index that the
+    /// server compares identifies the value.
     fn compare_and_set(&mut self, server: usize, key: Key) {
         if self.random.random_range(0..3) > 0 {
             self.get(server, key);
         }
-        let Some((held, index)) = self.seen.get(&key).copied() else { return };
-        let value = self.fresh();
-        let action = Action::CompareAndSet(held, value);
+        let Some((expected, index)) = self.last_read.get(&key).copied() else { return };
+        let value = self.unique_value();
+        let action = Action::CompareAndSet(expected, value);
         if self.random.random_range(0..2) == 0 {
             let query = format!("?cas={index}");
             self.write(key, action, |this| this.send("PUT", server, key, &query, &value.to_string()));
         } else {
-            let more = json!({"Value": BASE64.encode(value.to_string()), "Index": index});
-            self.write(key, action, |this| this.transact(server, key, "cas", &more));
+            let extra_fields = json!({"Value": BASE64.encode(value.to_string()), "Index": index});
+            self.write(key, action, |this| this.transact(server, key, "cas", &extra_fields));
         }
     }
 
     fn get(&mut self, server: usize, key: Key) -> bool {
-        // By default the leader reads, by its lease; with `consistent` the server that is asked does, whoever leads; a
-        // transaction reads where it stands in the log.
+        // The leader serves a default read under its lease. With `consistent`, the receiving server serves it. A
+        // transaction reads at its position in the log.
         let query = match self.random.random_range(0..5) {
             0 | 1 => "?raw",
             2 | 3 => "?raw&consistent",
@@ -404,64 +415,64 @@ impl<'a> Client<'a> {
 
     fn read(&mut self, server: usize, key: Key, query: &str) -> bool {
         let invoked = self.shared.now();
-        let Ok(got) = self.send("GET", server, key, query, "") else { return false };
-        let found = match got.status {
-            200 => Some((got.body.trim().parse().expect("clients write numbers"), got.index)),
+        let Ok(response) = self.send("GET", server, key, query, "") else { return false };
+        let found = match response.status {
+            200 => Some((response.body.trim().parse().expect("clients write numbers"), response.index)),
             404 => None,
             _ => return false,
         };
-        self.found(key, invoked, got.mode(), found);
+        self.record_read(key, invoked, response.mode(), found);
         true
     }
 
     fn get_through_the_log(&mut self, server: usize, key: Key) -> bool {
         let invoked = self.shared.now();
-        let Ok(got) = self.transact(server, key, "get-or-empty", &Json::Null) else { return false };
-        if got.status != 200 {
+        let Ok(response) = self.transact(server, key, "get-or-empty", &Json::Null) else { return false };
+        if response.status != 200 {
             return false;
         }
-        let answer: Json = serde_json::from_str(&got.body).expect("JSON");
-        let entry = &answer["Results"][0]["KV"];
+        let body: Json = serde_json::from_str(&response.body).expect("JSON");
+        let entry = &body["Results"][0]["KV"];
         let found = entry["Value"].as_str().map(|text| {
             let bytes = BASE64.decode(text).expect("base64");
             let value = String::from_utf8(bytes).ok().and_then(|text| text.parse().ok());
             (value.expect("clients write numbers"), entry["ModifyIndex"].as_u64().expect("an index"))
         });
-        self.found(key, invoked, got.mode(), found);
+        self.record_read(key, invoked, response.mode(), found);
         true
     }
 
     /// Records a read, with the index of the value.
-    fn found(&mut self, key: Key, invoked: u64, mode: Mode, found: Option<(Value, u64)>) {
+    fn record_read(&mut self, key: Key, invoked: u64, mode: Mode, found: Option<(Value, u64)>) {
         let value = found.map(|(value, _)| value);
         let end = End::Answered(self.shared.now(), Answer::Found(value));
         self.record(key, Action::Get, invoked, end, Some(mode));
-        self.seen.insert(key, (value, found.map_or(0, |(_, index)| index)));
+        self.last_read.insert(key, (value, found.map_or(0, |(_, index)| index)));
     }
 
-    /// A read of what one server holds may be old, but in one life of the server it never goes back.
-    fn look_at_own_state(&mut self, server: usize, key: Key) {
-        let life = || self.shared.lives[server].load(Ordering::SeqCst);
-        let before = life();
-        let Ok(got) = self.send("GET", server, key, "?raw&stale", "") else { return };
-        if life() != before || !matches!(got.status, 200 | 404) {
+    /// A stale read may be old, but must never go backwards within one generation of the server.
+    fn stale_read(&mut self, server: usize, key: Key) {
+        let generation = || self.shared.generations[server].load(Ordering::SeqCst);
+        let before = generation();
+        let Ok(response) = self.send("GET", server, key, "?raw&stale", "") else { return };
+        if generation() != before || !matches!(response.status, 200 | 404) {
             return;
         }
-        let newest = self.stale.entry((server, before, key)).or_insert(0);
+        let newest = self.stale_indexes.entry((server, before, key)).or_insert(0);
         assert!(
-            got.index >= *newest,
-            "server {server} shows key {key} at index {}, and showed it at {newest} before",
-            got.index
+            response.index >= *newest,
+            "server {server} returned key {key} at index {} after index {newest}",
+            response.index
         );
-        *newest = got.index;
+        *newest = response.index;
     }
 
-    /// At the end every server gives the last word on every key.
+    /// Reads every key from every server once the faults have ended.
     fn read_everywhere(&mut self) {
         for key in 0..KEYS {
             for server in 0..self.shared.servers.len() {
-                wait("a read after all faults", || {
-                    if self.get(server, key) { Ok(()) } else { Err("no answer".to_owned()) }
+                wait_for("a read after all faults", || {
+                    if self.get(server, key) { Ok(()) } else { Err("no response".to_owned()) }
                 });
             }
         }

@@ -1,90 +1,92 @@
-//! Clients get into each other's way on a few keys while servers are killed, stopped and cut off; what they saw must be
-//! linearizable.
+//! Clients contend for a few keys while servers are killed, frozen and partitioned. Their history must be linearizable.
 //!
-//! `LIVE_SEED` repeats the choices of a run (not its timing), `LIVE_SECONDS` sets how long the faults last at least.
+//! `LIVE_SEED` repeats the choices of a run, but not its timing. `LIVE_SECONDS` sets the minimum duration of the
+//! faults.
 
 mod clients;
-mod cuts;
 mod leases;
 pub(crate) mod namespaces;
 mod nemesis;
+mod partitions;
 mod porcupine;
 
 use std::sync::{LazyLock, Mutex};
 
-use clients::{Mode, Seen};
+use clients::{Mode, Run};
 use live_tests::Cluster;
-use live_tests::nemesis::{keep_members, seed};
+use live_tests::nemesis::{disable_dead_server_cleanup, seed};
 use namespaces::Namespaces;
 use rand::SeedableRng;
 use rand::rngs::Xoshiro256PlusPlus;
 use simulation::linearizable::{STEPS_MAX, Verdict, check};
 
-/// One cluster at a time: both tests want the whole machine.
-static TURN: Mutex<()> = Mutex::new(());
+/// Runs one cluster at a time, because each test needs the whole machine.
+static EXCLUSIVE: Mutex<()> = Mutex::new(());
 
-/// One run under `kill -9` and SIGSTOP, which both our checker and porcupine judge.
-static KILLS_AND_FREEZES: LazyLock<Seen> = LazyLock::new(|| {
-    let _turn = TURN.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+/// One run under `kill -9` and SIGSTOP, which both our checker and porcupine verify.
+static KILLS_AND_FREEZES: LazyLock<Run> = LazyLock::new(|| {
+    let _exclusive = EXCLUSIVE.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     let seed = seed();
     let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
-    let mut cluster = Cluster::start_placed(3, |_, agent| keep_members(agent));
-    clients::watch(&mut cluster, seed, |cluster, clients| {
-        nemesis::kills_and_pauses(cluster, clients, &mut random)
+    let mut cluster = Cluster::start_with(3, |_, agent| disable_dead_server_cleanup(agent));
+    clients::record(&mut cluster, seed, |cluster, clients| {
+        nemesis::inject_kills_and_freezes(cluster, clients, &mut random)
     })
 });
 
 #[test]
 #[ignore = "slow"]
 fn histories_are_linearizable_under_kill_9_and_sigstop() {
-    let seen = &*KILLS_AND_FREEZES;
-    seen.judge();
-    assert!(seen.faults >= clients::FAULTS_MIN, "only {} faults", seen.faults);
+    let run = &*KILLS_AND_FREEZES;
+    run.assert_linearizable();
+    assert!(run.faults >= clients::FAULTS_MIN, "only {} faults", run.faults);
 }
 
 #[test]
 #[ignore = "needs network namespaces"]
-fn histories_are_linearizable_under_one_way_cuts() {
-    let _turn = TURN.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+fn netns_histories_are_linearizable_under_one_way_partitions() {
+    let _exclusive = EXCLUSIVE.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     let seed = seed();
     let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
     let namespaces = Namespaces::create(3).expect("this test needs network namespaces");
-    let mut cluster = Cluster::start_placed(3, |number, agent| {
-        namespaces.place(number, agent);
-        keep_members(agent);
+    let mut cluster = Cluster::start_with(3, |number, agent| {
+        namespaces.assign(number, agent);
+        disable_dead_server_cleanup(agent);
     });
-    let seen = clients::watch(&mut cluster, seed, |cluster, clients| {
-        cuts::cuts_and_pauses(cluster, &namespaces, clients, &mut random)
+    let run = clients::record(&mut cluster, seed, |cluster, clients| {
+        partitions::inject_partitions(cluster, &namespaces, clients, &mut random)
     });
-    seen.judge();
-    assert!(seen.faults >= clients::FAULTS_MIN, "only {} faults", seen.faults);
+    run.assert_linearizable();
+    assert!(run.faults >= clients::FAULTS_MIN, "only {} faults", run.faults);
 }
 
-/// The clients of these tests would notice a lease that is too long: one server's election timeout, on which its lease
-/// rests, is not that of the others.
+/// Verifies that these tests can detect a lease that is too long. One server has a longer election timeout than the
+/// others, and its lease derives from that.
 #[test]
 #[ignore = "needs network namespaces"]
-fn a_lease_that_outlasts_an_election_is_noticed() {
-    let _turn = TURN.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+fn netns_overlong_lease_is_detected() {
+    let _exclusive = EXCLUSIVE.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     let seed = seed();
     let namespaces = Namespaces::create(3).expect("this test needs network namespaces");
-    let mut cluster = Cluster::start_placed(3, |number, agent| {
-        namespaces.place(number, agent);
-        keep_members(agent);
+    let mut cluster = Cluster::start_with(3, |number, agent| {
+        namespaces.assign(number, agent);
+        disable_dead_server_cleanup(agent);
         if number == 1 + leases::SLOW {
-            agent.flags.extend(["--raft-election-timeout".to_owned(), leases::TOO_LONG.to_owned()]);
+            agent
+                .flags
+                .extend(["--raft-election-timeout".to_owned(), leases::LONG_ELECTION_TIMEOUT.to_owned()]);
         }
     });
-    let seen = clients::watch(&mut cluster, seed, |cluster, clients| {
-        leases::cut_off_too_long(cluster, &namespaces, clients)
+    let run = clients::record(&mut cluster, seed, |cluster, clients| {
+        leases::isolate_until_violation(cluster, &namespaces, clients)
     });
-    println!("cut off {} times", seen.faults);
-    println!("answered reads: {:?}", seen.reads());
-    let history = seen.history();
+    println!("isolated {} times", run.faults);
+    println!("completed reads: {:?}", run.reads());
+    let history = run.history();
     let verdict = check(&history, STEPS_MAX);
-    assert!(matches!(verdict, Verdict::Violation(_)), "nobody noticed: {verdict:?}");
-    println!("noticed:{}", clients::shortened(&history));
-    // No other way to read rests on clocks.
-    let others = check(&seen.history_without(Mode::Lease), STEPS_MAX);
+    assert!(matches!(verdict, Verdict::Violation(_)), "no violation was detected: {verdict:?}");
+    println!("detected:{}", clients::shortened(&history));
+    // No other read mode depends on clocks.
+    let others = check(&run.history_without(Mode::Lease), STEPS_MAX);
     assert_eq!(others, Verdict::Linearizable);
 }

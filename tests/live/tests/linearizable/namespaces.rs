@@ -1,4 +1,4 @@
-//! Network namespaces: one for each server, joined by a bridge that the test sits at too.
+//! One network namespace per server, connected by a bridge that the test can also reach.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -7,20 +7,20 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use live_tests::Agent;
 
-/// How the names of everything begin; the process id follows.
+/// The prefix of all namespace and device names. The process id follows it.
 const PREFIX: &str = "aplin";
 
-/// The namespaces of one test. They go when it goes.
+/// The namespaces of one test. Deleted on drop.
 #[derive(Debug)]
 pub(crate) struct Namespaces {
     names: Vec<String>,
     bridge: String,
-    /// The first three numbers of all addresses.
+    /// The first three octets of all addresses.
     network: String,
     /// The process that delays the packets between servers.
     delay: Option<Child>,
-    /// Names and addresses derive from the process id, so tests take turns.
-    _turn: MutexGuard<'static, ()>,
+    /// Names and addresses derive from the process id, so only one test at a time may use them.
+    _exclusive: MutexGuard<'static, ()>,
 }
 
 fn ip(arguments: &[&str]) -> Result<String, String> {
@@ -33,28 +33,28 @@ fn ip(arguments: &[&str]) -> Result<String, String> {
 }
 
 impl Namespaces {
-    /// Makes this many, after removing what a test that was killed left behind.
+    /// Creates `count` namespaces, after removing the leftovers of killed tests.
     ///
     /// # Errors
-    /// Why this machine does not let it; nothing is left then.
+    /// If this machine does not allow it. Nothing is left behind in that case.
     pub(crate) fn create(count: usize) -> Result<Self, String> {
-        static TURN: Mutex<()> = Mutex::new(());
-        let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+        static EXCLUSIVE: Mutex<()> = Mutex::new(());
+        let exclusive = EXCLUSIVE.lock().unwrap_or_else(PoisonError::into_inner);
         remove_leftovers()?;
         let process = std::process::id();
         let network = format!("10.{}.{}", 64 + process / 250 % 128, 1 + process % 250);
-        let mut made = Self {
+        let mut namespaces = Self {
             names: Vec::new(),
             bridge: format!("{PREFIX}{process}"),
             network,
             delay: None,
-            _turn: turn,
+            _exclusive: exclusive,
         };
-        made.make(count)?;
-        Ok(made)
+        namespaces.set_up(count)?;
+        Ok(namespaces)
     }
 
-    fn make(&mut self, count: usize) -> Result<(), String> {
+    fn set_up(&mut self, count: usize) -> Result<(), String> {
         ip(&["link", "add", &self.bridge, "type", "bridge"])?;
         ip(&["addr", "add", &format!("{}.254/24", self.network), "dev", &self.bridge])?;
         ip(&["link", "set", &self.bridge, "up"])?;
@@ -62,11 +62,11 @@ impl Namespaces {
             let name = format!("{}-{number}", self.bridge);
             ip(&["netns", "add", &name])?;
             self.names.push(name.clone());
-            // Names of devices have at most 15 characters.
-            let outside = format!("{}v{number}", self.bridge);
-            ip(&["link", "add", &outside, "type", "veth", "peer", "name", "eth0", "netns", &name])?;
-            ip(&["link", "set", &outside, "master", &self.bridge])?;
-            ip(&["link", "set", &outside, "up"])?;
+            // Device names have at most 15 characters.
+            let host_device = format!("{}v{number}", self.bridge);
+            ip(&["link", "add", &host_device, "type", "veth", "peer", "name", "eth0", "netns", &name])?;
+            ip(&["link", "set", &host_device, "master", &self.bridge])?;
+            ip(&["link", "set", &host_device, "up"])?;
             ip(&["-n", &name, "addr", "add", &format!("{}/24", self.address(number)), "dev", "eth0"])?;
             ip(&["-n", &name, "link", "set", "eth0", "up"])?;
             ip(&["-n", &name, "link", "set", "lo", "up"])?;
@@ -74,13 +74,13 @@ impl Namespaces {
         Ok(())
     }
 
-    /// The address of a server, which are counted from 1.
+    /// Returns the address of a server, numbered from 1.
     fn address(&self, number: usize) -> String {
         format!("{}.{number}", self.network)
     }
 
-    /// Puts a server into its namespace.
-    pub(crate) fn place(&self, number: usize, agent: &mut Agent) {
+    /// Assigns a server to its namespace.
+    pub(crate) fn assign(&self, number: usize, agent: &mut Agent) {
         let address = self.address(number);
         agent.http = format!("{address}:8500");
         agent.raft = format!("{address}:8300");
@@ -88,7 +88,8 @@ impl Namespaces {
         agent.namespace = Some(self.names[number - 1].clone());
     }
 
-    /// Routes all traffic between servers through `program`, a build of `link_delay.c`. The test's own traffic is not delayed.
+    /// Routes all traffic between servers through `program`, a build of `link_delay.c`. The test's own traffic is not
+    /// delayed.
     pub(crate) fn delay_links(&mut self, program: &Path, round_trip_ms: u32) {
         let devices: Vec<String> =
             (1..=self.names.len()).map(|number| format!("{}t{number}", self.bridge)).collect();
@@ -98,8 +99,12 @@ impl Namespaces {
             .args(&devices)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped());
-        let output =
-            self.delay.insert(command.spawn().expect("the program runs")).stdout.take().expect("a pipe");
+        let output = self
+            .delay
+            .insert(command.spawn().expect("failed to spawn the program"))
+            .stdout
+            .take()
+            .expect("a pipe");
         BufReader::new(output).lines().next().expect("the devices exist").expect("a line");
         for (number, (name, device)) in (1..).zip(self.names.iter().zip(&devices)) {
             ip(&["link", "set", device, "netns", name]).expect("the device moves");
@@ -111,8 +116,8 @@ impl Namespaces {
         }
     }
 
-    /// Lets nothing pass from one server to another; servers are counted from 0.
-    pub(crate) fn cut(&self, from: usize, to: usize) {
+    /// Drops all traffic from one server to another. Both are indexes from 0.
+    pub(crate) fn block(&self, from: usize, to: usize) {
         let address = self.address(to + 1);
         ip(&["-n", &self.names[from], "route", "replace", "blackhole", &address])
             .expect("a route can be set");
@@ -125,7 +130,7 @@ impl Namespaces {
         ip(&["netns", "exec", &self.names[server], "nft", rules]).expect("nftables accepts the rules");
     }
 
-    /// Ends all cuts.
+    /// Ends all partitions.
     pub(crate) fn heal(&self) {
         for name in &self.names {
             ip(&["-n", name, "route", "flush", "type", "blackhole"]).expect("routes can be removed");
@@ -148,21 +153,21 @@ impl Drop for Namespaces {
     }
 }
 
-/// Removes the namespaces and bridges of processes that are gone.
+/// Removes the namespaces and bridges of processes that have exited.
 fn remove_leftovers() -> Result<(), String> {
-    let gone = |name: &str| {
+    let dead_owner = |name: &str| {
         let process = name.strip_prefix(PREFIX)?.split(['-', 'v']).next()?.parse::<u32>().ok()?;
         (!Path::new(&format!("/proc/{process}")).exists()).then_some(process)
     };
     for line in ip(&["netns", "list"])?.lines() {
         let name = line.split_whitespace().next().unwrap_or_default();
-        if gone(name).is_some() {
+        if dead_owner(name).is_some() {
             ip(&["netns", "delete", name])?;
         }
     }
     for line in ip(&["-o", "link", "show", "type", "bridge"])?.lines() {
         let name = line.split_whitespace().nth(1).unwrap_or_default().trim_end_matches(':');
-        if gone(name).is_some() {
+        if dead_owner(name).is_some() {
             ip(&["link", "delete", name])?;
         }
     }

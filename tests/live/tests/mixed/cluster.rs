@@ -1,4 +1,4 @@
-//! Servers of both kinds as processes, driven by lines: one order in, one answer out.
+//! Server processes of both implementations, driven by a line protocol: one command in, one response out.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -8,34 +8,34 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::{LazyLock, mpsc};
 
 use live_tests::agent::free_port;
-use live_tests::{PATIENCE, go, wait};
+use live_tests::{TIMEOUT, go, wait_for};
 use tempfile::TempDir;
 
 /// The server built on hashicorp/raft.
-static THEIRS: LazyLock<PathBuf> =
+static HASHICORP_BINARY: LazyLock<PathBuf> =
     LazyLock::new(|| go::build("tests/mixed/hashicorp", env!("CARGO_TARGET_TMPDIR")));
 
-/// What a server is made of.
+/// A server's Raft implementation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// The `raft` crate.
     Ours,
     /// The Go module hashicorp/raft.
-    Theirs,
+    Hashicorp,
 }
 
 impl Kind {
     pub(crate) const fn other(self) -> Self {
         match self {
-            Self::Ours => Self::Theirs,
-            Self::Theirs => Self::Ours,
+            Self::Ours => Self::Hashicorp,
+            Self::Hashicorp => Self::Ours,
         }
     }
 
     fn program(self) -> PathBuf {
         match self {
             Self::Ours => env!("CARGO_BIN_EXE_raft-member").into(),
-            Self::Theirs => THEIRS.clone(),
+            Self::Hashicorp => HASHICORP_BINARY.clone(),
         }
     }
 }
@@ -43,11 +43,11 @@ impl Kind {
 #[derive(Debug)]
 struct Process {
     child: Child,
-    orders: ChildStdin,
-    answers: mpsc::Receiver<String>,
+    stdin: ChildStdin,
+    responses: mpsc::Receiver<String>,
 }
 
-/// A server that runs or ran.
+/// A server process, running or stopped.
 #[derive(Debug)]
 pub(crate) struct Member {
     pub(crate) id: String,
@@ -58,27 +58,31 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    fn new(folder: &Path, id: String, kind: Kind) -> Self {
-        let data = folder.join(&id);
+    fn new(dir: &Path, id: String, kind: Kind) -> Self {
+        let data = dir.join(&id);
         Self { id, kind, address: format!("127.0.0.1:{}", free_port()), data, process: None }
     }
 
-    /// Starts it with the data that it has. With founders it begins a cluster of them.
-    fn start(&mut self, founders: Option<&str>) {
-        std::fs::create_dir_all(&self.data).expect("a folder");
+    /// Starts the server with its existing data. With `voters`, it also bootstraps a cluster.
+    fn start(&mut self, voters: Option<&str>) {
+        std::fs::create_dir_all(&self.data).expect("a directory");
         let log = File::options().create(true).append(true).open(self.log()).expect("a log file");
         let mut command = Command::new(self.kind.program());
-        command.args([&self.id, &self.address]).arg(&self.data).args(founders);
-        let mut child =
-            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log).spawn().expect("it runs");
-        let (orders, output) = (child.stdin.take().expect("a pipe"), child.stdout.take().expect("a pipe"));
-        let (sender, answers) = mpsc::channel();
+        command.args([&self.id, &self.address]).arg(&self.data).args(voters);
+        let mut child = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(log)
+            .spawn()
+            .expect("failed to spawn the process");
+        let (stdin, output) = (child.stdin.take().expect("a pipe"), child.stdout.take().expect("a pipe"));
+        let (sender, responses) = mpsc::channel();
         std::thread::spawn(move || {
             let lines = BufReader::new(output).lines().map_while(Result::ok);
             lines.map(|line| sender.send(line)).take_while(Result::is_ok).for_each(drop);
         });
-        self.process = Some(Process { child, orders, answers });
-        assert_eq!(self.answer().as_deref(), Ok("ready"), "{} starts", self.id);
+        self.process = Some(Process { child, stdin, responses });
+        assert_eq!(self.receive().as_deref(), Ok("ready"), "{} failed to start", self.id);
     }
 
     fn log(&self) -> PathBuf {
@@ -89,7 +93,7 @@ impl Member {
         self.process.is_some()
     }
 
-    /// Kills it with SIGKILL and waits until it is gone.
+    /// Kills the server with SIGKILL and waits for it to exit.
     pub(crate) fn kill(&mut self) {
         if let Some(mut process) = self.process.take() {
             let _ = process.child.kill();
@@ -97,23 +101,23 @@ impl Member {
         }
     }
 
-    fn answer(&self) -> Result<String, String> {
-        let process = self.process.as_ref().ok_or("it does not run")?;
-        match process.answers.recv_timeout(PATIENCE) {
-            Ok(answer) => match answer.strip_prefix("error: ") {
+    fn receive(&self) -> Result<String, String> {
+        let process = self.process.as_ref().ok_or("not running")?;
+        match process.responses.recv_timeout(TIMEOUT) {
+            Ok(response) => match response.strip_prefix("error: ") {
                 Some(error) => Err(format!("{}: {error}", self.id)),
-                None => Ok(answer),
+                None => Ok(response),
             },
-            Err(mpsc::RecvTimeoutError::Disconnected) => panic!("{} has ended", self.id),
-            Err(mpsc::RecvTimeoutError::Timeout) => panic!("{} does not answer", self.id),
+            Err(mpsc::RecvTimeoutError::Disconnected) => panic!("{} has exited", self.id),
+            Err(mpsc::RecvTimeoutError::Timeout) => panic!("{} did not respond", self.id),
         }
     }
 
-    /// Gives it an order and waits for the answer.
-    pub(crate) fn ask(&self, order: &str) -> Result<String, String> {
-        let mut orders = &self.process.as_ref().ok_or("it does not run")?.orders;
-        writeln!(orders, "{order}").map_err(|error| format!("{}: {error}", self.id))?;
-        self.answer()
+    /// Sends a command and waits for the response.
+    pub(crate) fn send(&self, command: &str) -> Result<String, String> {
+        let mut stdin = &self.process.as_ref().ok_or("not running")?.stdin;
+        writeln!(stdin, "{command}").map_err(|error| format!("{}: {error}", self.id))?;
+        self.receive()
     }
 }
 
@@ -133,122 +137,123 @@ impl Drop for Member {
     }
 }
 
-/// A cluster, and what was written to it.
+/// A cluster and the keys written to it.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     pub(crate) members: Vec<Member>,
     written: BTreeMap<String, String>,
-    /// Servers that there ever were.
+    /// The number of servers ever created.
     count: usize,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Cluster {
-    /// Starts servers of these kinds; the first one founds the cluster.
-    pub(crate) fn found(kinds: [Kind; 3]) -> Self {
-        let folder = TempDir::new().expect("a temporary folder");
-        let mut cluster = Self { members: Vec::new(), written: BTreeMap::new(), count: 0, folder };
+    /// Starts servers of these kinds. The first one bootstraps the cluster.
+    pub(crate) fn bootstrap(kinds: [Kind; 3]) -> Self {
+        let dir = TempDir::new().expect("a temporary directory");
+        let mut cluster = Self { members: Vec::new(), written: BTreeMap::new(), count: 0, dir };
         for kind in kinds {
-            cluster.enter(kind);
+            cluster.create_member(kind);
         }
-        let founders: Vec<String> =
+        let voters: Vec<String> =
             cluster.members.iter().map(|member| format!("{}={}", member.id, member.address)).collect();
-        // The founder last, so that it finds the others.
+        // The bootstrapping server starts last, so that it can reach the others.
         for member in &mut cluster.members[1..] {
             member.start(None);
         }
-        cluster.members[0].start(Some(&founders.join(",")));
+        cluster.members[0].start(Some(&voters.join(",")));
         cluster
     }
 
-    fn enter(&mut self, kind: Kind) -> &mut Member {
+    fn create_member(&mut self, kind: Kind) -> &mut Member {
         self.count += 1;
-        self.members.push(Member::new(self.folder.path(), format!("n{}", self.count), kind));
-        self.members.last_mut().expect("it was just added")
+        self.members.push(Member::new(self.dir.path(), format!("n{}", self.count), kind));
+        self.members.last_mut().expect("the new member")
     }
 
     fn running(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|member| member.is_up())
     }
 
-    fn seek_leader(&self) -> Result<&Member, String> {
-        let leads = |member: &&Member| member.ask("leads").is_ok_and(|answer| answer == "true");
-        self.running().find(leads).ok_or_else(|| "nobody leads".to_owned())
+    fn find_leader(&self) -> Result<&Member, String> {
+        let is_leader = |member: &&Member| member.send("leads").is_ok_and(|response| response == "true");
+        self.running().find(is_leader).ok_or_else(|| "no leader".to_owned())
     }
 
-    /// Has a server of this kind lead, and gives its place.
-    pub(crate) fn lead_by(&self, kind: Kind) -> usize {
-        wait("a leader of the other kind", || {
-            let leader = self.seek_leader()?;
+    /// Transfers leadership to a server of this kind, and returns its index.
+    pub(crate) fn transfer_to_kind(&self, kind: Kind) -> usize {
+        wait_for("a leader of the other kind", || {
+            let leader = self.find_leader()?;
             if leader.kind == kind {
                 return Ok(self.members.iter().position(|member| member.id == leader.id).expect("a member"));
             }
-            let heir = self.running().find(|member| member.kind == kind).expect("one of this kind runs");
-            leader.ask(&format!("transfer {}", heir.id))?;
-            Err(format!("{} was told to take over", heir.id))
+            let target =
+                self.running().find(|member| member.kind == kind).expect("a running server of this kind");
+            leader.send(&format!("transfer {}", target.id))?;
+            Err(format!("transferring leadership to {}", target.id))
         })
     }
 
-    /// Gives the leader an order until it is carried out.
-    pub(crate) fn order(&self, order: &str) {
-        wait(order, || self.seek_leader()?.ask(order));
+    /// Sends a command to the leader until it succeeds.
+    pub(crate) fn execute(&self, command: &str) {
+        wait_for(command, || self.find_leader()?.send(command));
     }
 
     /// Writes more entries than are kept behind a snapshot.
-    pub(crate) fn write(&mut self, mark: &str) {
+    pub(crate) fn write(&mut self, prefix: &str) {
         for number in 0..12 {
-            let (key, value) = (format!("{mark}-{number}"), format!("value-{number}"));
-            self.order(&format!("put {key}={value}"));
+            let (key, value) = (format!("{prefix}-{number}"), format!("value-{number}"));
+            self.execute(&format!("put {key}={value}"));
             self.written.insert(key, value);
         }
     }
 
-    /// Waits until every running server holds everything that was written, and knows the same members.
-    pub(crate) fn agree(&self) {
+    /// Waits until every running server has all written keys and the same configuration.
+    pub(crate) fn wait_for_convergence(&self) {
         let pairs = self.written.iter().map(|(key, value)| format!("{key}={value} "));
         let content: String = pairs.collect();
         let mut ids: Vec<String> = self.members.iter().map(|member| format!("{}:voter", member.id)).collect();
         ids.sort();
         for member in self.running() {
-            for (order, wanted) in [("content", &content), ("members", &ids.join(" "))] {
-                wait(order, || {
-                    let found = member.ask(order)?;
-                    if found == *wanted {
+            for (command, expected) in [("content", &content), ("members", &ids.join(" "))] {
+                wait_for(command, || {
+                    let found = member.send(command)?;
+                    if found == *expected {
                         Ok(())
                     } else {
-                        Err(format!("{} has {found}, not {wanted}", member.id))
+                        Err(format!("{} has {found}, not {expected}", member.id))
                     }
                 });
             }
         }
     }
 
-    /// Starts a server with an empty disk and has the leader take it in; gives its place.
+    /// Starts an empty server, adds it as a voter, and returns its index.
     pub(crate) fn add(&mut self, kind: Kind) -> usize {
-        let newcomer = self.enter(kind);
-        newcomer.start(None);
-        let order = format!("add {} {}", newcomer.id, newcomer.address);
-        self.order(&order);
+        let new_server = self.create_member(kind);
+        new_server.start(None);
+        let command = format!("add {} {}", new_server.id, new_server.address);
+        self.execute(&command);
         self.members.len() - 1
     }
 
-    /// Has the leader remove a server, and stops it.
-    pub(crate) fn remove(&mut self, which: usize) {
-        let id = self.members[which].id.clone();
-        wait("the removal", || {
-            let leader = self.seek_leader()?;
-            // An order whose end nobody saw may have been carried out.
-            if !leader.ask("members")?.contains(&id) {
+    /// Removes a server from the configuration, and stops it.
+    pub(crate) fn remove(&mut self, server: usize) {
+        let id = self.members[server].id.clone();
+        wait_for("the removal", || {
+            let leader = self.find_leader()?;
+            // An earlier attempt with an unknown outcome may have succeeded.
+            if !leader.send("members")?.contains(&id) {
                 return Ok(());
             }
-            leader.ask(&format!("remove {id}"))?;
-            Err("it may have gone".to_owned())
+            leader.send(&format!("remove {id}"))?;
+            Err("the removal is not confirmed yet".to_owned())
         });
-        self.members.remove(which);
+        self.members.remove(server);
     }
 
-    /// Starts a server again, with the data that it has.
-    pub(crate) fn restart(&mut self, which: usize) {
-        self.members[which].start(None);
+    /// Restarts a server with its existing data.
+    pub(crate) fn restart(&mut self, server: usize) {
+        self.members[server].start(None);
     }
 }

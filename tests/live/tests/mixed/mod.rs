@@ -1,117 +1,118 @@
-//! Clusters in which some servers are of the `raft` crate and the others of hashicorp/raft.
+//! Clusters that mix servers of the `raft` crate with servers of hashicorp/raft.
 //!
-//! Needs Go, and the module from its proxy or its cache.
+//! Needs Go, and the module from a proxy or the cache.
 
 mod cluster;
 
 use cluster::{Cluster, Kind};
 
-/// Each kind leads in turn. What is written under it, a member that it takes in with its snapshot, and one that it removes,
-/// are the same for all; also after its crash, and after a restart of everybody.
-fn each_kind_leads(founder: Kind) {
-    let mut cluster = Cluster::found([founder, founder.other(), founder]);
-    for kind in [founder, founder.other()] {
-        cluster.lead_by(kind);
+/// Each kind leads in turn. All servers must agree on its writes, on a member that it adds from a snapshot and on that
+/// member's removal, also after the leader crashes and after all servers restart.
+fn each_kind_leads(first: Kind) {
+    let mut cluster = Cluster::bootstrap([first, first.other(), first]);
+    for kind in [first, first.other()] {
+        cluster.transfer_to_kind(kind);
         cluster.write(&format!("{kind:?}-leads"));
-        cluster.agree();
-        cluster.order("snapshot");
-        let newcomer = cluster.add(kind.other());
-        cluster.agree();
-        let restored = cluster.members[newcomer].ask("restored");
-        assert_eq!(restored.as_deref(), Ok("1"), "the newcomer took the snapshot of {kind:?}");
-        cluster.remove(newcomer);
-        cluster.agree();
+        cluster.wait_for_convergence();
+        cluster.execute("snapshot");
+        let new_server = cluster.add(kind.other());
+        cluster.wait_for_convergence();
+        let restored = cluster.members[new_server].send("restored");
+        assert_eq!(restored.as_deref(), Ok("1"), "the new server must restore the snapshot of {kind:?}");
+        cluster.remove(new_server);
+        cluster.wait_for_convergence();
 
-        let leader = cluster.lead_by(kind);
+        let leader = cluster.transfer_to_kind(kind);
         cluster.members[leader].kill();
         cluster.write(&format!("{kind:?}-is-gone"));
         cluster.restart(leader);
-        cluster.agree();
+        cluster.wait_for_convergence();
     }
     for member in &mut cluster.members {
         member.kill();
     }
-    for which in 0..cluster.members.len() {
-        cluster.restart(which);
+    for server in 0..cluster.members.len() {
+        cluster.restart(server);
     }
     cluster.write("after-a-restart");
-    cluster.agree();
+    cluster.wait_for_convergence();
 }
 
 #[test]
 #[ignore = "needs Go"]
-fn each_kind_leads_a_cluster_that_ours_founded() {
+fn each_kind_leads_after_our_bootstrap() {
     each_kind_leads(Kind::Ours);
 }
 
 #[test]
 #[ignore = "needs Go"]
-fn each_kind_leads_a_cluster_that_theirs_founded() {
-    each_kind_leads(Kind::Theirs);
+fn each_kind_leads_after_hashicorp_bootstrap() {
+    each_kind_leads(Kind::Hashicorp);
 }
 
-/// hashicorp/raft writes configurations without what only we know. A server of ours that has not seen the newest one and one
-/// that has still understand each other.
+/// hashicorp/raft writes configurations without our extension fields. A server of ours that has missed the latest such
+/// configuration must still work with one that has it.
 #[test]
 #[ignore = "needs Go"]
-fn who_missed_what_the_other_kind_changed_follows_again() {
-    let mut cluster = Cluster::found([Kind::Ours, Kind::Theirs, Kind::Ours]);
-    cluster.write("founded");
-    cluster.agree();
+fn server_catches_up_on_hashicorp_configuration_changes() {
+    let mut cluster = Cluster::bootstrap([Kind::Ours, Kind::Hashicorp, Kind::Ours]);
+    cluster.write("initial");
+    cluster.wait_for_convergence();
     let absent = 2;
     cluster.members[absent].kill();
-    cluster.lead_by(Kind::Theirs);
-    let newcomer = cluster.add(Kind::Ours);
-    cluster.remove(newcomer);
+    cluster.transfer_to_kind(Kind::Hashicorp);
+    let new_server = cluster.add(Kind::Ours);
+    cluster.remove(new_server);
     cluster.write("changed");
 
-    let leader = cluster.lead_by(Kind::Ours);
+    let leader = cluster.transfer_to_kind(Kind::Ours);
     cluster.restart(absent);
     cluster.write("back");
-    cluster.agree();
+    cluster.wait_for_convergence();
     cluster.members[leader].kill();
     cluster.write("without-the-other");
     cluster.restart(leader);
-    cluster.agree();
+    cluster.wait_for_convergence();
 }
 
-/// It got all it has from a leader that keeps nothing of what only we know, and is the only one left with the newest entries.
+/// The server got its whole state from a leader that drops our extension fields, and is the only one left with the
+/// latest entries.
 #[test]
 #[ignore = "needs Go"]
-fn who_joined_under_the_other_kind_can_lead() {
-    let mut cluster = Cluster::found([Kind::Ours, Kind::Theirs, Kind::Theirs]);
-    cluster.write("founded");
-    cluster.agree();
-    let leader = cluster.lead_by(Kind::Theirs);
-    cluster.order("snapshot");
+fn server_added_by_hashicorp_leader_can_lead() {
+    let mut cluster = Cluster::bootstrap([Kind::Ours, Kind::Hashicorp, Kind::Hashicorp]);
+    cluster.write("initial");
+    cluster.wait_for_convergence();
+    let leader = cluster.transfer_to_kind(Kind::Hashicorp);
+    cluster.execute("snapshot");
     cluster.add(Kind::Ours);
-    cluster.agree();
-    // The newcomer, one that leads, and one that lacks the end of the log.
+    cluster.wait_for_convergence();
+    // This leaves the new server, the leader, and a server that will miss the end of the log.
     cluster.remove(if leader == 1 { 2 } else { 1 });
-    cluster.agree();
+    cluster.wait_for_convergence();
     cluster.members[0].kill();
-    cluster.write("without-the-founder");
+    cluster.write("without-the-first");
     cluster.members[1].kill();
     cluster.restart(0);
     cluster.write("without-the-other-kind");
-    cluster.agree();
+    cluster.wait_for_convergence();
 }
 
 #[test]
 #[ignore = "needs Go"]
-fn a_cluster_of_theirs_becomes_one_of_ours_server_by_server() {
-    let mut cluster = Cluster::found([Kind::Theirs; 3]);
+fn hashicorp_cluster_migrates_one_server_at_a_time() {
+    let mut cluster = Cluster::bootstrap([Kind::Hashicorp; 3]);
     for number in 0..3 {
         cluster.write(&format!("{number}-are-ours"));
-        cluster.order("snapshot");
+        cluster.execute("snapshot");
         cluster.add(Kind::Ours);
         cluster.remove(0);
-        cluster.agree();
+        cluster.wait_for_convergence();
     }
-    for which in 0..cluster.members.len() {
-        cluster.members[which].kill();
-        cluster.write(&format!("{which}-is-down"));
-        cluster.restart(which);
+    for server in 0..cluster.members.len() {
+        cluster.members[server].kill();
+        cluster.write(&format!("{server}-is-down"));
+        cluster.restart(server);
     }
-    cluster.agree();
+    cluster.wait_for_convergence();
 }

@@ -4,25 +4,25 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::process::Command;
 
 use live_tests::agent::{binary, run};
-use live_tests::{Agent, Cluster, wait};
+use live_tests::{Agent, Cluster, wait_for};
 use serde_json::Value;
 
 use super::rolling_restart::under_writes;
 
 fn probe(agent: &Agent, path: &str, status: u16) {
-    wait(&format!("{path} of {} to be {status}", agent.name), || {
-        let response = agent.ask("GET", path, b"")?;
+    wait_for(&format!("{path} of {} to be {status}", agent.name), || {
+        let response = agent.request("GET", path, b"")?;
         if response.status == status { Ok(()) } else { Err(response.body) }
     });
 }
 
 #[test]
-fn a_server_is_ready_while_it_is_a_member_with_a_leader() {
+fn readiness_requires_membership_and_a_leader() {
     let mut cluster = Cluster::start(4);
     let removed = cluster.follower();
     let path = format!("/v1/operator/raft/peer?id={}", cluster.agents[removed].name);
     probe(&cluster.agents[removed], "/readyz", 200);
-    assert_eq!(cluster.agents[0].ask("DELETE", &path, b"").map(|response| response.status), Ok(200));
+    assert_eq!(cluster.agents[0].request("DELETE", &path, b"").map(|response| response.status), Ok(200));
     probe(&cluster.agents[removed], "/readyz", 503);
     probe(&cluster.agents[removed], "/livez", 200);
     cluster.agents[removed].kill();
@@ -39,13 +39,13 @@ fn a_server_is_ready_while_it_is_a_member_with_a_leader() {
 }
 
 #[test]
-fn settings_come_from_variables_and_keys_from_a_mounted_secret() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let (mount, files) = (folder.path(), folder.path().join("..2026_01_01"));
-    std::fs::create_dir(&files).expect("a folder");
+fn settings_load_from_environment_and_mounted_secret() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (mount, files) = (dir.path(), dir.path().join("..2026_01_01"));
+    std::fs::create_dir(&files).expect("a directory");
     assert!(run(Command::new(binary()).current_dir(&files).args(["tls", "init", "n1"])).status.success());
     let tokens = run(Command::new(binary()).current_dir(&files).args(["token", "new", "ops"])).stdout;
-    std::fs::write(mount.join("agent.toml"), tokens).expect("written");
+    std::fs::write(mount.join("agent.toml"), tokens).expect("failed to write the file");
     std::fs::set_permissions(files.join("n1-key.pem"), PermissionsExt::from_mode(0o644)).expect("chmod");
 
     let mut agent = Agent::new(mount, "n1");
@@ -83,34 +83,34 @@ fn settings_come_from_variables_and_keys_from_a_mounted_secret() {
 
 #[test]
 #[ignore = "slow"]
-fn three_of_six_servers_are_stopped_at_once_and_the_quorum_stays() {
-    let mut cluster =
-        Cluster::start_placed(6, |_, agent| agent.flags = vec!["--shutdown-wait=50s".to_owned()]);
+fn stopping_three_of_six_servers_keeps_quorum() {
+    let mut cluster = Cluster::start_with(6, |_, agent| agent.flags = vec!["--shutdown-wait=50s".to_owned()]);
     let stopped: Vec<usize> = (0..3).map(|offset| (cluster.leader() + offset) % 6).collect();
     under_writes(&mut cluster, |cluster| {
-        stopped.iter().for_each(|which| cluster.agents[*which].signal("TERM"));
-        for which in &stopped {
-            assert!(cluster.agents[*which].ended().success());
-            assert!(!cluster.agents[*which].log().contains("without approval"));
+        stopped.iter().for_each(|server| cluster.agents[*server].signal("TERM"));
+        for server in &stopped {
+            assert!(cluster.agents[*server].wait_for_exit().success());
+            assert!(!cluster.agents[*server].log().contains("without approval"));
         }
-        cluster.settle();
+        cluster.wait_until_stable();
     });
-    cluster.serves("after the scale-down");
+    cluster.assert_serves("after the scale-down");
 }
 
 #[test]
 #[ignore = "slow"]
-fn min_quorum_does_not_cost_the_quorum_after_a_scale_down() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let config = folder.path().join("agent.toml");
-    std::fs::write(&config, "shutdown_wait = \"40s\"\n[autopilot]\nmin_quorum = 5\n").expect("written");
+fn scale_down_below_min_quorum_keeps_quorum() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let config = dir.path().join("agent.toml");
+    std::fs::write(&config, "shutdown_wait = \"40s\"\n[autopilot]\nmin_quorum = 5\n")
+        .expect("failed to write the file");
     let mut cluster =
-        Cluster::start_placed(5, |_, agent| agent.flags = vec![format!("--config={}", config.display())]);
-    for which in [4, 3, 2] {
-        assert!(cluster.agents[which].terminate().success());
-        assert!(!cluster.agents[which].log().contains("without approval"));
+        Cluster::start_with(5, |_, agent| agent.flags = vec![format!("--config={}", config.display())]);
+    for server in [4, 3, 2] {
+        assert!(cluster.agents[server].terminate().success());
+        assert!(!cluster.agents[server].log().contains("without approval"));
     }
-    cluster.serves("with two of five servers");
-    (2..5).for_each(|which| cluster.restart(which));
-    cluster.settle();
+    cluster.assert_serves("with two of five servers");
+    (2..5).for_each(|server| cluster.restart(server));
+    cluster.wait_until_stable();
 }

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use live_tests::agent::{binary, run};
-use live_tests::{Cluster, wait};
+use live_tests::{Cluster, wait_for};
 use serde_json::{Value, json};
 
 fn set_config(cluster: &Cluster, flags: &str) -> String {
@@ -13,14 +13,17 @@ fn set_config(cluster: &Cluster, flags: &str) -> String {
         .args(flags.split(' '));
     let output = run(&mut command);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).expect("text")
+    String::from_utf8(output.stdout).expect("valid UTF-8")
 }
 
 #[test]
-fn a_dry_run_changes_nothing_and_predicts_what_then_happens() {
+fn dry_run_predicts_changes_without_applying_them() {
     let mut cluster = Cluster::start(5);
     let configuration = |cluster: &Cluster| {
-        cluster.agents[0].ask("GET", "/v1/operator/autopilot/configuration", b"").expect("a response").json()
+        cluster.agents[0]
+            .request("GET", "/v1/operator/autopilot/configuration", b"")
+            .expect("a response")
+            .json()
     };
     let (before, preferred) = (configuration(&cluster), cluster.agents[cluster.follower()].name.clone());
     let flags = format!("--target-voters 3 --prefer-leader {preferred} --leader-settle 1s");
@@ -39,16 +42,16 @@ fn a_dry_run_changes_nothing_and_predicts_what_then_happens() {
     assert_eq!(configuration(&cluster), before);
 
     set_config(&cluster, &flags);
-    wait("the predicted result", || {
-        let state = cluster.agents[0].ask("GET", "/v1/operator/autopilot/state", b"")?.json();
+    wait_for("the predicted result", || {
+        let state = cluster.agents[0].request("GET", "/v1/operator/autopilot/state", b"")?.json();
         let same = ["Voters", "Leader"].iter().all(|key| state[key] == preview[key]);
         if same { Ok(()) } else { Err(format!("{} instead of {}", state["Voters"], preview["Voters"])) }
     });
 
-    let file = cluster.folder().join("n6.toml");
-    std::fs::write(&file, "[autopilot.policy]\ntarget = 5\n").expect("written");
-    let joined = cluster.add("n6", &["--config", file.to_str().expect("text")]);
-    wait("the warning", || {
+    let file = cluster.dir().join("n6.toml");
+    std::fs::write(&file, "[autopilot.policy]\ntarget = 5\n").expect("failed to write the file");
+    let joined = cluster.add("n6", &["--config", file.to_str().expect("valid UTF-8")]);
+    wait_for("the warning", || {
         let log = cluster.agents[joined].log();
         if log.contains("which apply: Policy.Target is 5 here and 3 in the cluster;") {
             Ok(())

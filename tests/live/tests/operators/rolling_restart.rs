@@ -4,20 +4,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use live_tests::http::put;
-use live_tests::rolling::{HANDOVER, RollingRestart};
-use live_tests::{Cluster, wait};
+use live_tests::rolling::{RESTART_HOOK, RollingRestart};
+use live_tests::{Cluster, StopOnDrop, wait_for};
 use serde_json::json;
 
 /// Runs `work` while a client writes through any server. Checks that no acknowledged write is lost, and prints the
 /// longest time between two of them.
 pub(super) fn under_writes(cluster: &mut Cluster, work: impl FnOnce(&mut Cluster)) {
-    /// Stops the client even if `work` panics.
-    struct Stop<'a>(&'a AtomicBool);
-    impl Drop for Stop<'_> {
-        fn drop(&mut self) {
-            self.0.store(true, Ordering::Relaxed);
-        }
-    }
     let (urls, stopped) = (
         cluster.agents.iter().map(|agent| agent.url("/v1/kv/w")).collect::<Vec<_>>(),
         AtomicBool::new(false),
@@ -35,27 +28,28 @@ pub(super) fn under_writes(cluster: &mut Cluster, work: impl FnOnce(&mut Cluster
         (acknowledged, gap)
     };
     let (acknowledged, gap) = std::thread::scope(|scope| {
-        let (client, stop) = (scope.spawn(write), Stop(&stopped));
+        let (client, stop) = (scope.spawn(write), StopOnDrop(&stopped));
         work(cluster);
         drop(stop);
         client.join().expect("the client")
     });
-    let keys = wait("the keys", || cluster.agents[cluster.leader()].ask("GET", "/v1/kv/w/?keys", b"")?.ok());
+    let keys =
+        wait_for("the keys", || cluster.agents[cluster.leader()].request("GET", "/v1/kv/w/?keys", b"")?.ok());
     assert!(acknowledged.len() > 10 && acknowledged.iter().all(|key| keys.contains(&format!("\"{key}\""))));
     println!("{} writes, longest gap {gap:?}", acknowledged.len());
 }
 
 fn restart(cluster: &mut Cluster, name: &str) {
-    let which = cluster.agents.iter().position(|agent| agent.name == name).expect("a server of that name");
-    assert_ne!(which, cluster.leader(), "the leader is never stopped");
-    cluster.agents[which].kill();
+    let server = cluster.agents.iter().position(|agent| agent.name == name).expect("a server of that name");
+    assert_ne!(server, cluster.leader(), "the leader is never stopped");
+    cluster.agents[server].kill();
     // Without --bootstrap-expect, which a read replica refuses.
-    cluster.agents[which].start(&[]);
+    cluster.agents[server].start(&[]);
 }
 
 fn complete(run: &mut RollingRestart, cluster: &mut Cluster) -> Vec<String> {
     let mut order = Vec::new();
-    while let Some(name) = run.request() {
+    while let Some(name) = run.next_server() {
         restart(cluster, &name);
         run.proceed();
         order.push(name);
@@ -66,24 +60,25 @@ fn complete(run: &mut RollingRestart, cluster: &mut Cluster) -> Vec<String> {
 
 fn assert_nothing_is_held(cluster: &Cluster) {
     let path = "/v1/operator/autopilot/orders";
-    let orders = wait("the overrides", || cluster.agents[cluster.leader()].ask("GET", path, b"")).json();
-    assert_eq!((&orders["Maintenance"], &orders["Leaving"]), (&json!([]), &json!([])));
+    let overrides =
+        wait_for("the overrides", || cluster.agents[cluster.leader()].request("GET", path, b"")).json();
+    assert_eq!((&overrides["Maintenance"], &overrides["Leaving"]), (&json!([]), &json!([])));
 }
 
 #[test]
 #[ignore = "slow"]
 fn five_voters_and_a_replica_restart_under_writes() {
     let replicas = ["--promoter", "read-replicas"].map(str::to_owned);
-    let mut cluster = Cluster::start_placed(5, |_, agent| agent.flags = replicas.to_vec());
+    let mut cluster = Cluster::start_with(5, |_, agent| agent.flags = replicas.to_vec());
     // A name that a shell would execute.
     let replica = "z$(exit);'";
-    cluster.add_placed(replica, &[], |agent| {
+    cluster.add_with(replica, &[], |agent| {
         agent.flags = [&replicas[..], &["--read-replica".to_owned()]].concat();
     });
-    wait("the replica", || (cluster.members(0)?.len() == 6).then_some(()).ok_or_else(String::new));
+    wait_for("the replica", || (cluster.members(0)?.len() == 6).then_some(()).ok_or_else(String::new));
     let (leader, address) =
         (cluster.agents[cluster.leader()].name.clone(), cluster.agents[cluster.follower()].http.clone());
-    let preview = wait("the replica in the state", || {
+    let preview = wait_for("the replica in the state", || {
         let preview = RollingRestart::start(&address, "exit 1", &["--dry-run"]).exits(0);
         if preview.contains("6. ") { Ok(preview) } else { Err(preview) }
     });
@@ -94,7 +89,7 @@ fn five_voters_and_a_replica_restart_under_writes() {
     );
 
     under_writes(&mut cluster, |cluster| {
-        let order = complete(&mut RollingRestart::start(&address, HANDOVER, &[]), cluster);
+        let order = complete(&mut RollingRestart::start(&address, RESTART_HOOK, &[]), cluster);
         assert_eq!((order.len(), order[0].as_str(), &order[5]), (6, replica, &leader));
     });
     assert_nothing_is_held(&cluster);
@@ -102,7 +97,7 @@ fn five_voters_and_a_replica_restart_under_writes() {
 
 #[test]
 #[ignore = "slow"]
-fn a_run_excludes_others_leaves_nothing_behind_and_can_be_resumed() {
+fn run_is_exclusive_resumable_and_cleans_up() {
     let mut cluster = Cluster::start(3);
     let address = cluster.agents[0].http.clone();
     let failed = RollingRestart::start(&address, "exit 3", &[]).exits(1);
@@ -114,15 +109,15 @@ fn a_run_excludes_others_leaves_nothing_behind_and_can_be_resumed() {
     assert!(unverified.contains("timed out") && !unverified.contains(": done"), "{unverified}");
     assert_nothing_is_held(&cluster);
 
-    let mut run = RollingRestart::start(&address, HANDOVER, &[]);
-    let first = run.request().expect("a server");
+    let mut run = RollingRestart::start(&address, RESTART_HOOK, &[]);
+    let first = run.next_server().expect("a server");
     restart(&mut cluster, &first);
     run.proceed();
-    run.request().expect("a second server");
+    run.next_server().expect("a second server");
     // The claim survives a failover.
-    let transfer = cluster.agents[0].ask("POST", "/v1/operator/raft/transfer-leader", b"");
+    let transfer = cluster.agents[0].request("POST", "/v1/operator/raft/transfer-leader", b"");
     assert_eq!(transfer.map(|response| response.status), Ok(200));
-    cluster.settle();
+    cluster.wait_until_stable();
     let refused = RollingRestart::start(&address, "true", &["--no-restart"]).exits(1);
     assert!(refused.contains("another rolling restart by operator is in progress"), "{refused}");
 
@@ -130,21 +125,22 @@ fn a_run_excludes_others_leaves_nothing_behind_and_can_be_resumed() {
     let interrupted = run.exits(1);
     assert!(interrupted.contains(&format!("--skip '{first}'")), "{interrupted}");
     assert_nothing_is_held(&cluster);
-    let rest = complete(&mut RollingRestart::start(&address, HANDOVER, &["--skip", &first]), &mut cluster);
+    let rest =
+        complete(&mut RollingRestart::start(&address, RESTART_HOOK, &["--skip", &first]), &mut cluster);
     assert!(rest.len() == 2 && !rest.contains(&first), "{rest:?}");
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_second_voter_is_not_stopped_although_the_quorum_would_allow_it() {
-    let mut cluster = Cluster::start_placed(5, |_, agent| {
+fn second_voter_is_not_stopped_despite_spare_quorum() {
+    let mut cluster = Cluster::start_with(5, |_, agent| {
         agent.flags = vec!["--autopilot-cleanup-dead-servers=false".to_owned()];
     });
     let down = cluster.follower();
     cluster.agents[down].kill();
     let leader = &cluster.agents[cluster.leader()];
-    wait("the failure", || {
-        (leader.ask("GET", "/v1/operator/autopilot/health", b"")?.status == 429)
+    wait_for("the failure", || {
+        (leader.request("GET", "/v1/operator/autopilot/health", b"")?.status == 429)
             .then_some(())
             .ok_or_else(String::new)
     });
@@ -155,11 +151,11 @@ fn a_second_voter_is_not_stopped_although_the_quorum_would_allow_it() {
 
 #[test]
 #[ignore = "slow"]
-fn the_advice_names_another_address_if_the_given_server_stays_down() {
+fn resume_hint_names_a_running_server() {
     let mut cluster = Cluster::start(3);
     let first = cluster.follower();
-    let mut run = RollingRestart::start(&cluster.agents[first].http, HANDOVER, &[]);
-    assert_eq!(run.request().as_ref(), Some(&cluster.agents[first].name));
+    let mut run = RollingRestart::start(&cluster.agents[first].http, RESTART_HOOK, &[]);
+    assert_eq!(run.next_server().as_ref(), Some(&cluster.agents[first].name));
     cluster.agents[first].kill();
     run.interrupt();
     assert!(run.exits(1).contains("again with: --http-addr 'http://127.0.0.1:"));
@@ -168,14 +164,14 @@ fn the_advice_names_another_address_if_the_given_server_stays_down() {
 
 #[test]
 #[ignore = "slow"]
-fn the_servers_of_an_application_restart() {
-    let mut cluster = Cluster::start_placed(3, |_, agent| agent.example = Some("counter"));
-    let mut run = RollingRestart::start(&cluster.agents[0].http, HANDOVER, &[]);
+fn application_servers_restart() {
+    let mut cluster = Cluster::start_with(3, |_, agent| agent.example = Some("counter"));
+    let mut run = RollingRestart::start(&cluster.agents[0].http, RESTART_HOOK, &[]);
     assert_eq!(complete(&mut run, &mut cluster).len(), 3);
 }
 
 #[test]
-fn a_command_that_wants_the_terminal_fails() {
+fn command_that_reads_the_terminal_fails() {
     let cluster = Cluster::start(3);
     let output = RollingRestart::start(&cluster.agents[0].http, "kill -s TTIN $$", &[]).exits(1);
     assert!(output.contains("wants terminal input"), "{output}");

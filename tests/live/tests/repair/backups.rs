@@ -2,28 +2,28 @@
 
 use std::path::{Path, PathBuf};
 
-use live_tests::{Agent, Cluster, wait};
+use live_tests::{Agent, Cluster, wait_for};
 
 use super::{App, cli, entries};
 
-fn start(app: App, directory: &Path, more: &[&str]) -> Cluster {
-    Cluster::start_placed(3, |_, agent| {
-        app.place(agent);
+fn start(app: App, directory: &Path, extra_flags: &[&str]) -> Cluster {
+    Cluster::start_with(3, |_, agent| {
+        app.configure(agent);
         agent.flags.push(format!("--backup-dir={}", directory.display()));
-        agent.flags.extend(more.iter().map(|flag| (*flag).to_owned()));
+        agent.flags.extend(extra_flags.iter().map(|flag| (*flag).to_owned()));
     })
 }
 
 /// Waits for a backup that is not among `before`.
 fn next_backup(directory: &Path, before: &[PathBuf]) -> PathBuf {
-    wait("a new backup", || {
+    wait_for("a new backup", || {
         entries(directory, ".snap").into_iter().rfind(|path| !before.contains(path)).ok_or(String::new())
     })
 }
 
 fn backups_survive_failovers(app: App) {
-    let folder = tempfile::tempdir().expect("a directory");
-    let (directory, flags) = (folder.path(), ["--backup-interval=1s", "--backup-retain=2"]);
+    let dir = tempfile::tempdir().expect("a directory");
+    let (directory, flags) = (dir.path(), ["--backup-interval=1s", "--backup-retain=2"]);
     let mut cluster = start(app, directory, &flags);
     let mut writes = 0;
     for _ in 0..3 {
@@ -43,33 +43,33 @@ fn backups_survive_failovers(app: App) {
     (0..3).for_each(|_| drop(next_backup(directory, &entries(directory, ".snap"))));
     assert!(old.iter().all(|path| path.exists()));
     let newest = old.last().and_then(|path| path.to_str()).expect("a backup");
-    wait("the restore", || cli(&cluster.agents[0], &["snapshot", "restore", newest]));
+    wait_for("the restore", || cli(&cluster.agents[0], &["snapshot", "restore", newest]));
     app.assert_count(&cluster, writes);
 }
 
 #[test]
 #[ignore = "slow"]
-fn backups_of_the_agent_survive_failovers() {
+fn agent_backups_survive_failovers() {
     backups_survive_failovers(App::Agent);
 }
 
 #[test]
 #[ignore = "slow"]
-fn backups_of_a_typed_application_survive_failovers() {
+fn typed_application_backups_survive_failovers() {
     backups_survive_failovers(App::Counter);
 }
 
 fn wait_for_text(agent: &Agent, path: &str, text: &str, is_present: bool) {
-    wait(text, || {
-        let body = agent.ask("GET", path, b"")?.ok()?;
+    wait_for(text, || {
+        let body = agent.request("GET", path, b"")?.ok()?;
         if body.contains(text) == is_present { Ok(()) } else { Err(body) }
     });
 }
 
 #[test]
-fn a_failing_command_is_reported_until_it_succeeds() {
-    let folder = tempfile::tempdir().expect("a directory");
-    let (directory, remote) = (folder.path().join("it's $local"), folder.path().join("remote"));
+fn failing_backup_command_is_reported_until_it_succeeds() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (directory, remote) = (dir.path().join("it's $local"), dir.path().join("remote"));
     let command = format!("--backup-command=cmp - \"$1\" && cp \"$1\" {}/", remote.display());
     let cluster = start(App::Agent, &directory, &["--backup-interval=1s", &command]);
     let (agent, state, metrics) =
@@ -89,16 +89,16 @@ fn a_failing_command_is_reported_until_it_succeeds() {
 
 #[test]
 #[ignore = "slow"]
-fn neither_failovers_nor_restarts_reset_the_schedule() {
-    let folder = tempfile::tempdir().expect("a directory");
-    let mut cluster = start(App::Agent, folder.path(), &["--backup-interval=1h"]);
-    let first = next_backup(folder.path(), &[]);
+fn failovers_and_restarts_keep_the_schedule() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut cluster = start(App::Agent, dir.path(), &["--backup-interval=1h"]);
+    let first = next_backup(dir.path(), &[]);
     for _ in 0..3 {
         let leader = cluster.leader();
         wait_for_text(&cluster.agents[leader], "/v1/operator/autopilot/state", "LastBackup", true);
         cluster.agents[leader].kill();
         cluster.restart(leader);
-        cluster.settle();
+        cluster.wait_until_stable();
     }
-    assert_eq!(entries(folder.path(), ".snap"), [first]);
+    assert_eq!(entries(dir.path(), ".snap"), [first]);
 }

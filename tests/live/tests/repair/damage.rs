@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 
 use live_tests::agent::run;
-use live_tests::{Agent, Cluster, wait};
+use live_tests::{Agent, Cluster, wait_for};
 use raft::storage::DataDirectory;
 
 use super::{App, damage_log, entries, flip, wait_for_event};
 
 fn take_snapshot(agent: &Agent) -> PathBuf {
-    wait("a snapshot", || agent.ask("GET", "/v1/snapshot?stale", b"")?.ok());
+    wait_for("a snapshot", || agent.request("GET", "/v1/snapshot?stale", b"")?.ok());
     let index = |path: &PathBuf| path.file_name()?.to_str()?.split('-').nth(1)?.parse::<u64>().ok();
     entries(&agent.data.join("snapshots"), "-").into_iter().max_by_key(index).expect("a snapshot")
 }
@@ -18,7 +18,7 @@ fn flip_middle(path: &std::path::Path) {
     flip(path, std::fs::metadata(path).expect("the file").len() / 2);
 }
 
-fn a_stopped_server_is_repaired(app: App) {
+fn check_stopped_server_is_repaired(app: App) {
     let mut cluster = app.start(3);
     let (damaged, mut writes) = (cluster.leader(), 0);
     for file in ["log", "state.bin", "small files"] {
@@ -36,7 +36,7 @@ fn a_stopped_server_is_repaired(app: App) {
             name => flip_middle(&snapshot.join(name)),
         }
         cluster.restart(damaged);
-        cluster.settle();
+        cluster.wait_until_stable();
         app.assert_count(&cluster, writes);
     }
     wait_for_event(&cluster, damaged, "rebuilt", "data-damaged");
@@ -50,24 +50,24 @@ fn a_stopped_server_is_repaired(app: App) {
 }
 
 #[test]
-fn a_stopped_agent_is_repaired() {
-    a_stopped_server_is_repaired(App::Agent);
+fn stopped_agent_is_repaired() {
+    check_stopped_server_is_repaired(App::Agent);
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_stopped_typed_application_is_repaired() {
-    a_stopped_server_is_repaired(App::Counter);
+fn stopped_typed_application_is_repaired() {
+    check_stopped_server_is_repaired(App::Counter);
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_stopped_durable_application_is_repaired() {
-    a_stopped_server_is_repaired(App::Notes);
+fn stopped_durable_application_is_repaired() {
+    check_stopped_server_is_repaired(App::Notes);
 }
 
 /// With one of three servers down, the cluster stops if the damaged one gives up its vote.
-fn a_running_server_repairs_itself(app: App) {
+fn check_running_server_repairs_itself(app: App) {
     let mut cluster = app.start(3);
     let damaged = cluster.leader();
     cluster.agents[(damaged + 1) % 3].kill();
@@ -79,14 +79,14 @@ fn a_running_server_repairs_itself(app: App) {
             "identity" => flip_middle(&agent.data.join(file)),
             name => flip_middle(&take_snapshot(agent).join(name)),
         }
-        wait(&format!("the repair of {file}"), || {
+        wait_for(&format!("the repair of {file}"), || {
             writes = app.write_up_to(agent, writes + 1);
             (agent.log().matches(" repaired: ").count() > repairs).then_some(()).ok_or(agent.log_tail())
         });
     }
     wait_for_event(&cluster, damaged, "repaired", "data-damaged");
     cluster.agents[damaged].kill();
-    let scrubber = DataDirectory::open(&cluster.agents[damaged].data).expect("a sound identity").scrubber();
+    let scrubber = DataDirectory::open(&cluster.agents[damaged].data).expect("an intact identity").scrubber();
     for file in scrubber.files().expect("a log") {
         scrubber.check(&file, |_| Ok(())).expect("no damage is left");
     }
@@ -95,17 +95,17 @@ fn a_running_server_repairs_itself(app: App) {
 }
 
 #[test]
-fn a_running_agent_repairs_itself() {
-    a_running_server_repairs_itself(App::Agent);
+fn running_agent_repairs_itself() {
+    check_running_server_repairs_itself(App::Agent);
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_running_typed_application_repairs_itself() {
-    a_running_server_repairs_itself(App::Counter);
+fn running_typed_application_repairs_itself() {
+    check_running_server_repairs_itself(App::Counter);
 }
 
-/// Returns the errors of starts that run at the same time.
+/// Starts all servers concurrently, expecting each to fail, and returns their errors.
 fn failed_starts(cluster: &Cluster) -> Vec<String> {
     let join: Vec<&str> = cluster.agents.iter().map(|agent| agent.gossip.as_str()).collect();
     let start = |agent: &Agent| {
@@ -117,7 +117,7 @@ fn failed_starts(cluster: &Cluster) -> Vec<String> {
     };
     std::thread::scope(|scope| {
         let starts: Vec<_> = cluster.agents.iter().map(|agent| scope.spawn(|| start(agent))).collect();
-        starts.into_iter().map(|start| start.join().expect("it fails cleanly")).collect()
+        starts.into_iter().map(|start| start.join().expect("a start thread panicked")).collect()
     })
 }
 
@@ -145,13 +145,13 @@ fn write_until_checkpoints(cluster: &Cluster) {
     for number in (0..).take_while(|_| !cluster.agents.iter().all(has_checkpoint)) {
         assert!(number < 300, "no checkpoint after 150 MB");
         let (leader, path) = (&cluster.agents[cluster.leader()], format!("/notes/large{number}"));
-        wait("a write", || leader.ask("POST", &path, &vec![b'x'; 500_000])?.ok());
+        wait_for("a write", || leader.request("POST", &path, &vec![b'x'; 500_000])?.ok());
     }
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_lost_database_is_repaired_from_the_peers() {
+fn lost_database_is_repaired_from_peers() {
     let mut cluster = App::Notes.start(3);
     let (damaged, writes) = (cluster.follower(), App::Notes.write_up_to(&cluster.agents[0], 20));
     write_until_checkpoints(&cluster);
@@ -164,6 +164,6 @@ fn a_lost_database_is_repaired_from_the_peers() {
     flip(&data.join("notes.redb"), 0);
     cluster.restart(damaged);
     wait_for_event(&cluster, damaged, "rebuilt", "data-damaged");
-    cluster.settle();
+    cluster.wait_until_stable();
     App::Notes.assert_count(&cluster, writes);
 }

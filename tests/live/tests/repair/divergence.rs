@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use live_tests::agent::{binary, run};
-use live_tests::{Agent, wait};
+use live_tests::{Agent, wait_for};
 use raft::storage::{DataDirectory, LogOptions, LogStore};
 
 use super::{App, cli, entries, wait_for_event};
@@ -12,25 +12,25 @@ use super::{App, cli, entries, wait_for_event};
 fn alter_last_write(app: App, agent: &Agent) {
     let mut log =
         DataDirectory::open(&agent.data).and_then(|mut it| it.log(LogOptions::default())).expect("the log");
-    let mut state = log.recover().expect("a sound log");
+    let mut state = log.recover().expect("an intact log");
     let position = |entry: &raft::core::Entry| match app {
         App::Agent => entry.data.windows(5).position(|bytes| bytes == b"value"),
         // The amount is the last byte of a packed entry.
         _ => (entry.extensions == "APb1").then(|| entry.data.len() - 1),
     };
-    let (at, entry) =
+    let (offset, entry) =
         state.entries.iter_mut().rev().find_map(|entry| Some((position(entry)?, entry))).expect("a write");
     let mut data = entry.data.to_vec();
-    data[at] ^= 2;
+    data[offset] ^= 2;
     entry.data = data.into();
-    log.rewrite(&state).expect("written");
+    log.rewrite(&state).expect("failed to write the file");
 }
 
-fn a_diverged_server_is_rebuilt(app: App) {
+fn check_diverged_server_is_rebuilt(app: App) {
     let mut cluster = app.start(3);
     let diverged = cluster.leader();
     let writes = app.write_up_to(&cluster.agents[diverged], 10);
-    let verify = |agent: &Agent| wait("agreement", || cli(agent, &["operator", "raft", "verify"]));
+    let verify = |agent: &Agent| wait_for("agreement", || cli(agent, &["operator", "raft", "verify"]));
     assert!(verify(&cluster.agents[diverged]).contains("[agree]"));
     cluster.agents[diverged].kill();
     alter_last_write(app, &cluster.agents[diverged]);
@@ -39,7 +39,7 @@ fn a_diverged_server_is_rebuilt(app: App) {
     // The restart leads to a verification without a request.
     wait_for_event(&cluster, diverged, "quarantined", "state-diverged");
     wait_for_event(&cluster, diverged, "rebuilt", "state-diverged");
-    cluster.settle();
+    cluster.wait_until_stable();
     let [evidence] = &entries(&cluster.agents[diverged].data, "state.replaced-")[..] else {
         panic!("one rebuild")
     };
@@ -53,17 +53,17 @@ fn a_diverged_server_is_rebuilt(app: App) {
         cluster.agents[diverged].kill();
         cluster.restart(diverged);
     }
-    let sound = cluster.agents.iter().filter(|agent| entries(&agent.data, "state.replaced-").is_empty());
-    assert_eq!(sound.count(), 2, "no sound server was rebuilt");
+    let intact = cluster.agents.iter().filter(|agent| entries(&agent.data, "state.replaced-").is_empty());
+    assert_eq!(intact.count(), 2, "only the diverged server may be rebuilt");
 }
 
 #[test]
-fn a_diverged_agent_is_rebuilt() {
-    a_diverged_server_is_rebuilt(App::Agent);
+fn diverged_agent_is_rebuilt() {
+    check_diverged_server_is_rebuilt(App::Agent);
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_diverged_typed_application_is_rebuilt() {
-    a_diverged_server_is_rebuilt(App::Counter);
+fn diverged_typed_application_is_rebuilt() {
+    check_diverged_server_is_rebuilt(App::Counter);
 }

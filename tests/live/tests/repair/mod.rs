@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use live_tests::agent::{binary, run};
-use live_tests::{Agent, Cluster, wait};
+use live_tests::{Agent, Cluster, wait_for};
 
 /// A program whose writes can be counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,7 +22,7 @@ enum App {
 }
 
 impl App {
-    fn place(self, agent: &mut Agent) {
+    fn configure(self, agent: &mut Agent) {
         agent.example = match self {
             Self::Agent => None,
             Self::Counter => Some("counter"),
@@ -32,7 +32,7 @@ impl App {
     }
 
     fn start(self, servers: usize) -> Cluster {
-        Cluster::start_placed(servers, |_, agent| self.place(agent))
+        Cluster::start_with(servers, |_, agent| self.configure(agent))
     }
 
     fn try_count(self, agent: &Agent) -> Result<usize, String> {
@@ -41,7 +41,7 @@ impl App {
             Self::Counter => "/counter",
             Self::Notes => "/notes/w",
         };
-        let response = agent.ask("GET", path, b"")?;
+        let response = agent.request("GET", path, b"")?;
         if response.status == 404 {
             return Ok(0);
         }
@@ -51,12 +51,12 @@ impl App {
 
     /// Writes until there have been this many writes. A write with an unknown outcome may overshoot that.
     fn write_up_to(self, agent: &Agent, writes: usize) -> usize {
-        wait("the writes", || {
+        wait_for("the writes", || {
             for number in self.try_count(agent)?..writes {
                 match self {
-                    Self::Agent => agent.ask("PUT", &format!("/v1/kv/w/{number}"), b"value"),
-                    Self::Counter => agent.ask("POST", "/counter", b""),
-                    Self::Notes => agent.ask("POST", "/notes/w", b"w"),
+                    Self::Agent => agent.request("PUT", &format!("/v1/kv/w/{number}"), b"value"),
+                    Self::Counter => agent.request("POST", "/counter", b""),
+                    Self::Notes => agent.request("POST", "/notes/w", b"w"),
                 }?
                 .ok()?;
             }
@@ -67,7 +67,7 @@ impl App {
     /// Waits until a linearizable read on each running server finds exactly this many writes.
     fn assert_count(self, cluster: &Cluster, writes: usize) {
         for server in cluster.running() {
-            let count = wait("a read", || self.try_count(&cluster.agents[server]));
+            let count = wait_for("a read", || self.try_count(&cluster.agents[server]));
             assert_eq!(count, writes, "{self:?} on {}", cluster.agents[server].name);
         }
     }
@@ -82,8 +82,8 @@ fn cli(agent: &Agent, arguments: &[&str]) -> Result<String, String> {
 
 fn wait_for_event(cluster: &Cluster, server: usize, kind: &str, reason: &str) {
     let agent = &cluster.agents[server];
-    wait(&format!("the event {kind} [{reason}]"), || {
-        let events = agent.ask("GET", "/v1/agent/autopilot/events?audit", b"")?.json();
+    wait_for(&format!("the event {kind} [{reason}]"), || {
+        let events = agent.request("GET", "/v1/agent/autopilot/events?audit", b"")?.json();
         let matches = |event: &serde_json::Value| {
             event["Kind"] == kind && event["Reason"] == reason && event["Server"] == *agent.name
         };
@@ -95,7 +95,7 @@ fn wait_for_event(cluster: &Cluster, server: usize, kind: &str, reason: &str) {
     });
 }
 
-/// The entries of a directory whose names contain `part`, sorted.
+/// Returns the entries of a directory whose names contain `part`, sorted.
 fn entries(directory: &Path, part: &str) -> Vec<PathBuf> {
     let found = std::fs::read_dir(directory).into_iter().flatten().flatten();
     let mut paths: Vec<_> = found

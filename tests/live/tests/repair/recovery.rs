@@ -1,19 +1,19 @@
-//! `operator raft recover`, and `peers.json` beside a survivor that holds more.
+//! `operator raft recover`, and `peers.json` when another survivor has a longer log.
 
 use live_tests::agent::run;
-use live_tests::nemesis::keep_members;
-use live_tests::{Agent, Cluster, wait};
+use live_tests::nemesis::disable_dead_server_cleanup;
+use live_tests::{Agent, Cluster, wait_for};
 use serde_json::json;
 
 use super::{App, cli, wait_for_event};
 
-fn recover(agent: &Agent, more: &[&str]) -> Result<String, String> {
-    cli(agent, &[&["operator", "raft", "recover"], more].concat())
+fn recover(agent: &Agent, extra_flags: &[&str]) -> Result<String, String> {
+    cli(agent, &[&["operator", "raft", "recover"], extra_flags].concat())
 }
 
-fn wait_for_refusal(agent: &Agent, more: &[&str], reason: &str) {
-    wait(reason, || {
-        let text = recover(agent, more).expect_err("a refusal");
+fn wait_for_refusal(agent: &Agent, extra_flags: &[&str], reason: &str) {
+    wait_for(reason, || {
+        let text = recover(agent, extra_flags).expect_err("a refusal");
         if text.contains(reason) { Ok(()) } else { Err(text) }
     });
 }
@@ -29,19 +29,19 @@ fn one_of_three_recovers(app: App) {
     wait_for_refusal(&cluster.agents[0], &[], "was not confirmed");
     wait_for_refusal(&cluster.agents[0], &["--yes", "--lost=n2"], "n3 does not respond, and is not named");
 
-    let process = cluster.agents[0].process();
-    let output = recover(&cluster.agents[0], &["--yes", "--lost=n2,n3"]).expect("it recovers");
+    let process = cluster.agents[0].pid();
+    let output = recover(&cluster.agents[0], &["--yes", "--lost=n2,n3"]).expect("the recovery to succeed");
     assert!(output.contains("keep its log") && output.contains("are lost"), "{output}");
     app.assert_count(&cluster, writes);
     let writes = app.write_up_to(&cluster.agents[0], writes + 5);
     wait_for_event(&cluster, 0, "recovered", "quorum-lost");
-    assert_eq!(cluster.agents[0].process(), process);
+    assert_eq!(cluster.agents[0].pid(), process);
 
     // A lost server returns with its data, and can neither join nor recover.
     cluster.restart(1);
     wait_for_refusal(&cluster.agents[1], &["--yes"], "recovered on n1 without this server");
     cluster.agents[1].kill();
-    std::fs::remove_dir_all(&cluster.agents[1].data).expect("removed");
+    std::fs::remove_dir_all(&cluster.agents[1].data).expect("failed to remove");
     cluster.restart(1);
     cluster.agents[0].kill();
     cluster.restart(0);
@@ -61,9 +61,9 @@ fn one_of_three_typed_applications_recovers() {
 
 /// Three of five voters are lost. The first server lags, and the second has every write.
 fn lagging_and_current(app: App) -> (Cluster, usize) {
-    let mut cluster = Cluster::start_placed(5, |_, agent| {
-        app.place(agent);
-        keep_members(agent);
+    let mut cluster = Cluster::start_with(5, |_, agent| {
+        app.configure(agent);
+        disable_dead_server_cleanup(agent);
     });
     app.write_up_to(&cluster.agents[0], 5);
     cluster.agents[0].kill();
@@ -77,14 +77,14 @@ fn lagging_and_current(app: App) -> (Cluster, usize) {
 
 #[test]
 #[ignore = "slow"]
-fn the_most_complete_log_is_kept() {
+fn most_complete_log_is_kept() {
     for app in [App::Agent, App::Notes] {
         let (mut cluster, writes) = lagging_and_current(app);
         cluster.restart(0);
-        recover(&cluster.agents[0], &["--yes"]).expect("it recovers");
+        recover(&cluster.agents[0], &["--yes"]).expect("the recovery to succeed");
         app.assert_count(&cluster, writes);
         let writes = app.write_up_to(&cluster.agents[0], writes + 5);
-        cluster.settle();
+        cluster.wait_until_stable();
         cluster.agents[..2].iter_mut().for_each(Agent::kill);
         (0..2).for_each(|server| cluster.restart(server));
         app.assert_count(&cluster, writes);
@@ -93,11 +93,11 @@ fn the_most_complete_log_is_kept() {
 
 #[test]
 #[ignore = "slow"]
-fn a_recovery_is_repeated_after_a_crash_between_its_steps() {
+fn recovery_resumes_after_crash_between_steps() {
     let (mut cluster, writes) = lagging_and_current(App::Agent);
     cluster.restart(0);
     let source = &cluster.agents[1];
-    let last = source.ask("GET", "/v1/agent/recovery", b"").expect("a report").json()["Last"].clone();
+    let last = source.request("GET", "/v1/agent/recovery", b"").expect("a report").json()["Last"].clone();
     let servers: Vec<_> = cluster.agents[..2]
         .iter()
         .map(|it| json!({"id": it.name, "address": it.raft, "suffrage": "Voter"}))
@@ -105,15 +105,15 @@ fn a_recovery_is_repeated_after_a_crash_between_its_steps() {
     let step =
         json!({"Id": source.name, "Expected": last, "By": "test", "Action": {"Found": {"servers": servers}}});
     source
-        .ask("PUT", "/v1/agent/recovery", step.to_string().as_bytes())
+        .request("PUT", "/v1/agent/recovery", step.to_string().as_bytes())
         .and_then(|it| it.ok())
         .expect("the first step");
     cluster.agents[..2].iter_mut().for_each(Agent::kill);
     (0..2).for_each(|server| cluster.restart(server));
 
-    recover(&cluster.agents[0], &["--yes", "--lost=n3,n4,n5"]).expect("it continues");
+    recover(&cluster.agents[0], &["--yes", "--lost=n3,n4,n5"]).expect("the recovery to resume");
     App::Agent.assert_count(&cluster, writes);
-    cluster.settle();
+    cluster.wait_until_stable();
 }
 
 #[test]
@@ -125,12 +125,12 @@ fn peers_json_drops_a_survivors_writes_only_if_forced() {
         lagging.data.join("peers.json"),
         json!([{"id": lagging.name, "address": lagging.raft}]).to_string(),
     )
-    .expect("written");
+    .expect("failed to write the file");
     let error = String::from_utf8_lossy(&run(&mut lagging.command()).stderr).into_owned();
     assert!(error.contains("n2 holds entries up to") && lagging.data.join("peers.json").exists(), "{error}");
 
-    std::fs::write(lagging.data.join("peers.force"), "").expect("written");
+    std::fs::write(lagging.data.join("peers.force"), "").expect("failed to write the file");
     cluster.restart(0);
-    assert!(wait("a read", || App::Agent.try_count(&cluster.agents[0])) < writes);
+    assert!(wait_for("a read", || App::Agent.try_count(&cluster.agents[0])) < writes);
     assert!(!cluster.agents[0].data.join("peers.force").exists());
 }

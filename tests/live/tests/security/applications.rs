@@ -5,19 +5,19 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use live_tests::agent::run;
 use live_tests::http::request_with;
-use live_tests::{Agent, Cluster, wait};
+use live_tests::{Agent, Cluster, StopOnDrop, wait_for};
 
 use super::{Keys, command};
 
 /// Runs the command line against a server. Returns its output, or its error output.
 fn cli(keys: &Keys, agent: &Agent, arguments: &[&str]) -> Result<String, String> {
     let output = run(command(keys, agent, "ops").args(arguments));
-    let text = |bytes| String::from_utf8(bytes).expect("text");
+    let text = |bytes| String::from_utf8(bytes).expect("valid UTF-8");
     if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
 }
 
 fn counter(agent: &Agent, method: &str) -> u64 {
-    wait("the counter", || agent.ask(method, "/counter", b"")?.ok()).parse().expect("a number")
+    wait_for("the counter", || agent.request(method, "/counter", b"")?.ok()).parse().expect("a number")
 }
 
 fn voters(cluster: &Cluster) -> Result<BTreeSet<String>, String> {
@@ -25,7 +25,7 @@ fn voters(cluster: &Cluster) -> Result<BTreeSet<String>, String> {
 }
 
 /// Kills the leader while eight clients write through followers. Returns its index and every response.
-fn kill_the_leader_under_writes(cluster: &mut Cluster) -> (usize, Vec<u64>) {
+fn kill_leader_under_writes(cluster: &mut Cluster) -> (usize, Vec<u64>) {
     let leader = cluster.leader();
     let others = cluster.running().into_iter().filter(|server| *server != leader);
     let urls: Vec<String> = others.map(|server| cluster.agents[server].url("/counter")).collect();
@@ -40,19 +40,20 @@ fn kill_the_leader_under_writes(cluster: &mut Cluster) -> (usize, Vec<u64>) {
         }
         values
     };
-    let progress = || {
+    let wait_for_writes = || {
         let goal = count.load(Ordering::Relaxed) + 40;
-        let deadline = std::time::Instant::now() + live_tests::PATIENCE;
-        while count.load(Ordering::Relaxed) < goal && std::time::Instant::now() < deadline {
-            std::thread::sleep(std::time::Duration::from_millis(5));
-        }
+        wait_for("more writes", || match count.load(Ordering::Relaxed) {
+            written if written >= goal => Ok(()),
+            written => Err(format!("{written} of {goal}")),
+        });
     };
     std::thread::scope(|scope| {
         let clients: Vec<_> = urls.iter().cycle().take(8).map(|url| scope.spawn(|| write(url))).collect();
-        progress();
+        let stop = StopOnDrop(&done);
+        wait_for_writes();
         cluster.agents[leader].kill();
-        progress();
-        done.store(true, Ordering::Relaxed);
+        wait_for_writes();
+        drop(stop);
         (
             leader,
             clients.into_iter().flat_map(|client| -> Vec<u64> { client.join().expect("no error") }).collect(),
@@ -62,21 +63,21 @@ fn kill_the_leader_under_writes(cluster: &mut Cluster) -> (usize, Vec<u64>) {
 
 #[test]
 #[ignore = "slow"]
-fn the_counter_heals_itself_and_counts_each_increment_once() {
+fn counter_fails_over_and_counts_each_increment_once() {
     let keys = Keys::new(&["n1", "n2", "n3", "sa", "sb", "sc"]);
-    keys.tell("[autopilot]\nredundancy_zone_tag = 'zone'");
-    let place = |agent: &mut Agent, zone: &str| {
-        keys.lock(agent);
+    keys.append_config("[autopilot]\nredundancy_zone_tag = 'zone'");
+    let configure = |agent: &mut Agent, zone: &str| {
+        keys.secure(agent);
         agent.example = Some("counter");
         agent.flags.extend(["--zone".to_owned(), zone.to_owned()]);
     };
     let zones = ["a", "b", "c"];
-    let mut cluster = Cluster::start_placed(3, |number, agent| place(agent, zones[number - 1]));
+    let mut cluster = Cluster::start_with(3, |number, agent| configure(agent, zones[number - 1]));
     for zone in zones {
-        cluster.add_placed(&format!("s{zone}"), &[], |agent| place(agent, zone));
+        cluster.add_with(&format!("s{zone}"), &[], |agent| configure(agent, zone));
     }
-    wait("three standbys", || {
-        let health = cluster.agents[0].ask("GET", "/v1/operator/autopilot/health", b"")?.json();
+    wait_for("three standbys", || {
+        let health = cluster.agents[0].request("GET", "/v1/operator/autopilot/health", b"")?.json();
         (health["Healthy"] == true && health["Servers"].as_array().map(Vec::len) == Some(6))
             .then_some(())
             .ok_or(health.to_string())
@@ -84,76 +85,83 @@ fn the_counter_heals_itself_and_counts_each_increment_once() {
     assert_eq!(voters(&cluster), Ok(["n1", "n2", "n3"].map(String::from).into()));
     let cordoned = format!("s{}", zones[(cluster.leader() + 1) % 3]);
     cli(&keys, &cluster.agents[4], &["operator", "autopilot", "cordon", &cordoned, "--why", "noisy disk"])
-        .expect("cordoned");
+        .expect("failed to cordon");
 
-    let (dead, mut values) = kill_the_leader_under_writes(&mut cluster);
+    let (dead, mut values) = kill_leader_under_writes(&mut cluster);
     values.sort_unstable();
     let (total, alive) = (values.len() as u64, (dead + 1) % 3);
     assert!(total >= 80 && values.into_iter().eq(1..=total), "each of {total} increments has its own value");
     for server in cluster.running() {
         assert_eq!(counter(&cluster.agents[server], "GET"), total);
     }
-    let orders =
-        wait("the orders", || cluster.agents[alive].ask("GET", "/v1/operator/autopilot/orders", b"")?.ok());
+    let overrides = wait_for("the overrides", || {
+        cluster.agents[alive].request("GET", "/v1/operator/autopilot/orders", b"")?.ok()
+    });
     assert!(
-        orders.contains(&cordoned) && orders.contains("noisy disk"),
-        "the cordon survives the failover: {orders}"
+        overrides.contains(&cordoned) && overrides.contains("noisy disk"),
+        "the cordon survives the failover: {overrides}"
     );
-    wait("the standby of that zone to replace the dead server", || {
+    wait_for("the standby of that zone to replace the dead server", || {
         let peers = cli(&keys, &cluster.agents[alive], &["operator", "raft", "list-peers"])?;
         let replaced = voters(&cluster)?.contains(&format!("s{}", zones[dead]));
         (replaced && !peers.contains(&cluster.agents[dead].raft)).then_some(()).ok_or(peers)
     });
 
     let (follower, backup) = (&cluster.agents[cluster.follower()], keys.file("counter.snap"));
-    cli(&keys, follower, &["snapshot", "save", &backup]).expect("saved");
+    cli(&keys, follower, &["snapshot", "save", &backup]).expect("failed to save the snapshot");
     assert!(
         cli(&keys, follower, &["snapshot", "inspect", &backup])
-            .expect("whole")
+            .expect("a valid snapshot")
             .contains("Application  counter")
     );
     assert_eq!(counter(follower, "POST"), total + 1);
-    wait("the restore", || cli(&keys, follower, &["snapshot", "restore", &backup]));
+    wait_for("the restore", || cli(&keys, follower, &["snapshot", "restore", &backup]));
     assert_eq!([counter(follower, "GET"), counter(follower, "POST")], [total, total + 1]);
     assert!(cli(&keys, follower, &["members"]).expect("members").contains("alive"));
-    let standby = cluster.agents.iter().position(|agent| agent.name == cordoned).expect("it runs");
-    cli(&keys, &cluster.agents[standby], &["leave"]).expect("it leaves");
-    assert!(cluster.agents[standby].ended().success());
+    let standby =
+        cluster.agents.iter().position(|agent| agent.name == cordoned).expect("the cordoned server");
+    cli(&keys, &cluster.agents[standby], &["leave"]).expect("failed to leave");
+    assert!(cluster.agents[standby].wait_for_exit().success());
 }
 
 #[test]
 #[ignore = "slow"]
-fn the_notes_keep_their_state_in_redb_and_use_their_own_promoter() {
+fn notes_use_redb_and_a_custom_promoter() {
     let keys = Keys::new(&["n1", "n2", "n3", "same", "new"]);
     keys.grant(&["reader", "--read", "notes/public"]);
-    let place = |agent: &mut Agent, rack: usize| {
-        keys.lock(agent);
+    let configure = |agent: &mut Agent, rack: usize| {
+        keys.secure(agent);
         agent.example = Some("notes");
         agent.flags.extend(["--meta".to_owned(), format!("rack={rack}")]);
     };
-    let mut cluster = Cluster::start_placed(3, |number, agent| place(agent, number));
-    cluster.add_placed("same", &[], |agent| place(agent, 1));
-    cluster.add_placed("new", &[], |agent| place(agent, 4));
-    wait("a voter in the new rack", || voters(&cluster)?.contains("new").then_some(()).ok_or(String::new()));
+    let mut cluster = Cluster::start_with(3, |number, agent| configure(agent, number));
+    cluster.add_with("same", &[], |agent| configure(agent, 1));
+    cluster.add_with("new", &[], |agent| configure(agent, 4));
+    wait_for("a voter in the new rack", || {
+        voters(&cluster)?.contains("new").then_some(()).ok_or(String::new())
+    });
     assert!(!voters(&cluster).expect("voters").contains("same"));
     for server in cluster.running() {
         cluster.agents[server]
-            .ask("POST", "/notes/public", b"x")
+            .request("POST", "/notes/public", b"x")
             .expect("a response")
             .ok()
-            .expect("appended");
+            .expect("failed to append");
     }
-    cli(&keys, &cluster.agents[0], &["operator", "autopilot", "cordon", "same"]).expect("cordoned");
+    cli(&keys, &cluster.agents[0], &["operator", "autopilot", "cordon", "same"]).expect("failed to cordon");
     // Takes a snapshot, so that the leader cannot recover the cordon from its log.
-    cli(&keys, &cluster.agents[0], &["snapshot", "save", &keys.file("notes.snap")]).expect("saved");
+    cli(&keys, &cluster.agents[0], &["snapshot", "save", &keys.file("notes.snap")])
+        .expect("failed to save the snapshot");
     cluster.agents.iter_mut().for_each(Agent::kill);
     (0..5).for_each(|server| cluster.restart(server));
     for agent in &cluster.agents {
-        assert_eq!(wait("the note", || agent.ask("GET", "/notes/public", b"")?.ok()), "xxxxx");
+        assert_eq!(wait_for("the note", || agent.request("GET", "/notes/public", b"")?.ok()), "xxxxx");
     }
     assert!(
-        wait("the orders", || cluster.agents[1].ask("GET", "/v1/operator/autopilot/orders", b"")?.ok())
-            .contains("same")
+        wait_for("the overrides", || cluster.agents[1]
+            .request("GET", "/v1/operator/autopilot/orders", b"")?
+            .ok())
+        .contains("same")
     );
 
     let (reader, mut anonymous) = (keys.access("reader"), keys.access("reader"));
@@ -174,36 +182,37 @@ fn the_notes_keep_their_state_in_redb_and_use_their_own_promoter() {
 
 #[test]
 #[ignore = "slow"]
-fn the_agent_and_an_application_refuse_each_others_backups_and_data() {
+fn agent_and_application_refuse_each_others_data() {
     let keys = Keys::new(&["n1"]);
     let start = |example| {
-        Cluster::start_placed(1, |_, agent| {
-            keys.lock(agent);
+        Cluster::start_with(1, |_, agent| {
+            keys.secure(agent);
             agent.example = example;
         })
     };
     let (mut store, mut service) = std::thread::scope(|scope| {
         let store = scope.spawn(|| start(None));
         let service = start(Some("counter"));
-        (store.join().expect("it starts"), service)
+        (store.join().expect("failed to start"), service)
     });
     assert_eq!(counter(&service.agents[0], "POST"), 1);
     let version = run(service.agents[0].command().arg("--version")).stdout;
     assert_eq!(version, concat!("counter ", env!("CARGO_PKG_VERSION"), "\n").as_bytes());
     for (from, to, owner) in [(&store, &service, "autopilot"), (&service, &store, "counter")] {
-        cli(&keys, &from.agents[0], &["snapshot", "save", &keys.file("backup.snap")]).expect("saved");
+        cli(&keys, &from.agents[0], &["snapshot", "save", &keys.file("backup.snap")])
+            .expect("failed to save the snapshot");
         let refused = cli(&keys, &to.agents[0], &["snapshot", "restore", &keys.file("backup.snap")])
             .expect_err("refused");
         assert!(refused.contains(&format!("a snapshot of the application {owner:?}")), "{refused}");
     }
     for (cluster, other) in [(&mut store, Some("counter")), (&mut service, None)] {
         cluster.agents[0].terminate();
-        let own = std::mem::replace(&mut cluster.agents[0].example, other);
-        let refused = String::from_utf8(run(&mut cluster.agents[0].command()).stderr).expect("text");
+        let original = std::mem::replace(&mut cluster.agents[0].example, other);
+        let refused = String::from_utf8(run(&mut cluster.agents[0].command()).stderr).expect("valid UTF-8");
         assert!(refused.contains("holds the data of the application"), "{refused}");
-        cluster.agents[0].example = own;
+        cluster.agents[0].example = original;
         cluster.restart(0);
     }
     assert_eq!(counter(&service.agents[0], "GET"), 1);
-    store.serves("unchanged");
+    store.assert_serves("unchanged");
 }

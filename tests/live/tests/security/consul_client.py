@@ -1,4 +1,4 @@
-"""Uses a locked cluster as programs use Consul: with py-consul as it is. Arguments: a port, the authority, a token."""
+"""Tests a secured cluster with unmodified py-consul. Arguments: a port, the CA file and a token."""
 
 import base64
 import sys
@@ -6,19 +6,19 @@ import sys
 import consul
 import requests
 
-port, authority, token = sys.argv[1:]
+port, ca_file, token = sys.argv[1:]
 
 
-def connect(**more):
-    return consul.Consul(port=int(port), scheme="https", **{"verify": authority, **more})
+def connect(**options):
+    return consul.Consul(port=int(port), scheme="https", **{"verify": ca_file, **options})
 
 
-def refused(error, call, *arguments, **named):
+def refused(error, call, *arguments, **keywords):
     try:
-        answer = call(*arguments, **named)
+        result = call(*arguments, **keywords)
     except error as refusal:
         return str(refusal)
-    raise AssertionError(f"{call} answers {answer!r}")
+    raise AssertionError(f"{call} was not refused: {result!r}")
 
 
 client = connect(token=token)
@@ -37,8 +37,8 @@ assert [(entry["Key"], entry["Value"], entry["Flags"]) for entry in found] == [
     ("app/two words/ü", b"\x00\xff", 7),
 ], found
 assert keys.get("app/", keys=True, separator="/")[1] == ["app/folder/", "app/one", "app/two words/"]
-index, nothing = keys.get("app/three")
-assert nothing is None and int(index) > 0
+index, missing = keys.get("app/three")
+assert missing is None and int(index) > 0
 
 assert keys.put("app/one", "2", cas=0) is False
 assert keys.put("app/one", "2", cas=one["ModifyIndex"]) is True
@@ -49,7 +49,7 @@ assert keys.delete("app/one") is True
 assert keys.delete("app/", recurse=True) is True
 assert keys.get("app/", recurse=True)[1] is None
 
-# It sends no token with these. The cluster has an entry for those who bring none.
+# py-consul sends no token with these calls, so the cluster has an anonymous token.
 assert client.status.leader() in client.status.peers()
 assert client.agent.self()["Member"]["Name"] == client.agent.self()["Config"]["NodeName"]
 assert sorted(member["Name"] for member in client.agent.members()) == ["n1", "n2", "n3"]
@@ -76,7 +76,7 @@ assert keys.delete("kept") is True
 assert client.snapshot.restore(archive) is True
 assert keys.get("kept")[1]["Value"] == b"1"
 
-# A transaction needs a token, and it sends none with that either. Its session can.
+# A transaction needs a token, and py-consul sends one only if its HTTP session has the header.
 value = base64.b64encode(b"together").decode()
 transaction = [
     {"KV": {"Verb": "check-not-exists", "Key": "pair"}},
@@ -88,15 +88,15 @@ assert client.txn.put(transaction)["Errors"] is None
 assert keys.get("pair")[1]["Value"] == b"together"
 assert "409" in refused(consul.ConsulException, client.txn.put, transaction)
 
-for stranger in [connect(), connect(token="guessed")]:
+for unauthorized in [connect(), connect(token="guessed")]:
     for call, arguments in [
-        (stranger.kv.get, ["pair"]),
-        (stranger.kv.put, ["pair", "3"]),
-        (stranger.kv.delete, ["pair"]),
-        (stranger.snapshot.save, []),
-        (stranger.operator.update_autopilot_configuration, []),
-        (stranger.operator.raft_transfer_leader, []),
-        (stranger.agent.leave, []),
+        (unauthorized.kv.get, ["pair"]),
+        (unauthorized.kv.put, ["pair", "3"]),
+        (unauthorized.kv.delete, ["pair"]),
+        (unauthorized.snapshot.save, []),
+        (unauthorized.operator.update_autopilot_configuration, []),
+        (unauthorized.operator.raft_transfer_leader, []),
+        (unauthorized.agent.leave, []),
     ]:
         assert "Permission denied" in refused(consul.ACLPermissionDenied, call, *arguments)
 refused(requests.exceptions.SSLError, connect(verify=True).status.leader)

@@ -1,21 +1,21 @@
-//! Clusters that ask who is there: made with the commands that people use.
+//! Clusters secured with TLS and tokens, set up with the documented commands.
 
 mod applications;
-mod changeover;
 mod consul_client;
-mod document;
+mod documented_setup;
+mod invalid_settings;
 mod limits;
+mod migration;
 mod openssl;
-mod refusals;
+mod permissions;
 mod reloads;
 mod renewal;
-mod rights;
-mod strangers;
+mod unauthenticated;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use live_tests::agent::{binary, run};
+use live_tests::agent::{binary, relax_timeouts, run};
 use live_tests::http::Access;
 use live_tests::{Agent, Cluster};
 use tempfile::TempDir;
@@ -24,10 +24,10 @@ use tempfile::TempDir;
 struct Keys(TempDir);
 
 impl Keys {
-    /// An authority, a certificate for each of these servers, and the token `ops`, which may do everything.
+    /// Creates a CA, a certificate for each server, and the token `ops` with all permissions.
     fn new(servers: &[&str]) -> Self {
-        let keys = Self(TempDir::new().expect("a temporary folder"));
-        keys.made(&[&["tls", "init"], servers].concat());
+        let keys = Self(TempDir::new().expect("a temporary directory"));
+        keys.cli(&[&["tls", "init"], servers].concat());
         keys.grant(&["ops", "--write", "", "--operate"]);
         keys
     }
@@ -40,36 +40,37 @@ impl Keys {
         self.path(name).to_str().expect("a UTF-8 path").to_owned()
     }
 
-    /// Runs the command in this folder, and gives what it prints.
-    fn made(&self, arguments: &[&str]) -> String {
+    /// Runs the CLI in this directory, and returns its output.
+    fn cli(&self, arguments: &[&str]) -> String {
         let output = run(Command::new(binary()).current_dir(self.0.path()).args(arguments));
         assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
-        String::from_utf8(output.stdout).expect("text")
+        String::from_utf8(output.stdout).expect("valid UTF-8")
     }
 
-    /// Makes a token and tells the servers of it that start from now on.
+    /// Creates a token and adds it to the configuration file.
     fn grant(&self, arguments: &[&str]) {
-        let entry = self.made(&[&["token", "new"], arguments].concat());
-        self.tell(&entry);
+        let entry = self.cli(&[&["token", "new"], arguments].concat());
+        self.append_config(&entry);
     }
 
-    /// Adds to the settings.
-    fn tell(&self, text: &str) {
+    /// Appends to the configuration file.
+    fn append_config(&self, text: &str) {
         let before = std::fs::read_to_string(self.path("agent.toml")).unwrap_or_default();
-        std::fs::write(self.path("agent.toml"), format!("{before}{text}\n")).expect("written");
+        std::fs::write(self.path("agent.toml"), format!("{before}{text}\n"))
+            .expect("failed to write the file");
     }
 
     fn token(&self, name: &str) -> String {
-        let text = std::fs::read_to_string(self.path(&format!("{name}.token"))).expect("it was made");
+        let text = std::fs::read_to_string(self.path(&format!("{name}.token"))).expect("a token file");
         text.trim().to_owned()
     }
 
-    /// What a client has who brings this token.
+    /// Returns the credentials of a client with this token.
     fn access(&self, token: &str) -> Access {
         Access { ca: Some(self.path("ca.pem")), token: Some(self.token(token)), headers: Vec::new() }
     }
 
-    /// Flags for certificates only.
+    /// Returns the flags that enable TLS, without tokens.
     fn tls(&self, id: &str) -> Vec<String> {
         let file = |name: String| self.file(&name);
         let flags = [
@@ -80,36 +81,30 @@ impl Keys {
         flags.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]).collect()
     }
 
-    /// Locks a server that has not started yet.
-    fn lock(&self, agent: &mut Agent) {
-        be_patient(agent);
+    /// Enables TLS and tokens on a server that has not started yet.
+    fn secure(&self, agent: &mut Agent) {
+        relax_timeouts(agent);
         agent.flags.extend(self.tls(&agent.name));
         agent.flags.extend(["--config".to_owned(), self.file("agent.toml")]);
         agent.access = self.access("ops");
     }
 
-    /// A locked cluster.
+    /// Starts a secured cluster.
     fn cluster(&self, count: usize) -> Cluster {
-        Cluster::start_placed(count, |_, agent| self.lock(agent))
+        Cluster::start_with(count, |_, agent| self.secure(agent))
     }
 }
 
-/// These tests are about who is let in, and not about who leads on a busy machine.
-fn be_patient(agent: &mut Agent) {
-    let flags = ["--raft-election-timeout", "2s", "--autopilot-last-contact-threshold", "5s"];
-    agent.flags.extend(flags.map(str::to_owned));
-}
-
-/// Three servers that have tokens, and no certificates.
+/// Starts three servers with tokens but without TLS.
 fn without_tls(keys: &Keys) -> Cluster {
-    Cluster::start_placed(3, |_, agent| {
-        be_patient(agent);
+    Cluster::start_with(3, |_, agent| {
+        relax_timeouts(agent);
         agent.flags.extend(["--config".to_owned(), keys.file("agent.toml")]);
         agent.access.token = Some(keys.token("ops"));
     })
 }
 
-/// The command line as a person uses it who has this token.
+/// Returns a CLI command that uses this token.
 fn command(keys: &Keys, agent: &Agent, token: &str) -> Command {
     let mut command = Command::new(binary());
     command.env("AUTOPILOT_HTTP_ADDR", &agent.http).env("AUTOPILOT_CACERT", keys.path("ca.pem"));
@@ -117,7 +112,7 @@ fn command(keys: &Keys, agent: &Agent, token: &str) -> Command {
     command
 }
 
-/// All paths that a server answers, as its source names them.
+/// Returns all HTTP paths of a server, extracted from its source.
 fn paths() -> Vec<String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../autopilot");
     let tables = [
@@ -131,7 +126,9 @@ fn paths() -> Vec<String> {
         "node/src/pilot/witnesses.rs",
         "node/src/server/endpoints.rs",
     ];
-    let source = tables.map(|file| std::fs::read_to_string(root.join(file)).expect("it is there")).concat();
+    let source = tables
+        .map(|file| std::fs::read_to_string(root.join(file)).expect("a source file with routes"))
+        .concat();
     // The first is only a prefix.
     let paths = source.split('"').filter(|it| *it != "/v1/agent/autopilot/hears/" && it.starts_with("/v1/"));
     let filled =

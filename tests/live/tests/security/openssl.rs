@@ -1,9 +1,9 @@
-//! Certificates made by OpenSSL, and OpenSSL as a client.
+//! Certificates issued with OpenSSL, and OpenSSL as a client.
 
 use std::process::{Command, Output};
 
 use live_tests::agent::{binary, run};
-use live_tests::{Agent, wait};
+use live_tests::{Agent, wait_for};
 
 use super::Keys;
 
@@ -28,7 +28,7 @@ fn shell(keys: &Keys, script: &str) -> Output {
     output
 }
 
-fn folder(script: &str) -> Keys {
+fn generate(script: &str) -> Keys {
     let keys = Keys(tempfile::tempdir().expect("a temporary directory"));
     shell(&keys, script);
     keys
@@ -42,13 +42,13 @@ fn autopilot(keys: &Keys, arguments: &[&str]) -> Result<(), String> {
 fn validate(keys: &Keys, section: &str, prefix: &str) -> Result<(), String> {
     let files = format!("{prefix}cert = 'n1.pem'\n{prefix}key = 'n1-key.pem'\n{prefix}ca = 'ca.pem'");
     std::fs::write(keys.path("agent.toml"), format!("node_id = 'n1'\n[{section}]\n{files}"))
-        .expect("written");
+        .expect("failed to write the file");
     autopilot(keys, &["validate", "agent.toml"])
 }
 
 #[test]
 #[ignore = "needs OpenSSL"]
-fn what_peers_would_refuse_is_refused_with_cause_and_remedy() {
+fn unusable_certificates_are_refused_with_a_remedy() {
     let p521 = "'-algorithm EC -pkeyopt ec_paramgen_curve:P-521'";
     let encrypted = "issue n1 ca $NAMES; mv n1-key.pem k; openssl pkey -in k -out n1-key.pem -aes128 -passout pass:secret";
     for (script, why) in [
@@ -62,7 +62,7 @@ fn what_peers_would_refuse_is_refused_with_cause_and_remedy() {
         ("issue mid ca $CA; issue n1 mid $NAMES; cat mid.pem n1.pem > c; mv c n1.pem", "wrong order"),
         ("issue mid ca $CA; issue n1 mid $NAMES", "missing intermediate"),
     ] {
-        let keys = folder(&format!("issue ca ca $CA; {script}"));
+        let keys = generate(&format!("issue ca ca $CA; {script}"));
         for (section, prefix) in [("tls", ""), ("raft", "tls_")] {
             let error = validate(&keys, section, prefix).expect_err(script);
             // OpenSSL 3.2 and later make a v3 certificate without names instead of a v1 one.
@@ -76,9 +76,9 @@ fn what_peers_would_refuse_is_refused_with_cause_and_remedy() {
 
 #[test]
 #[ignore = "needs OpenSSL"]
-fn tls_init_signs_with_an_existing_ca_or_writes_nothing() {
+fn tls_init_uses_existing_ca_or_writes_nothing() {
     for key in ["", "365 '-algorithm RSA'", "365 '-algorithm ED25519'"] {
-        let keys = folder(&format!(
+        let keys = generate(&format!(
             "issue other other $CA; issue ca ca $CA {key}; cat other.pem ca.pem > c; mv c ca.pem"
         ));
         assert_eq!(autopilot(&keys, &["tls", "init", "n1"]), Ok(()), "{key}");
@@ -93,7 +93,7 @@ fn tls_init_signs_with_an_existing_ca_or_writes_nothing() {
         ("issue ca ca $NAMES", "lacks CA:TRUE"),
         ("issue ca ca $CA; openssl ec -in ca-key.pem -out k; mv k ca-key.pem", "PKCS #8"),
     ] {
-        let keys = folder(script);
+        let keys = generate(script);
         let error = autopilot(&keys, &["tls", "init", "n1"]).expect_err(script);
         assert!(error.contains(why) && !keys.path("n1-key.pem").exists(), "{script}: {error}");
     }
@@ -101,17 +101,17 @@ fn tls_init_signs_with_an_existing_ca_or_writes_nothing() {
 
 #[test]
 #[ignore = "needs OpenSSL"]
-fn the_earliest_expiry_in_the_chain_is_reported_and_tls_1_2_is_served() {
+fn earliest_chain_expiry_is_reported_and_tls12_is_served() {
     for (ca, mid) in [(365, 2), (2, 365)] {
-        let keys = folder(&format!(
+        let keys = generate(&format!(
             "issue ca ca $CA {ca}; issue mid ca $CA {mid}; issue n1 mid $NAMES; cat mid.pem >> n1.pem
              issue unrelated unrelated $CA 1; cat unrelated.pem >> ca.pem"
         ));
         let mut agent = Agent::new(&keys.path(""), "n1");
         (agent.flags, agent.access.ca) = (keys.tls("n1"), Some(keys.path("ca.pem")));
         agent.start(&["--bootstrap-expect", "1"]);
-        let seconds: f64 = wait("the metric", || {
-            let text = agent.ask("GET", "/v1/agent/metrics?format=prometheus", b"")?.ok()?;
+        let seconds: f64 = wait_for("the metric", || {
+            let text = agent.request("GET", "/v1/agent/metrics?format=prometheus", b"")?.ok()?;
             text.lines()
                 .find_map(|line| line.strip_prefix("consul_agent_tls_cert_expiry ")?.parse().ok())
                 .ok_or(text.clone())

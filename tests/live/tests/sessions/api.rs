@@ -3,30 +3,30 @@
 use std::process::Command;
 
 use live_tests::agent::{binary, run};
-use live_tests::{Agent, Cluster, wait};
+use live_tests::{Agent, Cluster, wait_for};
 use serde_json::json;
 
-use super::{acquire, ask, create, entry};
+use super::{acquire, create, entry, request};
 
 #[test]
 fn locks_work_through_a_follower() {
     let cluster = Cluster::start(3);
     let agent = &cluster.agents[cluster.follower()];
-    assert_eq!(ask(agent, "GET", "agent/self", "").json()["Config"]["SessionTTLMin"], 10_000_000_000_u64);
-    let refused = ask(agent, "PUT", "session/create", r#"{"TTL":"1s"}"#);
+    assert_eq!(request(agent, "GET", "agent/self", "").json()["Config"]["SessionTTLMin"], 10_000_000_000_u64);
+    let refused = request(agent, "PUT", "session/create", r#"{"TTL":"1s"}"#);
     assert!(refused.status == 500 && refused.body.starts_with("Invalid Session TTL"), "{refused:?}");
 
     let (first, second) = (
         create(agent, r#"{"Name":"first","TTL":"90s","LockDelay":"60s"}"#),
         create(agent, r#"{"Behavior":"delete","LockDelay":"1s"}"#),
     );
-    let renewed = ask(agent, "PUT", &format!("session/renew/{first}"), "").json();
+    let renewed = request(agent, "PUT", &format!("session/renew/{first}"), "").json();
     assert_eq!(
         (&renewed[0]["TTL"], &renewed[0]["Node"], &renewed[0]["LockDelay"]),
         (&json!("90s"), &json!(agent.name), &json!(60_000_000_000_u64))
     );
-    assert_eq!(ask(agent, "GET", &format!("session/info/{first}"), "").json(), renewed);
-    let count = |path: &str| ask(agent, "GET", path, "").json().as_array().map(Vec::len);
+    assert_eq!(request(agent, "GET", &format!("session/info/{first}"), "").json(), renewed);
+    let count = |path: &str| request(agent, "GET", path, "").json().as_array().map(Vec::len);
     assert_eq!(
         [count("session/list"), count(&format!("session/node/{}", agent.name)), count("session/node/other")],
         [Some(2), Some(2), Some(0)]
@@ -37,17 +37,19 @@ fn locks_work_through_a_follower() {
             && !acquire(agent, "a/lock", &second)
             && acquire(agent, "b", &second)
     );
-    assert_eq!(ask(agent, "GET", "kv/a/?recurse", "").json()[0]["Session"], first);
+    assert_eq!(request(agent, "GET", "kv/a/?recurse", "").json()[0]["Session"], first);
     let fenced = json!([{"KV": {"Verb": "check-session", "Key": "a/lock", "Session": first}}, {"KV": {"Verb": "set", "Key": "data"}}]).to_string();
-    assert_eq!(ask(agent, "PUT", "txn", &fenced).json()["Results"][0]["KV"]["LockIndex"], 1);
+    assert_eq!(request(agent, "PUT", "txn", &fenced).json()["Results"][0]["KV"]["LockIndex"], 1);
 
     // The end of a session wakes queries on its keys and on the sessions.
     std::thread::scope(|scope| {
         let blocked = ["kv/a/lock?", "kv/a/?recurse&", "session/list?"].map(|path| {
-            let index = ask(agent, "GET", path, "").index;
-            scope.spawn(move || (index, ask(agent, "GET", &format!("{path}index={index}&wait=5m"), "").index))
+            let index = request(agent, "GET", path, "").index;
+            scope.spawn(move || {
+                (index, request(agent, "GET", &format!("{path}index={index}&wait=5m"), "").index)
+            })
         });
-        assert_eq!(ask(agent, "PUT", &format!("session/destroy/{first}"), "").json(), true);
+        assert_eq!(request(agent, "PUT", &format!("session/destroy/{first}"), "").json(), true);
         assert!(
             blocked
                 .map(|query| query.join().expect("a response"))
@@ -59,39 +61,31 @@ fn locks_work_through_a_follower() {
         entry(agent, "a/lock")["Session"].is_null() && !acquire(agent, "a/lock", &second),
         "the lock delay"
     );
-    assert_eq!(ask(agent, "PUT", "txn", &fenced).status, 409);
-    let late = ask(agent, "PUT", &format!("kv/a/lock?acquire={first}"), "");
+    assert_eq!(request(agent, "PUT", "txn", &fenced).status, 409);
+    let late = request(agent, "PUT", &format!("kv/a/lock?acquire={first}"), "");
     assert!(late.status == 500 && late.body.starts_with("invalid session"), "{late:?}");
 
-    ask(agent, "PUT", &format!("session/destroy/{second}"), "");
+    request(agent, "PUT", &format!("session/destroy/{second}"), "");
     assert!(entry(agent, "b").is_null());
     let third = create(agent, "");
-    wait("the end of the lock delay", || acquire(agent, "b", &third).then_some(()).ok_or_else(String::new));
+    wait_for("the end of the lock delay", || {
+        acquire(agent, "b", &third).then_some(()).ok_or_else(String::new)
+    });
     let cli = |flag: &str| {
-        run(Command::new(binary()).args([
-            "kv",
-            "put",
-            "--http-addr",
-            &agent.http,
-            flag,
-            "--session",
-            &third,
-            "c",
-        ]))
-        .status
-        .code()
+        let arguments = ["kv", "put", "--http-addr", &agent.http, flag, "--session", &third, "c"];
+        run(Command::new(binary()).args(arguments)).status.code()
     };
     assert_eq!([cli("--acquire"), cli("--release"), cli("--release")], [Some(0), Some(0), Some(1)]);
 }
 
 #[test]
-fn a_query_that_waits_on_a_frozen_leader_moves_to_the_next() {
+fn blocking_query_moves_from_frozen_leader_to_next() {
     let cluster = Cluster::start(3);
     let (leader, agent) = (&cluster.agents[cluster.leader()], &cluster.agents[cluster.follower()]);
     let session = create(agent, "");
-    let path = format!("/v1/kv/lock?index={}&wait=5m", ask(agent, "GET", "kv/lock", "").index);
+    let path = format!("/v1/kv/lock?index={}&wait=5m", request(agent, "GET", "kv/lock", "").index);
     leader.signal("STOP");
-    let mut query = live_tests::http::begin(&agent.http, &path).expect("sent");
+    let mut query = live_tests::http::send_get(&agent.http, &path).expect("failed to send");
     assert!(acquire(agent, "lock", &session));
     let mut status = [0; 12];
     std::io::Read::read_exact(&mut query, &mut status).expect("a response");
@@ -99,26 +93,21 @@ fn a_query_that_waits_on_a_frozen_leader_moves_to_the_next() {
 }
 
 #[test]
-fn a_token_uses_only_its_own_sessions_and_keys() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let make = |arguments: &str| {
-        run(Command::new(binary())
-            .current_dir(folder.path())
-            .args(["token", "new"])
-            .args(arguments.split(' ')))
-        .stdout
+fn token_uses_only_its_own_sessions_and_keys() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let new_token = |arguments: &str| {
+        run(Command::new(binary()).current_dir(dir.path()).args(["token", "new"]).args(arguments.split(' ')))
+            .stdout
     };
     let entries =
         ["servers --servers", "one --write one/", "two --write one/ --write two/", "viewer", "ops --operate"]
-            .map(make);
-    let config = folder.path().join("agent.toml");
-    std::fs::write(&config, entries.concat()).expect("written");
+            .map(new_token);
+    let config = dir.path().join("agent.toml");
+    std::fs::write(&config, entries.concat()).expect("failed to write the file");
     let token = |name: &str| {
-        std::fs::read_to_string(folder.path().join(format!("{name}.token")))
-            .ok()
-            .map(|it| it.trim().to_owned())
+        std::fs::read_to_string(dir.path().join(format!("{name}.token"))).ok().map(|it| it.trim().to_owned())
     };
-    let mut cluster = Cluster::start_placed(3, |_, agent| {
+    let mut cluster = Cluster::start_with(3, |_, agent| {
         agent.flags = vec![format!("--config={}", config.display())];
         agent.access.token = token("one");
     });
@@ -139,16 +128,16 @@ fn a_token_uses_only_its_own_sessions_and_keys() {
         ("one", format!("session/renew/{session}"), String::new(), 404),
     ] {
         agent.access.token = token(name);
-        assert_eq!(ask(agent, "PUT", &path, &body).status, status, "{name}: {path} {body}");
+        assert_eq!(request(agent, "PUT", &path, &body).status, status, "{name}: {path} {body}");
     }
 }
 
 #[test]
-fn sessions_survive_a_restart_from_a_snapshot_and_come_back_with_a_backup() {
+fn sessions_survive_backup_restore_and_restart() {
     let mut cluster = Cluster::start(1);
     let session = create(&cluster.agents[0], r#"{"LockDelay":"0s"}"#);
     assert!(acquire(&cluster.agents[0], "lock", &session));
-    let (backup, address) = (cluster.folder().join("backup.snap"), cluster.agents[0].http.clone());
+    let (backup, address) = (cluster.dir().join("backup.snap"), cluster.agents[0].http.clone());
     let snapshot = |verb: &str| {
         assert!(
             run(Command::new(binary()).args(["snapshot", verb, "--http-addr", &address]).arg(&backup))
@@ -157,20 +146,20 @@ fn sessions_survive_a_restart_from_a_snapshot_and_come_back_with_a_backup() {
         );
     };
     snapshot("save");
-    ask(&cluster.agents[0], "PUT", &format!("session/destroy/{session}"), "");
+    request(&cluster.agents[0], "PUT", &format!("session/destroy/{session}"), "");
     snapshot("restore");
     cluster.agents[0].kill();
     cluster.restart(0);
     let agent = &cluster.agents[0];
     assert_eq!(entry(agent, "lock")["Session"], session);
-    ask(agent, "PUT", &format!("session/destroy/{session}"), "");
+    request(agent, "PUT", &format!("session/destroy/{session}"), "");
     assert!(entry(agent, "lock")["Session"].is_null());
 }
 
 #[test]
-fn the_first_session_is_granted_while_a_server_is_down() {
+fn first_session_is_granted_with_a_server_down() {
     let mut cluster = Cluster::start(3);
-    wait("the formats to be stored", || {
+    wait_for("the formats to be stored", || {
         let stored = |agent: &Agent| {
             std::fs::read_to_string(agent.data.join("known-servers.json")).unwrap_or_default()
         };
@@ -182,14 +171,14 @@ fn the_first_session_is_granted_while_a_server_is_down() {
             .ok_or_else(String::new)
     });
     cluster.agents.iter_mut().for_each(Agent::kill);
-    (0..2).for_each(|which| cluster.restart(which));
+    (0..2).for_each(|server| cluster.restart(server));
     let (agent, name) = (&cluster.agents[cluster.leader()], "n".repeat(1000));
     let session = create(agent, &json!({ "Name": name }).to_string());
     assert!(acquire(agent, &"deep/".repeat(1000), &session));
 
     cluster.restart(2);
-    wait("the session to be replicated", || {
-        let info = ask(&cluster.agents[2], "GET", &format!("session/info/{session}?stale"), "");
+    wait_for("the session to be replicated", || {
+        let info = request(&cluster.agents[2], "GET", &format!("session/info/{session}?stale"), "");
         if info.json()[0]["Name"] == name { Ok(()) } else { Err(info.body) }
     });
 }
@@ -198,7 +187,7 @@ fn the_first_session_is_granted_while_a_server_is_down() {
 fn unsupported_scopes_are_refused() {
     let mut cluster = Cluster::start(1);
     let agent = &mut cluster.agents[0];
-    ask(agent, "PUT", "kv/app?ns=default&partition=", "production");
+    request(agent, "PUT", "kv/app?ns=default&partition=", "production");
     for (method, path, body, status) in [
         ("PUT", "kv/app?ns=staging", "staging", 400),
         ("PUT", "kv/app?ns=&ns=staging", "staging", 400),
@@ -210,13 +199,13 @@ fn unsupported_scopes_are_refused() {
         ("PUT", "session/create?ns=staging", "", 400),
         ("PUT", "txn", r#"[{"KV":{"Verb":"lock","Key":"app"}}]"#, 409),
     ] {
-        assert_eq!(ask(agent, method, path, body).status, status, "{path}");
+        assert_eq!(request(agent, method, path, body).status, status, "{path}");
     }
     let mut delete = Command::new(binary());
     delete.args(["kv", "delete", "--http-addr", &agent.http, "app"]).env("CONSUL_NAMESPACE", "staging");
     assert_eq!(run(&mut delete).status.code(), Some(1));
     agent.access.headers = vec![("x-consul-namespace", "staging".to_owned())];
-    assert_eq!(ask(agent, "DELETE", "kv/app", "").status, 400);
+    assert_eq!(request(agent, "DELETE", "kv/app", "").status, 400);
     agent.access.headers.clear();
-    assert_eq!(ask(agent, "GET", "kv/app?raw", "").body, "production");
+    assert_eq!(request(agent, "GET", "kv/app?raw", "").body, "production");
 }

@@ -1,4 +1,4 @@
-//! Consul's client library for Go, unmodified. The test of py-consul is in `locked/consul_client.rs`.
+//! Consul's client library for Go, unmodified. The test of py-consul is in `security/consul_client.rs`.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
@@ -16,20 +16,20 @@ pub(super) fn succeeds(command: &mut Command) -> String {
 
 /// Runs `consul_api/main.go`, which checks the number of holders, and kills the leader while all slots are held.
 fn contend(kind: &str) {
-    let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a temporary folder");
-    let program = go::build("tests/sessions/consul_api", folder.path().to_str().expect("text"));
+    let dir = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a temporary directory");
+    let program = go::build("tests/sessions/consul_api", dir.path().to_str().expect("valid UTF-8"));
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader();
     let mut command = Command::new(program);
     command.env_clear().arg(kind).args([1, 2].map(|offset| &cluster.agents[(leader + offset) % 3].http));
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     // The program has its own deadline.
-    let mut child = command.spawn().expect("the program runs");
+    let mut child = command.spawn().expect("failed to spawn the program");
     let line = BufReader::new(child.stdout.take().expect("a pipe")).lines().next().and_then(Result::ok);
     cluster.agents[leader].kill();
-    cluster.serves("after the election");
+    cluster.assert_serves("after the election");
     // This closes its standard input.
-    let output = child.wait_with_output().expect("its output");
+    let output = child.wait_with_output().expect("the output");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     assert_eq!(line.as_deref(), Some("holding"));
 }

@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use live_tests::agent::{binary, free_port, run, run_with};
-use live_tests::{Cluster, wait};
+use live_tests::agent::{binary, free_port, run, run_with_stdin};
+use live_tests::{Cluster, wait_for};
 
-use super::{ask, create, entry};
+use super::{create, entry, request};
 
 /// Starts a process that leaves both its parent and its session, writes its id to `pid`, and waits.
 const ESCAPING: &str = "(setsid sleep 300 & echo $! > new); mv new pid; sleep 300";
@@ -22,15 +22,17 @@ fn lock(address: &str, flags: &[&str], command: &[&str]) -> Command {
 struct Holder(Child, String);
 
 impl Holder {
-    fn start(address: &str, folder: &Path) -> Self {
-        Self::run(&mut lock(address, &["--ttl", "10s"], &[ESCAPING]), folder)
+    fn start(address: &str, dir: &Path) -> Self {
+        Self::run(&mut lock(address, &["--ttl", "10s"], &[ESCAPING]), dir)
     }
 
-    fn run(command: &mut Command, folder: &Path) -> Self {
-        let file = folder.join("pid");
+    fn run(command: &mut Command, dir: &Path) -> Self {
+        let file = dir.join("pid");
         let _ = std::fs::remove_file(&file);
-        let mut holder = Self(command.current_dir(folder).spawn().expect("the binary runs"), String::new());
-        holder.1 = wait("the command", || std::fs::read_to_string(&file).map_err(|error| error.to_string()));
+        let mut holder =
+            Self(command.current_dir(dir).spawn().expect("failed to spawn the binary"), String::new());
+        holder.1 =
+            wait_for("the command", || std::fs::read_to_string(&file).map_err(|error| error.to_string()));
         holder
     }
 
@@ -39,19 +41,19 @@ impl Holder {
         std::fs::read(format!("/proc/{}/cmdline", self.1.trim())).is_ok_and(|line| !line.is_empty())
     }
 
-    fn stops(&mut self) -> Option<i32> {
-        wait("the command to stop", || (!self.is_running()).then_some(()).ok_or_else(String::new));
+    fn wait_until_stopped(&mut self) -> Option<i32> {
+        wait_for("the command to stop", || (!self.is_running()).then_some(()).ok_or_else(String::new));
         self.exit_code()
     }
 
     fn exit_code(&mut self) -> Option<i32> {
-        wait("lock to exit", || self.0.try_wait().ok().flatten().ok_or_else(String::new)).code()
+        wait_for("lock to exit", || self.0.try_wait().ok().flatten().ok_or_else(String::new)).code()
     }
 
     fn signal(&self, name: &str) {
         let mut kill = Command::new("sh");
         kill.args(["-c", r#"kill -s "$0" "$1""#, name, &self.0.id().to_string()]);
-        assert!(kill.status().expect("the shell runs").success());
+        assert!(kill.status().expect("failed to run the shell").success());
     }
 }
 
@@ -63,7 +65,7 @@ impl Drop for Holder {
 }
 
 #[test]
-fn the_command_gets_its_arguments_and_the_lock_index_and_sets_the_exit_code() {
+fn command_gets_arguments_and_lock_index() {
     let cluster = Cluster::start(1);
     let address = &cluster.agents[0].http;
     let output = run(&mut lock(address, &["-name", "n"], &["printf", "%s|", "-name", "--ttl=x", "$HOME"]));
@@ -72,14 +74,14 @@ fn the_command_gets_its_arguments_and_the_lock_index_and_sets_the_exit_code() {
         run(&mut lock(address, &[], &["exit $((40 + AUTOPILOT_LOCK_INDEX))"])).status.code(),
         Some(42)
     );
-    assert_eq!(ask(&cluster.agents[0], "GET", "session/list", "").body.trim(), "[]");
+    assert_eq!(request(&cluster.agents[0], "GET", "session/list", "").body.trim(), "[]");
 }
 
 #[test]
-fn the_command_survives_its_server_and_stops_when_the_lock_is_lost_or_its_supervisor_dies() {
+fn command_survives_failover_but_not_lock_loss() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader();
-    let mut holder = Holder::start(&cluster.agents[leader].http, cluster.folder());
+    let mut holder = Holder::start(&cluster.agents[leader].http, cluster.dir());
     cluster.agents[leader].kill();
     let agent = &cluster.agents[cluster.leader()];
     let refused = run(&mut lock(&agent.http, &["--timeout", "1s"], &["echo ran"]));
@@ -90,40 +92,42 @@ fn the_command_survives_its_server_and_stops_when_the_lock_is_lost_or_its_superv
     );
     assert!(holder.is_running());
 
-    ask(agent, "DELETE", "kv/job/.lock", "");
-    assert_eq!(holder.stops(), Some(1));
+    request(agent, "DELETE", "kv/job/.lock", "");
+    assert_eq!(holder.wait_until_stopped(), Some(1));
 
-    let mut holder = Holder::start(&agent.http, cluster.folder());
-    holder.0.kill().expect("killed");
-    assert_eq!(holder.stops(), None);
+    let mut holder = Holder::start(&agent.http, cluster.dir());
+    holder.0.kill().expect("failed to kill");
+    assert_eq!(holder.wait_until_stopped(), None);
     assert!(entry(agent, "job/.lock")["Session"].is_string());
 }
 
 #[test]
 #[ignore = "slow"]
-fn the_command_stops_when_no_renewal_succeeds() {
+fn command_stops_when_renewals_fail() {
     let cluster = Cluster::start(1);
-    let mut holder = Holder::start(&cluster.agents[0].http, cluster.folder());
+    let mut holder = Holder::start(&cluster.agents[0].http, cluster.dir());
     cluster.agents[0].signal("STOP");
-    assert_eq!(holder.stops(), Some(1));
+    assert_eq!(holder.wait_until_stopped(), Some(1));
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_waiter_outlasts_an_outage_and_the_loss_of_its_session() {
+fn waiter_survives_outage_and_session_loss() {
     let mut cluster = Cluster::start(1);
-    let (address, folder) = (cluster.agents[0].http.clone(), cluster.folder().to_owned());
+    let (address, dir) = (cluster.agents[0].http.clone(), cluster.dir().to_owned());
     cluster.agents[0].kill();
     let mut first = lock(&address, &["--name", "first"], &["touch held; sleep 300"]);
-    let mut first = Holder(first.current_dir(&folder).spawn().expect("the binary runs"), String::new());
+    let mut first =
+        Holder(first.current_dir(&dir).spawn().expect("failed to spawn the binary"), String::new());
     std::thread::sleep(std::time::Duration::from_millis(500));
     cluster.restart(0);
-    wait("the first command", || folder.join("held").exists().then_some(()).ok_or_else(String::new));
+    wait_for("the first command", || dir.join("held").exists().then_some(()).ok_or_else(String::new));
 
-    let waiter = lock(&address, &["--name", "waiter"], &["exit 7"]).spawn().expect("the binary runs");
+    let waiter =
+        lock(&address, &["--name", "waiter"], &["exit 7"]).spawn().expect("failed to spawn the binary");
     let mut waiter = Holder(waiter, String::new());
-    let session = wait("the waiter's session", || {
-        let list = ask(&cluster.agents[0], "GET", "session/list", "").body;
+    let session = wait_for("the waiter's session", || {
+        let list = request(&cluster.agents[0], "GET", "session/list", "").body;
         let sessions: Vec<serde_json::Value> = serde_json::from_str(&list).map_err(|_| list.clone())?;
         sessions
             .iter()
@@ -131,42 +135,42 @@ fn a_waiter_outlasts_an_outage_and_the_loss_of_its_session() {
             .and_then(|it| it["ID"].as_str().map(str::to_owned))
             .ok_or(list)
     });
-    ask(&cluster.agents[0], "PUT", &format!("session/destroy/{session}"), "");
+    request(&cluster.agents[0], "PUT", &format!("session/destroy/{session}"), "");
     first.signal("TERM");
     assert_eq!(first.exit_code(), Some(1));
     assert_eq!(waiter.exit_code(), Some(7));
 }
 
 #[test]
-fn neither_ctrl_z_nor_deleting_the_key_lets_two_commands_overlap() {
+fn commands_never_overlap_after_suspend_or_key_deletion() {
     let cluster = Cluster::start(1);
-    let (agent, folder) = (&cluster.agents[0], cluster.folder());
+    let (agent, dir) = (&cluster.agents[0], cluster.dir());
     let slow_to_stop = "trap 'sleep 2; rm busy; exit' TERM; touch busy; sleep 300 & wait";
-    let holder = lock(&agent.http, &[], &[slow_to_stop]).current_dir(folder).spawn();
-    let mut holder = Holder(holder.expect("the binary runs"), String::new());
-    wait("the command", || folder.join("busy").exists().then_some(()).ok_or_else(String::new));
+    let holder = lock(&agent.http, &[], &[slow_to_stop]).current_dir(dir).spawn();
+    let mut holder = Holder(holder.expect("failed to spawn the binary"), String::new());
+    wait_for("the command", || dir.join("busy").exists().then_some(()).ok_or_else(String::new));
     holder.signal("TSTP");
-    let waiter = lock(&agent.http, &[], &["test ! -e busy"]).current_dir(folder).spawn();
-    let mut waiter = Holder(waiter.expect("the binary runs"), String::new());
-    wait("the waiter's session", || {
-        let list = ask(agent, "GET", "session/list", "").body;
+    let waiter = lock(&agent.http, &[], &["test ! -e busy"]).current_dir(dir).spawn();
+    let mut waiter = Holder(waiter.expect("failed to spawn the binary"), String::new());
+    wait_for("the waiter's session", || {
+        let list = request(agent, "GET", "session/list", "").body;
         if list.matches("\"ID\"").count() == 2 { Ok(()) } else { Err(list) }
     });
     // The waiter reads the key right after it has created its session.
     std::thread::sleep(std::time::Duration::from_secs(2));
-    ask(agent, "DELETE", "kv/job/.lock", "");
+    request(agent, "DELETE", "kv/job/.lock", "");
     assert_eq!(waiter.exit_code(), Some(0), "the first command was still running");
     assert_eq!(holder.exit_code(), Some(1));
 }
 
 /// Starts `lock`, and waits until it reports this obstacle.
-fn waiter(address: &str, folder: &Path, obstacle: &str) -> Holder {
-    let log = folder.join("waiter.log");
+fn waiter(address: &str, dir: &Path, obstacle: &str) -> Holder {
+    let log = dir.join("waiter.log");
     let child = lock(address, &["--ttl=1h"], &["exit 7"])
         .stderr(std::fs::File::create(&log).expect("a file"))
         .spawn();
-    let waiter = Holder(child.expect("the binary runs"), String::new());
-    wait(obstacle, || {
+    let waiter = Holder(child.expect("failed to spawn the binary"), String::new());
+    wait_for(obstacle, || {
         let text = std::fs::read_to_string(&log).expect("a log");
         if text.starts_with("Waiting for job/.lock: ") && text.contains(obstacle) {
             Ok(())
@@ -188,74 +192,79 @@ fn mistakes_are_reported_and_change_nothing() {
     };
     assert!(refusal(&["--ttl=5s"]).contains("Invalid Session TTL"));
     for (flags, problem) in [(0xe0f6_9a2b_aa41_4de0_u64, "semaphore"), (0, "not a lock")] {
-        ask(agent, "PUT", &format!("kv/job/.lock?flags={flags}"), "data");
+        request(agent, "PUT", &format!("kv/job/.lock?flags={flags}"), "data");
         let before = entry(agent, "job/.lock");
         assert!(refusal(&[]).contains(problem));
         assert_eq!(entry(agent, "job/.lock"), before);
     }
-    let mut waiter = waiter(&format!("127.0.0.1:{}", free_port()), cluster.folder(), "cannot reach");
+    let mut waiter = waiter(&format!("127.0.0.1:{}", free_port()), cluster.dir(), "cannot reach");
     waiter.signal("INT");
     assert_eq!(waiter.exit_code(), Some(1));
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_waiter_follows_new_servers_and_takes_a_released_key() {
+fn waiter_follows_new_servers_and_takes_released_key() {
     let mut cluster = Cluster::start(1);
     let service = create(&cluster.agents[0], r#"{"Name":"service","TTL":"1h"}"#);
-    ask(&cluster.agents[0], "PUT", &format!("kv/job/.lock?acquire={service}&flags={LOCK_FLAGS}"), "");
-    let mut waiter = waiter(&cluster.agents[0].http, cluster.folder(), "\"service\"");
+    request(&cluster.agents[0], "PUT", &format!("kv/job/.lock?acquire={service}&flags={LOCK_FLAGS}"), "");
+    let mut waiter = waiter(&cluster.agents[0].http, cluster.dir(), "\"service\"");
     let successor = cluster.add("n2", &[]);
-    cluster.settle();
+    cluster.wait_until_stable();
     // The list is refreshed every five seconds, and before the first server leaves.
     std::thread::sleep(std::time::Duration::from_secs(8));
-    assert_eq!(ask(&cluster.agents[0], "PUT", "agent/leave", "").status, 200);
-    cluster.agents[0].ended();
-    ask(&cluster.agents[successor], "PUT", &format!("kv/job/.lock?release={service}&flags={LOCK_FLAGS}"), "");
+    assert_eq!(request(&cluster.agents[0], "PUT", "agent/leave", "").status, 200);
+    cluster.agents[0].wait_for_exit();
+    request(
+        &cluster.agents[successor],
+        "PUT",
+        &format!("kv/job/.lock?release={service}&flags={LOCK_FLAGS}"),
+        "",
+    );
     assert_eq!(waiter.exit_code(), Some(7));
 }
 
 #[test]
-fn a_daemon_outlives_a_normal_exit_and_nohup_ignores_a_hangup() {
+fn daemon_outlives_exit_and_nohup_ignores_sighup() {
     let cluster = Cluster::start(1);
     let script = "sleep 300 >/dev/null 2>&1 & echo $! > new; mv new pid; until [ -e go ]; do sleep 0.1; done";
     let mut nohup = Command::new("nohup");
     nohup.arg(binary()).args(lock(&cluster.agents[0].http, &[], &[script]).get_args()).stdout(Stdio::null());
-    let mut holder = Holder::run(&mut nohup, cluster.folder());
+    let mut holder = Holder::run(&mut nohup, cluster.dir());
     holder.signal("HUP");
-    std::fs::write(cluster.folder().join("go"), "").expect("written");
+    std::fs::write(cluster.dir().join("go"), "").expect("failed to write the file");
     assert_eq!(holder.exit_code(), Some(0));
     assert!(holder.is_running());
-    assert!(Command::new("kill").arg(holder.1.trim()).status().expect("kill runs").success());
+    assert!(Command::new("kill").arg(holder.1.trim()).status().expect("failed to run kill").success());
 }
 
 #[test]
-fn every_descendant_stops_whatever_happens_to_lock() {
+fn signals_to_lock_stop_all_descendants() {
     let cluster = Cluster::start(1);
     let agent = &cluster.agents[0];
     for signal in ["TERM", "HUP", "USR1", "STOP"] {
-        let mut holder = Holder::start(&agent.http, cluster.folder());
+        let mut holder = Holder::start(&agent.http, cluster.dir());
         holder.signal(signal);
-        wait(signal, || (!holder.is_running()).then_some(()).ok_or_else(String::new));
+        wait_for(signal, || (!holder.is_running()).then_some(()).ok_or_else(String::new));
         holder.signal("CONT");
         assert_ne!(holder.exit_code(), Some(0));
-        ask(agent, "DELETE", "kv/job/.lock", "");
+        request(agent, "DELETE", "kv/job/.lock", "");
     }
 }
 
 #[test]
-fn a_command_reads_a_password_from_the_terminal() {
+fn command_reads_password_from_terminal() {
     let cluster = Cluster::start(1);
     let (binary, address) = (binary().display(), &cluster.agents[0].http);
     let prompt =
         format!("'{binary}' lock --http-addr {address} job 'read word < /dev/tty; test $word = secret'");
-    let typed = cluster.folder().join("typed");
-    std::fs::write(&typed, "secret\n").expect("written");
+    let typed = cluster.dir().join("typed");
+    std::fs::write(&typed, "secret\n").expect("failed to write the file");
     // `script` provides a terminal. With job control, a background job cannot read it.
     for (line, code) in [(prompt.clone(), 0), (format!("set -m; {prompt} & wait $!"), 1)] {
         let mut script = Command::new("script");
         script.env("SHELL", "/bin/sh").args(["--quiet", "--return", "--command", &line, "/dev/null"]);
-        let output = run_with(script.stdin(std::fs::File::open(&typed).expect("a file")));
+        let output = run_with_stdin(script.stdin(std::fs::File::open(&typed).expect("a file")));
         assert_eq!(output.status.code(), Some(code), "{output:?}");
         assert_eq!(String::from_utf8_lossy(&output.stdout).contains("needs the terminal"), code == 1);
     }

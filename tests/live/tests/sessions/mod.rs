@@ -7,29 +7,29 @@ mod lock_command;
 mod opentofu;
 mod patroni;
 
-use live_tests::http::Answer;
-use live_tests::{Agent, wait};
+use live_tests::http::Response;
+use live_tests::{Agent, wait_for};
 use serde_json::Value;
 
 /// Sends a request until a server responds with anything but a temporary error.
-fn ask(agent: &Agent, method: &str, path: &str, body: &str) -> Answer {
-    wait(path, || match agent.ask(method, &format!("/v1/{path}"), body.as_bytes())? {
+fn request(agent: &Agent, method: &str, path: &str, body: &str) -> Response {
+    wait_for(path, || match agent.request(method, &format!("/v1/{path}"), body.as_bytes())? {
         response if response.not_applied || response.outcome_unknown => Err(response.body),
         response => Ok(response),
     })
 }
 
 fn create(agent: &Agent, body: &str) -> String {
-    let response = ask(agent, "PUT", "session/create", body);
+    let response = request(agent, "PUT", "session/create", body);
     response.json()["ID"].as_str().unwrap_or_else(|| panic!("{response:?}")).to_owned()
 }
 
 fn acquire(agent: &Agent, key: &str, session: &str) -> bool {
-    let response = ask(agent, "PUT", &format!("kv/{key}?acquire={session}"), "value");
+    let response = request(agent, "PUT", &format!("kv/{key}?acquire={session}"), "value");
     response.json().as_bool().unwrap_or_else(|| panic!("{response:?}"))
 }
 
 /// Returns a key's entry, or null.
 fn entry(agent: &Agent, key: &str) -> Value {
-    ask(agent, "GET", &format!("kv/{key}"), "").json()[0].clone()
+    request(agent, "GET", &format!("kv/{key}"), "").json()[0].clone()
 }

@@ -4,12 +4,12 @@ use std::fs;
 use std::process::{Command, Stdio};
 
 use live_tests::agent::run;
-use live_tests::{Cluster, wait};
+use live_tests::{Cluster, wait_for};
 use serde_json::Value;
 use tempfile::TempDir;
 
 use super::clients::succeeds;
-use super::{ask, entry};
+use super::{entry, request};
 
 const CONFIGURATION: &str = r#"
 terraform {
@@ -28,20 +28,21 @@ resource "terraform_data" "example" {
 
 #[test]
 #[ignore = "needs OpenTofu"]
-fn a_locked_state_refuses_a_second_apply_until_force_unlock() {
+fn locked_state_refuses_second_apply_until_force_unlock() {
     let cluster = Cluster::start(3);
     let agent = &cluster.agents[cluster.follower()];
-    let folder = TempDir::new().expect("a temporary folder");
-    fs::write(folder.path().join("main.tf"), CONFIGURATION.replace("ADDRESS", &agent.http)).expect("written");
+    let dir = TempDir::new().expect("a temporary directory");
+    fs::write(dir.path().join("main.tf"), CONFIGURATION.replace("ADDRESS", &agent.http))
+        .expect("failed to write the file");
     let tofu = |arguments: &str| {
         let mut command = Command::new("tofu");
         command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
-        command.env("HOME", folder.path()).env("TF_CLI_ARGS", "-no-color");
-        command.current_dir(folder.path()).args(arguments.split(' '));
+        command.env("HOME", dir.path()).env("TF_CLI_ARGS", "-no-color");
+        command.current_dir(dir.path()).args(arguments.split(' '));
         command
     };
     let stored = || {
-        let state = ask(agent, "GET", "kv/tofu/state?raw", "").json();
+        let state = request(agent, "GET", "kv/tofu/state?raw", "").json();
         state["resources"][0]["instances"][0]["attributes"]["input"]["value"].clone()
     };
     let holder = || entry(agent, "tofu/state/.lock")["Session"].as_str().map(str::to_owned);
@@ -52,9 +53,10 @@ fn a_locked_state_refuses_a_second_apply_until_force_unlock() {
 
     // This one holds the lock while it waits for approval. It exits if the test fails and the pipe closes.
     let mut command = tofu("apply -var text=unapproved");
-    let mut waiting = command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().expect("tofu runs");
-    let session = wait("the lock and its description", || {
-        let info = ask(agent, "GET", "kv/tofu/state/.lockinfo?raw", "");
+    let mut waiting =
+        command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().expect("failed to run tofu");
+    let session = wait_for("the lock and its description", || {
+        let info = request(agent, "GET", "kv/tofu/state/.lockinfo?raw", "");
         info.json()["ID"].as_str().map(str::to_owned).ok_or(info.body)
     });
     let refused = run(&mut tofu("apply -auto-approve -var text=refused"));
@@ -63,12 +65,12 @@ fn a_locked_state_refuses_a_second_apply_until_force_unlock() {
     assert!(error.contains("Error acquiring the state lock") && error.contains(&session), "{error}");
     assert_eq!((stored(), holder()), (Value::from("first"), Some(session.clone())));
 
-    waiting.kill().expect("killed");
-    waiting.wait().expect("its status");
+    waiting.kill().expect("failed to kill");
+    waiting.wait().expect("the exit status");
     succeeds(tofu("force-unlock -force").arg(&session));
     assert_eq!(holder(), None);
     // An apply fails during the lock delay of 5 s. Without a holder to report, it ignores `-lock-timeout`.
-    wait("an apply", || {
+    wait_for("an apply", || {
         let output = run(&mut tofu("apply -auto-approve -var text=second"));
         output.status.success().then_some(()).ok_or_else(|| String::from_utf8_lossy(&output.stderr).into())
     });

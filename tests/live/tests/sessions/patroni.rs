@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use live_tests::agent::{free_port, run};
-use live_tests::{Cluster, wait};
+use live_tests::{Cluster, wait_for};
 use parking_lot::Mutex;
 use serde_json::json;
 use tempfile::TempDir;
@@ -48,7 +48,7 @@ fn proxy(servers: Arc<Mutex<Vec<String>>>) -> String {
 
 /// A virtual environment with Patroni, and the user who runs it.
 struct Installation {
-    folder: TempDir,
+    dir: TempDir,
     /// PostgreSQL's programs.
     bin: PathBuf,
     /// The user and group ids to switch to. PostgreSQL refuses to run as root.
@@ -57,13 +57,13 @@ struct Installation {
 
 impl Installation {
     fn new() -> Self {
-        let folder = TempDir::new().expect("a temporary folder");
+        let dir = TempDir::new().expect("a temporary directory");
         let id = |flag| succeeds(Command::new("id").args([flag, "nobody"])).parse().expect("a number");
-        let is_root = folder.path().metadata().expect("a folder").uid() == 0;
+        let is_root = dir.path().metadata().expect("a directory").uid() == 0;
         let user = is_root.then(|| (id("-u"), id("-g")));
-        chown(folder.path(), user.map(|user| user.0), None).expect("a new owner");
+        chown(dir.path(), user.map(|user| user.0), None).expect("a new owner");
         let bin = succeeds(Command::new("pg_config").arg("--bindir")).into();
-        let installation = Self { folder, bin, user };
+        let installation = Self { dir, bin, user };
         // The search of the path finds a Python that this user may run.
         succeeds(installation.command("python3").args(["-m", "venv", "python"]));
         let mut pip = Command::new(installation.path("python/bin/pip"));
@@ -73,13 +73,13 @@ impl Installation {
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.dir.path().join(name)
     }
 
     fn command(&self, program: impl AsRef<Path>) -> Command {
         let mut command = Command::new(program.as_ref());
         command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
-        command.env("HOME", self.folder.path()).current_dir(self.folder.path()).stdin(Stdio::null());
+        command.env("HOME", self.dir.path()).current_dir(self.dir.path()).stdin(Stdio::null());
         if let Some((user, group)) = self.user {
             command.uid(user).gid(group);
         }
@@ -121,11 +121,11 @@ impl<'a> Database<'a> {
         });
         // JSON is valid YAML.
         let file = installation.path(&format!("{name}.yml"));
-        fs::write(&file, configuration.to_string()).expect("written");
+        fs::write(&file, configuration.to_string()).expect("failed to write the file");
         let log = File::create(file.with_extension("log")).expect("a log file");
         let mut command = installation.command(installation.path("python/bin/patroni"));
         command.arg(file).stderr(log.try_clone().expect("a log file")).stdout(log);
-        Self { installation, name, port, patroni: command.spawn().expect("Patroni runs") }
+        Self { installation, name, port, patroni: command.spawn().expect("failed to run Patroni") }
     }
 
     fn query(&self, sql: &str) -> Result<String, String> {
@@ -136,8 +136,8 @@ impl<'a> Database<'a> {
         if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
     }
 
-    fn returns(&self, sql: &str, expected: &str) {
-        wait(sql, || self.query(sql).and_then(|found| (found == expected).then_some(()).ok_or(found)));
+    fn wait_for_result(&self, sql: &str, expected: &str) {
+        wait_for(sql, || self.query(sql).and_then(|found| (found == expected).then_some(()).ok_or(found)));
     }
 
     /// Kills Patroni first, so that it cannot give up the leader key, and then aborts PostgreSQL.
@@ -161,7 +161,7 @@ impl Drop for Database<'_> {
 
 #[test]
 #[ignore = "needs PostgreSQL, Python and its package index"]
-fn the_primary_outlasts_all_servers_and_fails_over_when_it_is_killed() {
+fn primary_survives_server_replacement_and_fails_over() {
     let installation = Installation::new();
     let mut cluster = Cluster::start(3);
     // Patroni talks to the leader, so it loses its connections too when that is killed.
@@ -171,9 +171,9 @@ fn the_primary_outlasts_all_servers_and_fails_over_when_it_is_killed() {
     let address = proxy(Arc::clone(&servers));
 
     let mut primary = Database::start(&installation, "p1", &address);
-    wait("a primary", || primary.query("create table marks (mark text)"));
+    wait_for("a primary", || primary.query("create table marks (mark text)"));
     let replica = Database::start(&installation, "p2", &address);
-    replica.returns("select status from pg_stat_wal_receiver", "streaming");
+    replica.wait_for_result("select status from pg_stat_wal_receiver", "streaming");
 
     // A demotion restarts PostgreSQL, so even a short one changes the start time.
     let state = |cluster: &Cluster| {
@@ -186,7 +186,7 @@ fn the_primary_outlasts_all_servers_and_fails_over_when_it_is_killed() {
         )
     };
     let before = state(&cluster);
-    let undisturbed = |cluster: &Cluster, duration: Duration| {
+    let assert_undisturbed = |cluster: &Cluster, duration: Duration| {
         let start = Instant::now();
         while start.elapsed() < duration {
             assert_eq!(state(cluster), before);
@@ -199,30 +199,30 @@ fn the_primary_outlasts_all_servers_and_fails_over_when_it_is_killed() {
 
     // The leader is killed before its replacement starts. The other two leave after theirs has started.
     cluster.agents[leader].kill();
-    undisturbed(&cluster, TTL + TTL / 4);
+    assert_undisturbed(&cluster, TTL + TTL / 4);
     for old in originals {
         cluster.add(&format!("n{}", cluster.agents.len() + 1), &[]);
         if old != leader {
             cluster.agents[old]
-                .ask("PUT", "/v1/agent/leave", b"")
+                .request("PUT", "/v1/agent/leave", b"")
                 .expect("a response")
                 .ok()
-                .expect("it leaves");
-            assert!(cluster.agents[old].ended().success());
+                .expect("failed to leave");
+            assert!(cluster.agents[old].wait_for_exit().success());
         }
-        cluster.settle();
+        cluster.wait_until_stable();
         *servers.lock() =
             cluster.running().iter().map(|server| cluster.agents[*server].http.clone()).collect();
-        undisturbed(&cluster, TTL / 4);
+        assert_undisturbed(&cluster, TTL / 4);
     }
-    undisturbed(&cluster, TTL);
+    assert_undisturbed(&cluster, TTL);
 
     let count = "select count(*) from marks";
     let rows = primary.query(count).expect("a count");
-    replica.returns(count, &rows);
+    replica.wait_for_result(count, &rows);
     let killed = Instant::now();
     primary.kill();
-    wait("a failover", || replica.query("insert into marks values ('after')"));
+    wait_for("a failover", || replica.query("insert into marks values ('after')"));
     println!("the replica accepted a write {:.1?} after the kill", killed.elapsed());
     assert_eq!(replica.query(TIMELINE).as_deref(), Ok("2"));
     assert_eq!(replica.query(&format!("{count} where mark = 'before'")), Ok(rows));

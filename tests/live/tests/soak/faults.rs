@@ -1,4 +1,4 @@
-//! Kills and freezes, and between them times in which there is nothing but the load.
+//! Kills and freezes, separated by quiet periods with only the load.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -6,8 +6,8 @@ use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
 
 use live_tests::http::get;
-use live_tests::nemesis::{outlast_the_lease, pause_for, victim};
-use live_tests::{Cluster, wait};
+use live_tests::nemesis::{pick_victim, random_pause, sleep_past_lease};
+use live_tests::{Cluster, wait_for};
 use rand::RngExt;
 use rand::rngs::Xoshiro256PlusPlus;
 use serde_json::Value;
@@ -15,165 +15,166 @@ use serde_json::Value;
 use crate::growth::Usages;
 use crate::load::Load;
 
-/// Between two looks at the processes.
-const LOOK: Duration = Duration::from_millis(100);
-/// A machine that gives a thread no time for so long can cost a leader its office.
-const STANDSTILL: Duration = Duration::from_millis(150);
+/// The interval between resource samples.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+/// A scheduling stall of this length can cause an election.
+const STALL_THRESHOLD: Duration = Duration::from_millis(150);
 
-/// Who leads, on whom all servers agree.
+/// A leader and term that all servers agree on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Leadership {
     term: u64,
     leader: String,
 }
 
-/// What was done to the cluster, and what came of it.
+/// The injected faults and their observed effects.
 #[derive(Debug, Default)]
-pub(crate) struct Seen {
+pub(crate) struct FaultReport {
     pub(crate) kills: usize,
     pub(crate) freezes: usize,
     leaderships: BTreeSet<Leadership>,
-    /// Changes of the leader that may be due to a machine that stood still.
+    /// Leader changes that a scheduling stall may explain.
     pub(crate) excused: usize,
     pub(crate) usages: Usages,
 }
 
-impl Seen {
+impl FaultReport {
     pub(crate) fn leaders(&self) -> usize {
         self.leaderships.len()
     }
 }
 
-/// Figures of Raft as one server tells them.
-fn figures(cluster: &Cluster, server: usize) -> Result<Value, String> {
-    let answer = get(&cluster.agents[server].url("/v1/agent/self"))?;
-    let mut body: Value = serde_json::from_str(&answer.ok()?).map_err(|error| error.to_string())?;
+/// Returns the `Stats` of one server.
+fn stats(cluster: &Cluster, server: usize) -> Result<Value, String> {
+    let response = get(&cluster.agents[server].url("/v1/agent/self"))?;
+    let mut body: Value = serde_json::from_str(&response.ok()?).map_err(|error| error.to_string())?;
     Ok(body["Stats"].take())
 }
 
-fn number(figures: &Value, name: &str) -> Result<u64, String> {
-    let text = figures["raft"][name].as_str();
-    text.and_then(|text| text.parse().ok()).ok_or_else(|| format!("no {name} in {figures}"))
+fn number(stats: &Value, name: &str) -> Result<u64, String> {
+    let text = stats["raft"][name].as_str();
+    text.and_then(|text| text.parse().ok()).ok_or_else(|| format!("no {name} in {stats}"))
 }
 
-fn agreed(cluster: &Cluster) -> Result<Leadership, String> {
-    let mut said = BTreeSet::new();
+fn agreed_leader(cluster: &Cluster) -> Result<Leadership, String> {
+    let mut views = BTreeSet::new();
     for (server, agent) in cluster.agents.iter().enumerate() {
-        let figures = figures(cluster, server)?;
-        let address = figures["consul"]["leader_addr"].as_str().unwrap_or_default();
-        let leads = figures["raft"]["state"] == "Leader";
-        if leads != (address == agent.raft) {
-            return Err(format!("{}: {figures}", agent.name));
+        let stats = stats(cluster, server)?;
+        let address = stats["consul"]["leader_addr"].as_str().unwrap_or_default();
+        let is_leader = stats["raft"]["state"] == "Leader";
+        if is_leader != (address == agent.raft) {
+            return Err(format!("{}: {stats}", agent.name));
         }
-        said.insert((number(&figures, "term")?, address.to_owned()));
+        views.insert((number(&stats, "term")?, address.to_owned()));
     }
-    let named = |address: &str| cluster.agents.iter().find(|agent| agent.raft == address);
-    match (said.len(), said.first()) {
+    let agent_at = |address: &str| cluster.agents.iter().find(|agent| agent.raft == address);
+    match (views.len(), views.first()) {
         (1, Some((term, address))) => {
-            let leader = named(address).ok_or("nobody leads")?.name.clone();
+            let leader = agent_at(address).ok_or("no leader")?.name.clone();
             Ok(Leadership { term: *term, leader })
         }
-        _ => Err(format!("{said:?}")),
+        _ => Err(format!("{views:?}")),
     }
 }
 
-/// Waits until all servers agree on who leads, and still do a moment later: no vote is on its way any more.
-fn calm(cluster: &Cluster) -> Leadership {
-    wait("servers that agree on who leads", || {
-        let first = agreed(cluster)?;
-        sleep(LOOK * 2);
-        let second = agreed(cluster)?;
+/// Waits until all servers agree on the leader twice in a row, so that no election is in progress.
+fn wait_for_stable_leader(cluster: &Cluster) -> Leadership {
+    wait_for("the servers to agree on the leader", || {
+        let first = agreed_leader(cluster)?;
+        sleep(SAMPLE_INTERVAL * 2);
+        let second = agreed_leader(cluster)?;
         if first == second { Ok(first) } else { Err(format!("{first:?}, then {second:?}")) }
     })
 }
 
-/// Waits until this server has applied all that any server has in its log now.
+/// Waits until this server has applied every entry that is now in any server's log.
 pub(crate) fn catch_up(cluster: &Cluster, server: usize) {
-    let last = wait("the end of the log", || {
-        let ends = (0..cluster.agents.len()).map(|other| number(&figures(cluster, other)?, "last_log_index"));
-        ends.collect::<Result<BTreeSet<u64>, String>>()?.pop_last().ok_or_else(|| "no server".to_owned())
+    let last = wait_for("the end of the log", || {
+        let indexes =
+            (0..cluster.agents.len()).map(|other| number(&stats(cluster, other)?, "last_log_index"));
+        indexes.collect::<Result<BTreeSet<u64>, String>>()?.pop_last().ok_or_else(|| "no server".to_owned())
     });
-    wait("a server to apply its log", || {
-        let applied = number(&figures(cluster, server)?, "applied_index")?;
+    wait_for("a server to apply its log", || {
+        let applied = number(&stats(cluster, server)?, "applied_index")?;
         if applied >= last { Ok(()) } else { Err(format!("{applied} of {last}")) }
     });
 }
 
-/// Kills and freezes servers for so long, and at least one of each; all of them run at the end.
-pub(crate) fn strike(
+/// Kills and freezes servers for `duration`, at least once each. All servers are running at the end.
+pub(crate) fn inject(
     cluster: &mut Cluster,
     load: &Load,
     random: &mut Xoshiro256PlusPlus,
-    lasts: Duration,
-) -> Seen {
-    let ends = Instant::now() + lasts;
-    let mut seen = Seen::default();
-    // It lives as long as the test, so that what it takes shows a trend.
+    duration: Duration,
+) -> FaultReport {
+    let deadline = Instant::now() + duration;
+    let mut report = FaultReport::default();
+    // This server is never killed, so its resource usage shows a trend.
     let spared = random.random_range(0..cluster.agents.len());
     let mut kind = random.random_range(0..2);
-    leave_alone(cluster, load, random, &mut seen);
-    while Instant::now() < ends || seen.kills == 0 || seen.freezes == 0 {
-        let which = victim(cluster, random);
-        let others = [1, 2].map(|step| (which + step) % cluster.agents.len());
-        let killed = if which == spared { others[random.random_range(0..2)] } else { which };
+    quiet_period(cluster, load, random, &mut report);
+    while Instant::now() < deadline || report.kills == 0 || report.freezes == 0 {
+        let server = pick_victim(cluster, random);
+        let others = [1, 2].map(|step| (server + step) % cluster.agents.len());
+        let killed = if server == spared { others[random.random_range(0..2)] } else { server };
         match kind % 5 {
             0 | 2 => {
-                kill(cluster, load, killed, &mut seen);
-                pause_for(random, 1200);
+                kill(cluster, load, killed, &mut report);
+                random_pause(random, 1200);
                 cluster.restart(killed);
             }
             1 | 3 => {
-                freeze(cluster, which, &mut seen);
-                outlast_the_lease(random);
-                cluster.agents[which].signal("CONT");
+                freeze(cluster, server, &mut report);
+                sleep_past_lease(random);
+                cluster.agents[server].signal("CONT");
             }
             _ => {
-                // Nobody can decide anything until one of both is back.
-                let frozen = if killed == which { others[0] } else { which };
-                freeze(cluster, frozen, &mut seen);
-                kill(cluster, load, killed, &mut seen);
-                pause_for(random, 1200);
+                // There is no quorum until one of the two returns.
+                let frozen = if killed == server { others[0] } else { server };
+                freeze(cluster, frozen, &mut report);
+                kill(cluster, load, killed, &mut report);
+                random_pause(random, 1200);
                 cluster.agents[frozen].signal("CONT");
                 cluster.restart(killed);
             }
         }
         kind += 1;
-        leave_alone(cluster, load, random, &mut seen);
+        quiet_period(cluster, load, random, &mut report);
     }
-    seen
+    report
 }
 
-fn kill(cluster: &mut Cluster, load: &Load, which: usize, seen: &mut Seen) {
+fn kill(cluster: &mut Cluster, load: &Load, server: usize, report: &mut FaultReport) {
     println!(
         "{} kill -9 {}",
         humantime::format_rfc3339_millis(SystemTime::now()),
-        cluster.agents[which].name
+        cluster.agents[server].name
     );
-    load.lives[which].fetch_add(1, Ordering::SeqCst);
-    cluster.agents[which].kill();
-    seen.kills += 1;
+    load.generations[server].fetch_add(1, Ordering::SeqCst);
+    cluster.agents[server].kill();
+    report.kills += 1;
 }
 
-fn freeze(cluster: &Cluster, which: usize, seen: &mut Seen) {
-    println!("{} stop {}", humantime::format_rfc3339_millis(SystemTime::now()), cluster.agents[which].name);
-    cluster.agents[which].signal("STOP");
-    seen.freezes += 1;
+fn freeze(cluster: &Cluster, server: usize, report: &mut FaultReport) {
+    println!("{} stop {}", humantime::format_rfc3339_millis(SystemTime::now()), cluster.agents[server].name);
+    cluster.agents[server].signal("STOP");
+    report.freezes += 1;
 }
 
-/// Does nothing to the cluster for a while once it has recovered: load alone is no reason for another leader.
-fn leave_alone(cluster: &Cluster, load: &Load, random: &mut Xoshiro256PlusPlus, seen: &mut Seen) {
-    let before = calm(cluster);
+/// Waits for the cluster to recover, then checks that load alone causes no leader change for a while.
+fn quiet_period(cluster: &Cluster, load: &Load, random: &mut Xoshiro256PlusPlus, report: &mut FaultReport) {
+    let before = wait_for_stable_leader(cluster);
     let since = SystemTime::now();
-    load.standstill();
+    load.take_max_stall();
     for _ in 0..random.random_range(5..30) {
-        sleep(LOOK);
-        seen.usages.look(cluster, |server| load.life(server));
+        sleep(SAMPLE_INTERVAL);
+        report.usages.sample(cluster, |server| load.generation(server));
     }
-    let after = calm(cluster);
+    let after = wait_for_stable_leader(cluster);
     if before != after {
-        let standstill = load.standstill();
+        let stall = load.take_max_stall();
         let change = format!(
-            "{} led in term {}, and {} in term {}, though nothing but load happened from {} to {}",
+            "{} led in term {}, and {} in term {}, with no fault between {} and {}",
             before.leader,
             before.term,
             after.leader,
@@ -181,12 +182,12 @@ fn leave_alone(cluster: &Cluster, load: &Load, random: &mut Xoshiro256PlusPlus, 
             humantime::format_rfc3339_millis(since),
             humantime::format_rfc3339_millis(SystemTime::now()),
         );
-        if standstill < STANDSTILL {
-            load.judge().complain(change);
+        if stall < STALL_THRESHOLD {
+            load.checker().report_violation(change);
         } else {
-            println!("{change}; but the machine stood still for {standstill:?}");
-            seen.excused += 1;
+            println!("{change}; but the machine stalled for {stall:?}");
+            report.excused += 1;
         }
     }
-    seen.leaderships.extend([before, after]);
+    report.leaderships.extend([before, after]);
 }

@@ -1,85 +1,86 @@
-//! Judges what processes take.
+//! Checks the servers' resource usage for leaks.
 
 use std::collections::BTreeMap;
 
 use live_tests::Cluster;
 use live_tests::usage::Usage;
 
-/// Looks of each part of a life that are enough to tell a trend: a young process still fills its caches.
-const LOOKS_MIN: usize = 40;
+/// The samples per window that are needed to detect a trend. A young process is still filling its caches.
+const SAMPLES_MIN: usize = 40;
 
-/// What one figure may be at most, and how much more of it a long life may take in its last part than in its second one.
+/// The maximum of one metric, and its allowed growth from the second window of a process to the last.
 struct Limit {
-    what: &'static str,
-    of: fn(&Usage) -> u64,
-    most: u64,
-    growth: u64,
+    unit: &'static str,
+    metric: fn(&Usage) -> u64,
+    max: u64,
+    growth_max: u64,
 }
 
-/// The keys, the log and the connections that this test keeps are as many at the end as at the beginning. Only after a kill clients
-/// come back one after the other.
+/// The number of keys, log entries and connections is the same at the end of the test as at the start. The exception is
+/// after a kill, when clients reconnect gradually.
 const LIMITS: [Limit; 3] = [
-    Limit { what: "KiB of memory", of: |usage| usage.memory, most: 512 << 10, growth: 16 << 10 },
-    Limit { what: "open files", of: |usage| usage.files, most: 400, growth: 80 },
-    Limit { what: "threads", of: |usage| usage.threads, most: 100, growth: 10 },
+    Limit { unit: "KiB of memory", metric: |usage| usage.memory, max: 512 << 10, growth_max: 16 << 10 },
+    Limit { unit: "open files", metric: |usage| usage.files, max: 400, growth_max: 80 },
+    Limit { unit: "threads", metric: |usage| usage.threads, max: 100, growth_max: 10 },
 ];
 
-/// What the processes took: for each server and each of its lives one look after the other.
+/// Resource samples in order, by server and process generation.
 #[derive(Debug, Default)]
 pub(crate) struct Usages {
-    lives: BTreeMap<(String, u64), Vec<Usage>>,
+    generations: BTreeMap<(String, u64), Vec<Usage>>,
 }
 
 impl Usages {
-    /// Looks at every server that runs. `lives` counts how often each was killed.
-    pub(crate) fn look(&mut self, cluster: &Cluster, lives: impl Fn(usize) -> u64) {
+    /// Samples every running server. `generations` returns how often a server was killed.
+    pub(crate) fn sample(&mut self, cluster: &Cluster, generations: impl Fn(usize) -> u64) {
         for (number, agent) in cluster.agents.iter().enumerate() {
             if let Some(usage) = agent.usage() {
-                self.lives.entry((agent.name.clone(), lives(number))).or_default().push(usage);
+                self.generations.entry((agent.name.clone(), generations(number))).or_default().push(usage);
             }
         }
     }
 
-    /// The most memory that any process ever took, in KiB.
+    /// Returns the peak memory of any process, in KiB.
     pub(crate) fn peak(&self) -> u64 {
-        self.lives.values().flatten().map(|usage| usage.peak).max().unwrap_or(0)
+        self.generations.values().flatten().map(|usage| usage.peak).max().unwrap_or(0)
     }
 
-    pub(crate) fn complaints(&self) -> Vec<String> {
-        let mut complaints = Vec::new();
-        for ((name, life), looks) in &self.lives {
+    pub(crate) fn violations(&self) -> Vec<String> {
+        let mut violations = Vec::new();
+        for ((name, generation), samples) in &self.generations {
             for limit in &LIMITS {
-                let figures: Vec<u64> = looks.iter().map(limit.of).collect();
-                if let Some(problem) = limit.problem(&figures) {
-                    complaints.push(format!("{name}, after {life} kills: {problem}"));
+                let values: Vec<u64> = samples.iter().map(limit.metric).collect();
+                if let Some(problem) = limit.problem(&values) {
+                    violations.push(format!("{name}, after {generation} kills: {problem}"));
                 }
             }
         }
-        complaints
+        violations
     }
 }
 
 impl Limit {
-    fn problem(&self, figures: &[u64]) -> Option<String> {
-        let Self { what, most, growth, .. } = self;
-        if let Some(figure) = figures.iter().find(|figure| *figure > most) {
-            return Some(format!("{figure} {what}, more than {most}"));
+    fn problem(&self, values: &[u64]) -> Option<String> {
+        let Self { unit, max, growth_max, .. } = self;
+        if let Some(value) = values.iter().find(|value| *value > max) {
+            return Some(format!("{value} {unit}, more than {max}"));
         }
-        let floors = floors(figures)?;
-        let [second, .., last] = floors;
-        let rises = floors.is_sorted_by(|before, after| before < after);
-        (rises && last - second > *growth).then(|| format!("{what} only ever grow: at least {floors:?}"))
+        let window_minimums = window_minimums(values)?;
+        let [second, .., last] = window_minimums;
+        let rises = window_minimums.is_sorted_by(|before, after| before < after);
+        (rises && last - second > *growth_max)
+            .then(|| format!("{unit} grew steadily: minimums {window_minimums:?}"))
     }
 }
 
-/// The least of each part of a life but its first, in which caches fill. What is taken only for a while does not show in it. Parts
-/// are counted in looks, not in time. `None` for a life that was too short.
-fn floors(figures: &[u64]) -> Option<[u64; 4]> {
-    let part = figures.len() / 5;
-    (part >= LOOKS_MIN).then(|| {
+/// Splits the samples into five equal windows and returns the minimum of each but the first, in which caches fill.
+/// Minimums hide temporary spikes. Returns `None` if there are too few samples.
+fn window_minimums(values: &[u64]) -> Option<[u64; 4]> {
+    let window = values.len() / 5;
+    (window >= SAMPLES_MIN).then(|| {
         [1, 2, 3, 4].map(|number| {
-            let part = &figures[number * part..(number + 1) * part];
-            part.iter().copied().min().expect("a part has looks")
+            let window = &values[number * window..(number + 1) * window];
+            window.iter().copied().min().expect("a non-empty window")
         })
     })
 }
@@ -90,33 +91,33 @@ mod tests {
 
     const MIB: u64 = 1 << 10;
 
-    /// A life of one server, of so many looks, that takes so much memory at each.
-    fn life(looks: u64, memory: impl Fn(u64) -> u64) -> Vec<String> {
-        let usage = |look| Usage { memory: memory(look), peak: 0, files: 50, threads: 20 };
-        Usages { lives: BTreeMap::from([(("n2".to_owned(), 3), (0..looks).map(usage).collect())]) }
-            .complaints()
+    /// Checks one process with this many samples, whose memory at each is given by `memory`.
+    fn check(samples: u64, memory: impl Fn(u64) -> u64) -> Vec<String> {
+        let usage = |sample| Usage { memory: memory(sample), peak: 0, files: 50, threads: 20 };
+        Usages { generations: BTreeMap::from([(("n2".to_owned(), 3), (0..samples).map(usage).collect())]) }
+            .violations()
     }
 
     #[test]
-    fn memory_that_only_grows_is_noticed() {
-        let complaints = life(500, |look| 50 * MIB + look * MIB / 8 + look % 7 * 4 * MIB);
-        assert_eq!(complaints.len(), 1, "{complaints:?}");
+    fn steady_memory_growth_is_detected() {
+        let violations = check(500, |sample| 50 * MIB + sample * MIB / 8 + sample % 7 * 4 * MIB);
+        assert_eq!(violations.len(), 1, "{violations:?}");
         assert!(
-            complaints[0].starts_with("n2, after 3 kills: KiB of memory only ever grow"),
-            "{complaints:?}"
+            violations[0].starts_with("n2, after 3 kills: KiB of memory grew steadily"),
+            "{violations:?}"
         );
-        assert_eq!(life(500, |look| if look == 77 { 600 * MIB } else { 50 * MIB }).len(), 1);
+        assert_eq!(check(500, |sample| if sample == 77 { 600 * MIB } else { 50 * MIB }).len(), 1);
     }
 
     #[test]
-    fn memory_that_comes_back_or_fills_a_cache_is_no_growth() {
+    fn spikes_and_cache_warm_up_are_not_growth() {
         for memory in [
-            |look: u64| 50 * MIB + look % 90 * MIB,
-            |look: u64| 50 * MIB + look.min(90) * MIB,
-            |look: u64| 50 * MIB + look / 100 * MIB,
+            |sample: u64| 50 * MIB + sample % 90 * MIB,
+            |sample: u64| 50 * MIB + sample.min(90) * MIB,
+            |sample: u64| 50 * MIB + sample / 100 * MIB,
         ] {
-            assert_eq!(life(500, memory), Vec::<String>::new());
+            assert_eq!(check(500, memory), Vec::<String>::new());
         }
-        assert_eq!(life(100, |look| 50 * MIB + look * MIB / 2), Vec::<String>::new());
+        assert_eq!(check(100, |sample| 50 * MIB + sample * MIB / 2), Vec::<String>::new());
     }
 }

@@ -1,4 +1,4 @@
-//! Clients that never rest: some write and read, some read long lists or leave them unread, some keep connections.
+//! The constant load: clients that write and read, request long lists that they may not read, or hold connections open.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{Read, Write};
@@ -10,50 +10,41 @@ use std::time::{Duration, Instant, SystemTime};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use live_tests::http::{begin, get, put, read_list};
-use live_tests::{Cluster, wait};
+use live_tests::http::{get, put, read_list, send_get};
+use live_tests::{Cluster, StopOnDrop, wait_for};
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
-use crate::judge::{Judge, Outcome, Reading, Said, value};
+use crate::checker::{Checker, Consistency, Outcome, Source, value};
 
 const WRITERS: u64 = 4;
 const READERS: u64 = 2;
 const LIST_READERS: u64 = 2;
-/// Keys of each writer.
+/// Keys per writer.
 const KEYS: u64 = 500;
-/// What makes lists long: more than fits into the buffers of a connection.
+/// Large values that make a list exceed the buffers of a connection.
 const LONG_VALUES: usize = 16;
 const LONG_VALUE_BYTES: usize = 512 * 1024;
-/// Lists that each reader of them has asked for and does not read.
+/// The number of responses that each list reader leaves unread.
 const UNREAD: usize = 3;
-/// Connections that are open all the time, over all servers.
-const KEPT: usize = 150;
+/// The number of long-lived connections, across all servers.
+const IDLE_CONNECTIONS: usize = 150;
 const REQUEST: &[u8] = b"GET /v1/status/leader HTTP/1.1\r\nHost: x\r\n\r\n";
-/// How often the machine is looked at.
-const BEAT: Duration = Duration::from_millis(10);
+/// The sleep with which scheduling stalls are measured.
+const STALL_PROBE: Duration = Duration::from_millis(10);
 
 /// What all clients share.
 pub(crate) struct Load {
     servers: Vec<String>,
-    /// Counts the kills of each server, before each.
-    pub(crate) lives: Vec<AtomicU64>,
+    /// The process generation of each server, incremented before each kill.
+    pub(crate) generations: Vec<AtomicU64>,
     stop: AtomicBool,
-    judge: Mutex<Judge>,
+    checker: Mutex<Checker>,
     pub(crate) acknowledged: AtomicU64,
-    /// Long lists that were read to their end.
+    /// The number of long lists that were read completely.
     pub(crate) lists: AtomicU64,
-    /// For how many milliseconds a thread that wanted to run could not, at most.
-    standstill: AtomicU64,
-}
-
-/// Ends all clients when it goes, also where a test fails.
-pub(crate) struct End<'a>(&'a Load);
-
-impl Drop for End<'_> {
-    fn drop(&mut self) {
-        self.0.stop.store(true, Ordering::Relaxed);
-    }
+    /// The longest scheduling stall, in milliseconds.
+    max_stall_ms: AtomicU64,
 }
 
 fn pause(random: &mut Xoshiro256PlusPlus, milliseconds: u64) {
@@ -65,25 +56,29 @@ fn key(writer: u64, number: u64) -> String {
 }
 
 impl Load {
-    /// Stores what makes lists long.
+    /// Stores the large values.
     pub(crate) fn new(cluster: &Cluster) -> Self {
         for number in 0..LONG_VALUES {
             let url = cluster.agents[0].url(&format!("/v1/kv/long/{number}"));
-            wait("a long value to be stored", || put(&url, &vec![b'v'; LONG_VALUE_BYTES])?.ok());
+            wait_for("a long value to be stored", || put(&url, &vec![b'v'; LONG_VALUE_BYTES])?.ok());
         }
         Self {
             servers: cluster.agents.iter().map(|agent| agent.http.clone()).collect(),
-            lives: cluster.agents.iter().map(|_| AtomicU64::new(0)).collect(),
+            generations: cluster.agents.iter().map(|_| AtomicU64::new(0)).collect(),
             stop: AtomicBool::new(false),
-            judge: Mutex::default(),
+            checker: Mutex::default(),
             acknowledged: AtomicU64::new(0),
             lists: AtomicU64::new(0),
-            standstill: AtomicU64::new(0),
+            max_stall_ms: AtomicU64::new(0),
         }
     }
 
-    /// Lets all clients begin; they end with what is returned.
-    pub(crate) fn begin<'scope>(&'scope self, scope: &'scope Scope<'scope, '_>, seed: u64) -> End<'scope> {
+    /// Starts all clients. They stop when the returned guard is dropped.
+    pub(crate) fn start<'scope>(
+        &'scope self,
+        scope: &'scope Scope<'scope, '_>,
+        seed: u64,
+    ) -> StopOnDrop<'scope> {
         let mut next = seed;
         let mut random = || {
             next = next.wrapping_add(1);
@@ -95,7 +90,7 @@ impl Load {
         }
         for _ in 0..READERS {
             let random = random();
-            scope.spawn(move || self.read_along(random));
+            scope.spawn(move || self.read_recent(random));
         }
         for _ in 0..LIST_READERS {
             let random = random();
@@ -103,112 +98,123 @@ impl Load {
         }
         let random = random();
         scope.spawn(move || self.keep_connections(random));
-        scope.spawn(|| self.feel_the_machine());
-        End(self)
+        scope.spawn(|| self.measure_stalls());
+        StopOnDrop(&self.stop)
     }
 
-    pub(crate) fn judge(&self) -> MutexGuard<'_, Judge> {
-        self.judge.lock().expect("no client panics")
+    pub(crate) fn checker(&self) -> MutexGuard<'_, Checker> {
+        self.checker.lock().expect("a client panicked")
     }
 
-    /// For how long a thread could not run since this was asked last, at most.
-    pub(crate) fn standstill(&self) -> Duration {
-        Duration::from_millis(self.standstill.swap(0, Ordering::Relaxed))
+    /// Returns the longest scheduling stall since the last call.
+    pub(crate) fn take_max_stall(&self) -> Duration {
+        Duration::from_millis(self.max_stall_ms.swap(0, Ordering::Relaxed))
     }
 
-    fn goes_on(&self) -> bool {
+    fn is_running(&self) -> bool {
         !self.stop.load(Ordering::Relaxed)
     }
 
-    fn any(&self, random: &mut Xoshiro256PlusPlus) -> usize {
+    fn random_server(&self, random: &mut Xoshiro256PlusPlus) -> usize {
         random.random_range(0..self.servers.len())
     }
 
-    /// Writes one key after the other. The fate of a write is known before the next one begins, so in the end nothing is under way.
+    /// Writes random keys. Each write is acknowledged before the next begins, so none is in flight at the end.
     fn write(&self, writer: u64, mut random: Xoshiro256PlusPlus) {
-        while self.goes_on() {
+        while self.is_running() {
             let key = key(writer, random.random_range(0..KEYS));
-            wait("a write to be acknowledged", || self.replace(&key, &mut random));
+            wait_for("a write to be acknowledged", || self.replace(&key, &mut random));
             pause(&mut random, 10);
         }
     }
 
-    /// Sees that the last value of a key is still there, and replaces it, and only it.
+    /// Reads a key, and replaces exactly that value with compare-and-set.
     fn replace(&self, key: &str, random: &mut Xoshiro256PlusPlus) -> Result<(), String> {
         let index = self.read(key, random)?;
-        let server = self.any(random);
-        let number = self.judge().write_begins(key);
+        let server = self.random_server(random);
+        let number = self.checker().begin_write(key);
         let url = format!("http://{}/v1/kv/{key}?cas={index}", self.servers[server]);
-        let answer = put(&url, value(key, number).as_bytes());
-        let outcome = match &answer {
-            Ok(answer) if answer.status == 200 && answer.body.trim() == "true" => Outcome::Acknowledged,
-            Ok(answer) if answer.status == 200 || answer.not_applied => Outcome::Refused,
+        let response = put(&url, value(key, number).as_bytes());
+        let outcome = match &response {
+            Ok(response) if response.status == 200 && response.body.trim() == "true" => Outcome::Acknowledged,
+            Ok(response) if response.status == 200 || response.not_applied => Outcome::Refused,
             Ok(_) | Err(_) => Outcome::Unknown,
         };
-        self.judge().write_ends(key, number, outcome, Said { server, at: SystemTime::now() });
+        self.checker().end_write(key, number, outcome, Source { server, at: SystemTime::now() });
         if outcome == Outcome::Acknowledged {
             self.acknowledged.fetch_add(1, Ordering::Relaxed);
             return Ok(());
         }
-        Err(format!("{outcome:?}: {answer:?}"))
+        Err(format!("{outcome:?}: {response:?}"))
     }
 
-    /// Reads a key in one of the ways that promise to be fresh; returns the index of its last change.
+    /// Reads a key in one of the linearizable modes, and returns the index of its last change.
     fn read(&self, key: &str, random: &mut Xoshiro256PlusPlus) -> Result<u64, String> {
         let query = if random.random_range(0..2) == 0 { "?raw" } else { "?raw&consistent" };
-        self.read_by(key, self.any(random), query, Reading::Fresh)
+        self.read_by(key, self.random_server(random), query, Consistency::Linearizable)
     }
 
-    fn read_by(&self, key: &str, server: usize, query: &str, reading: Reading) -> Result<u64, String> {
-        let least = self.judge().read_begins(key, reading, server);
-        let answer = get(&format!("http://{}/v1/kv/{key}{query}", self.servers[server]))?;
-        let found = match answer.status {
-            200 => Some(answer.body.as_str()),
+    fn read_by(
+        &self,
+        key: &str,
+        server: usize,
+        query: &str,
+        consistency: Consistency,
+    ) -> Result<u64, String> {
+        let minimum = self.checker().begin_read(key, consistency, server);
+        let response = get(&format!("http://{}/v1/kv/{key}{query}", self.servers[server]))?;
+        let found = match response.status {
+            200 => Some(response.body.as_str()),
             404 => None,
-            _ => return Err(format!("{}: {}", answer.status, answer.body)),
+            _ => return Err(format!("{}: {}", response.status, response.body)),
         };
-        if let Reading::Own { life } = reading
-            && self.life(server) != life
+        if let Consistency::Local { generation } = consistency
+            && self.generation(server) != generation
         {
             return Err("the server was killed meanwhile".to_owned());
         }
-        let said = Said { server, at: SystemTime::now() };
-        self.judge().read_ends(key, reading, least, found, said);
-        Ok(found.map_or(0, |_| answer.index))
+        let source = Source { server, at: SystemTime::now() };
+        self.checker().end_read(key, consistency, minimum, found, source);
+        Ok(found.map_or(0, |_| response.index))
     }
 
-    /// How often a server was killed.
-    pub(crate) fn life(&self, server: usize) -> u64 {
-        self.lives[server].load(Ordering::SeqCst)
+    /// Returns how often a server was killed.
+    pub(crate) fn generation(&self, server: usize) -> u64 {
+        self.generations[server].load(Ordering::SeqCst)
     }
 
-    /// Reads what was just written, or any key.
-    fn read_along(&self, mut random: Xoshiro256PlusPlus) {
-        while self.goes_on() {
-            let any = key(random.random_range(0..WRITERS), random.random_range(0..KEYS));
-            let newest = self.judge().newest().map(str::to_owned);
-            let key = newest.filter(|_| random.random_range(0..4) > 0).unwrap_or(any);
-            // Servers that are down do not answer.
+    /// Reads the most recently written key, or a random one.
+    fn read_recent(&self, mut random: Xoshiro256PlusPlus) {
+        while self.is_running() {
+            let random_key = key(random.random_range(0..WRITERS), random.random_range(0..KEYS));
+            let newest = self.checker().newest().map(str::to_owned);
+            let key = newest.filter(|_| random.random_range(0..4) > 0).unwrap_or(random_key);
+            // Errors are expected while a server is down.
             let _ = if random.random_range(0..3) > 0 {
                 self.read(&key, &mut random)
             } else {
-                let server = self.any(&mut random);
-                self.read_by(&key, server, "?raw&stale", Reading::Own { life: self.life(server) })
+                let server = self.random_server(&mut random);
+                self.read_by(
+                    &key,
+                    server,
+                    "?raw&stale",
+                    Consistency::Local { generation: self.generation(server) },
+                )
             };
             pause(&mut random, 10);
         }
     }
 
-    /// Asks for everything, again and again, and reads every second answer.
+    /// Repeatedly requests all keys, and reads every second response.
     fn read_lists(&self, mut random: Xoshiro256PlusPlus) {
         let mut unread = VecDeque::new();
-        while self.goes_on() {
-            let ask = |server: usize| begin(&self.servers[server], "/v1/kv/?recurse");
-            unread.extend(ask(self.any(&mut random)));
+        while self.is_running() {
+            let request_list = |server: usize| send_get(&self.servers[server], "/v1/kv/?recurse");
+            unread.extend(request_list(self.random_server(&mut random)));
             if unread.len() > UNREAD {
                 unread.pop_front();
             }
-            if let Ok(mut stream) = ask(self.any(&mut random))
+            if let Ok(mut stream) = request_list(self.random_server(&mut random))
                 && read_list(&mut stream).0
             {
                 self.lists.fetch_add(1, Ordering::Relaxed);
@@ -217,38 +223,38 @@ impl Load {
         }
     }
 
-    /// Keeps connections, uses one now and then, and replaces those that have ended.
+    /// Holds connections open, uses them occasionally, and replaces closed ones.
     fn keep_connections(&self, mut random: Xoshiro256PlusPlus) {
         let open =
-            |number: usize| begin(&self.servers[number % self.servers.len()], "/v1/status/leader").ok();
-        let mut kept: Vec<Option<TcpStream>> = (0..KEPT).map(open).collect();
-        while self.goes_on() {
-            let number = random.random_range(0..KEPT);
-            let answers = kept[number].as_mut().is_some_and(|stream| {
+            |number: usize| send_get(&self.servers[number % self.servers.len()], "/v1/status/leader").ok();
+        let mut connections: Vec<Option<TcpStream>> = (0..IDLE_CONNECTIONS).map(open).collect();
+        while self.is_running() {
+            let number = random.random_range(0..IDLE_CONNECTIONS);
+            let is_open = connections[number].as_mut().is_some_and(|stream| {
                 stream.write_all(REQUEST).is_ok() && stream.read(&mut [0; 4096]).is_ok_and(|read| read > 0)
             });
-            if !answers {
-                kept[number] = open(number);
+            if !is_open {
+                connections[number] = open(number);
             }
             pause(&mut random, 50);
         }
     }
 
-    /// Notices when the machine stands still, or has no time for those who want to run.
-    fn feel_the_machine(&self) {
-        while self.goes_on() {
+    /// Measures how long the machine fails to schedule a runnable thread.
+    fn measure_stalls(&self) {
+        while self.is_running() {
             let before = Instant::now();
-            sleep(BEAT);
-            let late = before.elapsed().saturating_sub(BEAT).as_millis();
-            self.standstill.fetch_max(u64::try_from(late).unwrap_or(u64::MAX), Ordering::Relaxed);
+            sleep(STALL_PROBE);
+            let late = before.elapsed().saturating_sub(STALL_PROBE).as_millis();
+            self.max_stall_ms.fetch_max(u64::try_from(late).unwrap_or(u64::MAX), Ordering::Relaxed);
         }
     }
 
-    /// After all clients have ended: what this server holds itself of what they wrote.
-    pub(crate) fn held(&self, server: usize) -> Result<BTreeMap<String, String>, String> {
-        let answer = get(&format!("http://{}/v1/kv/soak/?recurse&stale", self.servers[server]))?;
-        let list = answer.json();
-        let entries = list.as_array().ok_or(answer.body)?;
+    /// Returns the written keys in one server's local state. Call it after all clients have stopped.
+    pub(crate) fn local_state(&self, server: usize) -> Result<BTreeMap<String, String>, String> {
+        let response = get(&format!("http://{}/v1/kv/soak/?recurse&stale", self.servers[server]))?;
+        let list = response.json();
+        let entries = list.as_array().ok_or(response.body)?;
         let text = |value: &serde_json::Value| value.as_str().unwrap_or_default().to_owned();
         let decoded = |entry: &serde_json::Value| {
             let bytes = BASE64.decode(text(&entry["Value"])).map_err(|error| error.to_string())?;

@@ -1,4 +1,4 @@
-//! One tab of a headless Chromium, steered over its debugging pipe.
+//! One tab of a headless Chromium, controlled through its debugging pipe.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
@@ -7,11 +7,11 @@ use std::sync::mpsc;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use live_tests::PATIENCE;
+use live_tests::TIMEOUT;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-/// It keeps to this machine: whatever it would ask the network for by itself has no address.
+/// Chromium stays on this machine: its background requests are disabled, and no host name resolves.
 const FLAGS: &str = "--headless=new --no-sandbox --disable-gpu --disable-dev-shm-usage --no-first-run --disable-sync \
     --disable-extensions --hide-scrollbars --disable-component-update --disable-background-networking --disable-default-apps \
     --remote-debugging-pipe";
@@ -19,10 +19,10 @@ const FLAGS: &str = "--headless=new --no-sandbox --disable-gpu --disable-dev-shm
 pub(super) struct Browser {
     process: Child,
     commands: File,
-    answers: mpsc::Receiver<Value>,
-    sent: u64,
+    responses: mpsc::Receiver<Value>,
+    last_id: u64,
     tab: Option<String>,
-    _folder: TempDir,
+    _dir: TempDir,
 }
 
 impl Browser {
@@ -33,31 +33,31 @@ impl Browser {
             version.is_ok_and(|status| status.success()),
             "chromium is missing; install Debian's package"
         );
-        let folder = TempDir::new().expect("a temporary folder");
-        let [commands, answers] = ["commands", "answers"].map(|name| folder.path().join(name));
-        assert!(Command::new("mkfifo").args([&commands, &answers]).status().expect("mkfifo").success());
-        // It reads commands from its descriptor 3 and answers on 4.
+        let dir = TempDir::new().expect("a temporary directory");
+        let [commands, responses] = ["commands", "responses"].map(|name| dir.path().join(name));
+        assert!(Command::new("mkfifo").args([&commands, &responses]).status().expect("mkfifo").success());
+        // Chromium reads commands from descriptor 3 and writes responses to descriptor 4.
         let script = format!(
             "exec chromium {FLAGS} --user-data-dir=\"$1\" --host-resolver-rules='MAP * ~NOTFOUND, EXCLUDE 127.0.0.1' 3<\"$2\" 4>\"$3\""
         );
         let process = Command::new("bash")
             .args(["-c", &script, "bash"])
-            .args([&folder.path().join("profile"), &commands, &answers])
+            .args([&dir.path().join("profile"), &commands, &responses])
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
-            .expect("bash runs");
-        let commands = File::options().write(true).open(commands).expect("the browser reads");
-        let answers = BufReader::new(File::open(answers).expect("the browser answers"));
+            .expect("failed to run bash");
+        let commands = File::options().write(true).open(commands).expect("the command pipe");
+        let responses = BufReader::new(File::open(responses).expect("the response pipe"));
         let (sender, receiver) = mpsc::channel();
         std::thread::spawn(move || {
-            let texts = answers.split(0).map_while(Result::ok);
+            let texts = responses.split(0).map_while(Result::ok);
             texts
                 .filter_map(|text| serde_json::from_slice(&text).ok())
-                .all(|answer| sender.send(answer).is_ok())
+                .all(|response| sender.send(response).is_ok())
         });
-        let mut browser = Self { process, commands, answers: receiver, sent: 0, tab: None, _folder: folder };
+        let mut browser = Self { process, commands, responses: receiver, last_id: 0, tab: None, _dir: dir };
         let target = browser.call("Target.createTarget", &json!({"url": "about:blank"}));
         let attach = json!({"targetId": target["targetId"], "flatten": true});
         let session = browser.call("Target.attachToTarget", &attach);
@@ -66,17 +66,19 @@ impl Browser {
     }
 
     fn call(&mut self, method: &str, parameters: &Value) -> Value {
-        self.sent += 1;
-        let mut command = json!({"id": self.sent, "method": method, "params": parameters});
+        self.last_id += 1;
+        let mut command = json!({"id": self.last_id, "method": method, "params": parameters});
         if let Some(tab) = &self.tab {
             command["sessionId"] = tab.as_str().into();
         }
-        self.commands.write_all(format!("{command}\0").as_bytes()).expect("the browser runs");
+        self.commands
+            .write_all(format!("{command}\0").as_bytes())
+            .expect("failed to send a command to the browser");
         loop {
-            let answer = self.answers.recv_timeout(PATIENCE).expect("the browser answers");
-            if answer["id"] == self.sent {
-                assert!(answer["error"].is_null(), "{method}: {answer}");
-                return answer["result"].clone();
+            let response = self.responses.recv_timeout(TIMEOUT).expect("a response from the browser");
+            if response["id"] == self.last_id {
+                assert!(response["error"].is_null(), "{method}: {response}");
+                return response["result"].clone();
             }
         }
     }
@@ -90,17 +92,17 @@ impl Browser {
         self.call("Page.navigate", &json!({"url": url}));
     }
 
-    /// What a script gives in the page.
+    /// Evaluates a script in the page and returns its value.
     pub(super) fn run(&mut self, script: &str) -> Value {
-        let answer = self.call("Runtime.evaluate", &json!({"expression": script, "returnByValue": true}));
-        assert!(answer["exceptionDetails"].is_null(), "{script}: {answer}");
-        answer["result"]["value"].clone()
+        let response = self.call("Runtime.evaluate", &json!({"expression": script, "returnByValue": true}));
+        assert!(response["exceptionDetails"].is_null(), "{script}: {response}");
+        response["result"]["value"].clone()
     }
 
-    /// All of the page as a PNG.
-    pub(super) fn picture(&mut self) -> Vec<u8> {
-        let answer = self.call("Page.captureScreenshot", &json!({"captureBeyondViewport": true}));
-        BASE64_STANDARD.decode(answer["data"].as_str().expect("a picture")).expect("base64")
+    /// Returns a PNG screenshot of the whole page.
+    pub(super) fn screenshot(&mut self) -> Vec<u8> {
+        let response = self.call("Page.captureScreenshot", &json!({"captureBeyondViewport": true}));
+        BASE64_STANDARD.decode(response["data"].as_str().expect("a screenshot")).expect("base64")
     }
 }
 

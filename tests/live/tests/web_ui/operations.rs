@@ -4,10 +4,10 @@ use std::process::{Child, Command, Stdio};
 
 use live_tests::agent::free_port;
 use live_tests::http::get;
-use live_tests::{Cluster, wait};
+use live_tests::{Cluster, wait_for};
 
 use super::browser::Browser;
-use super::{keep_picture, press_and_confirm, wait_for_text};
+use super::{check_layout, press_and_confirm, wait_for_text};
 
 fn open(url: &str) -> Browser {
     let mut browser = Browser::start();
@@ -17,13 +17,14 @@ fn open(url: &str) -> Browser {
 }
 
 fn configure(cluster: &Cluster, settings: &str) {
-    let response = cluster.agents[0].ask("PUT", "/v1/operator/autopilot/configuration", settings.as_bytes());
+    let response =
+        cluster.agents[0].request("PUT", "/v1/operator/autopilot/configuration", settings.as_bytes());
     assert_eq!(response.map(|response| response.status), Ok(200));
 }
 
 #[test]
 #[ignore = "needs Chromium"]
-fn a_failed_server_is_named_in_the_banner_and_stays_visible_after_its_removal() {
+fn failed_server_is_shown_before_and_after_removal() {
     let mut cluster = Cluster::start(3);
     let (leader, failed) = (cluster.leader(), cluster.follower());
     let name = cluster.agents[failed].name.clone();
@@ -38,40 +39,40 @@ fn a_failed_server_is_named_in_the_banner_and_stays_visible_after_its_removal() 
     );
     assert_eq!(browser.run("document.getElementById('banner').className"), "bad");
     assert_eq!(browser.run("document.querySelector('figcaption strong').innerText"), "0", "the plot agrees");
-    keep_picture(&mut browser, "degraded");
+    check_layout(&mut browser, "degraded");
 
     cluster.add("n4", &[]);
     wait_for_text(&mut browser, &["Recently removed", "All is well: failure tolerance is 1"]);
     assert_eq!(browser.run("document.querySelector('#removed h4').innerText"), name);
-    keep_picture(&mut browser, "replaced");
+    check_layout(&mut browser, "replaced");
 }
 
 #[test]
 #[ignore = "needs Chromium"]
-fn standbys_and_the_progress_of_an_upgrade_are_shown() {
+fn standbys_and_upgrade_progress_are_shown() {
     let flags = |number: usize, build: &str| {
         let zone = ["eu-a", "eu-b", "eu-c"][(number - 1) % 3];
         ["--zone", zone, "--meta", &format!("build={build}")].map(str::to_owned).to_vec()
     };
-    let mut cluster = Cluster::start_placed(3, |number, agent| agent.flags = flags(number, "1.0.0"));
+    let mut cluster = Cluster::start_with(3, |number, agent| agent.flags = flags(number, "1.0.0"));
     configure(
         &cluster,
         r#"{"RedundancyZoneTag": "zone", "UpgradeVersionTag": "build", "ServerStabilizationTime": "2s"}"#,
     );
     for number in 4..=6 {
-        cluster.add_placed(&format!("n{number}"), &[], |agent| agent.flags = flags(number, "1.0.0"));
+        cluster.add_with(&format!("n{number}"), &[], |agent| agent.flags = flags(number, "1.0.0"));
     }
     let mut browser = open(&cluster.agents[0].url("/ui/"));
     wait_for_text(&mut browser, &["All is well: ", "Standby for n1", "Standby for n2", "Standby for n3"]);
-    keep_picture(&mut browser, "healthy");
+    check_layout(&mut browser, "healthy");
     assert_eq!(browser.run("document.getElementById('upgrade').hidden"), true);
 
-    cluster.add_placed("n7", &[], |agent| agent.flags = flags(7, "1.1.0"));
+    cluster.add_with("n7", &[], |agent| agent.flags = flags(7, "1.1.0"));
     wait_for_text(
         &mut browser,
         &["All is well: ", "Upgrade to 1.1.0: ", "0 of 3 voters on 1.1.0", "1 of 7 servers on 1.1.0"],
     );
-    keep_picture(&mut browser, "upgrading");
+    check_layout(&mut browser, "upgrading");
 }
 
 struct Nginx(Child);
@@ -85,9 +86,9 @@ impl Drop for Nginx {
 
 #[test]
 #[ignore = "needs Chromium and nginx"]
-fn the_page_and_its_actions_work_behind_nginx_under_a_sub_path() {
+fn page_works_behind_nginx_under_sub_path() {
     let cluster = Cluster::start(3);
-    let (port, upstream, folder) = (free_port(), &cluster.agents[0].http, cluster.folder());
+    let (port, upstream, dir) = (free_port(), &cluster.agents[0].http, cluster.dir());
     // By default nginx replaces the Host header with the upstream's address.
     let config = format!(
         "daemon off; master_process off; pid nginx.pid; events {{}}
@@ -97,17 +98,17 @@ fn the_page_and_its_actions_work_behind_nginx_under_a_sub_path() {
             server {{ listen 127.0.0.1:{port}; location /raft/ {{ proxy_pass http://{upstream}/; }} }}
         }}"
     );
-    std::fs::write(folder.join("nginx.conf"), config).expect("written");
+    std::fs::write(dir.join("nginx.conf"), config).expect("failed to write the file");
     let mut nginx = Command::new("nginx");
-    nginx.args(["-e", "stderr", "-c", "nginx.conf", "-p"]).arg(folder).stdin(Stdio::null());
+    nginx.args(["-e", "stderr", "-c", "nginx.conf", "-p"]).arg(dir).stdin(Stdio::null());
     let _nginx = Nginx(nginx.spawn().expect("nginx is missing; install Debian's package"));
     let url = format!("http://127.0.0.1:{port}/raft/ui");
-    wait("nginx", || get(&url)?.ok());
+    wait_for("nginx", || get(&url)?.ok());
 
     let mut browser = open(&url.replace("://", "://user:password@"));
     wait_for_text(&mut browser, &["All is well: "]);
     press_and_confirm(&mut browser, "Drain");
     wait_for_text(&mut browser, &["Draining n1.", "Drained by "]);
-    let orders = get(&cluster.agents[1].url("/v1/operator/autopilot/orders")).expect("a response").json();
-    assert_eq!(orders["Drained"][0]["Server"], "n1");
+    let overrides = get(&cluster.agents[1].url("/v1/operator/autopilot/orders")).expect("a response").json();
+    assert_eq!(overrides["Drained"][0]["Server"], "n1");
 }

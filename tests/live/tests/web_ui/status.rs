@@ -3,13 +3,13 @@
 use std::process::Command;
 
 use live_tests::agent::{binary, run};
-use live_tests::{Agent, Cluster, wait};
+use live_tests::{Agent, Cluster, wait_for};
 use tempfile::TempDir;
 
 use super::browser::Browser;
-use super::{keep_picture, press, press_and_confirm, wait_for_text};
+use super::{check_layout, press, press_and_confirm, wait_for_text};
 
-const WELL: &str = "All is well";
+const HEALTHY: &str = "All is well";
 
 fn open(agent: &Agent) -> Browser {
     let mut browser = Browser::start();
@@ -20,13 +20,13 @@ fn open(agent: &Agent) -> Browser {
 
 /// Waits until both the headline and the tab title contain `text`.
 fn wait_for_headline(browser: &mut Browser, text: &str) {
-    wait(text, || {
+    wait_for(text, || {
         let shown = browser.run("[document.querySelector('h1')?.innerText, document.title]");
         let [headline, title] = [0, 1].map(|index| shown[index].as_str().unwrap_or_default());
         if !headline.contains(text) || !title.contains(text) {
             return Err(shown.to_string());
         }
-        assert_eq!(title.contains('✓'), text == WELL, "{title}");
+        assert_eq!(title.contains('✓'), text == HEALTHY, "{title}");
         Ok(())
     });
 }
@@ -38,7 +38,8 @@ fn assert_stale(browser: &mut Browser) {
     assert_eq!(browser.run("document.body.innerText.includes('✓')"), false);
 }
 
-/// Replaces the response to requests whose URL contains `part` with a JavaScript expression, in which `real()` sends the request.
+/// Replaces the response to requests whose URL contains `part` with a JavaScript expression, in which `real()` sends
+/// the request.
 fn intercept(browser: &mut Browser, part: &str, response: &str) {
     browser.run(&format!(
         "window.original ??= fetch; window.fetch = async (url, options) => {{
@@ -50,26 +51,26 @@ fn intercept(browser: &mut Browser, part: &str, response: &str) {
 
 #[test]
 #[ignore = "needs Chromium"]
-fn outages_are_headlined_and_old_data_is_marked_stale() {
+fn outages_are_headlined_and_data_marked_stale() {
     let mut cluster = Cluster::start(3);
     let mut browser = open(&cluster.agents[0]);
-    wait_for_headline(&mut browser, WELL);
+    wait_for_headline(&mut browser, HEALTHY);
 
     cluster.agents[1].kill();
     cluster.agents[2].kill();
     wait_for_headline(&mut browser, "No leader");
     assert_stale(&mut browser);
-    keep_picture(&mut browser, "no-leader");
+    check_layout(&mut browser, "no-leader");
 
     cluster.restart(1);
     cluster.restart(2);
-    wait_for_headline(&mut browser, WELL);
+    wait_for_headline(&mut browser, HEALTHY);
 
     cluster.agents[0].signal("STOP");
     wait_for_headline(&mut browser, "This server is unreachable");
     assert_stale(&mut browser);
     cluster.agents[0].signal("CONT");
-    wait_for_headline(&mut browser, WELL);
+    wait_for_headline(&mut browser, HEALTHY);
 
     cluster.agents[0].kill();
     wait_for_headline(&mut browser, "This server is unreachable");
@@ -78,10 +79,10 @@ fn outages_are_headlined_and_old_data_is_marked_stale() {
 
 #[test]
 #[ignore = "needs Chromium"]
-fn the_healthy_banner_needs_a_current_healthy_state_without_notes() {
+fn healthy_banner_needs_current_state_without_notes() {
     let cluster = Cluster::start(1);
     let mut browser = open(&cluster.agents[0]);
-    wait_for_headline(&mut browser, WELL);
+    wait_for_headline(&mut browser, HEALTHY);
     for (change, headline) in [
         ("Healthy: false", "Unhealthy"),
         ("Notes: [{Code: 'nospace', Text: 'an alarm'}]", "Needs attention"),
@@ -97,7 +98,7 @@ fn the_healthy_banner_needs_a_current_healthy_state_without_notes() {
         "autopilot/state",
         &format!("Response.json({{...await (await real()).json(), {backup}}})"),
     );
-    wait("the last backup", || {
+    wait_for("the last backup", || {
         let shown = browser.run("document.body.innerText").to_string();
         (shown.contains("last backup") && shown.contains("on <b>n7")).then_some(()).ok_or(shown)
     });
@@ -111,16 +112,16 @@ fn the_healthy_banner_needs_a_current_healthy_state_without_notes() {
     wait_for_headline(&mut browser, "No current data");
     assert_stale(&mut browser);
     browser.run("window.fetch = original; window.release?.()");
-    wait_for_headline(&mut browser, WELL);
+    wait_for_headline(&mut browser, HEALTHY);
 
     // The tab returns after an hour without timers. The headline changes before any response can arrive.
     let shown = browser.run(
         "const clock = Date.now; Date.now = () => clock() + 3600000;
         document.dispatchEvent(new Event('visibilitychange')); document.querySelector('header').innerText",
     );
-    let shown = shown.as_str().expect("text");
-    assert!(!shown.contains(WELL) && shown.contains("last updated 1h"), "{shown}");
-    wait_for_headline(&mut browser, WELL);
+    let shown = shown.as_str().expect("valid UTF-8");
+    assert!(!shown.contains(HEALTHY) && shown.contains("last updated 1h"), "{shown}");
+    wait_for_headline(&mut browser, HEALTHY);
 }
 
 #[test]
@@ -129,7 +130,7 @@ fn maintenance_is_shown_as_scheduled_until_it_starts() {
     let cluster = Cluster::start(3);
     for window in ["server=n2&in=2h&for=30m", "in=5h&for=1h"] {
         let path = format!("/v1/operator/autopilot/maintenance?{window}");
-        cluster.agents[0].ask("PUT", &path, b"").and_then(|response| response.ok()).expect("scheduled");
+        cluster.agents[0].request("PUT", &path, b"").and_then(|response| response.ok()).expect("scheduled");
     }
     let mut browser = open(&cluster.agents[0]);
     wait_for_text(
@@ -142,18 +143,18 @@ fn maintenance_is_shown_as_scheduled_until_it_starts() {
     );
     assert_eq!(browser.run("document.body.innerText.includes('In maintenance')"), false);
 
-    let started = cluster.agents[0].ask("PUT", "/v1/operator/autopilot/maintenance?server=n3", b"");
+    let started = cluster.agents[0].request("PUT", "/v1/operator/autopilot/maintenance?server=n3", b"");
     assert_eq!(started.map(|response| response.status), Ok(200));
     wait_for_text(&mut browser, &["In maintenance by"]);
-    keep_picture(&mut browser, "maintenance");
+    check_layout(&mut browser, "maintenance");
 }
 
 #[test]
 #[ignore = "needs Chromium"]
-fn a_failed_action_is_reported_as_not_done_only_if_that_is_known() {
+fn failed_action_distinguishes_not_done_from_unknown() {
     let cluster = Cluster::start(1);
     let mut browser = open(&cluster.agents[0]);
-    wait_for_headline(&mut browser, WELL);
+    wait_for_headline(&mut browser, HEALTHY);
     for (response, expected) in [
         (
             "new Response('lost', {status: 500, headers: {'X-Autopilot-Outcome': 'unknown'}})",
@@ -178,31 +179,32 @@ fn enter_token(browser: &mut Browser, token: &str) {
 
 #[test]
 #[ignore = "needs Chromium"]
-fn a_token_is_requested_when_it_is_missing_insufficient_or_revoked() {
-    let folder = TempDir::new().expect("a temporary folder");
+fn missing_insufficient_or_revoked_token_is_requested() {
+    let dir = TempDir::new().expect("a temporary directory");
     let create = |arguments: &[&str]| {
         let output =
-            run(Command::new(binary()).current_dir(folder.path()).args(["token", "new"]).args(arguments));
-        let token = std::fs::read_to_string(folder.path().join(format!("{}.token", arguments[0])));
-        (String::from_utf8(output.stdout).expect("text"), token.expect("a token").trim().to_owned())
+            run(Command::new(binary()).current_dir(dir.path()).args(["token", "new"]).args(arguments));
+        let token = std::fs::read_to_string(dir.path().join(format!("{}.token", arguments[0])));
+        (String::from_utf8(output.stdout).expect("valid UTF-8"), token.expect("a token").trim().to_owned())
     };
     let (servers_entry, _) = create(&["servers", "--servers"]);
     let (viewer_entry, viewer) = create(&["viewer"]);
     let (ops_entry, ops) = create(&["ops", "--write", "", "--operate"]);
-    let config = folder.path().join("agent.toml");
-    std::fs::write(&config, format!("{servers_entry}\n{viewer_entry}\n{ops_entry}")).expect("written");
-    let cluster = Cluster::start_placed(1, |_, agent| {
+    let config = dir.path().join("agent.toml");
+    std::fs::write(&config, format!("{servers_entry}\n{viewer_entry}\n{ops_entry}"))
+        .expect("failed to write the file");
+    let cluster = Cluster::start_with(1, |_, agent| {
         agent.flags = vec!["--config".to_owned(), config.display().to_string()];
         agent.access.token = Some(ops.clone());
     });
 
     let mut browser = open(&cluster.agents[0]);
     wait_for_headline(&mut browser, "A token is required");
-    keep_picture(&mut browser, "token");
+    check_layout(&mut browser, "token");
     enter_token(&mut browser, "not a token…");
     wait_for_headline(&mut browser, "The token was rejected");
     enter_token(&mut browser, &viewer);
-    wait_for_headline(&mut browser, WELL);
+    wait_for_headline(&mut browser, HEALTHY);
 
     press_and_confirm(&mut browser, "Cordon");
     wait_for_text(&mut browser, &["Not done: Permission denied"]);
@@ -210,10 +212,10 @@ fn a_token_is_requested_when_it_is_missing_insufficient_or_revoked() {
     press_and_confirm(&mut browser, "Cordon");
     wait_for_text(&mut browser, &["Cordoned by"]);
 
-    std::fs::write(&config, format!("{servers_entry}\n{viewer_entry}")).expect("written");
+    std::fs::write(&config, format!("{servers_entry}\n{viewer_entry}")).expect("failed to write the file");
     cluster.agents[0].signal("HUP");
     wait_for_headline(&mut browser, "The token was rejected");
     assert_stale(&mut browser);
     enter_token(&mut browser, &viewer);
-    wait_for_headline(&mut browser, WELL);
+    wait_for_headline(&mut browser, HEALTHY);
 }

@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use base64::prelude::*;
-use live_tests::http::{Answer, request};
-use live_tests::nemesis::{keep_members, outlast_the_lease, pause_for, seed, victim};
-use live_tests::{Cluster, wait};
+use live_tests::http::{Response, request};
+use live_tests::nemesis::{disable_dead_server_cleanup, pick_victim, random_pause, seed, sleep_past_lease};
+use live_tests::{Cluster, StopOnDrop, wait_for};
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
@@ -20,17 +20,17 @@ const FAULTS: usize = 8;
 struct Client<'a> {
     number: u64,
     servers: &'a [String],
-    began: Instant,
+    started: Instant,
     random: Xoshiro256PlusPlus,
     history: Vec<Value>,
 }
 
 impl Client<'_> {
     fn now(&self) -> u128 {
-        self.began.elapsed().as_nanos()
+        self.started.elapsed().as_nanos()
     }
 
-    fn send(&mut self, method: &str, path: &str, body: &str) -> Result<Answer, String> {
+    fn send(&mut self, method: &str, path: &str, body: &str) -> Result<Response, String> {
         let server = &self.servers[self.random.random_range(0..self.servers.len())];
         request(method, &format!("{server}{path}"), body.as_bytes())
     }
@@ -42,7 +42,7 @@ impl Client<'_> {
 
     /// Uses one session for a while, or until an outcome is unknown, and destroys it.
     fn use_session(&mut self, number: u64) {
-        let created = wait("a session", || {
+        let created = wait_for("a session", || {
             self.send("PUT", "session/create", r#"{"LockDelay":"0s","TTL":"1h"}"#)?.ok()
         });
         let id =
@@ -71,7 +71,7 @@ impl Client<'_> {
             std::thread::sleep(Duration::from_millis(5));
         }
         let call = self.now();
-        wait("the session's end", || self.send("PUT", &format!("session/destroy/{id}"), "")?.ok());
+        wait_for("the session's end", || self.send("PUT", &format!("session/destroy/{id}"), "")?.ok());
         self.record(number, "destroy", "true", call);
         if let Some((kind, call)) = unknown {
             self.record(number, kind, "unknown", call);
@@ -88,30 +88,21 @@ impl Client<'_> {
         let entry = &response.json()[0];
         // The holder has written its name as the value.
         let holder = entry["Session"].as_str().and(entry["Value"].as_str()).unwrap_or_default();
-        let holder = String::from_utf8(BASE64_STANDARD.decode(holder).expect("base64")).expect("text");
+        let holder = String::from_utf8(BASE64_STANDARD.decode(holder).expect("base64")).expect("valid UTF-8");
         self.record(0, "read", &format!("{holder} {}", entry["LockIndex"].as_u64().unwrap_or(0)), call);
-    }
-}
-
-/// Stops the clients even if the faults panic.
-struct Stop<'a>(&'a AtomicBool);
-
-impl Drop for Stop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
     }
 }
 
 #[test]
 #[ignore = "needs Go"]
-fn accepts_the_locks_of_real_servers_under_kills_and_freezes() {
-    let (seed, stopped, began) = (seed(), AtomicBool::new(false), Instant::now());
-    let mut cluster = Cluster::start_placed(3, |_, agent| keep_members(agent));
-    wait("the first session", || cluster.agents[0].ask("PUT", "/v1/session/create", b"")?.ok());
+fn accepts_lock_history_under_kills_and_freezes() {
+    let (seed, stopped, started) = (seed(), AtomicBool::new(false), Instant::now());
+    let mut cluster = Cluster::start_with(3, |_, agent| disable_dead_server_cleanup(agent));
+    wait_for("the first session", || cluster.agents[0].request("PUT", "/v1/session/create", b"")?.ok());
     let servers: Vec<String> = cluster.agents.iter().map(|agent| agent.url("/v1/")).collect();
     let work = |number: u64| {
         let random = Xoshiro256PlusPlus::seed_from_u64(seed ^ number);
-        let mut client = Client { number, servers: &servers, began, random, history: Vec::new() };
+        let mut client = Client { number, servers: &servers, started, random, history: Vec::new() };
         (1..)
             .take_while(|_| !stopped.load(Ordering::Relaxed))
             .for_each(|session| client.use_session(session));
@@ -120,19 +111,19 @@ fn accepts_the_locks_of_real_servers_under_kills_and_freezes() {
     let history: Vec<Value> = std::thread::scope(|scope| {
         let (clients, stop) = (
             (0..CLIENTS).map(|number| scope.spawn(move || work(number))).collect::<Vec<_>>(),
-            Stop(&stopped),
+            StopOnDrop(&stopped),
         );
         let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
         for fault in 0..FAULTS {
-            let which = victim(&cluster, &mut random);
+            let server = pick_victim(&cluster, &mut random);
             if fault % 2 == 0 {
-                cluster.agents[which].kill();
-                pause_for(&mut random, 1200);
-                cluster.restart(which);
+                cluster.agents[server].kill();
+                random_pause(&mut random, 1200);
+                cluster.restart(server);
             } else {
-                cluster.agents[which].signal("STOP");
-                outlast_the_lease(&mut random);
-                cluster.agents[which].signal("CONT");
+                cluster.agents[server].signal("STOP");
+                sleep_past_lease(&mut random);
+                cluster.agents[server].signal("CONT");
             }
             std::thread::sleep(Duration::from_millis(500));
         }
@@ -151,8 +142,8 @@ fn accepts_the_locks_of_real_servers_under_kills_and_freezes() {
 
 #[test]
 #[ignore = "needs Go"]
-fn rejects_a_second_holder_and_a_lock_that_ends_by_itself() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+fn rejects_second_holder_and_spontaneous_release() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
     for (between, kind, result, legal) in [
         ("acquire", "acquire", "true", false),
         ("acquire", "acquire", "false", true),
@@ -162,8 +153,8 @@ fn rejects_a_second_holder_and_a_lock_that_ends_by_itself() {
         ("destroy", "read", " 1", true),
     ] {
         let steps = [(0, "acquire", "true"), (0, between, "true"), (1, kind, result)].into_iter().zip(0..);
-        let history = steps.map(|((client, kind, result), at)| json!({ "Client": client, "Session": 1, "Kind": kind, "Result": result, "Call": 2 * at, "Return": 2 * at + 1 }));
-        let verdict = check("locks", &history.collect(), &folder.path().join("history.json"));
+        let history = steps.map(|((client, kind, result), step)| json!({ "Client": client, "Session": 1, "Kind": kind, "Result": result, "Call": 2 * step, "Return": 2 * step + 1 }));
+        let verdict = check("locks", &history.collect(), &dir.path().join("history.json"));
         assert_eq!(verdict == LINEARIZABLE, legal, "{between}, then {kind}: {result}");
     }
 }

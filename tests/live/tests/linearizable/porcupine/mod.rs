@@ -53,7 +53,7 @@ fn check(model: &str, history: &Json, file: &Path) -> String {
 
 #[test]
 #[ignore = "needs Go"]
-fn accepts_the_history_of_real_servers_under_kills_and_freezes() {
+fn accepts_key_history_under_kills_and_freezes() {
     let file = Path::new(OUTPUT).join("kills-and-freezes.json");
     let verdict = verdict(&KILLS_AND_FREEZES.history(), &file);
     assert_eq!(verdict, LINEARIZABLE, "the history is in {}", file.display());
@@ -63,9 +63,9 @@ fn accepts_the_history_of_real_servers_under_kills_and_freezes() {
 #[ignore = "needs Go"]
 fn rejects_histories_that_are_not_linearizable() {
     use Action::{CompareAndSet, Delete, Get, Put};
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     // After a put of 1, a client makes this write and then reads.
-    let judge = |write, end, found| {
+    let verdict_for = |write, end, found| {
         let steps = [
             (Put(1), 0, End::Answered(1, Answer::Done)),
             (write, 2, end),
@@ -73,10 +73,10 @@ fn rejects_histories_that_are_not_linearizable() {
         ];
         let history =
             steps.map(|(action, invoked, end)| Operation { client: 0, key: 7, action, invoked, end });
-        verdict(&history, &folder.path().join("history.json"))
+        verdict(&history, &dir.path().join("history.json"))
     };
     let done = End::Answered(3, Answer::Done);
-    let swapped = |held| End::Answered(3, Answer::Held(held));
+    let swapped = |succeeded| End::Answered(3, Answer::Held(succeeded));
     let violation = "key 7 is not linearizable";
     for (what, write, end, found, expected) in [
         ("a fresh read", Put(2), done, Some(2), LINEARIZABLE),
@@ -90,6 +90,6 @@ fn rejects_histories_that_are_not_linearizable() {
         ("a swap of another value", CompareAndSet(None, 2), swapped(true), Some(2), violation),
         ("a swap that had to succeed", CompareAndSet(Some(1), 2), swapped(false), Some(1), violation),
     ] {
-        assert_eq!(judge(write, end, found), expected, "{what}");
+        assert_eq!(verdict_for(write, end, found), expected, "{what}");
     }
 }

@@ -1,4 +1,5 @@
-// One server of hashicorp/raft, driven by lines on its standard input: ../member.rs is the same program on our library.
+// One server of hashicorp/raft, driven by commands on its standard input. src/bin/raft-member.rs is the same program on
+// our library.
 package main
 
 import (
@@ -16,17 +17,17 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// patience bounds the calls that take a limit. Tests wait longer than that for an answer.
-const patience = 10 * time.Second
+// timeout bounds the calls that accept one. Tests wait longer than this for a response.
+const timeout = 10 * time.Second
 
-// content is the state machine: a command is the text "key=value", a snapshot all of them, sorted, one a line.
-type content struct {
+// kvStore is the state machine. A command is the text "key=value". A snapshot has all pairs, sorted, one per line.
+type kvStore struct {
 	sync.Mutex
 	values   map[string]string
 	restored int
 }
 
-func (c *content) Apply(entry *raft.Log) any {
+func (c *kvStore) Apply(entry *raft.Log) any {
 	c.Lock()
 	defer c.Unlock()
 	key, value, _ := strings.Cut(string(entry.Data), "=")
@@ -34,7 +35,7 @@ func (c *content) Apply(entry *raft.Log) any {
 	return nil
 }
 
-func (c *content) lines() string {
+func (c *kvStore) lines() string {
 	c.Lock()
 	defer c.Unlock()
 	var text strings.Builder
@@ -44,7 +45,7 @@ func (c *content) lines() string {
 	return text.String()
 }
 
-func (c *content) Restore(state io.ReadCloser) error {
+func (c *kvStore) Restore(state io.ReadCloser) error {
 	defer state.Close()
 	text, err := io.ReadAll(state)
 	if err != nil {
@@ -63,7 +64,7 @@ func (c *content) Restore(state io.ReadCloser) error {
 
 type snapshot string
 
-func (c *content) Snapshot() (raft.FSMSnapshot, error) { return snapshot(c.lines()), nil }
+func (c *kvStore) Snapshot() (raft.FSMSnapshot, error) { return snapshot(c.lines()), nil }
 
 func (s snapshot) Release() {}
 
@@ -75,8 +76,8 @@ func (s snapshot) Persist(sink raft.SnapshotSink) error {
 	return sink.Close()
 }
 
-// founders reads "n1=127.0.0.1:1,n2=127.0.0.1:2".
-func founders(text string) raft.Configuration {
+// parseVoters parses "n1=127.0.0.1:1,n2=127.0.0.1:2".
+func parseVoters(text string) raft.Configuration {
 	var members raft.Configuration
 	for member := range strings.SplitSeq(text, ",") {
 		id, address, _ := strings.Cut(member, "=")
@@ -86,29 +87,29 @@ func founders(text string) raft.Configuration {
 	return members
 }
 
-// start opens what is in the folder. With founders it begins a cluster of them.
-func start(id, address, folder, cluster string, state raft.FSM) (*raft.Raft, error) {
+// start opens the data directory. With voters, it also bootstraps a cluster.
+func start(id, address, dir, voters string, state raft.FSM) (*raft.Raft, error) {
 	config := raft.DefaultConfig()
 	config.LocalID = raft.ServerID(id)
 	config.LogLevel = "WARN"
-	// Few, so that a newcomer needs the snapshot. Snapshots are taken when the test says so.
+	// Few enough that a new server needs the snapshot. Only the test triggers snapshots.
 	config.TrailingLogs = 5
 	config.SnapshotThreshold = 1 << 20
 	config.ShutdownOnRemove = false
-	store, err := open(filepath.Join(folder, "journal"))
+	store, err := open(filepath.Join(dir, "journal"))
 	if err != nil {
 		return nil, err
 	}
-	snapshots, err := raft.NewFileSnapshotStore(folder, 2, os.Stderr)
+	snapshots, err := raft.NewFileSnapshotStore(dir, 2, os.Stderr)
 	if err != nil {
 		return nil, err
 	}
-	transport, err := raft.NewTCPTransport(address, nil, 3, patience, os.Stderr)
+	transport, err := raft.NewTCPTransport(address, nil, 3, timeout, os.Stderr)
 	if err != nil {
 		return nil, err
 	}
-	if cluster != "" {
-		if err := raft.BootstrapCluster(config, store, store, snapshots, transport, founders(cluster)); err != nil {
+	if voters != "" {
+		if err := raft.BootstrapCluster(config, store, store, snapshots, transport, parseVoters(voters)); err != nil {
 			return nil, err
 		}
 	}
@@ -138,10 +139,10 @@ func transfer(server *raft.Raft, id string) error {
 			return server.LeadershipTransferToServer(member.ID, member.Address).Error()
 		}
 	}
-	return fmt.Errorf("%s is no member", id)
+	return fmt.Errorf("%s is not a member", id)
 }
 
-func answer(server *raft.Raft, state *content, words []string) (string, error) {
+func execute(server *raft.Raft, state *kvStore, words []string) (string, error) {
 	switch words[0] {
 	case "leads":
 		return fmt.Sprint(server.State() == raft.Leader), nil
@@ -154,22 +155,22 @@ func answer(server *raft.Raft, state *content, words []string) (string, error) {
 	case "members":
 		return members(server)
 	case "put":
-		return "done", server.Apply([]byte(words[1]), patience).Error()
+		return "done", server.Apply([]byte(words[1]), timeout).Error()
 	case "add":
-		return "done", server.AddVoter(raft.ServerID(words[1]), raft.ServerAddress(words[2]), 0, patience).Error()
+		return "done", server.AddVoter(raft.ServerID(words[1]), raft.ServerAddress(words[2]), 0, timeout).Error()
 	case "remove":
-		return "done", server.RemoveServer(raft.ServerID(words[1]), 0, patience).Error()
+		return "done", server.RemoveServer(raft.ServerID(words[1]), 0, timeout).Error()
 	case "transfer":
 		return "done", transfer(server, words[1])
 	case "snapshot":
 		return "done", server.Snapshot().Error()
 	}
-	return "", fmt.Errorf("%s is not understood", words[0])
+	return "", fmt.Errorf("unknown command %s", words[0])
 }
 
 func main() {
-	state := &content{values: map[string]string{}}
-	// ID ADDRESS FOLDER, and FOUNDERS where it begins a cluster.
+	state := &kvStore{values: map[string]string{}}
+	// ID ADDRESS DIR [VOTERS]
 	arguments := append(os.Args[1:], "")
 	server, err := start(arguments[0], arguments[1], arguments[2], arguments[3], state)
 	if err != nil {
@@ -177,9 +178,9 @@ func main() {
 		os.Exit(1)
 	}
 	fmt.Println("ready")
-	// It ends with whoever started it.
+	// Exits when the parent process closes standard input.
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
-		text, err := answer(server, state, strings.Fields(lines.Text()))
+		text, err := execute(server, state, strings.Fields(lines.Text()))
 		if err != nil {
 			text = "error: " + strings.ReplaceAll(err.Error(), "\n", " ")
 		}

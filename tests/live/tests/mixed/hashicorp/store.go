@@ -8,14 +8,14 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// store keeps log, term and vote in memory and writes every change to a journal, from which a restart reads them again. It
-// survives the end of the process, not that of the machine.
+// store keeps the log, term and vote in memory, and appends every change to a journal that a restart replays. It
+// survives a process crash, but not a power loss.
 type store struct {
 	*raft.InmemStore
 	journal *os.File
 }
 
-// change is one line of the journal; one of its parts is there.
+// change is one line of the journal. Exactly one kind of change is set.
 type change struct {
 	Entries  []*raft.Log
 	From, To uint64
@@ -29,15 +29,15 @@ func open(path string) (*store, error) {
 	if err != nil && !os.IsNotExist(err) {
 		return nil, err
 	}
-	// The last line may have been cut by a kill; nobody was told that it was there.
+	// A kill may have truncated the last line, which was then never acknowledged.
 	text = text[:bytes.LastIndexByte(text, '\n')+1]
 	memory := raft.NewInmemStore()
 	for line := range bytes.Lines(text) {
-		var read change
-		if err := json.Unmarshal(line, &read); err != nil {
+		var record change
+		if err := json.Unmarshal(line, &record); err != nil {
 			return nil, err
 		}
-		if err := read.apply(memory); err != nil {
+		if err := record.apply(memory); err != nil {
 			return nil, err
 		}
 	}
@@ -60,15 +60,15 @@ func (c *change) apply(memory *raft.InmemStore) error {
 	return memory.DeleteRange(c.From, c.To)
 }
 
-func (s *store) write(made change) error {
-	line, err := json.Marshal(made)
+func (s *store) write(record change) error {
+	line, err := json.Marshal(record)
 	if err != nil {
 		return err
 	}
 	if _, err := s.journal.Write(append(line, '\n')); err != nil {
 		return err
 	}
-	return made.apply(s.InmemStore)
+	return record.apply(s.InmemStore)
 }
 
 func (s *store) StoreLog(entry *raft.Log) error      { return s.StoreLogs([]*raft.Log{entry}) }

@@ -9,17 +9,17 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use live_tests::agent::{binary, free_port, run};
 use live_tests::http::Access;
-use live_tests::wait;
+use live_tests::wait_for;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::operators::{complaint, done};
+use crate::operators::{expect_failure, expect_success};
 
 pub(super) const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../autopilot/agent/package/helm");
 pub(super) const IMAGE: &str = "--set=image.repository=autopilot";
 pub(super) const SECURED: &str = "--set=tls.secretName=tls,gossip.secretName=gossip,tokens.secretName=tokens";
 /// Shortens the waits for promotions and removals.
-pub(super) const HURRIED: &str =
+pub(super) const FAST_INTERVALS: &str =
     "--set=extraArgs={--autopilot-server-stabilization-time=2s,--autopilot-reconcile-interval=1s}";
 /// The name of the release and of its objects.
 pub(super) const NAME: &str = "autopilot";
@@ -51,12 +51,12 @@ impl Drop for Process {
     }
 }
 
-/// Runs a tool in this folder, isolated from the user's own clusters and settings.
-pub(super) fn tool(folder: &Path, program: impl AsRef<Path>, args: &[&str]) -> Output {
+/// Runs a tool in this directory, isolated from the user's own clusters and settings.
+pub(super) fn tool(dir: &Path, program: impl AsRef<Path>, args: &[&str]) -> Output {
     let mut command = Command::new(program.as_ref());
     command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
-    command.env("HOME", folder).env("KUBECONFIG", folder.join("kubeconfig"));
-    run(command.current_dir(folder).args(args))
+    command.env("HOME", dir).env("KUBECONFIG", dir.join("kubeconfig"));
+    run(command.current_dir(dir).args(args))
 }
 
 pub(super) fn text(value: &Value) -> &str {
@@ -74,25 +74,25 @@ pub(super) fn named<'a>(list: &'a Value, name: &Value) -> Option<&'a Value> {
 /// An API server with its etcd, and a namespace that warns about violations of the restricted Pod Security Standard.
 pub(super) struct Kubernetes {
     processes: Vec<Process>,
-    pub(super) folder: TempDir,
+    pub(super) dir: TempDir,
 }
 
 impl Kubernetes {
     pub(super) fn start() -> Self {
-        let folder = TempDir::new().expect("a temporary folder");
-        let at = folder.path();
+        let dir = TempDir::new().expect("a temporary directory");
+        let root = dir.path();
         let [client, peer] = [free_port(), free_port()].map(|port| format!("http://127.0.0.1:{port}"));
         let mut etcd = Command::new(std::env::var_os("ETCD").unwrap_or_else(|| "etcd".into()));
-        etcd.current_dir(at).args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
+        etcd.current_dir(root).args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
         etcd.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
         etcd.arg(format!("--initial-cluster=default={peer}"));
-        let etcd = Process::start(&mut etcd, at.join("etcd.log"));
+        let etcd = Process::start(&mut etcd, root.join("etcd.log"));
 
-        done(&tool(at, binary(), &["tls", "init", "--dir=api", "api=127.0.0.1"]));
-        fs::write(at.join("users.csv"), "test-token,admin,1,system:masters\n").expect("a file");
+        expect_success(&tool(root, binary(), &["tls", "init", "--dir=api", "api=127.0.0.1"]));
+        fs::write(root.join("users.csv"), "test-token,admin,1,system:masters\n").expect("a file");
         let port = free_port();
         let mut api = Command::new("kube-apiserver");
-        api.current_dir(at).args([format!("--etcd-servers={client}"), format!("--secure-port={port}")]);
+        api.current_dir(root).args([format!("--etcd-servers={client}"), format!("--secure-port={port}")]);
         api.args([
             "--bind-address=127.0.0.1",
             "--advertise-address=127.0.0.1",
@@ -106,7 +106,7 @@ impl Kubernetes {
             "--service-account-key-file=api/api.pem",
             "--service-account-signing-key-file=api/api-key.pem",
         ]);
-        let api = Process::start(&mut api, at.join("kube-apiserver.log"));
+        let api = Process::start(&mut api, root.join("kube-apiserver.log"));
         let server = format!("https://127.0.0.1:{port}");
         let config = json!({
             "apiVersion": "v1",
@@ -116,16 +116,21 @@ impl Kubernetes {
             "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test", "namespace": "store"}}],
             "current-context": "test",
         });
-        fs::write(at.join("kubeconfig"), config.to_string()).expect("a file");
+        fs::write(root.join("kubeconfig"), config.to_string()).expect("a file");
 
-        let this = Self { processes: vec![api, etcd], folder };
-        wait("the API server", || {
-            let output = this.kubectl(&["get", "--raw=/readyz"]);
-            if output.status.success() { Ok(()) } else { Err(complaint(&output)) }
+        let kubernetes = Self { processes: vec![api, etcd], dir };
+        wait_for("the API server", || {
+            let output = kubernetes.kubectl(&["get", "--raw=/readyz"]);
+            if output.status.success() { Ok(()) } else { Err(expect_failure(&output)) }
         });
-        done(&this.kubectl(&["create", "namespace", "store"]));
-        done(&this.kubectl(&["label", "namespace", "store", "pod-security.kubernetes.io/warn=restricted"]));
-        this
+        expect_success(&kubernetes.kubectl(&["create", "namespace", "store"]));
+        expect_success(&kubernetes.kubectl(&[
+            "label",
+            "namespace",
+            "store",
+            "pod-security.kubernetes.io/warn=restricted",
+        ]));
+        kubernetes
     }
 
     /// Adds the scheduler and the controllers that a stateful set needs.
@@ -133,24 +138,23 @@ impl Kubernetes {
         let controllers = "--controllers=statefulset,persistentvolume-binder,serviceaccount";
         for (program, flags) in [("kube-scheduler", None), ("kube-controller-manager", Some(controllers))] {
             let mut command = Command::new(program);
-            command.current_dir(self.folder.path()).args(flags);
+            command.current_dir(self.dir.path()).args(flags);
             command.args(["--kubeconfig=kubeconfig", "--leader-elect=false", "--secure-port=0"]);
-            self.processes
-                .push(Process::start(&mut command, self.folder.path().join(format!("{program}.log"))));
+            self.processes.push(Process::start(&mut command, self.dir.path().join(format!("{program}.log"))));
         }
     }
 
     pub(super) fn create(&self, object: &Value) {
-        fs::write(self.folder.path().join("object.json"), object.to_string()).expect("a file");
-        done(&self.kubectl(&["create", "--filename=object.json"]));
+        fs::write(self.dir.path().join("object.json"), object.to_string()).expect("a file");
+        expect_success(&self.kubectl(&["create", "--filename=object.json"]));
     }
 
     pub(super) fn kubectl(&self, args: &[&str]) -> Output {
-        tool(self.folder.path(), "kubectl", args)
+        tool(self.dir.path(), "kubectl", args)
     }
 
     pub(super) fn helm(&self, args: &[&str]) -> String {
-        done(&tool(self.folder.path(), "helm", args))
+        expect_success(&tool(self.dir.path(), "helm", args))
     }
 
     /// Returns an object, or null.
@@ -164,44 +168,49 @@ impl Kubernetes {
             "--ignore-not-found",
             "--output=json",
         ]);
-        serde_json::from_str(&done(&output)).unwrap_or_default()
+        serde_json::from_str(&expect_success(&output)).unwrap_or_default()
     }
 
     pub(super) fn dry_run(&self, manifests: &str) -> Output {
-        fs::write(self.folder.path().join("manifests.yaml"), manifests).expect("a file");
+        fs::write(self.dir.path().join("manifests.yaml"), manifests).expect("a file");
         self.kubectl(&["apply", "--dry-run=server", "--warnings-as-errors", "--filename=manifests.yaml"])
     }
 
     /// Creates the Secrets that [`SECURED`] names, and returns an operator's access.
     pub(super) fn create_secrets(&self, pods: &[String]) -> Access {
-        let at = self.folder.path();
+        let root = self.dir.path();
         for (ordinal, address) in pods.iter().enumerate() {
-            done(&tool(at, binary(), &["tls", "init", "--dir=tls", &format!("{NAME}-{ordinal}={address}")]));
+            expect_success(&tool(
+                root,
+                binary(),
+                &["tls", "init", "--dir=tls", &format!("{NAME}-{ordinal}={address}")],
+            ));
         }
-        fs::remove_file(at.join("tls/ca-key.pem")).expect("the CA's key");
-        fs::write(at.join("keys"), done(&tool(at, binary(), &["keygen"]))).expect("a file");
-        let entry = done(&tool(at, binary(), &["token", "new", "ops", "--write", "", "--operate"]));
-        fs::write(at.join("tokens.toml"), entry).expect("a file");
+        fs::remove_file(root.join("tls/ca-key.pem")).expect("the CA's key");
+        fs::write(root.join("keys"), expect_success(&tool(root, binary(), &["keygen"]))).expect("a file");
+        let entry =
+            expect_success(&tool(root, binary(), &["token", "new", "ops", "--write", "", "--operate"]));
+        fs::write(root.join("tokens.toml"), entry).expect("a file");
         for (name, source) in [("tls", "tls"), ("gossip", "keys"), ("tokens", "tokens.toml")] {
-            done(&self.kubectl(&["create", "secret", "generic", name, "--from-file", source]));
+            expect_success(&self.kubectl(&["create", "secret", "generic", name, "--from-file", source]));
         }
-        let token = fs::read_to_string(at.join("ops.token")).expect("a token").trim().to_owned();
-        Access { ca: Some(at.join("tls/ca.pem")), token: Some(token), headers: Vec::new() }
+        let token = fs::read_to_string(root.join("ops.token")).expect("a token").trim().to_owned();
+        Access { ca: Some(root.join("tls/ca.pem")), token: Some(token), headers: Vec::new() }
     }
 
-    /// Writes a Secret in the kubelet's layout: each file is a link through `..data` into a versioned folder.
-    pub(super) fn mount_secret(&self, source: &Value, at: &Path) {
+    /// Writes a Secret in the kubelet's layout: each file is a link through `..data` into a versioned directory.
+    pub(super) fn mount_secret(&self, source: &Value, root: &Path) {
         let version = "..2026_01_01_00_00_00.1";
         let mode = source["defaultMode"].as_u64().and_then(|mode| u32::try_from(mode).ok()).expect("a mode");
         assert_eq!(mode, 0o644);
-        fs::create_dir(at.join(version)).expect("a folder");
-        symlink(version, at.join("..data")).expect("a link");
+        fs::create_dir(root.join(version)).expect("a directory");
+        symlink(version, root.join("..data")).expect("a link");
         let secret = self.get("store", "secret", text(&source["secretName"]));
         for (key, value) in secret["data"].as_object().expect("files") {
-            let file = at.join(version).join(key);
+            let file = root.join(version).join(key);
             fs::write(&file, STANDARD.decode(text(value)).expect("base64")).expect("a file");
             fs::set_permissions(&file, Permissions::from_mode(mode)).expect("a mode");
-            symlink(Path::new("..data").join(key), at.join(key)).expect("a link");
+            symlink(Path::new("..data").join(key), root.join(key)).expect("a link");
         }
     }
 }

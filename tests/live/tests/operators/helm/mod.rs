@@ -8,16 +8,16 @@ use std::fs;
 use std::path::Path;
 
 use live_tests::http::{Access, request_with};
-use live_tests::wait;
+use live_tests::wait_for;
 use serde_json::json;
 use tempfile::TempDir;
 
 use self::kubernetes::{CHART, IMAGE, Kubernetes, NAME, tool};
 use self::release::Release;
-use super::{complaint, done};
+use super::{expect_failure, expect_success};
 
 /// Writes a values file that changes every value, and returns the flag that names it.
-fn all_options(folder: &Path) -> &'static str {
+fn all_options(dir: &Path) -> &'static str {
     let values = json!({
         "image": {"repository": "autopilot", "tag": "1", "pullPolicy": "Always", "pullSecrets": ["pull"]},
         "replicas": 7,
@@ -48,19 +48,19 @@ fn all_options(folder: &Path) -> &'static str {
         "tolerations": [{"key": "dedicated", "operator": "Exists"}],
         "priorityClassName": "high",
     });
-    fs::write(folder.join("all.json"), values.to_string()).expect("a file");
+    fs::write(dir.join("all.json"), values.to_string()).expect("a file");
     "--values=all.json"
 }
 
 #[test]
 #[ignore = "needs helm"]
-fn the_chart_passes_lint_and_refuses_unsafe_values() {
-    let folder = TempDir::new().expect("a temporary folder");
-    let helm = |args: &[&str]| tool(folder.path(), "helm", args);
-    for values in [IMAGE, all_options(folder.path())] {
-        done(&helm(&["lint", "--strict", CHART, values]));
+fn chart_passes_lint_and_refuses_unsafe_values() {
+    let dir = TempDir::new().expect("a temporary directory");
+    let helm = |args: &[&str]| tool(dir.path(), "helm", args);
+    for values in [IMAGE, all_options(dir.path())] {
+        expect_success(&helm(&["lint", "--strict", CHART, values]));
     }
-    let chart = done(&helm(&["show", "chart", CHART]));
+    let chart = expect_success(&helm(&["show", "chart", CHART]));
     assert!(chart.contains(concat!("appVersion: ", env!("CARGO_PKG_VERSION"), "\n")), "{chart}");
 
     for (value, reason) in [
@@ -80,10 +80,10 @@ fn the_chart_passes_lint_and_refuses_unsafe_values() {
         ("extraArgs={-node-id,n1}", "the chart sets it"),
         ("extraArgs={--tls-verify-clients}", "no client certificate"),
     ] {
-        let error = complaint(&helm(&["template", NAME, CHART, IMAGE, "--set", value]));
+        let error = expect_failure(&helm(&["template", NAME, CHART, IMAGE, "--set", value]));
         assert!(error.contains(reason), "{value}: {error}");
     }
-    let rendered = done(&helm(&["template", "test", CHART, all_options(folder.path())]));
+    let rendered = expect_success(&helm(&["template", "test", CHART, all_options(dir.path())]));
     for line in [
         "name: test-kv\n",
         "claimName: \"backups\"",
@@ -95,39 +95,40 @@ fn the_chart_passes_lint_and_refuses_unsafe_values() {
     ] {
         assert!(rendered.contains(line), "{line}: {rendered}");
     }
-    let rendered = done(&helm(&["template", NAME, CHART, IMAGE, "--set=user=null"]));
+    let rendered = expect_success(&helm(&["template", NAME, CHART, IMAGE, "--set=user=null"]));
     assert!(
         rendered.contains("type: OnDelete")
             && !rendered.contains("runAsUser")
             && !rendered.contains("fsGroup:")
     );
-    let error = complaint(&helm(&["template", &"a".repeat(43), CHART, IMAGE]));
+    let error = expect_failure(&helm(&["template", &"a".repeat(43), CHART, IMAGE]));
     assert!(error.contains("at most 52"), "{error}");
 }
 
 #[test]
 #[ignore = "needs helm, kubectl, kube-apiserver and etcd"]
-fn the_api_server_accepts_the_manifests_and_refuses_a_misspelt_field() {
+fn api_server_validates_the_manifests() {
     let kubernetes = Kubernetes::start();
-    for values in [IMAGE, all_options(kubernetes.folder.path())] {
+    for values in [IMAGE, all_options(kubernetes.dir.path())] {
         let manifests = kubernetes.helm(&["template", "test", CHART, values]);
-        let accepted = done(&kubernetes.dry_run(&manifests));
+        let accepted = expect_success(&kubernetes.dry_run(&manifests));
         assert_eq!(accepted.matches("created (server dry run)").count(), 5, "{accepted}");
 
-        let error = complaint(&kubernetes.dry_run(&manifests.replace("readinessProbe", "readynessProbe")));
+        let error =
+            expect_failure(&kubernetes.dry_run(&manifests.replace("readinessProbe", "readynessProbe")));
         assert!(error.contains("unknown field") && error.contains("readynessProbe"), "{error}");
-        let error = complaint(&kubernetes.dry_run(&manifests.replace("drop: [ALL]", "drop: []")));
+        let error = expect_failure(&kubernetes.dry_run(&manifests.replace("drop: [ALL]", "drop: []")));
         assert!(error.contains("would violate PodSecurity"), "{error}");
     }
 }
 
 #[test]
 #[ignore = "needs helm, kubectl, kube-apiserver and etcd"]
-fn a_secured_release_scales_up_and_down_without_losing_the_quorum() {
+fn secured_release_scales_without_losing_quorum() {
     let kubernetes = Kubernetes::start();
     let mut release = Release::install(&kubernetes, "store", 0, true);
     release.start(0..3);
-    release.settle();
+    release.wait_until_stable();
     release.write();
     let anonymous = Access { token: None, ..release.access.clone() };
     let refused = request_with(&anonymous, "PUT", &release.url(0, "/v1/kv/key"), b"value");
@@ -135,11 +136,11 @@ fn a_secured_release_scales_up_and_down_without_losing_the_quorum() {
 
     release.scale(6);
     release.start(3..6);
-    release.settle();
+    release.wait_until_stable();
 
     release.scale(3);
     release.terminate(&[3, 4, 5]);
-    release.settle();
+    release.wait_until_stable();
     release.assert_no_write_is_lost();
 
     // The stopped servers no longer count, so the three that remain tolerate a crash.
@@ -149,24 +150,24 @@ fn a_secured_release_scales_up_and_down_without_losing_the_quorum() {
     // These pods find the volumes that they left behind.
     release.scale(6);
     release.start(2..6);
-    release.settle();
+    release.wait_until_stable();
     release.assert_no_write_is_lost();
 }
 
 #[test]
 #[ignore = "needs helm, kubectl, kube-apiserver and etcd"]
-fn the_pods_of_a_scale_up_form_no_second_cluster_while_the_old_ones_are_down() {
+fn scale_up_during_outage_forms_no_second_cluster() {
     let kubernetes = Kubernetes::start();
     let mut release = Release::install(&kubernetes, "store", 1, false);
     release.start(0..3);
-    release.settle();
+    release.wait_until_stable();
     release.write();
     release.pods.clear();
 
     release.scale(6);
     release.start(3..6);
     for (&ordinal, pod) in &release.pods {
-        wait("the new pods to see each other and keep waiting", || {
+        wait_for("the new pods to see each other and keep waiting", || {
             let log = fs::read_to_string(&pod.log).expect("a log");
             let waits = log.contains("bootstrap needs 6 servers") && log.contains("start 3 more");
             if waits { Ok(()) } else { Err(log) }
@@ -176,17 +177,17 @@ fn the_pods_of_a_scale_up_form_no_second_cluster_while_the_old_ones_are_down() {
     }
 
     release.start(0..3);
-    release.settle();
+    release.wait_until_stable();
     release.assert_no_write_is_lost();
 }
 
 #[test]
 #[ignore = "needs helm, kubectl, kube-apiserver and etcd"]
-fn a_reused_address_merges_no_releases() {
+fn reused_address_does_not_merge_releases() {
     let kubernetes = Kubernetes::start();
     let mut production = Release::install(&kubernetes, "store", 2, false);
     production.start(0..3);
-    production.settle();
+    production.wait_until_stable();
     production.write();
 
     // The new pod has both the name and the address of the stopped one, and waits alone for a while.
@@ -194,15 +195,15 @@ fn a_reused_address_merges_no_releases() {
     production.pods.remove(&2);
     std::mem::swap(&mut production.addresses[2], &mut staging.addresses[2]);
     staging.start(2..3);
-    wait("the new pod to refuse the other release", || {
+    wait_for("the new pod to refuse the other release", || {
         let log = fs::read_to_string(&staging.pods[&2].log).expect("a log");
         let refused = log.contains("its cluster_name is") && log.contains("as a server of its cluster");
         if refused { Ok(()) } else { Err(log) }
     });
     staging.start(0..2);
     production.start(2..3);
-    staging.settle();
-    production.settle();
+    staging.wait_until_stable();
+    production.wait_until_stable();
     production.assert_no_write_is_lost();
     for ordinal in 0..3 {
         let read = request_with(&staging.access, "GET", &staging.url(ordinal, "/v1/kv/written/0?stale"), b"");

@@ -1,4 +1,4 @@
-//! Plays the kubelet: starts the rendered container as a process on loopback.
+//! Emulates the kubelet: starts the rendered container as a process on loopback.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -6,12 +6,14 @@ use std::ops::Range;
 use std::process::Command;
 
 use live_tests::agent::{binary, run};
-use live_tests::http::{Access, Answer, request_with};
-use live_tests::wait;
+use live_tests::http::{Access, Response, request_with};
+use live_tests::wait_for;
 use serde_json::Value;
 
-use super::kubernetes::{CHART, HURRIED, IMAGE, Kubernetes, NAME, Process, SECURED, items, named, text};
-use crate::operators::done;
+use super::kubernetes::{
+    CHART, FAST_INTERVALS, IMAGE, Kubernetes, NAME, Process, SECURED, items, named, text,
+};
+use crate::operators::expect_success;
 
 /// An installed release whose pods are processes.
 pub(super) struct Release<'a> {
@@ -39,8 +41,16 @@ impl<'a> Release<'a> {
         let addresses: Vec<String> =
             (1..=6).map(|host| format!("127.0.{network}.{}", subnet * 10 + host)).collect();
         let access = if secured { kubernetes.create_secrets(&addresses) } else { Access::default() };
-        let mut install =
-            vec!["install", NAME, CHART, IMAGE, HURRIED, "--create-namespace", "--namespace", namespace];
+        let mut install = vec![
+            "install",
+            NAME,
+            CHART,
+            IMAGE,
+            FAST_INTERVALS,
+            "--create-namespace",
+            "--namespace",
+            namespace,
+        ];
         install.extend(secured.then_some(SECURED));
         let notes = kubernetes.helm(&install);
         assert_eq!(notes.contains("WARNING"), !secured, "{notes}");
@@ -60,18 +70,19 @@ impl<'a> Release<'a> {
         &self.template["spec"]["containers"][0]
     }
 
-    /// Creates a pod's volumes unless they exist. Returns each mount path and the folder that stands for it.
+    /// Creates a pod's volumes unless they exist. Returns each mount path and the directory that backs it.
     pub(super) fn mount(&self, pod: &str) -> Vec<(String, String)> {
         let mut paths = Vec::new();
         for mount in items(&self.container()["volumeMounts"]) {
-            let at = self.kubernetes.folder.path().join(self.namespace).join(pod).join(text(&mount["name"]));
-            if !at.exists() {
-                fs::create_dir_all(&at).expect("a folder");
+            let volume_dir =
+                self.kubernetes.dir.path().join(self.namespace).join(pod).join(text(&mount["name"]));
+            if !volume_dir.exists() {
+                fs::create_dir_all(&volume_dir).expect("a directory");
                 if let Some(volume) = named(&self.template["spec"]["volumes"], &mount["name"]) {
-                    self.kubernetes.mount_secret(&volume["secret"], &at);
+                    self.kubernetes.mount_secret(&volume["secret"], &volume_dir);
                 }
             }
-            paths.push((text(&mount["mountPath"]).to_owned(), at.display().to_string()));
+            paths.push((text(&mount["mountPath"]).to_owned(), volume_dir.display().to_string()));
         }
         paths
     }
@@ -94,7 +105,7 @@ impl<'a> Release<'a> {
         replacements.push(("=0.0.0.0".to_owned(), format!("={address}")));
 
         let mut command = Command::new(binary());
-        command.env_clear().current_dir(self.kubernetes.folder.path().join(self.namespace).join(&pod));
+        command.env_clear().current_dir(self.kubernetes.dir.path().join(self.namespace).join(&pod));
         for variable in items(&self.container()["env"]) {
             let source = &variable["valueFrom"];
             let value = match (source["fieldRef"]["fieldPath"].as_str(), source.get("configMapKeyRef")) {
@@ -110,12 +121,12 @@ impl<'a> Release<'a> {
             replacements.push((format!("$({})", text(&variable["name"])), value));
         }
         command.args(items(&self.container()["args"]).iter().map(|arg| replace(text(arg), &replacements)));
-        let log = self.kubernetes.folder.path().join(self.namespace).join(format!("{pod}.log"));
+        let log = self.kubernetes.dir.path().join(self.namespace).join(format!("{pod}.log"));
         self.pods.insert(ordinal, Process::start(&mut command, log));
     }
 
     /// Sends the request of a rendered probe, without a token.
-    pub(super) fn probe(&self, ordinal: usize, kind: &str) -> Result<Answer, String> {
+    pub(super) fn probe(&self, ordinal: usize, kind: &str) -> Result<Response, String> {
         let get = &self.container()[kind]["httpGet"];
         let port = &named(&self.container()["ports"], &get["port"]).expect("a named port")["containerPort"];
         let scheme = text(&get["scheme"]).to_lowercase();
@@ -128,7 +139,7 @@ impl<'a> Release<'a> {
         format!("{scheme}://{}:8500{path}", self.addresses[ordinal])
     }
 
-    pub(super) fn ask(
+    pub(super) fn request(
         &self,
         ordinal: usize,
         method: &str,
@@ -138,15 +149,15 @@ impl<'a> Release<'a> {
         request_with(&self.access, method, &self.url(ordinal, path), body)?.ok()
     }
 
-    /// Waits until every running pod passes its probes, and the members are as many as the pods and all vote.
-    pub(super) fn settle(&self) {
+    /// Waits until every running pod passes its probes, and the voters are exactly the running pods.
+    pub(super) fn wait_until_stable(&self) {
         for &ordinal in self.pods.keys() {
             for kind in ["startupProbe", "livenessProbe", "readinessProbe"] {
-                wait(&format!("the {kind} of pod {ordinal}"), || self.probe(ordinal, kind)?.ok());
+                wait_for(&format!("the {kind} of pod {ordinal}"), || self.probe(ordinal, kind)?.ok());
             }
         }
-        wait("the running pods to be the voters", || {
-            let body = self.ask(0, "GET", "/v1/operator/raft/configuration", b"")?;
+        wait_for("the running pods to be the voters", || {
+            let body = self.request(0, "GET", "/v1/operator/raft/configuration", b"")?;
             let configuration: Value = serde_json::from_str(&body).expect("JSON");
             let servers = items(&configuration["Servers"]);
             let votes = |ordinal: &usize| {
@@ -160,13 +171,13 @@ impl<'a> Release<'a> {
     /// Writes a new key through the first pod, and waits for the acknowledgement.
     pub(super) fn write(&mut self) {
         let path = format!("/v1/kv/written/{}", self.written);
-        wait("an acknowledged write", || self.ask(0, "PUT", &path, b"value"));
+        wait_for("an acknowledged write", || self.request(0, "PUT", &path, b"value"));
         self.written += 1;
     }
 
     pub(super) fn assert_no_write_is_lost(&self) {
         for &ordinal in self.pods.keys() {
-            let body = wait("the keys", || self.ask(ordinal, "GET", "/v1/kv/written/?keys", b""));
+            let body = wait_for("the keys", || self.request(ordinal, "GET", "/v1/kv/written/?keys", b""));
             let keys: Vec<String> = serde_json::from_str(&body).expect("a list");
             assert_eq!(keys.len(), self.written, "pod {ordinal}");
         }
@@ -177,11 +188,11 @@ impl<'a> Release<'a> {
         let mut stopping: Vec<Process> =
             ordinals.iter().map(|ordinal| self.pods.remove(ordinal).expect("a running pod")).collect();
         let ids = stopping.iter().map(|pod| pod.child.id().to_string());
-        done(&run(Command::new("kill").arg("-TERM").args(ids)));
+        expect_success(&run(Command::new("kill").arg("-TERM").args(ids)));
         for pod in &mut stopping {
-            let status = wait("the pod to exit", || {
+            let status = wait_for("the pod to exit", || {
                 self.write();
-                pod.child.try_wait().expect("a child").ok_or_else(|| "it still runs".to_owned())
+                pod.child.try_wait().expect("the process status").ok_or_else(|| "it still runs".to_owned())
             });
             assert!(status.success(), "{status}");
         }

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use live_tests::wait;
+use live_tests::wait_for;
 use serde_json::{Value, json};
 
 use super::kubernetes::{CHART, IMAGE, Kubernetes, NAME, tool};
-use crate::operators::{complaint, done};
+use crate::operators::{expect_failure, expect_success};
 
 fn add_node_and_volume(kubernetes: &Kubernetes, name: &str) {
     let capacity = json!({"cpu": "4", "memory": "8Gi", "pods": "50"});
@@ -23,7 +23,7 @@ fn add_node_and_volume(kubernetes: &Kubernetes, name: &str) {
 
 /// Waits until a pod has a value at this JSON pointer.
 fn pod_field(kubernetes: &Kubernetes, ordinal: usize, pointer: &str) -> Value {
-    wait(pointer, || {
+    wait_for(pointer, || {
         let pod = kubernetes.get("store", "pod", &format!("{NAME}-{ordinal}"));
         pod.pointer(pointer).cloned().ok_or_else(|| pod["status"].to_string())
     })
@@ -34,7 +34,7 @@ fn run_pod(kubernetes: &Kubernetes, ordinal: usize) -> String {
     let node = pod_field(kubernetes, ordinal, "/spec/nodeName");
     let status = json!({"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}});
     let (pod, patch) = (format!("{NAME}-{ordinal}"), status.to_string());
-    done(&kubernetes.kubectl(&[
+    expect_success(&kubernetes.kubectl(&[
         "patch",
         "pod",
         &pod,
@@ -49,7 +49,7 @@ fn run_pod(kubernetes: &Kubernetes, ordinal: usize) -> String {
 /// Upgrades the release, and returns its notes once the controller has acted on the change.
 fn upgrade(kubernetes: &Kubernetes) -> String {
     let notes = kubernetes.helm(&["upgrade", NAME, CHART, "--reuse-values", "--set=image.tag=next"]);
-    wait("the controller", || {
+    wait_for("the controller", || {
         let set = kubernetes.get("store", "statefulset", NAME);
         (set["status"]["observedGeneration"] == set["metadata"]["generation"])
             .then_some(())
@@ -60,7 +60,7 @@ fn upgrade(kubernetes: &Kubernetes) -> String {
 
 #[test]
 #[ignore = "needs helm, kubectl, the Kubernetes control plane and etcd"]
-fn a_drain_and_an_upgrade_keep_the_quorum() {
+fn drain_and_upgrade_keep_quorum() {
     let mut kubernetes = Kubernetes::start();
     kubernetes.start_controllers();
     ["a", "b", "c"].iter().for_each(|name| add_node_and_volume(&kubernetes, name));
@@ -68,22 +68,31 @@ fn a_drain_and_an_upgrade_keep_the_quorum() {
     let nodes = [0, 1, 2].map(|ordinal| run_pod(&kubernetes, ordinal));
     assert_eq!(BTreeSet::from(nodes.clone()).len(), 3, "{nodes:?}");
 
-    done(&kubernetes.kubectl(&["cordon", &nodes[0]]));
-    done(&kubernetes.kubectl(&["taint", "node", &nodes[0], "node.kubernetes.io/unschedulable:NoSchedule"]));
-    done(&kubernetes.kubectl(&["delete", "pod", &format!("{NAME}-0"), "--force", "--wait=false"]));
-    assert_eq!(pod_field(&kubernetes, 0, "/status/conditions/0/status"), "False", "it waits for its node");
+    expect_success(&kubernetes.kubectl(&["cordon", &nodes[0]]));
+    expect_success(&kubernetes.kubectl(&[
+        "taint",
+        "node",
+        &nodes[0],
+        "node.kubernetes.io/unschedulable:NoSchedule",
+    ]));
+    expect_success(&kubernetes.kubectl(&["delete", "pod", &format!("{NAME}-0"), "--force", "--wait=false"]));
+    assert_eq!(
+        pod_field(&kubernetes, 0, "/status/conditions/0/status"),
+        "False",
+        "the pod must wait for its node"
+    );
 
     assert!(upgrade(&kubernetes).contains("no pod is restarted"));
     for ordinal in [1, 2] {
         assert!(pod_field(&kubernetes, ordinal, "/metadata")["deletionTimestamp"].is_null());
     }
 
-    done(&kubernetes.kubectl(&["uncordon", &nodes[0]]));
-    done(&kubernetes.kubectl(&["taint", "node", &nodes[0], "node.kubernetes.io/unschedulable-"]));
+    expect_success(&kubernetes.kubectl(&["uncordon", &nodes[0]]));
+    expect_success(&kubernetes.kubectl(&["taint", "node", &nodes[0], "node.kubernetes.io/unschedulable-"]));
     assert_eq!(run_pod(&kubernetes, 0), nodes[0]);
     assert!(!upgrade(&kubernetes).contains("no pod is restarted"));
     pod_field(&kubernetes, 2, "/metadata/deletionTimestamp");
 
     let rename = ["upgrade", NAME, CHART, "--reuse-values", "--set=fullnameOverride=other"];
-    assert!(complaint(&tool(kubernetes.folder.path(), "helm", &rename)).contains("empty volumes"));
+    assert!(expect_failure(&tool(kubernetes.dir.path(), "helm", &rename)).contains("empty volumes"));
 }

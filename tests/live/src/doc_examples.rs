@@ -1,11 +1,11 @@
-//! Commands that a document shows, and what it says they print.
+//! Extracts example commands and their expected output from documentation.
 //!
-//! A block fenced as `sh example` holds one command; the block fenced as `text result` after it holds what standard output
-//! must be, line by line. A line that begins with `~ ` is a regular expression for the whole line; `~~` stands for any
+//! A block fenced as `sh example` holds one command, and the next block fenced as `text result` holds its expected
+//! standard output. A line that begins with `~ ` is a regular expression for the whole line, and `~~` matches any
 //! number of lines. Runs of spaces count as one.
 //!
-//! Where output varies, the block shows real output, and the patterns follow in an HTML comment that begins with the line
-//! `<!-- matches`. Both the sample and the command's output must match them.
+//! Where output varies, the block shows real output, and the patterns follow in an HTML comment that begins with the
+//! line `<!-- matches`. Both the sample and the command's output must match them.
 
 use std::path::Path;
 
@@ -14,17 +14,17 @@ use regex::Regex;
 /// One command of a document.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Example {
-    /// The line of the document on which the command stands.
+    /// The command's line number in the document.
     pub line: usize,
     /// The command.
     pub command: String,
-    /// What it prints; `None` if the document does not say.
+    /// The expected output, if the document has one.
     pub result: Option<String>,
     /// The output that readers see, if `result` comes from a comment.
     pub sample: Option<String>,
 }
 
-/// All examples of a document, in order.
+/// Returns all examples of a document, in order.
 #[must_use]
 pub fn examples(text: &str) -> Vec<Example> {
     let mut found: Vec<Example> = Vec::new();
@@ -57,28 +57,29 @@ pub fn examples(text: &str) -> Vec<Example> {
     found
 }
 
-/// Compares what was printed with what the document says.
+/// Compares a command's output with the expected output.
 ///
 /// # Errors
 /// The first line that differs.
 ///
 /// # Panics
-/// If the document holds a regular expression that is none.
+/// If `expected` contains an invalid regular expression.
 pub fn compare(expected: &str, printed: &str) -> Result<(), String> {
-    let tidy = |text: &str| -> Vec<String> {
+    let normalize = |text: &str| -> Vec<String> {
         text.trim().lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect()
     };
-    let (wanted, found) = (tidy(expected), tidy(printed));
-    if matches(&wanted, &found) {
+    let (patterns, lines) = (normalize(expected), normalize(printed));
+    if matches(&patterns, &lines) {
         return Ok(());
     }
-    let first = wanted.iter().zip(&found).find(|(w, f)| !line_matches(w, f));
-    let (w, f) = first.map_or(("the same number of lines", ""), |(w, f)| (w.as_str(), f.as_str()));
-    Err(format!("expected: {w}\n   found: {f}\nall of it:\n{printed}"))
+    let mismatch = patterns.iter().zip(&lines).find(|(pattern, line)| !line_matches(pattern, line));
+    let (pattern, line) = mismatch
+        .map_or(("the same number of lines", ""), |(pattern, line)| (pattern.as_str(), line.as_str()));
+    Err(format!("expected: {pattern}\n   found: {line}\nfull output:\n{printed}"))
 }
 
-fn matches(wanted: &[String], found: &[String]) -> bool {
-    match wanted.split_first() {
+fn matches(expected: &[String], found: &[String]) -> bool {
+    match expected.split_first() {
         None => found.is_empty(),
         Some((first, rest)) if first == "~~" => (0..=found.len()).any(|skip| matches(rest, &found[skip..])),
         Some((first, rest)) => found
@@ -87,16 +88,16 @@ fn matches(wanted: &[String], found: &[String]) -> bool {
     }
 }
 
-fn line_matches(wanted: &str, found: &str) -> bool {
-    match wanted.strip_prefix("~ ") {
-        None => wanted == found,
+fn line_matches(expected: &str, found: &str) -> bool {
+    match expected.strip_prefix("~ ") {
+        None => expected == found,
         Some(pattern) => Regex::new(&format!("^(?:{pattern})$"))
             .unwrap_or_else(|e| panic!("{pattern}: {e}"))
             .is_match(found),
     }
 }
 
-/// The file of this name at the repository's root.
+/// Reads a file, given its path from the repository root.
 ///
 /// # Panics
 /// If it cannot be read.
@@ -109,20 +110,20 @@ pub fn document(path: &str) -> String {
 /// A request that a `curl` command makes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Curl {
-    /// GET unless it says otherwise.
+    /// The HTTP method.
     pub method: String,
-    /// Where to.
+    /// The URL.
     pub url: String,
-    /// What is sent.
+    /// The request body.
     pub body: String,
     /// Whether only the status is printed.
     pub status_only: bool,
 }
 
-/// Understands the few flags of `curl` that documents use; `None` for any other command.
+/// Parses a `curl` command with the few flags that the documentation uses. Returns `None` for any other command.
 ///
 /// # Panics
-/// If the command is `curl` with a flag that is not known here.
+/// If `curl` has an unsupported flag.
 #[must_use]
 pub fn curl(command: &str) -> Option<Curl> {
     let words = words(command);
@@ -130,29 +131,29 @@ pub fn curl(command: &str) -> Option<Curl> {
     if words.next() != Some("curl") {
         return None;
     }
-    let mut made = Curl::default();
+    let mut parsed = Curl::default();
     while let Some(word) = words.next() {
         let mut value = || words.next().unwrap_or_default().to_owned();
         match word {
             "-s" | "-S" | "-sS" | "--silent" | "-i" => {}
-            "-X" | "--request" => made.method = value(),
-            "-d" | "--data" | "--data-binary" | "--data-raw" => made.body = value(),
+            "-X" | "--request" => parsed.method = value(),
+            "-d" | "--data" | "--data-binary" | "--data-raw" => parsed.body = value(),
             "-o" => assert_eq!(value(), "/dev/null", "{command}"),
             "-w" => {
-                made.status_only = value().contains("%{http_code}");
+                parsed.status_only = value().contains("%{http_code}");
             }
-            "-sX" => made.method = value(),
-            flag if flag.starts_with('-') => panic!("the flag {flag} of curl is not known here: {command}"),
-            url => url.clone_into(&mut made.url),
+            "-sX" => parsed.method = value(),
+            flag if flag.starts_with('-') => panic!("unsupported curl flag {flag}: {command}"),
+            url => url.clone_into(&mut parsed.url),
         }
     }
-    if made.method.is_empty() {
-        made.method = if made.body.is_empty() { "GET" } else { "POST" }.to_owned();
+    if parsed.method.is_empty() {
+        parsed.method = if parsed.body.is_empty() { "GET" } else { "POST" }.to_owned();
     }
-    Some(made)
+    Some(parsed)
 }
 
-/// Splits a command as a shell does, as far as quotes go.
+/// Splits a command into words, following a shell's quoting rules.
 fn words(command: &str) -> Vec<String> {
     let mut words = Vec::new();
     let mut current: Option<String> = None;
@@ -200,10 +201,10 @@ mod tests {
     }
 
     #[test]
-    fn curl_commands_are_understood() {
-        let made = curl("curl -s -X PUT -d 'a b' \"http://h/v1/kv/x?cas=0\"").expect("a curl");
-        assert_eq!(made.method, "PUT");
-        assert_eq!((made.body.as_str(), made.url.as_str()), ("a b", "http://h/v1/kv/x?cas=0"));
+    fn curl_commands_are_parsed() {
+        let parsed = curl("curl -s -X PUT -d 'a b' \"http://h/v1/kv/x?cas=0\"").expect("a curl");
+        assert_eq!(parsed.method, "PUT");
+        assert_eq!((parsed.body.as_str(), parsed.url.as_str()), ("a b", "http://h/v1/kv/x?cas=0"));
         assert!(curl("curl -s -o /dev/null -w '%{http_code}' http://h/").expect("a curl").status_only);
         assert_eq!(curl("autopilot kv get x"), None);
     }

@@ -1,0 +1,241 @@
+//! Operator overrides on a real cluster: they survive failover, draining the leader loses no write, and a removed
+//! server is notified.
+
+use std::collections::BTreeMap;
+use std::process::{Command, Output};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use live_tests::agent::{binary, run};
+use live_tests::http::{get, put, request};
+use live_tests::{Cluster, wait_for};
+
+fn operator(cluster: &Cluster, via: usize, arguments: &[&str]) -> Output {
+    let mut command = Command::new(binary());
+    command.args(["operator", "autopilot"]).args(arguments).args(["--http-addr", &cluster.agents[via].http]);
+    run(&mut command)
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+/// Writes new keys until `stop` is set, and returns the acknowledged ones.
+fn keep_writing(http: &str, stop: &AtomicBool) -> BTreeMap<String, String> {
+    let mut acknowledged = BTreeMap::new();
+    for number in 0.. {
+        if stop.load(Ordering::Relaxed) {
+            break;
+        }
+        let (key, value) = (format!("during/{number}"), format!("value {number}"));
+        let response = put(&format!("http://{http}/v1/kv/{key}"), value.as_bytes());
+        if response.and_then(live_tests::http::Response::ok).is_ok_and(|body| body.trim() == "true") {
+            acknowledged.insert(key, value);
+        }
+    }
+    acknowledged
+}
+
+#[test]
+fn draining_leader_transfers_leadership_and_loses_no_write() {
+    let mut cluster = Cluster::start(3);
+    let drained = cluster.leader();
+    let via = cluster.follower();
+    let name = cluster.agents[drained].name.clone();
+    let output = operator(&cluster, via, &["safe-to-stop", &name]);
+    assert_eq!(output.status.code(), Some(1), "a leader must not be stopped: {}", text(&output.stdout));
+    assert!(text(&output.stdout).contains("[is-leader]"), "{}", text(&output.stdout));
+
+    let stop = Arc::new(AtomicBool::new(false));
+    let writer = std::thread::spawn({
+        let (stop, http) = (stop.clone(), cluster.agents[via].http.clone());
+        move || keep_writing(&http, &stop)
+    });
+    let output = operator(&cluster, via, &["drain", &name, "--why", "new kernel", "--timeout", "60s"]);
+    let printed = text(&output.stdout);
+    assert!(output.status.success(), "{printed}{}", text(&output.stderr));
+    assert!(printed.contains("Drained: "), "{printed}");
+    assert_ne!(cluster.leader(), drained, "leadership was not transferred");
+    let member = cluster.members(via).expect("a response").into_iter().find(|member| member.id == name);
+    assert!(member.is_some_and(|member| !member.voter), "the drained server must remain a non-voter");
+
+    let output = operator(&cluster, via, &["safe-to-stop", &name]);
+    assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
+    assert!(cluster.agents[drained].terminate().success());
+    stop.store(true, Ordering::Relaxed);
+    let acknowledged = writer.join().expect("the writer panicked");
+    assert!(!acknowledged.is_empty(), "no write was acknowledged during the drain");
+    for (key, value) in &acknowledged {
+        let read =
+            get(&cluster.agents[via].url(&format!("/v1/kv/{key}?raw"))).and_then(|response| response.ok());
+        assert_eq!(read.as_ref(), Ok(value), "{key} was acknowledged");
+    }
+    cluster.assert_serves("without the drained server");
+}
+
+#[test]
+#[ignore = "slow"]
+fn cordon_survives_failover_and_restart() {
+    let mut cluster = Cluster::start(3);
+    let leader = cluster.leader();
+    let cordoned = cluster.agents[cluster.follower()].name.clone();
+    let output =
+        operator(&cluster, leader, &["cordon", &cordoned, "--why", "noisy disk", "--by", "night shift"]);
+    assert!(output.status.success(), "{}", text(&output.stderr));
+    cluster.agents[leader].kill();
+    let via = cluster.leader();
+    let printed = wait_for("the overrides", || {
+        let output = operator(&cluster, via, &["orders"]);
+        if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+    });
+    let expected = format!("Cordoned: {cordoned}, by night shift at ");
+    assert!(printed.contains(&expected) && printed.contains(": noisy disk"), "{printed}");
+    // It also survives a restart of all servers.
+    for server in cluster.running() {
+        cluster.agents[server].kill();
+    }
+    for server in 0..3 {
+        cluster.restart(server);
+    }
+    let via = cluster.leader();
+    let printed = wait_for("the overrides after the restart", || {
+        let output = operator(&cluster, via, &["orders"]);
+        if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+    });
+    assert!(printed.contains(&expected), "{printed}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn removed_server_is_notified_and_needs_readmission() {
+    // Long enough for a leadership transfer on a busy machine.
+    let long_timeout = ["--raft-election-timeout", "2s"];
+    let mut cluster = Cluster::start_with(3, |_, agent| agent.flags.extend(long_timeout.map(str::to_owned)));
+    let extra = cluster.add("n4", &long_timeout);
+    cluster.wait_until_stable();
+    let via = cluster.leader();
+    let url = cluster.agents[via].url("/v1/operator/raft/peer?id=n4&by=night%20shift");
+    let status =
+        |method, url: &str| request(method, url, b"").map(|response| (response.status, response.body));
+    wait_for("the removal", || match status("DELETE", &url) {
+        Ok((200, _)) => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+    // Move to a leader that did not perform the removal.
+    let transfer = request("POST", &cluster.agents[via].url("/v1/operator/raft/transfer-leader"), b"");
+    assert_eq!(transfer.map(|response| response.status), Ok(200));
+    let notice = wait_for("the removed server to be notified", || {
+        let info = get(&cluster.agents[extra].url("/v1/agent/self"))?.json();
+        let notice = info["Stats"]["consul"]["removed"].as_str().unwrap_or_default().to_owned();
+        if notice.is_empty() { Err(info["Stats"].to_string()) } else { Ok(notice) }
+    });
+    assert!(notice.starts_with("removed by night shift at "), "{notice}");
+    let log = cluster.agents[extra].log_tail();
+    assert!(log.contains("this server is no longer a cluster member"), "{log}");
+    for _ in 0..10 {
+        std::thread::sleep(std::time::Duration::from_millis(200));
+        let members = wait_for("the members", || cluster.members(via));
+        assert!(members.iter().all(|member| member.id != "n4"), "{members:?}");
+    }
+    let tombstones = operator(&cluster, via, &["tombstones"]);
+    assert!(text(&tombstones.stdout).contains("night shift"), "{}", text(&tombstones.stdout));
+    let readmitted = operator(&cluster, via, &["readmit", "n4"]);
+    assert!(readmitted.status.success(), "{}", text(&readmitted.stderr));
+    cluster.wait_until_stable();
+    wait_for("the server to learn of its readmission", || {
+        let info = get(&cluster.agents[extra].url("/v1/agent/self"))?.json();
+        match info["Stats"]["consul"]["removed"].as_str() {
+            Some("") => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    });
+}
+
+/// The server is frozen until gossip declares it dead, and then resumes.
+#[test]
+#[ignore = "slow"]
+fn resuming_removed_server_does_not_count_as_restart() {
+    let mut cluster = Cluster::start(3);
+    let extra = cluster.add("n4", &[]);
+    cluster.wait_until_stable();
+    let via = cluster.leader();
+    let has_status = |status: u64| {
+        let members = get(&cluster.agents[via].url("/v1/agent/members"))?.json();
+        let matches = |member: &serde_json::Value| member["Name"] == "n4" && member["Status"] == status;
+        match members.as_array().is_some_and(|members| members.iter().any(matches)) {
+            true => Ok(()),
+            false => Err(members.to_string()),
+        }
+    };
+    let url = cluster.agents[via].url("/v1/operator/raft/peer?id=n4");
+    wait_for("the removal", || request("DELETE", &url, b"").and_then(live_tests::http::Response::ok));
+    cluster.agents[extra].signal("STOP");
+    wait_for("the server to be declared dead", || has_status(4));
+    cluster.agents[extra].signal("CONT");
+    wait_for("the server to be alive again", || has_status(1));
+    for _ in 0..10 {
+        std::thread::sleep(std::time::Duration::from_millis(200));
+        let members = wait_for("the members", || cluster.members(via));
+        assert!(members.iter().all(|member| member.id != "n4"), "{members:?}");
+    }
+}
+
+/// Gossip forgets the server when all others restart, but its tombstone remains.
+#[test]
+#[ignore = "slow"]
+fn readmitting_stopped_server_advises_starting_it() {
+    let mut cluster = Cluster::start(3);
+    let extra = cluster.add("n4", &[]);
+    cluster.wait_until_stable();
+    let url = cluster.agents[cluster.leader()].url("/v1/operator/raft/peer?id=n4");
+    wait_for("the removal", || request("DELETE", &url, b"").and_then(live_tests::http::Response::ok));
+    cluster.agents[extra].kill();
+    for server in 0..3 {
+        cluster.agents[server].kill();
+    }
+    for server in 0..3 {
+        cluster.restart(server);
+    }
+    cluster.wait_until_stable();
+    let via = cluster.leader();
+    let refused = operator(&cluster, via, &["readmit", "n4"]);
+    let errors = text(&refused.stderr);
+    assert!(refused.status.code() == Some(1) && errors.contains("n4 is not alive; start it"), "{errors}");
+}
+
+#[test]
+fn invalid_overrides_get_one_line_errors() {
+    let cluster = Cluster::start(1);
+    for (arguments, code, expected) in [
+        (&["cordon", "nobody"][..], 1, "no server has the id or name \"nobody\""),
+        (&["drain", "nobody"], 1, "no server has the id or name \"nobody\""),
+        (&["safe-to-stop", "nobody"], 1, "no server has the id or name \"nobody\""),
+        (&["readmit", "nobody"], 1, "no server has the id or name \"nobody\""),
+        (&["maintenance", "nobody"], 1, "no server has the id or name \"nobody\""),
+        (&["pause", "--for", "9000h"], 1, "at most 365 days"),
+        (&["pause", "--for", "0s"], 1, "greater than zero"),
+        (&["pause", "--for", "soon"], 2, "is not a duration"),
+        (&["set-config", "--json", "{\"Removal\":{\"Budgt\":1}}"], 1, "Budgt"),
+    ] {
+        let output = operator(&cluster, 0, arguments);
+        let errors = text(&output.stderr);
+        assert_eq!(output.status.code(), Some(code), "{arguments:?}: {errors}");
+        assert!(errors.contains(expected), "{arguments:?}: {errors}");
+        assert!(code == 2 || errors.trim().lines().count() == 1, "{arguments:?}: {errors}");
+    }
+    let state = get(&cluster.agents[0].url("/v1/operator/autopilot/state")).expect("a response").json();
+    assert!(state["DomainTolerance"].is_null(), "no server has a zone");
+}
+
+#[test]
+#[ignore = "slow"]
+fn state_shows_zone_failure_tolerance() {
+    let mut cluster = Cluster::start(1);
+    cluster.add("n2", &["--zone", "east"]);
+    cluster.add("n3", &["--zone", "west"]);
+    cluster.wait_until_stable();
+    let output = operator(&cluster, 0, &["state"]);
+    let printed = text(&output.stdout);
+    assert!(printed.contains("Failure Domains To Lose:      1\n"), "{printed}");
+    assert!(printed.contains("   east: 1 of 1 voters healthy, 0 on standby; may be lost\n"), "{printed}");
+}

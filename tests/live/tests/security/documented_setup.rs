@@ -1,0 +1,74 @@
+//! Runs "Secure a three-server cluster" from docs/operations/operations.md, with a directory and a loopback address per
+//! machine.
+
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use live_tests::agent::{binary, run};
+use live_tests::doc_examples::document;
+use live_tests::wait_for;
+use tempfile::TempDir;
+
+/// A server process that is killed on drop.
+struct KillOnDrop(Child);
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        // It may have exited already, in which case the test has noticed.
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+fn shell(dir: &Path, line: &str) -> Command {
+    let path = format!(
+        "{}:{}",
+        binary().parent().expect("a directory").display(),
+        std::env::var("PATH").unwrap_or_default()
+    );
+    let mut command = Command::new("sh");
+    command.args(["-ec", line]).current_dir(dir).env("PATH", path).stdin(Stdio::null());
+    command
+}
+
+#[test]
+fn documented_ten_lines_secure_a_cluster() {
+    let text = document("docs/operations/operations.md");
+    let block = text.split("```sh locked\n").nth(1).and_then(|rest| rest.split("```").next());
+    // Loopback addresses that nothing else uses.
+    let number = std::process::id();
+    let net = format!("127.{}.{}.", 1 + number % 250, 1 + number / 250 % 250);
+    let block = block.expect("the documented commands").replace("10.0.0.", &net);
+    assert!(block.lines().count() <= 10, "{block}");
+    let dir = TempDir::new().expect("a temporary directory");
+    let (workstation, mut servers, mut variables) = (dir.path().join("desk"), Vec::new(), String::new());
+    std::fs::create_dir(&workstation).expect("a new directory");
+    for line in block.lines().filter(|line| !line.starts_with('#')) {
+        if let Some(machine) = line.strip_prefix("n=").and_then(|rest| rest.split(';').next()) {
+            let machine_dir = dir.path().join(machine);
+            std::fs::create_dir(&machine_dir).expect("a new directory");
+            for file in ["agent.toml", "ca.pem", &format!("n{machine}.pem"), &format!("n{machine}-key.pem")] {
+                std::fs::copy(workstation.join(file), machine_dir.join(file)).expect("a generated file");
+            }
+            let log = std::fs::File::create(machine_dir.join("log")).expect("a log file");
+            let line = line.replace("; autopilot", "; exec autopilot");
+            let child = shell(&machine_dir, &line).stdout(Stdio::null()).stderr(log).spawn();
+            servers.push(KillOnDrop(child.expect("a shell")));
+        } else if line.starts_with("export ") {
+            variables = format!("{line}\n");
+        } else {
+            wait_for(line, || {
+                let output = run(&mut shell(&workstation, &format!("{variables}{line}")));
+                let errors = String::from_utf8_lossy(&output.stderr).into_owned();
+                if output.status.success() { Ok(()) } else { Err(errors) }
+            });
+        }
+    }
+    assert_eq!(servers.len(), 3);
+    let read = run(&mut shell(&workstation, &format!("{variables}autopilot kv get greeting")));
+    assert_eq!(String::from_utf8_lossy(&read.stdout).trim(), "hello");
+    let anonymous = run(&mut shell(
+        &workstation,
+        &format!("{variables}unset AUTOPILOT_HTTP_TOKEN_FILE\nautopilot kv get greeting"),
+    ));
+    assert!(String::from_utf8_lossy(&anonymous.stderr).contains("a token is required"), "{anonymous:?}");
+}
