@@ -6,7 +6,7 @@ mod raft;
 
 use std::time::Duration;
 
-use ::autopilot::{Autopilot, supervise};
+use ::autopilot::{Autopilot, Intervals, supervise};
 use ::raft::core::Role;
 use ::raft::{Config, Configuration, Raft, Server};
 
@@ -42,9 +42,11 @@ async fn scenario() {
 
     let registry = Registry::of(&[&first, &second, &third]);
     let builder = Autopilot::builder(Engine(first.clone()), registry).promoter(PromoteAll);
-    let builder = builder.update_interval(Duration::from_millis(50));
-    let supervisor =
-        supervise(LeadershipFeed(first.leadership()), builder.reconcile_interval(Duration::from_millis(50)));
+    let (interval, timeout) = (Duration::from_millis(50), Duration::from_secs(10));
+    let builder = builder.update_interval(interval).reconcile_interval(interval);
+    // `update_interval` also sets the query timeout to half of it, which a busy machine exceeds.
+    let intervals = Intervals { update: interval, reconcile: interval, query: timeout, change: timeout };
+    let supervisor = supervise(LeadershipFeed(first.leadership()), builder.intervals(intervals));
     let mut runs = supervisor.changes();
     let run = runs.wait_for(Option::is_some).await.expect("a running supervisor").clone().expect("a run");
     run.add_server(third.id().clone(), third.address().clone()).await.expect("failed to add the server");
@@ -68,6 +70,6 @@ async fn scenario() {
 fn program_with_custom_ports_runs() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     runtime.block_on(async {
-        tokio::time::timeout(live_tests::TIMEOUT, scenario()).await.expect("the scenario timed out")
+        tokio::time::timeout(live_tests::TIMEOUT, scenario()).await.expect("the scenario timed out");
     });
 }

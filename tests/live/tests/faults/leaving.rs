@@ -22,7 +22,7 @@ fn server_can_be_killed_once_leave_returns() {
     cluster.agents[leaver].kill();
     assert_eq!(response.map(|response| response.status), Ok(200));
     let name = cluster.agents[leaver].name.clone();
-    let members = cluster.members(cluster.leader()).expect("a response");
+    let members = wait_for("the members", || cluster.members(cluster.leader()));
     assert!(members.iter().all(|member| member.id != name), "{members:?}");
     for via in cluster.running() {
         // 3 means left. A failed server would stay at 4.

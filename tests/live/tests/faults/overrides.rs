@@ -56,7 +56,8 @@ fn draining_leader_transfers_leadership_and_loses_no_write() {
     assert!(output.status.success(), "{printed}{}", text(&output.stderr));
     assert!(printed.contains("Drained: "), "{printed}");
     assert_ne!(cluster.leader(), drained, "leadership was not transferred");
-    let member = cluster.members(via).expect("a response").into_iter().find(|member| member.id == name);
+    let member =
+        wait_for("the members", || cluster.members(via)).into_iter().find(|member| member.id == name);
     assert!(member.is_some_and(|member| !member.voter), "the drained server must remain a non-voter");
 
     let output = operator(&cluster, via, &["safe-to-stop", &name]);

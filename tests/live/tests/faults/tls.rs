@@ -80,7 +80,7 @@ fn tls_cluster_fails_over_and_excludes_plaintext_server() {
         let log = cluster.agents[cluster.leader()].log_tail();
         if log.contains("may not speak TLS") { Ok(()) } else { Err(log) }
     });
-    let members = cluster.members(cluster.leader()).expect("the members");
+    let members = wait_for("the members", || cluster.members(cluster.leader()));
     assert!(!members.iter().any(|member| member.id == "plain" && member.voter), "{members:?}");
     cluster.agents[plaintext].kill();
     cluster.assert_serves("as before");

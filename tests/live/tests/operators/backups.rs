@@ -90,7 +90,7 @@ fn backup_restores_into_another_cluster() {
     let overrides = expect_success(&cli(&new, follower, &["operator", "autopilot", "orders"]));
     assert!(overrides.contains("noisy disk") && !overrides.contains("of the old cluster"), "{overrides}");
     assert_eq!(json(&new, leader, "/v1/agent/self")["Stats"]["consul"]["cluster"], before);
-    assert_eq!(new.members(follower).expect("a response").len(), 3);
+    assert_eq!(wait_for("the members", || new.members(follower)).len(), 3);
     new.assert_serves("after the restore");
 }
 

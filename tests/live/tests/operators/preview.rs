@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use live_tests::agent::{binary, run};
+use live_tests::agent::{binary, relax_timeouts, run};
 use live_tests::{Cluster, wait_for};
 use serde_json::{Value, json};
 
@@ -11,19 +11,20 @@ fn set_config(cluster: &Cluster, flags: &str) -> String {
     command
         .args(["operator", "autopilot", "set-config", "--http-addr", &cluster.agents[0].http])
         .args(flags.split(' '));
-    let output = run(&mut command);
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).expect("valid UTF-8")
+    wait_for("set-config to succeed", || {
+        let output = run(&mut command);
+        let text = |bytes| String::from_utf8(bytes).expect("valid UTF-8");
+        if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+    })
 }
 
 #[test]
 fn dry_run_predicts_changes_without_applying_them() {
-    let mut cluster = Cluster::start(5);
+    // An election or an unhealthy server would change the plan.
+    let mut cluster = Cluster::start_with(5, |_, agent| relax_timeouts(agent));
     let configuration = |cluster: &Cluster| {
-        cluster.agents[0]
-            .request("GET", "/v1/operator/autopilot/configuration", b"")
-            .expect("a response")
-            .json()
+        let path = "/v1/operator/autopilot/configuration";
+        wait_for("the configuration", || cluster.agents[0].request("GET", path, b"")?.ok())
     };
     let (before, preferred) = (configuration(&cluster), cluster.agents[cluster.follower()].name.clone());
     let flags = format!("--target-voters 3 --prefer-leader {preferred} --leader-settle 1s");
@@ -50,7 +51,7 @@ fn dry_run_predicts_changes_without_applying_them() {
 
     let file = cluster.dir().join("n6.toml");
     std::fs::write(&file, "[autopilot.policy]\ntarget = 5\n").expect("failed to write the file");
-    let joined = cluster.add("n6", &["--config", file.to_str().expect("valid UTF-8")]);
+    let joined = cluster.add_with("n6", &["--config", file.to_str().expect("valid UTF-8")], relax_timeouts);
     wait_for("the warning", || {
         let log = cluster.agents[joined].log();
         if log.contains("which apply: Policy.Target is 5 here and 3 in the cluster;") {

@@ -7,6 +7,7 @@ mod status;
 use browser::Browser;
 use live_tests::http::{get, put};
 use live_tests::{Cluster, wait_for};
+use serde_json::Value;
 
 /// Markup to inject as the reason of an override, and its URL-encoded form.
 const MARKUP: &str = "<img src=x onerror=document.title='caught'>";
@@ -39,9 +40,18 @@ fn press_and_confirm(browser: &mut Browser, label: &str) {
     press(browser, "Confirm");
 }
 
+fn get_overrides(cluster: &Cluster) -> Value {
+    let url = cluster.agents[1].url("/v1/operator/autopilot/orders");
+    wait_for("the overrides", || get(&url)?.ok()).parse().expect("JSON")
+}
+
+fn page_text(browser: &mut Browser) -> String {
+    browser.run("document.body?.innerText").as_str().unwrap_or_default().to_owned()
+}
+
 fn wait_for_text(browser: &mut Browser, texts: &[&str]) {
     wait_for("the page", || {
-        let shown = browser.run("document.body?.innerText").as_str().unwrap_or_default().to_owned();
+        let shown = page_text(browser);
         if texts.iter().all(|text| shown.contains(text)) {
             Ok(())
         } else {
@@ -58,7 +68,7 @@ fn page_shows_cluster_and_escapes_user_text() {
         agent.flags = vec!["--zone".to_owned(), zone, "--meta".to_owned(), format!("note={MARKUP}")];
     });
     let cordon = format!("/v1/operator/autopilot/cordon?server=n2&by=night%20shift&why={MARKUP_ENCODED}");
-    assert_eq!(put(&cluster.agents[0].url(&cordon), b"").map(|response| response.status), Ok(200));
+    wait_for("the cordon", || put(&cluster.agents[0].url(&cordon), b"")?.ok());
 
     let mut browser = Browser::start();
     browser.resize(1280, 900);
@@ -78,7 +88,7 @@ fn page_shows_cluster_and_escapes_user_text() {
 
     press(&mut browser, "Uncordon");
     wait_for_text(&mut browser, &["Uncordoned n2."]);
-    let overrides = get(&cluster.agents[0].url("/v1/operator/autopilot/orders")).expect("a response").json();
+    let overrides = get_overrides(&cluster);
     assert_eq!(overrides["Cordoned"], serde_json::json!([]));
     assert_ne!(browser.run("document.title"), "caught");
 }

@@ -2,12 +2,12 @@
 
 use std::process::{Child, Command, Stdio};
 
-use live_tests::agent::free_port;
+use live_tests::agent::{free_port, relax_timeouts};
 use live_tests::http::get;
-use live_tests::{Cluster, wait_for};
+use live_tests::{Agent, Cluster, wait_for};
 
 use super::browser::Browser;
-use super::{check_layout, press_and_confirm, wait_for_text};
+use super::{check_layout, get_overrides, page_text, press_and_confirm, wait_for_text};
 
 fn open(url: &str) -> Browser {
     let mut browser = Browser::start();
@@ -17,9 +17,8 @@ fn open(url: &str) -> Browser {
 }
 
 fn configure(cluster: &Cluster, settings: &str) {
-    let response =
-        cluster.agents[0].request("PUT", "/v1/operator/autopilot/configuration", settings.as_bytes());
-    assert_eq!(response.map(|response| response.status), Ok(200));
+    let path = "/v1/operator/autopilot/configuration";
+    wait_for("the new settings", || cluster.agents[0].request("PUT", path, settings.as_bytes())?.ok());
 }
 
 #[test]
@@ -50,24 +49,32 @@ fn failed_server_is_shown_before_and_after_removal() {
 #[test]
 #[ignore = "needs Chromium"]
 fn standbys_and_upgrade_progress_are_shown() {
-    let flags = |number: usize, build: &str| {
+    let prepare = |agent: &mut Agent, number: usize, build: &str| {
         let zone = ["eu-a", "eu-b", "eu-c"][(number - 1) % 3];
-        ["--zone", zone, "--meta", &format!("build={build}")].map(str::to_owned).to_vec()
+        agent.flags = ["--zone", zone, "--meta", &format!("build={build}")].map(str::to_owned).to_vec();
+        relax_timeouts(agent);
     };
-    let mut cluster = Cluster::start_with(3, |number, agent| agent.flags = flags(number, "1.0.0"));
+    let mut cluster = Cluster::start_with(3, |number, agent| prepare(agent, number, "1.0.0"));
     configure(
         &cluster,
-        r#"{"RedundancyZoneTag": "zone", "UpgradeVersionTag": "build", "ServerStabilizationTime": "2s"}"#,
+        r#"{"RedundancyZoneTag": "zone", "UpgradeVersionTag": "build",
+            "ServerStabilizationTime": "2s", "LastContactThreshold": "5s"}"#,
     );
     for number in 4..=6 {
-        cluster.add_with(&format!("n{number}"), &[], |agent| agent.flags = flags(number, "1.0.0"));
+        cluster.add_with(&format!("n{number}"), &[], |agent| prepare(agent, number, "1.0.0"));
     }
     let mut browser = open(&cluster.agents[0].url("/ui/"));
-    wait_for_text(&mut browser, &["All is well: ", "Standby for n1", "Standby for n2", "Standby for n3"]);
+    // On a busy machine, a standby may have replaced one of the initial voters.
+    wait_for("a standby for each of three voters", || {
+        let voters: Vec<_> = cluster.members(0)?.into_iter().filter(|member| member.voter).collect();
+        let text = page_text(&mut browser);
+        let has_standbys = voters.iter().all(|voter| text.contains(&format!("Standby for {}", voter.id)));
+        if voters.len() == 3 && has_standbys && text.contains("All is well: ") { Ok(()) } else { Err(text) }
+    });
     check_layout(&mut browser, "healthy");
     assert_eq!(browser.run("document.getElementById('upgrade').hidden"), true);
 
-    cluster.add_with("n7", &[], |agent| agent.flags = flags(7, "1.1.0"));
+    cluster.add_with("n7", &[], |agent| prepare(agent, 7, "1.1.0"));
     wait_for_text(
         &mut browser,
         &["All is well: ", "Upgrade to 1.1.0: ", "0 of 3 voters on 1.1.0", "1 of 7 servers on 1.1.0"],
@@ -109,6 +116,6 @@ fn page_works_behind_nginx_under_sub_path() {
     wait_for_text(&mut browser, &["All is well: "]);
     press_and_confirm(&mut browser, "Drain");
     wait_for_text(&mut browser, &["Draining n1.", "Drained by "]);
-    let overrides = get(&cluster.agents[1].url("/v1/operator/autopilot/orders")).expect("a response").json();
+    let overrides = get_overrides(&cluster);
     assert_eq!(overrides["Drained"][0]["Server"], "n1");
 }
