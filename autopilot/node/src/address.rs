@@ -72,11 +72,11 @@ pub struct Address {
 }
 
 impl Address {
-    /// Parses one address. `usual` is the expected port, used to disambiguate IPv6.
+    /// Parses one address. `default_port` is the expected port, used to disambiguate IPv6.
     ///
     /// # Errors
     /// See [`AddressError`].
-    pub fn parse(text: &str, usual: u16) -> Result<Self, AddressError> {
+    pub fn parse(text: &str, default_port: u16) -> Result<Self, AddressError> {
         let text = plain(text);
         let (scheme, rest) = match text.split_once("://") {
             Some((scheme, rest)) => (Some(scheme.to_lowercase()), rest),
@@ -89,14 +89,14 @@ impl Address {
         if rest.contains(|c: char| "/?#@=,;\"'".contains(c) || c.is_whitespace() || c.is_control()) {
             return Err(AddressError::More);
         }
-        let (host, port) = host_and_port(rest, usual)?;
+        let (host, port) = split_host_port(rest, default_port)?;
         Ok(Self { scheme, host: host.to_owned(), port })
     }
 
-    /// Returns `host:port`, with `otherwise` as the default port.
+    /// Returns `host:port`, with `default_port` as the default port.
     #[must_use]
-    pub fn with_port(&self, otherwise: u16) -> String {
-        let (host, port) = (&self.host, self.port.unwrap_or(otherwise));
+    pub fn with_port(&self, default_port: u16) -> String {
+        let (host, port) = (&self.host, self.port.unwrap_or(default_port));
         if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
     }
 }
@@ -111,7 +111,7 @@ impl fmt::Display for Address {
     }
 }
 
-fn host_and_port(text: &str, usual: u16) -> Result<(&str, Option<u16>), AddressError> {
+fn split_host_port(text: &str, default_port: u16) -> Result<(&str, Option<u16>), AddressError> {
     if let Some(rest) = text.strip_prefix('[') {
         let (host, port) = rest.split_once(']').ok_or_else(|| AddressError::Host(text.to_owned()))?;
         // A link-local address needs an interface index.
@@ -121,42 +121,46 @@ fn host_and_port(text: &str, usual: u16) -> Result<(&str, Option<u16>), AddressE
         }
         return match port {
             "" => Ok((host, None)),
-            _ => Ok((host, Some(port_of(port.strip_prefix(':').unwrap_or(port))?))),
+            _ => Ok((host, Some(parse_port(port.strip_prefix(':').unwrap_or(port))?))),
         };
     }
     let Some((host, port)) = text.rsplit_once(':') else {
-        return if text.parse::<u16>().is_ok() { Err(AddressError::NoHost) } else { name(text, None) };
+        return if text.parse::<u16>().is_ok() {
+            Err(AddressError::NoHost)
+        } else {
+            validate_host(text, None)
+        };
     };
     if is_v6(text) {
         return match port.parse::<u16>() {
-            Ok(port) if is_v6(host) && port == usual => Ok((host, Some(port))),
+            Ok(port) if is_v6(host) && port == default_port => Ok((host, Some(port))),
             Ok(_) if is_v6(host) && port.len() > 3 => {
-                Err(AddressError::TwoMeanings(format!("[{host}]:{port}"), format!("[{text}]:{usual}")))
+                Err(AddressError::TwoMeanings(format!("[{host}]:{port}"), format!("[{text}]:{default_port}")))
             }
             _ => Ok((text, None)),
         };
     }
-    let port = port_of(port)?;
-    if is_v6(host) { Ok((host, Some(port))) } else { name(host, Some(port)) }
+    let port = parse_port(port)?;
+    if is_v6(host) { Ok((host, Some(port))) } else { validate_host(host, Some(port)) }
 }
 
 fn is_v6(text: &str) -> bool {
     text.parse::<Ipv6Addr>().is_ok()
 }
 
-fn port_of(text: &str) -> Result<u16, AddressError> {
+fn parse_port(text: &str) -> Result<u16, AddressError> {
     text.parse().map_err(|_| AddressError::Port(text.to_owned()))
 }
 
 /// Validates a host name or IPv4 address. A host whose last label is numeric must be valid IPv4.
-fn name(host: &str, port: Option<u16>) -> Result<(&str, Option<u16>), AddressError> {
+fn validate_host(host: &str, port: Option<u16>) -> Result<(&str, Option<u16>), AddressError> {
     if host.is_empty() {
         return Err(AddressError::NoHost);
     }
-    let fits = |c: char| c.is_alphanumeric() || "-_.".contains(c);
+    let is_valid_char = |c: char| c.is_alphanumeric() || "-_.".contains(c);
     let last = host.trim_end_matches('.').rsplit('.').next().unwrap_or_default();
     let is_ip = last.chars().all(|c| c.is_ascii_digit());
-    if !host.chars().all(fits) || (is_ip && host.parse::<Ipv4Addr>().is_err()) {
+    if !host.chars().all(is_valid_char) || (is_ip && host.parse::<Ipv4Addr>().is_err()) {
         return Err(AddressError::Host(host.to_owned()));
     }
     Ok((host, port))
@@ -179,16 +183,16 @@ pub fn gossip(text: &str) -> Result<Vec<String>, (String, AddressError)> {
     if targets.is_empty() { Err((text.to_owned(), AddressError::Empty)) } else { Ok(targets) }
 }
 
-/// Parses a listen address, with `usual` as the default port.
+/// Parses a listen address, with `default_port` as the default port.
 ///
 /// # Errors
 /// See [`AddressError`].
-pub fn listen(text: &str, usual: u16) -> Result<SocketAddr, AddressError> {
+pub fn listen(text: &str, default_port: u16) -> Result<SocketAddr, AddressError> {
     if let Ok(address) = plain(text).parse() {
         return Ok(address);
     }
-    let address = Address::parse(text, usual)?;
-    Ok(SocketAddr::new(ip_of(&address.host)?, address.port.unwrap_or(usual)))
+    let address = Address::parse(text, default_port)?;
+    Ok(SocketAddr::new(parse_ip(&address.host)?, address.port.unwrap_or(default_port)))
 }
 
 /// Parses an IP address without a port.
@@ -200,10 +204,10 @@ pub fn ip(text: &str) -> Result<IpAddr, AddressError> {
         return Ok(ip);
     }
     let address = Address::parse(text, 0)?;
-    if address.port.is_some() { Err(AddressError::IpOnly) } else { ip_of(&address.host) }
+    if address.port.is_some() { Err(AddressError::IpOnly) } else { parse_ip(&address.host) }
 }
 
-fn ip_of(host: &str) -> Result<IpAddr, AddressError> {
+fn parse_ip(host: &str) -> Result<IpAddr, AddressError> {
     match host.parse() {
         Ok(ip) => Ok(ip),
         Err(_) if host.eq_ignore_ascii_case("localhost") => Ok(Ipv4Addr::LOCALHOST.into()),
@@ -230,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_clear_is_completed() {
+    fn unambiguous_addresses_are_normalized() {
         for (text, expected) in [
             ("10.0.0.2:8401", "10.0.0.2:8401"),
             ("10.0.0.2", "10.0.0.2:8301"),
@@ -259,8 +263,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_clear_is_refused() {
-        for (text, said) in [
+    fn invalid_or_ambiguous_addresses_are_rejected() {
+        for (text, expected) in [
             ("", "empty"),
             (" , ", "empty"),
             ("8301", "host is missing"),
@@ -281,13 +285,13 @@ mod tests {
             ("fd00::5:1234", "[fd00::5]:1234 or [fd00::5:1234]:8301"),
         ] {
             let (_, error) = gossip(text).expect_err(text);
-            assert!(error.to_string().contains(said), "{text}: {error}");
+            assert!(error.to_string().contains(expected), "{text}: {error}");
         }
     }
 
     #[test]
-    fn servers_listen_at_ip_addresses() {
-        let listens = |text: &str| listen(text, HTTP_PORT).map(|address| address.to_string());
+    fn listen_address_must_be_an_ip() {
+        let parse = |text: &str| listen(text, HTTP_PORT).map(|address| address.to_string());
         for (text, expected) in [
             ("127.0.0.1:0", "127.0.0.1:0"),
             ("10.0.0.1", "10.0.0.1:8500"),
@@ -295,9 +299,9 @@ mod tests {
             ("localhost", "127.0.0.1:8500"),
             ("::", "[::]:8500"),
         ] {
-            assert_eq!(listens(text).as_deref(), Ok(expected), "{text}");
+            assert_eq!(parse(text).as_deref(), Ok(expected), "{text}");
         }
-        assert_eq!(listens("server-1"), Err(AddressError::Name));
+        assert_eq!(parse("server-1"), Err(AddressError::Name));
         assert_eq!(ip("[::1]\r").map(|ip| ip.to_string()).as_deref(), Ok("::1"));
         assert_eq!(ip("10.0.0.1:8300"), Err(AddressError::IpOnly));
     }

@@ -22,11 +22,11 @@ pub struct Application {
     pub(crate) format: u32,
     /// The type of the state, if it is a [`Replicated`](crate::Replicated) one.
     pub(crate) state_type: Option<&'static str>,
-    /// Whether it can tell which commands it decodes.
+    /// Whether it can check that a command decodes.
     pub(crate) checks_commands: bool,
-    /// Whether it can tell which snapshots it decodes.
+    /// Whether it can check that a snapshot decodes.
     pub(crate) checks_snapshots: bool,
-    /// Equal on servers that run the same program, so that they decode alike. Set at the start, and then odd.
+    /// Equal on servers that run the same program, which therefore decode alike. Set at startup, and always odd then.
     pub(crate) build: u32,
     /// Additional keys of `Config` in `/v1/agent/self`.
     pub(crate) description: BTreeMap<&'static str, serde_json::Value>,
@@ -128,7 +128,7 @@ impl Application {
     }
 }
 
-/// Covers the size and the beginning of the file. Debug information, which is most of a large one, comes last.
+/// Covers the file's size and prefix. Debug information, which is most of a large executable, comes last.
 fn checksum_of_executable() -> io::Result<u32> {
     const BYTES_MAX: u64 = 32 << 20;
     // The link stays valid after an upgrade has replaced the file.

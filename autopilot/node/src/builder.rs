@@ -28,14 +28,14 @@ use crate::proposer::Proposer;
 use crate::server::{self, Machine, Plan, StartError};
 
 /// What opening a state machine needs.
-struct Opening<'a> {
+struct OpenContext<'a> {
     data_dir: &'a Path,
     application: &'a Application,
     progress: Arc<Progress>,
     check_snapshot: SnapshotCheck,
 }
 
-type Open<S> = Box<dyn FnOnce(Opening<'_>) -> io::Result<(Machine, Arc<RwLock<S>>)> + Send>;
+type Open<S> = Box<dyn FnOnce(OpenContext<'_>) -> io::Result<(Machine, Arc<RwLock<S>>)> + Send>;
 type WithNode<S, T> = Box<dyn FnOnce(Node<S>) -> T + Send>;
 
 /// Configures a [`Node`]. The defaults are those of `autopilot agent`.
@@ -54,8 +54,8 @@ pub struct Builder<S> {
     invalid: Option<ConfigError>,
 }
 
-fn enveloped(machine: impl StateMachine, opening: Opening<'_>) -> Machine {
-    let Opening { application, progress, check_snapshot, .. } = opening;
+fn wrap_in_envelope(machine: impl StateMachine, context: OpenContext<'_>) -> Machine {
+    let OpenContext { application, progress, check_snapshot, .. } = context;
     let (envelope, store) = Envelope::new(Box::new(machine), check_snapshot, progress, application.format);
     Machine {
         machine: Box::new(envelope),
@@ -73,11 +73,11 @@ impl<S: Replicated> Node<S> {
     /// an application with another name.
     pub fn builder(name: &str, initial: S) -> Builder<S> {
         let state = Arc::new(RwLock::new(initial));
-        let open = move |opening: Opening<'_>| {
+        let open = move |context: OpenContext<'_>| {
             let typed =
-                Typed::new(Arc::clone(&state), Arc::clone(&opening.progress), opening.application.build);
+                Typed::new(Arc::clone(&state), Arc::clone(&context.progress), context.application.build);
             let initial_state = Some(typed.initial_state()?);
-            Ok((Machine { initial_state, ..enveloped(typed, opening) }, state))
+            Ok((Machine { initial_state, ..wrap_in_envelope(typed, context) }, state))
         };
         let mut builder = Builder {
             encoder: Arc::new(CommandEncoder::<S>(Encoder::default())),
@@ -101,9 +101,9 @@ impl<R: Send + Sync + 'static> Node<Raw<R>> {
         name: &str,
         open: impl FnOnce(&Path) -> io::Result<(M, R)> + Send + 'static,
     ) -> Builder<Raw<R>> {
-        let open = |opening: Opening<'_>| {
-            let (machine, reader) = open(opening.data_dir)?;
-            Ok((enveloped(machine, opening), Arc::new(RwLock::new(Raw(reader)))))
+        let open = |context: OpenContext<'_>| {
+            let (machine, reader) = open(context.data_dir)?;
+            Ok((wrap_in_envelope(machine, context), Arc::new(RwLock::new(Raw(reader)))))
         };
         Builder::new(name, Box::new(open))
     }
@@ -120,7 +120,7 @@ impl<R: ControlStore + Clone> Node<Controlled<R>> {
             extensions: Bytes::new(),
             initial_state: None,
         };
-        let open = |_: Opening<'_>| Ok((machine, Arc::new(RwLock::new(Controlled(reader)))));
+        let open = |_: OpenContext<'_>| Ok((machine, Arc::new(RwLock::new(Controlled(reader)))));
         Builder { is_controlled: true, ..Builder::new(name, Box::new(open)) }
     }
 }
@@ -308,22 +308,24 @@ impl<S: Send + Sync + 'static> Builder<S> {
         invalid.map_or_else(|| plan.application.validate(is_controlled), Err)?;
         let metrics = Metrics::new();
         let open = |data_dir: &Path, application: &Application, progress| {
-            open(Opening { data_dir, application, progress, check_snapshot })
+            open(OpenContext { data_dir, application, progress, check_snapshot })
         };
         let (server, listener, state) =
             metrics.scope(Box::pin(server::start(plan, metrics.clone(), open))).await?;
-        let (proposer, mut all) = Proposer::start(&server, check_command);
+        let (proposer, mut all_endpoints) = Proposer::start(&server, check_command);
         if is_controlled {
             // Its state machine has no sessions, and no check for foreign commands.
-            all.clear();
+            all_endpoints.clear();
         }
         let node = Node { server: Arc::new(server), proposer, state, encoder, term: None };
         // The agent's handlers do not block, so they need not change threads.
         let runtime = Some(&node.server.runtimes.application).filter(|_| !node.application().is_agent());
-        let own = endpoints.into_iter().flat_map(|endpoints| endpoints(node.clone()));
-        all.extend(own.map(|endpoint| runtime.cloned().into_iter().fold(endpoint, Endpoint::on_runtime)));
+        let app_endpoints = endpoints.into_iter().flat_map(|endpoints| endpoints(node.clone()));
+        all_endpoints.extend(
+            app_endpoints.map(|endpoint| runtime.cloned().into_iter().fold(endpoint, Endpoint::on_runtime)),
+        );
         let routes = routes.into_iter().map(|routes| routes(node.clone())).reduce(Router::merge);
-        node.server.launch(listener, all, routes).await?;
+        node.server.launch(listener, all_endpoints, routes).await?;
         for task in leader_tasks {
             node.server.spawn(leader_task::supervise(node.clone(), task));
         }

@@ -1,4 +1,4 @@
-//! The servers that a test has cut off from this one. Outside tests there are none.
+//! The servers from which a test has partitioned this one. Outside tests there are none.
 
 use std::net::SocketAddr;
 

@@ -38,41 +38,41 @@ impl fmt::Display for ReadBy {
     }
 }
 
-/// Runs `look` once the state has the requested consistency. It may run twice; the last result is returned.
+/// Runs `query` once the state has the requested consistency. It may run twice; the last result is returned.
 ///
 /// # Errors
-/// This server does not lead or has no quorum, or `look` fails.
+/// This server does not lead or has no quorum, or `query` fails.
 pub async fn read<T>(
     raft: &Raft,
-    wanted: Consistency,
-    look: impl Fn() -> Result<T, ApiError>,
+    consistency: Consistency,
+    query: impl Fn() -> Result<T, ApiError>,
 ) -> Result<(T, ReadBy), ApiError> {
-    match wanted {
+    match consistency {
         Consistency::Stale if raft.current_metrics().quarantined => return Err(ReadError::Quarantined.into()),
-        Consistency::Stale => return Ok((look()?, ReadBy::Local)),
+        Consistency::Stale => return Ok((query()?, ReadBy::Local)),
         Consistency::Default => {
             let permission = raft.lease_read().await?;
-            let seen = look()?;
+            let result = query()?;
             // Check after the read: the process may have been paused, and another server may lead by now.
             if permission.is_valid() {
-                let by = if permission.is_by_lease() { ReadBy::Lease } else { ReadBy::ReadIndex };
-                return Ok((seen, by));
+                let read_by = if permission.is_by_lease() { ReadBy::Lease } else { ReadBy::ReadIndex };
+                return Ok((result, read_by));
             }
         }
         Consistency::Consistent => {}
     }
     raft.linearizable_read().await?;
-    Ok((look()?, ReadBy::ReadIndex))
+    Ok((query()?, ReadBy::ReadIndex))
 }
 
 /// Adds headers for the requested consistency and how the read was served.
-pub fn with_source(reply: Reply, wanted: Consistency, by: ReadBy) -> Reply {
-    let wanted = match wanted {
+pub fn with_source(reply: Reply, consistency: Consistency, read_by: ReadBy) -> Reply {
+    let consistency = match consistency {
         Consistency::Default => "leader",
         Consistency::Consistent => "consistent",
         Consistency::Stale => "stale",
     };
-    reply.with_header(EFFECTIVE_CONSISTENCY, wanted).with_header(READ_BY, by)
+    reply.with_header(EFFECTIVE_CONSISTENCY, consistency).with_header(READ_BY, read_by)
 }
 
 /// Adds headers that say how fresh the response is.
@@ -130,26 +130,26 @@ mod tests {
         let only = Server::voter(raft.id().clone(), raft.address().clone());
         raft.bootstrap(Configuration::new(vec![only])).await.expect("a fresh cluster");
         let mut metrics = raft.metrics();
-        let leads = metrics.wait_for(|metrics| metrics.role == Role::Leader && metrics.ready);
-        leads.await.expect("it runs");
+        let is_leader = metrics.wait_for(|metrics| metrics.role == Role::Leader && metrics.ready);
+        is_leader.await.expect("Raft is running");
         raft
     }
 
     /// Advances the paused clock at once.
-    fn stand_still(time: Duration) {
+    fn advance_clock(time: Duration) {
         let mut jump = pin!(tokio::time::advance(time));
         let _ = jump.as_mut().poll(&mut Context::from_waker(Waker::noop()));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn each_way_to_read_says_what_it_rests_on() {
+    async fn each_consistency_mode_reports_its_source() {
         let raft = leader(true).await;
-        for (wanted, by) in [
+        for (consistency, read_by) in [
             (Consistency::Default, ReadBy::Lease),
             (Consistency::Consistent, ReadBy::ReadIndex),
             (Consistency::Stale, ReadBy::Local),
         ] {
-            assert_eq!(read(&raft, wanted, || Ok(7)).await, Ok((7, by)), "{wanted:?}");
+            assert_eq!(read(&raft, consistency, || Ok(7)).await, Ok((7, read_by)), "{consistency:?}");
         }
         raft.shutdown().await;
         assert_eq!(read(&raft, Consistency::Stale, || Ok(7)).await, Ok((7, ReadBy::Local)));
@@ -157,25 +157,25 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn without_a_lease_a_quorum_is_asked() {
+    async fn read_without_lease_uses_read_index() {
         let raft = leader(false).await;
         assert_eq!(read(&raft, Consistency::Default, || Ok(())).await, Ok(((), ReadBy::ReadIndex)));
         raft.shutdown().await;
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_was_seen_when_the_lease_had_ended_does_not_count() {
+    async fn read_is_repeated_if_lease_expires() {
         let raft = leader(true).await;
-        let looks = Cell::new(0);
-        let look = || {
-            looks.set(looks.get() + 1);
-            if looks.get() == 1 {
+        let calls = Cell::new(0);
+        let query = || {
+            calls.set(calls.get() + 1);
+            if calls.get() == 1 {
                 // Simulate a process pause between the lease check and the read.
-                stand_still(Duration::from_secs(1));
+                advance_clock(Duration::from_secs(1));
             }
-            Ok(looks.get())
+            Ok(calls.get())
         };
-        assert_eq!(read(&raft, Consistency::Default, look).await, Ok((2, ReadBy::ReadIndex)));
+        assert_eq!(read(&raft, Consistency::Default, query).await, Ok((2, ReadBy::ReadIndex)));
         raft.shutdown().await;
     }
 }

@@ -14,7 +14,7 @@ use super::pack::Packer;
 use crate::application::Application;
 use crate::files;
 
-fn failed(error: &dyn std::fmt::Display) -> ApiError {
+fn snapshot_error(error: &dyn std::fmt::Display) -> ApiError {
     ApiError::Unavailable(format!("cannot take a snapshot: {error}"))
 }
 
@@ -28,12 +28,12 @@ pub(super) async fn take_snapshot(raft: &Raft) -> Result<EntryId, ApiError> {
     match raft.snapshot().await {
         Ok(meta) => Ok(meta.last),
         Err(SnapshotError::NothingNew) => Ok(newest_snapshot(raft)),
-        Err(error) => Err(failed(&error)),
+        Err(error) => Err(snapshot_error(&error)),
     }
 }
 
 pub(crate) async fn open_current(raft: &Raft) -> Result<(SnapshotMeta, SnapshotState), ApiError> {
-    raft.open_snapshot(take_snapshot(raft).await?).await.map_err(|error| failed(&error))
+    raft.open_snapshot(take_snapshot(raft).await?).await.map_err(|error| snapshot_error(&error))
 }
 
 /// Writes and syncs an archive, and returns its size. A failure leaves no file. Blocks.
@@ -47,10 +47,10 @@ pub(crate) fn write(
     let write = || {
         let now = unix_ms();
         let mut packer = Packer::new(&Meta::new(&meta, application, now), state, now / 1000)?;
-        let (mut file, mut buffer, mut more) = (files::create(path)?, Vec::new(), true);
-        while more {
-            more = packer.write(&mut buffer)?;
-            if buffer.len() >= SYNC_BYTES || !more {
+        let (mut file, mut buffer, mut has_more) = (files::create(path)?, Vec::new(), true);
+        while has_more {
+            has_more = packer.write(&mut buffer)?;
+            if buffer.len() >= SYNC_BYTES || !has_more {
                 file.write_all(&buffer)?;
                 file.sync_data()?;
                 buffer.clear();

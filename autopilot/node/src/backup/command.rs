@@ -16,9 +16,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const ERROR_BYTES_MAX: u64 = 300;
 
 /// Kills the command and its children when dropped.
-struct Running(Option<Child>);
+struct KillOnDrop(Option<Child>);
 
-impl Drop for Running {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         if let Some(mut child) = self.0.take() {
             let _ = kill_process_group(Pid::from_child(&child), Signal::KILL);
@@ -27,32 +27,38 @@ impl Drop for Running {
     }
 }
 
-/// The path is an argument, so the shell does not interpret it. `scratch` is a directory for the command's output.
-pub(super) async fn run(command: &str, backup: &Path, scratch: &Path, limit: Duration) -> io::Result<()> {
-    let (mut shell, backup, scratch) = (Command::new("/bin/sh"), backup.to_owned(), scratch.to_owned());
+/// The path is an argument, so the shell does not interpret it. `scratch_dir` is a directory for the command's output.
+pub(super) async fn run(
+    command: &str,
+    backup: &Path,
+    scratch_dir: &Path,
+    timeout: Duration,
+) -> io::Result<()> {
+    let (mut shell, backup, scratch_dir) =
+        (Command::new("/bin/sh"), backup.to_owned(), scratch_dir.to_owned());
     shell.args(["-c", command, "backup"]).arg(&backup).process_group(0).stdout(Stdio::null());
-    let (mut running, mut errors) = files::unblock(move || {
-        let errors = files::unlinked(&scratch)?;
-        Ok((Running(Some(shell.stdin(File::open(backup)?).stderr(errors.try_clone()?).spawn()?)), errors))
+    let (mut running, mut stderr) = files::unblock(move || {
+        let stderr = files::unlinked(&scratch_dir)?;
+        Ok((KillOnDrop(Some(shell.stdin(File::open(backup)?).stderr(stderr.try_clone()?).spawn()?)), stderr))
     })
     .await?;
-    let began = Instant::now();
+    let started = Instant::now();
     let status = loop {
         if let Some(status) = running.0.as_mut().map(Child::try_wait).transpose()?.flatten() {
             running.0 = None;
             break status;
         }
-        if began.elapsed() > limit {
-            return Err(io::Error::other(format!("it did not finish within {} s", limit.as_secs())));
+        if started.elapsed() > timeout {
+            return Err(io::Error::other(format!("it did not finish within {} s", timeout.as_secs())));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     };
     if status.success() {
         return Ok(());
     }
-    let mut end = Vec::new();
-    errors.seek(SeekFrom::Start(errors.metadata()?.len().saturating_sub(ERROR_BYTES_MAX)))?;
-    errors.take(ERROR_BYTES_MAX).read_to_end(&mut end)?;
-    let text = String::from_utf8_lossy(&end).replace(char::is_control, " ");
+    let mut tail = Vec::new();
+    stderr.seek(SeekFrom::Start(stderr.metadata()?.len().saturating_sub(ERROR_BYTES_MAX)))?;
+    stderr.take(ERROR_BYTES_MAX).read_to_end(&mut tail)?;
+    let text = String::from_utf8_lossy(&tail).replace(char::is_control, " ");
     Err(io::Error::other(format!("{status}: {}", text.trim())))
 }

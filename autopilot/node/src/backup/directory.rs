@@ -64,14 +64,14 @@ fn check_space(directory: &Path, data_dir: &Path, size: u64) -> io::Result<()> {
 /// Deletes the backups with this prefix beyond the newest `retain`, but never `added`. The log index orders them, because
 /// clocks may be wrong.
 fn prune(added: &Path, prefix: &str, retain: usize) -> io::Result<()> {
-    let order = |path: &Path| {
+    let sort_key = |path: &Path| {
         let (time, index) =
             path.file_name()?.to_str()?.strip_prefix(prefix)?.strip_suffix(".snap")?.split_once('-')?;
         Some((index.parse::<u64>().ok()?, time.to_owned()))
     };
     let paths = fs::read_dir(added.parent().unwrap_or(added))?.flatten().map(|entry| entry.path());
     let mut others: Vec<_> =
-        paths.filter(|path| path != added).filter_map(|path| Some((order(&path)?, path))).collect();
+        paths.filter(|path| path != added).filter_map(|path| Some((sort_key(&path)?, path))).collect();
     others.sort();
     for (_, path) in others.iter().rev().skip(retain - 1) {
         match fs::remove_file(path) {
@@ -89,20 +89,21 @@ mod tests {
     #[test]
     fn retention_is_per_cluster_and_by_index() {
         let directory = tempfile::tempdir().unwrap();
-        let kept = [
+        let retained = [
             "app-aa-20200101T000000Z-100.snap",
             "app-aa-20200102T000000Z-101.snap",
             "app-aa-notes.txt",
             "app-bb-20190101T000000Z-1.snap",
         ];
-        for name in kept.iter().chain(&["app-aa-20990101T000000Z-9.snap", "app-aa-20190101T000000Z-99.snap"])
+        for name in
+            retained.iter().chain(&["app-aa-20990101T000000Z-9.snap", "app-aa-20190101T000000Z-99.snap"])
         {
             fs::write(directory.path().join(name), "").unwrap();
         }
-        prune(&directory.path().join(kept[1]), "app-aa-", 2).unwrap();
-        let mut left: Vec<_> =
+        prune(&directory.path().join(retained[1]), "app-aa-", 2).unwrap();
+        let mut remaining: Vec<_> =
             fs::read_dir(directory.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-        left.sort();
-        assert_eq!(left, kept);
+        remaining.sort();
+        assert_eq!(remaining, retained);
     }
 }

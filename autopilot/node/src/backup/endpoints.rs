@@ -35,12 +35,12 @@ use crate::peer_client::hops;
 use crate::read::{self, with_freshness, with_source};
 
 /// The idle timeout of an upload.
-const SILENT_MAX: Duration = Duration::from_secs(30);
+const UPLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout of a restore that was forwarded to the leader.
-const HANDED_ON_MAX: Duration = Duration::from_secs(6 * 3600);
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// How long to wait until the leader can start, and the retry interval.
-const BEGIN_WITHIN: Duration = Duration::from_secs(10);
-const BEGIN_PAUSE: Duration = Duration::from_millis(100);
+const START_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct Backups {
     pub(crate) application: Application,
     pub(crate) membership: Arc<Membership>,
@@ -69,30 +69,30 @@ impl Source for Packer<SnapshotState> {
 /// Streams an archive of the current replicated state.
 async fn save(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let raft = &backups.membership.raft;
-    let wanted = call.params.consistency()?;
-    let ((), by) = read::read(raft, wanted, || Ok(())).await?;
-    let failed =
+    let consistency = call.params.consistency()?;
+    let ((), read_by) = read::read(raft, consistency, || Ok(())).await?;
+    let snapshot_error =
         |error: &dyn std::fmt::Display| ApiError::Unavailable(format!("cannot take a snapshot: {error}"));
     let last = archive::take_snapshot(raft).await?;
     let application = &backups.application;
     // A typed state machine has decoded its snapshot before storing it.
     if application.checks_snapshots && !application.is_typed() {
-        let (_, mut state) = raft.open_snapshot(last).await.map_err(|error| failed(&error))?;
+        let (_, mut state) = raft.open_snapshot(last).await.map_err(|error| snapshot_error(&error))?;
         let store = Arc::clone(&backups.membership.control.store);
         let checked =
             tokio::task::spawn_blocking(move || store.stage_backup(&mut state, &mut io::sink())).await;
         if let Err(StateError::Read(error) | StateError::Write(error)) =
-            checked.map_err(|error| failed(&error))?
+            checked.map_err(|error| snapshot_error(&error))?
         {
             return Err(ApiError::Failed(format!("the application cannot decode its own snapshot: {error}")));
         }
     }
-    let (meta, state) = raft.open_snapshot(last).await.map_err(|error| failed(&error))?;
+    let (meta, state) = raft.open_snapshot(last).await.map_err(|error| snapshot_error(&error))?;
     let now = unix_ms();
     let packer = Packer::new(&Meta::new(&meta, application, now), state, now / 1000)
-        .map_err(|error| failed(&error))?;
+        .map_err(|error| snapshot_error(&error))?;
     let reply = Reply::streamed("application/x-gzip", packer)?.with_header("x-consul-index", last.index);
-    Ok(with_source(with_freshness(raft, reply), wanted, by))
+    Ok(with_source(with_freshness(raft, reply), consistency, read_by))
 }
 
 /// Replaces the application's state and the autopilot configuration. Members, overrides and tombstones stay.
@@ -104,21 +104,21 @@ async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiErr
     match membership.leader.find_leader().await? {
         // The upload is consumed, so it cannot be retried.
         Some(leader) if hops(&call) == 0 => {
-            return membership.leader.forward(&leader, &call, body, HANDED_ON_MAX).await;
+            return membership.leader.forward(&leader, &call, body, FORWARD_TIMEOUT).await;
         }
         Some(_) => return Err(ApiError::NoLeader),
         None => {}
     }
     // The permit is held while the staged data is on disk.
-    let only = disk.check().and_then(|()| {
+    let permit = disk.check().and_then(|()| {
         let busy = |_| ApiError::Busy("another snapshot is being restored; nothing was changed".to_owned());
         Arc::clone(restoring).try_acquire_owned().map_err(busy)
     });
     let (store, name) = (Arc::clone(&membership.control.store), application.name.clone());
     let path = membership.config.data_dir.clone();
-    let mut upload = Upload { body, piece: Bytes::new(), runtime: Handle::current() };
+    let mut upload = Upload { body, chunk: Bytes::new(), runtime: Handle::current() };
     let unpacked = tokio::task::spawn_blocking(move || {
-        let unpacked = only.and_then(|only| Ok((only, receive(&mut upload, &path, &*store, &name)?)));
+        let unpacked = permit.and_then(|permit| Ok((permit, receive(&mut upload, &path, &*store, &name)?)));
         if unpacked.is_err() {
             // Drain the upload, so that the client sees the error and not a broken pipe.
             let _ = io::copy(&mut upload.take(DRAIN_BYTES_MAX as u64), &mut io::sink());
@@ -126,9 +126,9 @@ async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiErr
         unpacked
     });
     let unpacked = unpacked.await.map_err(|error| ApiError::Failed(error.to_string()))?;
-    let (_only, (meta, staged, file)) = unpacked?;
+    let (_permit, (meta, staged, file)) = unpacked?;
     if staged.control.policy.is_some()
-        && let Some(obstacle) = earlier_version::in_the_way(membership)
+        && let Some(obstacle) = earlier_version::policy_obstacle(membership)
     {
         return Err(ApiError::Conflict(format!("the snapshot contains a policy: {obstacle}")));
     }
@@ -142,11 +142,11 @@ async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiErr
         )));
     }
 
-    let frame = staged.frame(&membership.control.state()).map_err(not_written)?;
-    let by = call.actor()?;
-    let restored = begin(&membership.raft, &meta, file, frame).await?;
+    let frame = staged.frame(&membership.control.state()).map_err(write_error)?;
+    let actor = call.actor()?;
+    let restored = restore_from_file(&membership.raft, &meta, file, frame).await?;
     let what = if application.is_agent() { "keys" } else { "state" };
-    operator.audit("restored", &by, &format!("{what} and configuration replaced by snapshot {}", meta.id));
+    operator.audit("restored", &actor, &format!("{what} and configuration replaced by snapshot {}", meta.id));
     tracing::warn!(
         snapshot = %meta.id, index = %restored.index,
         "restored a snapshot, replacing the cluster's {what} and configuration"
@@ -155,49 +155,49 @@ async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiErr
 }
 
 /// Restores the state from a file. Raft refuses that temporarily during a membership change.
-async fn begin(
+async fn restore_from_file(
     raft: &Raft,
     meta: &Meta,
     mut file: File,
     (prefix, suffix): (Vec<u8>, Vec<u8>),
 ) -> Result<EntryId, ApiError> {
-    let since = Instant::now();
-    let size = file.stream_position().map_err(not_written)? + (prefix.len() + suffix.len()) as u64;
-    let of_origin = SnapshotMeta {
+    let started = Instant::now();
+    let size = file.stream_position().map_err(write_error)? + (prefix.len() + suffix.len()) as u64;
+    let source_meta = SnapshotMeta {
         last: EntryId { term: Term(meta.term), index: LogIndex(meta.index) },
         configuration: Configuration::default(),
         configuration_index: LogIndex::ZERO,
         size,
     };
     loop {
-        file.rewind().map_err(not_written)?;
-        let staged = file.try_clone().map_err(not_written)?;
+        file.rewind().map_err(write_error)?;
+        let staged = file.try_clone().map_err(write_error)?;
         let state = Cursor::new(prefix.clone()).chain(staged).chain(Cursor::new(suffix.clone()));
-        match raft.restore(of_origin.clone(), state).await {
+        match raft.restore(source_meta.clone(), state).await {
             Err(RestoreError::NotReady | RestoreError::ChangeInProgress { .. })
-                if since.elapsed() < BEGIN_WITHIN =>
+                if started.elapsed() < START_TIMEOUT =>
             {
-                tokio::time::sleep(BEGIN_PAUSE).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
-            restored => return restored.map_err(not_restored),
+            restored => return restored.map_err(restore_error),
         }
     }
 }
 
-fn refused(error: ArchiveError) -> ApiError {
+fn archive_error(error: ArchiveError) -> ApiError {
     match error {
-        ArchiveError::Write(error) => not_written(error),
+        ArchiveError::Write(error) => write_error(error),
         error => ApiError::BadRequest(format!("nothing was restored: {error}")),
     }
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "as map_err gives it")]
-fn not_written(error: io::Error) -> ApiError {
+#[expect(clippy::needless_pass_by_value, reason = "passed to map_err")]
+fn write_error(error: io::Error) -> ApiError {
     let text = format!("nothing was restored: the leader cannot write the snapshot to its disk: {error}");
     if error.kind() == io::ErrorKind::StorageFull { ApiError::DiskFull(text) } else { ApiError::Failed(text) }
 }
 
-fn not_restored(error: RestoreError) -> ApiError {
+fn restore_error(error: RestoreError) -> ApiError {
     match error {
         RestoreError::NotLeader { .. } => ApiError::NoLeader,
         RestoreError::OutcomeUnknown => ApiError::OutcomeUnknown(error.to_string()),
@@ -212,41 +212,41 @@ fn receive(
     store: &dyn ControlStore,
     application: &str,
 ) -> Result<(Meta, StagedBackup, File), ApiError> {
-    let mut file = BufWriter::new(files::unlinked(directory).map_err(not_written)?);
+    let mut file = BufWriter::new(files::unlinked(directory).map_err(write_error)?);
     let stage = |meta: &Meta, state: &mut dyn Read| {
         (meta.application() == application).then(|| store.stage_backup(state, &mut file)).transpose()
     };
-    let (meta, staged) = unpack(upload, stage).map_err(refused)?;
+    let (meta, staged) = unpack(upload, stage).map_err(archive_error)?;
     let staged = staged.ok_or_else(|| {
         ApiError::BadRequest(format!(
             "nothing was restored: this is a snapshot of the application {:?}, and this cluster runs {application:?}",
             meta.application()
         ))
     })?;
-    Ok((meta, staged, file.into_inner().map_err(|error| not_written(error.into_error()))?))
+    Ok((meta, staged, file.into_inner().map_err(|error| write_error(error.into_error()))?))
 }
 
 /// A blocking reader for a body.
 struct Upload {
     body: Body,
     /// Received but unread data.
-    piece: Bytes,
+    chunk: Bytes,
     runtime: Handle,
 }
 
 impl Read for Upload {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        while self.piece.is_empty() {
-            let next = async { tokio::time::timeout(SILENT_MAX, self.body.frame()).await };
+        while self.chunk.is_empty() {
+            let next = async { tokio::time::timeout(UPLOAD_IDLE_TIMEOUT, self.body.frame()).await };
             match self.runtime.block_on(next)? {
                 None => return Ok(0),
                 Some(frame) => {
-                    self.piece = frame.map_err(io::Error::other)?.into_data().unwrap_or_default();
+                    self.chunk = frame.map_err(io::Error::other)?.into_data().unwrap_or_default();
                 }
             }
         }
-        let piece = self.piece.split_to(self.piece.len().min(out.len()));
-        out[..piece.len()].copy_from_slice(&piece);
-        Ok(piece.len())
+        let chunk = self.chunk.split_to(self.chunk.len().min(out.len()));
+        out[..chunk.len()].copy_from_slice(&chunk);
+        Ok(chunk.len())
     }
 }

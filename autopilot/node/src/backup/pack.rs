@@ -19,9 +19,9 @@ pub(crate) struct Packer<R> {
     state: R,
     size: u64,
     /// The unread bytes of the state.
-    left: u64,
+    remaining: u64,
     chunk: Vec<u8>,
-    sum: Context,
+    hasher: Context,
     /// The checksum lines before the state's.
     sums: String,
     unix_s: u64,
@@ -32,19 +32,19 @@ impl<R: Read> Packer<R> {
     pub(crate) fn new(meta: &Meta, state: R, unix_s: u64) -> io::Result<Self> {
         let mut text = serde_json::to_vec(meta)?;
         text.push(b'\n');
-        let mut sum = Context::new(&SHA256);
-        sum.update(&text);
+        let mut hasher = Context::new(&SHA256);
+        hasher.update(&text);
         let mut packer = Self {
             out: GzEncoder::new(Vec::new(), Compression::fast()),
             state,
             size: meta.size,
-            left: meta.size,
+            remaining: meta.size,
             chunk: vec![0; CHUNK],
-            sum: Context::new(&SHA256),
-            sums: line(sum, META),
+            hasher: Context::new(&SHA256),
+            sums: checksum_line(hasher, META),
             unix_s,
         };
-        packer.whole_file(META, &text)?;
+        packer.write_file(META, &text)?;
         packer.header(STATE, meta.size)?;
         Ok(packer)
     }
@@ -54,24 +54,24 @@ impl<R: Read> Packer<R> {
     /// # Errors
     /// The state is unreadable or truncated. The archive is then invalid.
     pub(crate) fn write(&mut self, out: &mut Vec<u8>) -> io::Result<bool> {
-        let wanted = usize::try_from(self.left).unwrap_or(CHUNK).min(CHUNK);
-        self.state.read_exact(&mut self.chunk[..wanted])?;
-        self.sum.update(&self.chunk[..wanted]);
-        self.out.write_all(&self.chunk[..wanted])?;
-        self.left -= wanted as u64;
-        if self.left == 0 {
+        let length = usize::try_from(self.remaining).unwrap_or(CHUNK).min(CHUNK);
+        self.state.read_exact(&mut self.chunk[..length])?;
+        self.hasher.update(&self.chunk[..length]);
+        self.out.write_all(&self.chunk[..length])?;
+        self.remaining -= length as u64;
+        if self.remaining == 0 {
             self.pad(self.size)?;
-            let sum = std::mem::replace(&mut self.sum, Context::new(&SHA256));
-            let sums = std::mem::take(&mut self.sums) + &line(sum, STATE);
-            self.whole_file(SUMS, sums.as_bytes())?;
+            let hasher = std::mem::replace(&mut self.hasher, Context::new(&SHA256));
+            let sums = std::mem::take(&mut self.sums) + &checksum_line(hasher, STATE);
+            self.write_file(SUMS, sums.as_bytes())?;
             self.out.write_all(&[0; 2 * BLOCK])?;
             self.out.try_finish()?;
         }
         out.append(self.out.get_mut());
-        Ok(self.left > 0)
+        Ok(self.remaining > 0)
     }
 
-    fn whole_file(&mut self, name: &str, bytes: &[u8]) -> io::Result<()> {
+    fn write_file(&mut self, name: &str, bytes: &[u8]) -> io::Result<()> {
         self.header(name, bytes.len() as u64)?;
         self.out.write_all(bytes)?;
         self.pad(bytes.len() as u64)
@@ -88,16 +88,16 @@ impl<R: Read> Packer<R> {
     }
 
     fn pad(&mut self, size: u64) -> io::Result<()> {
-        let over = usize::try_from(size % BLOCK as u64).expect("less than a block");
-        self.out.write_all(&[0; BLOCK][over..][..if over == 0 { 0 } else { BLOCK - over }])
+        let remainder = usize::try_from(size % BLOCK as u64).expect("less than a block");
+        self.out.write_all(&[0; BLOCK][remainder..][..if remainder == 0 { 0 } else { BLOCK - remainder }])
     }
 }
 
 /// Formats a line as `sha256sum` does.
-fn line(sum: Context, name: &str) -> String {
-    format!("{}  {name}\n", hex(sum))
+fn checksum_line(hasher: Context, name: &str) -> String {
+    format!("{}  {name}\n", hex(hasher))
 }
 
-pub(super) fn hex(sum: Context) -> String {
-    hex::encode(sum.finish())
+pub(super) fn hex(hasher: Context) -> String {
+    hex::encode(hasher.finish())
 }

@@ -70,9 +70,9 @@ impl Schedule {
     }
 
     /// Remembers a backup if it is the latest.
-    pub(crate) async fn learn(&self, backup: Option<Backup>) {
-        let is_news = self.status.lock().learn(backup, &self.cluster(), unix_ms());
-        if let Some(last) = self.status().last.filter(|_| is_news) {
+    pub(crate) async fn record_backup(&self, backup: Option<Backup>) {
+        let changed = self.status.lock().record_backup(backup, &self.cluster(), unix_ms());
+        if let Some(last) = self.status().last.filter(|_| changed) {
             let path = self.membership.config.data_dir.join(FILE);
             // Without the file, the next start may take one backup too many.
             let _ = files::unblock(move || files::write_record(&path, &last)).await;
@@ -84,10 +84,10 @@ impl Schedule {
         let metrics = self.membership.raft.current_metrics();
         let servers = metrics.configuration.servers();
         let position = servers.iter().position(|server| server.id == self.membership.id)?;
-        let share = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+        let to_u32 = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         Some(match metrics.role {
             Role::Leader => Duration::ZERO,
-            _ => interval / 4 + interval / 4 / share(servers.len()) * share(position),
+            _ => interval / 4 + interval / 4 / to_u32(servers.len()) * to_u32(position),
         })
     }
 
@@ -98,7 +98,7 @@ impl Schedule {
             tokio::time::sleep(TICK).await;
             let Some(config) = self.config.lock().clone() else { continue };
             let Some(delay) = self.delay(config.interval) else { continue };
-            self.learn(None).await;
+            self.record_backup(None).await;
             // Without a quorum the state may be out of date. A quarantined server fails this too.
             if !self.status().is_due(unix_ms(), delay)
                 || self.membership.raft.linearizable_read().await.is_err()
@@ -108,7 +108,7 @@ impl Schedule {
             let mut is_running_elsewhere = false;
             for other in others().await {
                 is_running_elsewhere |= other.is_running;
-                self.learn(other.last).await;
+                self.record_backup(other.last).await;
             }
             let (status, now) = (self.status(), unix_ms());
             if !status.is_due(now, delay) {
@@ -128,7 +128,7 @@ impl Schedule {
         let result = self.take_and_deliver(config, undelivered).await;
         if let Ok(backup) = &result {
             tracing::info!(file = backup.file, bytes = backup.size, "took a backup");
-            self.learn(Some(backup.clone())).await;
+            self.record_backup(Some(backup.clone())).await;
         }
         {
             let mut status = self.status.lock();

@@ -1,6 +1,6 @@
 //! What a server knows about scheduled backups, and when the next one is due.
 //!
-//! Nothing is replicated. Each server remembers the latest backup that it has heard of, and asks the others before it
+//! Nothing is replicated. Each server remembers the latest backup that it knows of, and queries the others before it
 //! takes one. So a lost record can cause an extra backup, but never a missing one.
 
 use std::time::Duration;
@@ -56,13 +56,13 @@ impl BackupStatus {
     }
 
     /// Keeps the later of two backups of this cluster, and returns whether that changed anything.
-    pub(super) fn learn(&mut self, other: Option<Backup>, cluster: &str, now: u64) -> bool {
-        let before = self.last.take();
-        let known = before.clone().into_iter().chain(other);
+    pub(super) fn record_backup(&mut self, other: Option<Backup>, cluster: &str, now: u64) -> bool {
+        let previous = self.last.take();
+        let known = previous.clone().into_iter().chain(other);
         let known =
             known.filter(|backup| backup.cluster == cluster && self.is_plausible(backup.time_unix_ms, now));
         self.last = known.max_by_key(|backup| backup.time_unix_ms);
-        self.last != before
+        self.last != previous
     }
 }
 
@@ -81,22 +81,22 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_is_due_after_one_interval_and_overdue_after_two() {
+    fn backup_is_due_after_one_interval_overdue_after_two() {
         let (mut status, follower) = (status(), Duration::from_millis(25));
         assert!(status.is_due(1000, Duration::ZERO) && !status.is_due(1000, follower));
-        assert!(status.learn(backup(1010, "a"), "a", 1020));
+        assert!(status.record_backup(backup(1010, "a"), "a", 1020));
         assert!(!status.is_due(1109, Duration::ZERO) && status.is_due(1110, Duration::ZERO));
         assert!(!status.is_due(1134, follower) && status.is_due(1135, follower));
         assert!(!status.is_overdue(1210) && status.is_overdue(1211));
     }
 
     #[test]
-    fn other_clusters_and_wrong_clocks_postpone_nothing() {
+    fn foreign_or_future_backups_are_ignored() {
         let mut status = status();
-        assert!(!status.learn(backup(1010, "b"), "a", 1020));
-        assert!(!status.learn(backup(9000, "a"), "a", 1020));
+        assert!(!status.record_backup(backup(1010, "b"), "a", 1020));
+        assert!(!status.record_backup(backup(9000, "a"), "a", 1020));
         // The local clock is set back after a backup.
-        status.learn(backup(9000, "a"), "a", 9000);
+        status.record_backup(backup(9000, "a"), "a", 9000);
         assert!(status.is_due(1020, Duration::ZERO));
     }
 }

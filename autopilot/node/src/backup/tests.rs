@@ -24,14 +24,14 @@ fn meta(size: usize) -> Meta {
     Meta::new(&snapshot, &Application::new(Application::AGENT), 1_797_638_240_359)
 }
 
-fn packed(meta: &Meta, state: &[u8]) -> Vec<u8> {
-    let mut packer = Packer::new(meta, state, 1_797_638_240).expect("memory does not fail");
+fn pack(meta: &Meta, state: &[u8]) -> Vec<u8> {
+    let mut packer = Packer::new(meta, state, 1_797_638_240).expect("in-memory I/O");
     let mut archive = Vec::new();
-    while packer.write(&mut archive).expect("memory does not fail") {}
+    while packer.write(&mut archive).expect("in-memory I/O") {}
     archive
 }
 
-fn unpacked(archive: &[u8]) -> Result<(Meta, Vec<u8>), ArchiveError> {
+fn unpack_bytes(archive: &[u8]) -> Result<(Meta, Vec<u8>), ArchiveError> {
     unpack(archive, |_, state| {
         let mut all = Vec::new();
         state.read_to_end(&mut all).map_err(StateError::Read)?;
@@ -40,66 +40,70 @@ fn unpacked(archive: &[u8]) -> Result<(Meta, Vec<u8>), ArchiveError> {
 }
 
 #[test]
-fn what_is_packed_comes_out_again() {
+fn archive_round_trips() {
     for size in [0, 1, 511, 512, 513, 300_000] {
-        let state: Vec<u8> = (0..size).map(|at| (at * at / 7) as u8).collect();
-        let (meta, found) = unpacked(&packed(&meta(size), &state)).expect("whole");
-        assert_eq!((meta, found), (self::meta(size), state));
+        let state: Vec<u8> = (0..size).map(|offset| (offset * offset / 7) as u8).collect();
+        let (meta, unpacked_state) = unpack_bytes(&pack(&meta(size), &state)).expect("an intact archive");
+        assert_eq!((meta, unpacked_state), (self::meta(size), state));
     }
 }
 
 #[test]
-fn a_state_that_ends_early_makes_no_archive() {
-    let mut packer = Packer::new(&meta(STATE.len() + 1), STATE, 0).expect("memory does not fail");
+fn truncated_state_fails_packing() {
+    let mut packer = Packer::new(&meta(STATE.len() + 1), STATE, 0).expect("in-memory I/O");
     assert!(packer.write(&mut Vec::new()).is_err());
 }
 
 #[test]
-fn a_damaged_archive_is_refused_or_gives_the_same() {
-    let whole = packed(&meta(STATE.len()), STATE);
-    for length in 0..whole.len() {
-        assert!(unpacked(&whole[..length]).is_err(), "cut to {length}");
+fn damaged_archive_is_rejected_or_decodes_unchanged() {
+    let intact = pack(&meta(STATE.len()), STATE);
+    for length in 0..intact.len() {
+        assert!(unpack_bytes(&intact[..length]).is_err(), "truncated to {length}");
     }
-    for at in 0..whole.len() {
-        let mut damaged = whole.clone();
-        damaged[at] ^= 0x10;
+    for offset in 0..intact.len() {
+        let mut damaged = intact.clone();
+        damaged[offset] ^= 0x10;
         // Some bits, such as the timestamp's, do not affect the content.
-        if let Ok((meta, state)) = unpacked(&damaged) {
-            assert_eq!((meta, state.as_slice()), (self::meta(STATE.len()), STATE), "a flipped bit at {at}");
+        if let Ok((meta, state)) = unpack_bytes(&damaged) {
+            assert_eq!(
+                (meta, state.as_slice()),
+                (self::meta(STATE.len()), STATE),
+                "a flipped bit at {offset}"
+            );
         }
     }
-    let mut longer = whole;
+    let mut longer = intact;
     longer.push(0);
-    assert!(unpacked(&longer).is_err());
+    assert!(unpack_bytes(&longer).is_err());
 }
 
 #[test]
-fn archives_of_others_are_told_from_damaged_ones() {
-    let foreign = packed(&Meta { product: String::new(), ..meta(STATE.len()) }, STATE);
-    assert!(matches!(unpacked(&foreign), Err(ArchiveError::Foreign)));
-    assert!(matches!(unpacked(b"PK\x03\x04"), Err(ArchiveError::NoArchive)));
-    let whole = packed(&meta(STATE.len()), STATE);
-    let not_understood = |archive: &[u8]| {
-        let taken =
+fn foreign_unknown_and_damaged_archives_are_distinguished() {
+    let foreign = pack(&Meta { product: String::new(), ..meta(STATE.len()) }, STATE);
+    assert!(matches!(unpack_bytes(&foreign), Err(ArchiveError::Foreign)));
+    assert!(matches!(unpack_bytes(b"PK\x03\x04"), Err(ArchiveError::NoArchive)));
+    let intact = pack(&meta(STATE.len()), STATE);
+    let unpack_undecodable = |archive: &[u8]| {
+        let fail_decode =
             |_: &Meta, _: &mut dyn Read| Err::<(), _>(StateError::Read(std::io::Error::other("record 9")));
-        unpack(archive, taken).expect_err("nothing is understood")
+        unpack(archive, fail_decode).expect_err("decoding fails")
     };
-    let error = not_understood(&whole);
+    let error = unpack_undecodable(&intact);
     assert!(
         matches!(error, ArchiveError::Unknown { .. }) && error.to_string().contains("record 9"),
         "{error}"
     );
-    assert!(matches!(not_understood(&whole[..whole.len() - 9]), ArchiveError::Damaged(_)));
+    assert!(matches!(unpack_undecodable(&intact[..intact.len() - 9]), ArchiveError::Damaged(_)));
 }
 
 #[test]
-fn the_sums_are_those_that_sha256sum_checks() {
-    let archive = packed(&meta(STATE.len()), STATE);
-    let folder = tempfile::tempdir().expect("a temporary directory");
+fn checksums_pass_sha256sum() {
+    let archive = pack(&meta(STATE.len()), STATE);
+    let dir = tempfile::tempdir().expect("a temporary directory");
     tar::Archive::new(flate2::read::GzDecoder::new(archive.as_slice()))
-        .unpack(folder.path())
+        .unpack(dir.path())
         .expect("a tar file");
-    let checked =
-        std::process::Command::new("sha256sum").args(["--check", SUMS]).current_dir(folder.path()).output();
-    assert!(checked.expect("sha256sum runs").status.success());
+    let output =
+        std::process::Command::new("sha256sum").args(["--check", SUMS]).current_dir(dir.path()).output();
+    assert!(output.expect("sha256sum runs").status.success());
 }

@@ -41,34 +41,34 @@ pub enum ArchiveError {
     Write(io::Error),
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "as map_err gives it")]
+#[expect(clippy::needless_pass_by_value, reason = "passed to map_err")]
 fn damaged(error: impl ToString) -> ArchiveError {
     ArchiveError::Damaged(error.to_string())
 }
 
-/// Reads an archive to its end and passes its state to `take`. The state is verified only afterwards, so `take` must
-/// not act on it.
+/// Reads an archive to its end and passes its state to `consume`. The state is verified only afterwards, so `consume`
+/// must not act on it.
 ///
 /// # Errors
 /// See [`ArchiveError`].
 pub fn unpack<T>(
     archive: impl Read,
-    take: impl FnOnce(&Meta, &mut dyn Read) -> Result<T, StateError>,
+    consume: impl FnOnce(&Meta, &mut dyn Read) -> Result<T, StateError>,
 ) -> Result<(Meta, T), ArchiveError> {
     let mut archive = BufReader::new(archive);
-    let begins = archive.fill_buf().map_err(damaged)?;
-    if !GZIP.starts_with(&begins[..begins.len().min(2)]) {
+    let prefix = archive.fill_buf().map_err(damaged)?;
+    if !GZIP.starts_with(&prefix[..prefix.len().min(2)]) {
         return Err(ArchiveError::NoArchive);
     }
     let mut archive = Archive::new(GzDecoder::new(archive));
     let mut files = archive.entries().map_err(damaged)?;
     let mut next = |name: &str| {
         let file = files.next().ok_or_else(|| damaged(format!("{name} is missing")))?.map_err(damaged)?;
-        let found = file.path().map_err(damaged)?.into_owned();
-        if found == Path::new(name) {
+        let path = file.path().map_err(damaged)?.into_owned();
+        if path == Path::new(name) {
             Ok(file)
         } else {
-            Err(damaged(format!("found {}, expected {name}", found.display())))
+            Err(damaged(format!("found {}, expected {name}", path.display())))
         }
     };
 
@@ -77,29 +77,29 @@ pub fn unpack<T>(
     if meta.application().is_empty() {
         return Err(ArchiveError::Foreign);
     }
-    let sum_of_meta = Summed::sum(&text);
+    let meta_checksum = HashingReader::sum(&text);
 
     let state = next(STATE)?;
     if state.size() != meta.size {
         return Err(damaged(format!("the state has {} bytes, expected {}", state.size(), meta.size)));
     }
-    let mut state = Summed { from: state, sum: Context::new(&SHA256) };
-    let taken = match take(&meta, &mut state) {
+    let mut state = HashingReader { inner: state, sum: Context::new(&SHA256) };
+    let consumed = match consume(&meta, &mut state) {
         Err(StateError::Write(error)) => return Err(ArchiveError::Write(error)),
-        taken => taken,
+        consumed => consumed,
     };
     // Only the checksums distinguish corruption from an unknown format.
     io::copy(&mut state, &mut io::sink()).map_err(damaged)?;
-    let sum_of_state = hex(state.sum);
+    let state_checksum = hex(state.sum);
 
     let sums = self::text(&mut next(SUMS)?)?;
-    check(&sums, &[(META, &sum_of_meta), (STATE, &sum_of_state)])?;
+    verify_checksums(&sums, &[(META, &meta_checksum), (STATE, &state_checksum)])?;
     if files.next().is_some() {
         return Err(damaged("the archive contains unexpected files"));
     }
-    end(archive.into_inner())?;
-    match taken {
-        Ok(taken) => Ok((meta, taken)),
+    verify_trailer(archive.into_inner())?;
+    match consumed {
+        Ok(consumed) => Ok((meta, consumed)),
         Err(StateError::Read(error) | StateError::Write(error)) => {
             let by = format!("{} {}", meta.application(), meta.program_version);
             Err(ArchiveError::Unknown { by, why: error.to_string() })
@@ -117,7 +117,7 @@ fn text(file: &mut Entry<'_, impl Read>) -> Result<Vec<u8>, ArchiveError> {
 }
 
 /// Checks that each file is listed once with its checksum, in any order.
-fn check(sums: &[u8], files: &[(&str, &str)]) -> Result<(), ArchiveError> {
+fn verify_checksums(sums: &[u8], files: &[(&str, &str)]) -> Result<(), ArchiveError> {
     let sums = std::str::from_utf8(sums).map_err(damaged)?;
     for (name, sum) in files {
         if !sums.lines().any(|line| line.split_once("  ") == Some((sum, name))) {
@@ -132,10 +132,10 @@ fn check(sums: &[u8], files: &[(&str, &str)]) -> Result<(), ArchiveError> {
 }
 
 /// Verifies gzip's trailing checksum, and that no data follows.
-fn end(mut rest: GzDecoder<impl BufRead>) -> Result<(), ArchiveError> {
+fn verify_trailer(mut rest: GzDecoder<impl BufRead>) -> Result<(), ArchiveError> {
     io::copy(&mut rest, &mut io::sink()).map_err(damaged)?;
-    let mut more = [0; 1];
-    match rest.into_inner().read(&mut more) {
+    let mut trailing = [0; 1];
+    match rest.into_inner().read(&mut trailing) {
         Ok(0) => Ok(()),
         Ok(_) => Err(damaged("trailing data after the archive")),
         Err(error) => Err(damaged(error)),
@@ -143,12 +143,12 @@ fn end(mut rest: GzDecoder<impl BufRead>) -> Result<(), ArchiveError> {
 }
 
 /// A reader that hashes its data.
-struct Summed<R> {
-    from: R,
+struct HashingReader<R> {
+    inner: R,
     sum: Context,
 }
 
-impl Summed<()> {
+impl HashingReader<()> {
     fn sum(bytes: &[u8]) -> String {
         let mut sum = Context::new(&SHA256);
         sum.update(bytes);
@@ -156,9 +156,9 @@ impl Summed<()> {
     }
 }
 
-impl<R: Read> Read for Summed<R> {
+impl<R: Read> Read for HashingReader<R> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        let count = self.from.read(out)?;
+        let count = self.inner.read(out)?;
         self.sum.update(&out[..count]);
         Ok(count)
     }

@@ -9,14 +9,14 @@ use serde::de::DeserializeOwned;
 
 use super::defaults::Defaults;
 use super::digest::{self, Order};
-use super::plain::{self, not_encoded};
+use super::plain::{self, encode_error};
 
 /// Encodes a response, which no other version stores.
 pub(crate) fn encode_checked<T: Serialize + DeserializeOwned>(value: &T) -> io::Result<Vec<u8>> {
     let Unverified { bytes, digest } = Unverified::new(value)?;
-    let decoded = decode_own::<T>(&bytes)?;
-    if digest::digest(&decoded).map_err(not_encoded::<T>)? != digest {
-        return Err(changed(value));
+    let decoded = decode_encoded::<T>(&bytes)?;
+    if digest::digest(&decoded).map_err(encode_error::<T>)? != digest {
+        return Err(round_trip_error(value));
     }
     Ok(bytes)
 }
@@ -29,7 +29,7 @@ pub(crate) struct Unverified {
 
 impl Unverified {
     pub(crate) fn new<T: Serialize>(value: &T) -> io::Result<Self> {
-        Ok(Self { bytes: plain::encode(value)?, digest: digest::digest(value).map_err(not_encoded::<T>)? })
+        Ok(Self { bytes: plain::encode(value)?, digest: digest::digest(value).map_err(encode_error::<T>)? })
     }
 }
 
@@ -37,18 +37,18 @@ impl Unverified {
 #[derive(Debug)]
 pub(crate) struct Encoder<T> {
     defaults: Defaults,
-    of: PhantomData<fn(T)>,
+    marker: PhantomData<fn(T)>,
 }
 
 impl<T> Default for Encoder<T> {
     fn default() -> Self {
-        Self { defaults: Defaults::default(), of: PhantomData }
+        Self { defaults: Defaults::default(), marker: PhantomData }
     }
 }
 
 impl<T: Serialize + DeserializeOwned> Encoder<T> {
     pub(crate) fn encode(&self, value: &T) -> io::Result<Vec<u8>> {
-        self.verify(Unverified::new(value)?, || changed(value))
+        self.verify(Unverified::new(value)?, || round_trip_error(value))
     }
 
     /// Decodes the value and marks its defaults. `explain` gives the error if it decodes to another value.
@@ -58,7 +58,7 @@ impl<T: Serialize + DeserializeOwned> Encoder<T> {
         explain: impl FnOnce() -> io::Error,
     ) -> io::Result<Vec<u8>> {
         let (digest, names) =
-            digest::digest_with_names(&decode_own::<T>(&value.bytes)?).map_err(not_encoded::<T>)?;
+            digest::digest_with_names(&decode_encoded::<T>(&value.bytes)?).map_err(encode_error::<T>)?;
         if digest != value.digest {
             return Err(explain());
         }
@@ -66,13 +66,13 @@ impl<T: Serialize + DeserializeOwned> Encoder<T> {
     }
 }
 
-fn decode_own<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
+fn decode_encoded<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
     plain::decode(bytes)
         .map_err(|error| io::Error::other(format!("the encoded value cannot be decoded: {error}")))
 }
 
 /// Describes how a value changes in a round trip.
-pub(crate) fn changed<T: Serialize + DeserializeOwned>(value: &T) -> io::Error {
+pub(crate) fn round_trip_error<T: Serialize + DeserializeOwned>(value: &T) -> io::Error {
     let decoded = plain::encode(value).and_then(|bytes| plain::decode::<T>(&bytes)).ok();
     let path = decoded.and_then(|decoded| digest::difference(value, &decoded, Order::Ignored).ok().flatten());
     io::Error::other(format!(

@@ -57,30 +57,30 @@ impl Defaults {
     }
 
     fn is_default(&self, id: u64, value: &[u8], find: impl FnOnce() -> Option<Vec<u8>>) -> bool {
-        let known = self.0.read();
-        if let Some(default) = known.get(&id) {
+        let cache = self.0.read();
+        if let Some(default) = cache.get(&id) {
             return default.as_deref() == Some(value);
         }
-        let has_room = known.len() < FIELDS_MAX;
-        drop(known);
-        has_room && {
+        let has_capacity = cache.len() < FIELDS_MAX;
+        drop(cache);
+        has_capacity && {
             let default = find();
             self.0.write().entry(id).or_insert(default).as_deref() == Some(value)
         }
     }
 }
 
-fn default_of<T: Serialize + DeserializeOwned>(wanted: u64, bytes: &[u8], names: &Names) -> Option<Vec<u8>> {
+fn default_of<T: Serialize + DeserializeOwned>(target: u64, bytes: &[u8], names: &Names) -> Option<Vec<u8>> {
     let mut edits = Vec::new();
     fields(bytes, names, |field| {
-        if id(&field) == wanted {
+        if id(&field) == target {
             edits.extend(field.remove());
         }
     });
     let value: T = rmp_serde::from_slice(&msgpack::edit(bytes, edits)).ok()?;
     let (filled, mut default) = (plain::encode(&value).ok()?, None);
     fields(&filled, names, |field| {
-        if id(&field) == wanted {
+        if id(&field) == target {
             default = Some(field.value);
         }
     });

@@ -29,15 +29,16 @@ pub(super) fn digest_with_names(value: &impl Serialize) -> Result<(u64, Names), 
 }
 
 /// Returns the path of the innermost field in which two values differ, such as `.jobs.owner`; `None` if they are equal.
-pub(crate) fn difference<T: Serialize>(one: &T, other: &T, order: Order) -> Result<Option<String>, Error> {
+pub(crate) fn difference<T: Serialize>(left: &T, right: &T, order: Order) -> Result<Option<String>, Error> {
     let sums = |value: &T| {
         let mut digester = Digester { order, sums: Some(BTreeMap::new()), ..Digester::default() };
         Ok::<_, Error>((value.serialize(&mut digester)?, digester.sums.unwrap_or_default()))
     };
-    let ((one, ones), (other, others)) = (sums(one)?, sums(other)?);
-    let differing = ones.iter().filter(|(path, sum)| others.get(*path).is_some_and(|other| other != *sum));
+    let ((left, left_sums), (right, right_sums)) = (sums(left)?, sums(right)?);
+    let differing =
+        left_sums.iter().filter(|(path, sum)| right_sums.get(*path).is_some_and(|right| right != *sum));
     let path = differing.map(|(path, _)| path).max_by_key(|path| path.len());
-    Ok((one != other).then(|| path.into_iter().flatten().flat_map(|name| [".", name]).collect()))
+    Ok((left != right).then(|| path.into_iter().flatten().flat_map(|name| [".", name]).collect()))
 }
 
 pub(super) const fn mix(hash: u64, value: u64) -> u64 {

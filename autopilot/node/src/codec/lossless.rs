@@ -18,9 +18,9 @@ pub(crate) fn decode_lossless<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> 
     let value = plain::decode(bytes)?;
     let written = shape(bytes);
     if written != 0 {
-        let kept = plain::encode(&value)?;
-        if shape(&kept) != written
-            && let Some(name) = ignored_field::<T>(bytes, &kept)
+        let reencoded = plain::encode(&value)?;
+        if shape(&reencoded) != written
+            && let Some(name) = ignored_field::<T>(bytes, &reencoded)
         {
             let (name, owner) = (String::from_utf8_lossy(name), type_name::<T>());
             return Err(io::Error::other(format!(
@@ -38,12 +38,12 @@ fn shape(bytes: &[u8]) -> u64 {
     sum
 }
 
-/// Returns a field that is `written` but not `kept`, and that the decoder does not read under another name.
+/// Returns a field that is `written` but not `reencoded`, and that the decoder does not read under another name.
 ///
 /// A wrapper around the decoder would miss the fields of tagged enums and flattened structs, which serde buffers.
-fn ignored_field<'a, T: DeserializeOwned>(written: &'a [u8], kept: &[u8]) -> Option<&'a [u8]> {
+fn ignored_field<'a, T: DeserializeOwned>(written: &'a [u8], reencoded: &[u8]) -> Option<&'a [u8]> {
     let mut missing: HashMap<u64, i32> = HashMap::new();
-    for (bytes, count) in [(written, 1), (kept, -1)] {
+    for (bytes, count) in [(written, 1), (reencoded, -1)] {
         msgpack::fields(bytes, |_| true, |field| *missing.entry(field.path).or_default() += count);
     }
     let mut suspects: BTreeMap<_, Vec<_>> = BTreeMap::new();
@@ -60,7 +60,7 @@ fn ignored_field<'a, T: DeserializeOwned>(written: &'a [u8], kept: &[u8]) -> Opt
     // A name that occurs once may be a map key.
     suspects.sort_by_key(|(_, edits)| Reverse(edits.len() > 1));
     suspects.truncate(SUSPECTS_MAX);
-    suspects.sort_by_key(|(place, _)| *place);
+    suspects.sort_by_key(|(key, _)| *key);
     suspects.into_iter().find_map(|((_, name), edits)| {
         rmp_serde::from_slice::<T>(&msgpack::edit(written, edits)).is_ok().then_some(name)
     })

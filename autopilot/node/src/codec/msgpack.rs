@@ -72,11 +72,11 @@ pub(super) fn fields<'a>(
     is_name: impl Fn(&[u8]) -> bool,
     visit: impl FnMut(Field<'a>),
 ) -> Option<usize> {
-    Walk { bytes, is_name, visit }.value(0, Place::default())
+    Walk { bytes, is_name, visit }.value(0, Position::default())
 }
 
 #[derive(Clone, Copy, Default)]
-struct Place {
+struct Position {
     path: u64,
     depth: usize,
     is_default: bool,
@@ -90,15 +90,17 @@ enum Head {
     Scalar(u32),
 }
 
-/// Returns the head of the value at `at`, and the position behind it.
-fn head(bytes: &[u8], at: usize) -> Option<(Head, usize)> {
+/// Returns the head of the value at `offset`, and the position behind it.
+fn head(bytes: &[u8], offset: usize) -> Option<(Head, usize)> {
     let sized = |width: usize, head: fn(u32) -> Head| {
-        let length =
-            bytes.get(at + 1..at + 1 + width)?.iter().fold(0, |length, byte| length << 8 | u32::from(*byte));
-        Some((head(length), at + 1 + width))
+        let length = bytes
+            .get(offset + 1..offset + 1 + width)?
+            .iter()
+            .fold(0, |length, byte| length << 8 | u32::from(*byte));
+        Some((head(length), offset + 1 + width))
     };
     let extension = |length: u32| Head::Scalar(length.saturating_add(1));
-    let head = match Marker::from_u8(*bytes.get(at)?) {
+    let head = match Marker::from_u8(*bytes.get(offset)?) {
         Marker::FixMap(length) => Head::Map(length.into()),
         Marker::FixArray(length) => Head::Array(length.into()),
         Marker::FixStr(length) => Head::Text(length.into()),
@@ -128,7 +130,7 @@ fn head(bytes: &[u8], at: usize) -> Option<(Head, usize)> {
         Marker::FixExt16 => Head::Scalar(17),
         Marker::Reserved => return None,
     };
-    Some((head, at + 1))
+    Some((head, offset + 1))
 }
 
 struct Walk<'a, N, V> {
@@ -138,17 +140,17 @@ struct Walk<'a, N, V> {
 }
 
 impl<'a, N: Fn(&[u8]) -> bool, V: FnMut(Field<'a>)> Walk<'a, N, V> {
-    /// Returns the end of the value that starts at `at`.
-    fn value(&mut self, at: usize, place: Place) -> Option<usize> {
-        let (head, next) = head(self.bytes, at).filter(|_| place.depth < DEPTH_MAX)?;
-        let inner = Place { depth: place.depth + 1, ..place };
+    /// Returns the end of the value that starts at `offset`.
+    fn value(&mut self, offset: usize, position: Position) -> Option<usize> {
+        let (head, next) = head(self.bytes, offset).filter(|_| position.depth < DEPTH_MAX)?;
+        let inner = Position { depth: position.depth + 1, ..position };
         match head {
             Head::Text(size) | Head::Scalar(size) => {
                 next.checked_add(size as usize).filter(|end| *end <= self.bytes.len())
             }
             Head::Array(length) => (0..length).try_fold(next, |start, _| self.value(start, inner)),
             Head::Map(length) => {
-                (0..length).try_fold(next, |start, _| self.entry(start, inner, at..next, length))
+                (0..length).try_fold(next, |start, _| self.entry(start, inner, offset..next, length))
             }
         }
     }
@@ -156,20 +158,25 @@ impl<'a, N: Fn(&[u8]) -> bool, V: FnMut(Field<'a>)> Walk<'a, N, V> {
     fn entry(
         &mut self,
         key_start: usize,
-        place: Place,
+        position: Position,
         map_header: Range<usize>,
         siblings: u32,
     ) -> Option<usize> {
-        let start = self.value(key_start, place)?;
+        let start = self.value(key_start, position)?;
         let name = match head(self.bytes, key_start)? {
             (Head::Text(_), text) => Some(&self.bytes[text..start]).filter(|name| (self.is_name)(name)),
             _ => None,
         };
-        let Some(name) = name else { return self.value(start, Place { path: mix(place.path, 0), ..place }) };
+        let Some(name) = name else {
+            return self.value(start, Position { path: mix(position.path, 0), ..position });
+        };
         let is_marked = self.bytes[key_start] == Marker::Str16.to_u8() && name.len() < NAME_BYTES_MAX;
-        let place =
-            Place { path: mix_bytes(place.path, name), is_default: place.is_default || is_marked, ..place };
-        let (end, Place { path, depth, is_default }) = (self.value(start, place)?, place);
+        let position = Position {
+            path: mix_bytes(position.path, name),
+            is_default: position.is_default || is_marked,
+            ..position
+        };
+        let (end, Position { path, depth, is_default }) = (self.value(start, position)?, position);
         (self.visit)(Field {
             name,
             path,

@@ -64,14 +64,14 @@ fn unknown_fields_are_ignored_only_at_their_default() {
 #[test]
 fn cached_defaults_apply_to_later_values() {
     let encoder = Encoder::default();
-    for (retries, fits) in [(0, false), (3, true), (1, false), (3, true)] {
+    for (retries, is_accepted) in [(0, false), (3, true), (1, false), (3, true)] {
         let bytes = encoder.encode(&New { retries, ..new() }).expect("encoded");
-        assert_eq!(decode_lossless::<Old>(&bytes).is_ok(), fits, "{retries}");
+        assert_eq!(decode_lossless::<Old>(&bytes).is_ok(), is_accepted, "{retries}");
     }
 }
 
 #[test]
-fn one_lost_value_in_a_large_map_is_found() {
+fn lost_value_in_large_map_is_detected() {
     let mut jobs: HashMap<String, Vec<New>> =
         (0..500).map(|id| (format!("job {id}"), vec![new(); 2])).collect();
     assert_eq!(send::<_, HashMap<String, Vec<Old>>>(&jobs).map(|jobs| jobs.len()), Ok(500));
@@ -97,7 +97,7 @@ fn tagged_enums_and_flattened_structs_are_checked() {
 }
 
 #[test]
-fn a_renamed_field_needs_an_alias_and_a_removed_one_a_declaration() {
+fn renamed_or_removed_fields_must_be_declared() {
     #[derive(Debug, Serialize, Deserialize)]
     struct Renamed {
         name: String,
@@ -122,7 +122,7 @@ fn a_renamed_field_needs_an_alias_and_a_removed_one_a_declaration() {
 }
 
 #[test]
-fn values_that_change_in_a_round_trip_are_refused() {
+fn lossy_round_trips_are_rejected() {
     #[derive(Debug, Serialize, Deserialize)]
     enum Command {
         Patch { id: u64, owner: Option<Option<String>> },
@@ -169,7 +169,7 @@ fn ordinary_values_pass() {
 }
 
 #[test]
-fn the_order_of_a_list_can_count() {
+fn list_order_matters_only_if_significant() {
     let (one, other) = (vec![1, 2], vec![2, 1]);
     assert_eq!(difference(&one, &other, Order::Ignored).ok(), Some(None));
     assert_eq!(difference(&one, &other, Order::Significant).ok(), Some(Some(String::new())));

@@ -55,12 +55,12 @@ impl RaftTls {
 
     fn validate(&self) -> Result<(), ConfigError> {
         let files = [&self.cert, &self.key, &self.ca];
-        let given = self.ids || self.name.is_some() || files.iter().any(|file| file.is_some());
+        let is_configured = self.ids || self.name.is_some() || files.iter().any(|file| file.is_some());
         let missing = [("raft.tls_cert", &self.cert), ("raft.tls_key", &self.key), ("raft.tls_ca", &self.ca)]
             .into_iter()
             .find(|(_, file)| file.is_none());
         match missing {
-            Some((key, _)) if given => wrong(
+            Some((key, _)) if is_configured => invalid(
                 key,
                 "is missing; TLS for Raft needs tls_cert, tls_key and tls_ca, on every server".to_owned(),
             ),
@@ -164,13 +164,13 @@ impl AgentConfig {
         let (config, extra) = (config.finish()?, extra.validate()?);
         if !extra.policy.is_default() {
             let message = "is not supported by AgentConfig; use Setup, or set it over HTTP";
-            wrong("autopilot.policy", message.to_owned())?;
+            invalid("autopilot.policy", message.to_owned())?;
         }
         if extra.gossip != Keyring::default() {
-            wrong("gossip", "is not supported by AgentConfig; use Setup".to_owned())?;
+            invalid("gossip", "is not supported by AgentConfig; use Setup".to_owned())?;
         }
         if extra.security.tls.is_some() || extra.security.tokens.is_enabled() {
-            wrong("tls", "and tokens are not supported by AgentConfig; use Setup".to_owned())?;
+            invalid("tls", "and tokens are not supported by AgentConfig; use Setup".to_owned())?;
         }
         Ok(config)
     }
@@ -218,14 +218,14 @@ impl AgentConfig {
         set(&mut self.autopilot.disable_upgrade_migration, extra.policy.disable_upgrade_migration);
         set(&mut self.autopilot.upgrade_version_tag, extra.policy.upgrade_version_tag.clone());
         self.overlay(args.settings.clone());
-        extra.policy.policy.validate().or_else(|message| wrong("autopilot", message))
+        extra.policy.policy.validate().or_else(|message| invalid("autopilot", message))
     }
 
     /// Validates the result of all sources.
     pub(super) fn finish(self) -> Result<Self, ConfigError> {
         self.validate()?;
-        self.autopilot.validate().or_else(|message| wrong("autopilot", message))?;
-        check_new_folder(&self.data_dir)?;
+        self.autopilot.validate().or_else(|message| invalid("autopilot", message))?;
+        check_new_data_dir(&self.data_dir)?;
         Ok(Self { join: self.targets()?, ..self })
     }
 
@@ -284,22 +284,22 @@ impl AgentConfig {
         for (key, value) in &self.meta {
             check_name("meta", key)?;
             if value.chars().any(char::is_control) {
-                return wrong("meta", format!("the value of {key:?} has a control character"));
+                return invalid("meta", format!("the value of {key:?} has a control character"));
             }
             meta_bytes += key.len() + value.len();
         }
         if meta_bytes > META_BYTES_MAX {
-            return wrong(
+            return invalid(
                 "meta",
                 format!("keys and values have {meta_bytes} bytes, the limit is {META_BYTES_MAX}"),
             );
         }
         if self.bootstrap_expect > BOOTSTRAP_EXPECT_MAX {
-            return wrong("bootstrap_expect", format!("must be at most {BOOTSTRAP_EXPECT_MAX}"));
+            return invalid("bootstrap_expect", format!("must be at most {BOOTSTRAP_EXPECT_MAX}"));
         }
         if self.read_replica && self.bootstrap_expect > 0 {
             let message = "a read replica cannot bootstrap a cluster; remove bootstrap_expect and use join";
-            return wrong("read_replica", message.to_owned());
+            return invalid("read_replica", message.to_owned());
         }
         self.validate_addresses()?;
         self.raft_tls.validate()?;
@@ -319,13 +319,13 @@ impl AgentConfig {
 
     fn validate_addresses(&self) -> Result<(), ConfigError> {
         if self.advertise.is_some_and(|ip| ip.is_unspecified() || ip.is_multicast()) {
-            return wrong("advertise", "must be an address that the other servers can reach".to_owned());
+            return invalid("advertise", "must be an address that the other servers can reach".to_owned());
         }
         for (key, address) in
             [("raft_addr", self.raft_addr), ("http_addr", self.http_addr), ("gossip_addr", self.gossip_addr)]
         {
             if address.ip().is_unspecified() && self.advertise.is_none() {
-                return wrong(
+                return invalid(
                     key,
                     format!(
                         "{address} binds to all interfaces; set advertise to the address that other servers use"
@@ -334,34 +334,37 @@ impl AgentConfig {
             }
         }
         if self.advertise.is_some() && self.raft_addr.port() == 0 {
-            return wrong("raft_addr", "port 0 cannot be advertised; choose a port".to_owned());
+            return invalid("raft_addr", "port 0 cannot be advertised; choose a port".to_owned());
         }
-        self.validate_reach()?;
+        self.validate_reachability()?;
         if self.raft_addr == self.http_addr && self.raft_addr.port() != 0 {
-            return wrong("http_addr", format!("{} is also raft_addr; use different ports", self.http_addr));
+            return invalid(
+                "http_addr",
+                format!("{} is also raft_addr; use different ports", self.http_addr),
+            );
         }
         Ok(())
     }
 
     /// Checks that remote peers can reach all three ports; they need HTTP to forward requests.
-    fn validate_reach(&self) -> Result<(), ConfigError> {
+    fn validate_reachability(&self) -> Result<(), ConfigError> {
         let ports =
             [("raft_addr", self.raft_addr), ("gossip_addr", self.gossip_addr), ("http_addr", self.http_addr)];
         // HTTP alone may be exposed, for remote clients.
-        let beyond = ports[..2].iter().find(|(_, address)| !address.ip().is_loopback());
-        let near = ports.iter().find(|(_, address)| address.ip().is_loopback());
-        if let (Some((other, beyond)), Some((key, near))) = (beyond, near) {
-            return wrong(
+        let routable = ports[..2].iter().find(|(_, address)| !address.ip().is_loopback());
+        let loopback = ports.iter().find(|(_, address)| address.ip().is_loopback());
+        if let (Some((other, routable)), Some((key, loopback))) = (routable, loopback) {
+            return invalid(
                 key,
                 format!(
-                    "{near} is loopback but {other} {beyond} is not; peers need both, so set {key} or bind"
+                    "{loopback} is loopback but {other} {routable} is not; peers need both, so set {key} or bind"
                 ),
             );
         }
-        let elsewhere =
+        let is_remote =
             |target: &String| target.parse().is_ok_and(|target: SocketAddr| !target.ip().is_loopback());
-        match self.targets()?.into_iter().find(elsewhere) {
-            Some(target) if self.gossip_addr.ip().is_loopback() => wrong(
+        match self.targets()?.into_iter().find(is_remote) {
+            Some(target) if self.gossip_addr.ip().is_loopback() => invalid(
                 "gossip_addr",
                 format!(
                     "{} is loopback and cannot join {target}; set bind to an address that peers can reach",
@@ -373,26 +376,26 @@ impl AgentConfig {
     }
 
     fn validate_durations(&self) -> Result<(), ConfigError> {
-        let least = Duration::from_millis(10);
+        let minimum = Duration::from_millis(10);
         for (key, value) in [
             ("autopilot.update_interval", self.update_interval),
             ("autopilot.reconcile_interval", self.reconcile_interval),
             ("autopilot.last_contact_threshold", self.autopilot.last_contact_threshold),
         ] {
-            if value < least {
-                return wrong(key, "must be at least 10ms".to_owned());
+            if value < minimum {
+                return invalid(key, "must be at least 10ms".to_owned());
             }
         }
-        self.autopilot.config().validate().or_else(|error| wrong("autopilot", error.to_string()))?;
+        self.autopilot.config().validate().or_else(|error| invalid("autopilot", error.to_string()))?;
         // `disk_stall_limit` has no configuration key, so name the setting that the user can change.
         let limit = self.raft.disk_stall_limit;
         if self.raft.election_timeout > limit {
-            return wrong(
+            return invalid(
                 "raft.election_timeout",
                 format!("must be at most {limit:?}, the disk stall limit"),
             );
         }
-        self.raft.validate().or_else(|error| wrong("raft", error.to_string()))
+        self.raft.validate().or_else(|error| invalid("raft", error.to_string()))
     }
 }
 
@@ -402,18 +405,18 @@ fn set<T>(slot: &mut T, value: Option<T>) {
     }
 }
 
-fn wrong(key: &'static str, message: String) -> Result<(), ConfigError> {
+fn invalid(key: &'static str, message: String) -> Result<(), ConfigError> {
     Err(ConfigError::Value { key, message })
 }
 
 /// Rejects a new directory whose name has leftovers from a shell or environment file. An existing one is accepted.
-fn check_new_folder(path: &Path) -> Result<(), ConfigError> {
+fn check_new_data_dir(path: &Path) -> Result<(), ConfigError> {
     let Some(text) = path.to_str() else { return Ok(()) };
-    let slip = text.starts_with('~') || plain(text) != text || text.chars().any(char::is_control);
-    if slip && !path.exists() {
+    let looks_unexpanded = text.starts_with('~') || plain(text) != text || text.chars().any(char::is_control);
+    if looks_unexpanded && !path.exists() {
         let text =
             format!("{text:?} does not exist and is not expanded; use the full path without ~ or quotes");
-        return wrong("data_dir", text);
+        return invalid("data_dir", text);
     }
     Ok(())
 }
@@ -450,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_override_the_file_which_overrides_defaults() {
+    fn flags_override_file_which_overrides_defaults() {
         let file = r#"
             node_name = "from-file"
             zone = "a"
@@ -503,11 +506,11 @@ mod tests {
             ids: true,
         };
         assert_eq!(config.raft_tls, tls);
-        assert_eq!(config.meta.len(), 2, "tables and flags add up: {:?}", config.meta);
+        assert_eq!(config.meta.len(), 2, "metadata from the file and flags is merged: {:?}", config.meta);
     }
 
     #[test]
-    fn groups_are_tables_over_the_defaults() {
+    fn group_tables_override_defaults() {
         let file =
             "[autopilot]\nremoval = { budget = 2, voter_after = \"1m\" }\n[autopilot.health]\nsamples = 5\n";
         let config = load(file, &[]).expect("valid");
@@ -520,7 +523,7 @@ mod tests {
     }
 
     #[test]
-    fn the_policy_stands_beside_the_other_groups() {
+    fn policy_is_parsed_alongside_other_groups() {
         let file = r#"
             [autopilot]
             min_quorum = 3
@@ -546,7 +549,7 @@ mod tests {
     }
 
     #[test]
-    fn a_duration_has_a_unit_in_lower_case_wherever_it_is_written() {
+    fn durations_require_a_lowercase_unit() {
         let interval = "autopilot-update-interval";
         check_error("", &[&format!("--{interval}"), "30"], &[interval, "write 30s"]);
         check_error("", &[&format!("--{interval}=5M")], &[interval, "write 5m"]);
@@ -563,25 +566,25 @@ mod tests {
     }
 
     #[test]
-    fn bind_sets_the_address_of_all_ports_and_a_full_address_wins() {
+    fn explicit_address_overrides_bind() {
         let config = load("bind = \"10.1.1.1\"", &["--raft-addr", "10.2.2.2:9"]).expect("valid");
         assert_eq!(config.gossip_addr, "10.1.1.1:8301".parse().expect("address"));
         assert_eq!(config.http_addr, "10.1.1.1:8500".parse().expect("address"));
         assert_eq!(config.raft_addr, "10.2.2.2:9".parse().expect("address"));
         let config = load("raft_addr = \"10.2.2.2:9\"", &["--bind", "10.1.1.1"]).expect("valid");
-        assert_eq!(config.raft_addr.to_string(), "10.2.2.2:9", "named in the file");
+        assert_eq!(config.raft_addr.to_string(), "10.2.2.2:9", "the explicit address in the file wins");
         assert_eq!(config.http_addr.to_string(), "10.1.1.1:8500");
     }
 
     fn check_error(file: &str, flags: &[&str], expected: &[&str]) {
-        let error = load(file, flags).expect_err("refused");
+        let error = load(file, flags).expect_err("an invalid configuration");
         for part in expected {
-            assert!(error.contains(part), "{error:?} does not say {part:?}");
+            assert!(error.contains(part), "{error:?} does not contain {part:?}");
         }
     }
 
     #[test]
-    fn errors_name_the_file_the_line_and_the_key() {
+    fn errors_name_file_line_and_key() {
         check_error("node_name = \"a\"\nnode_nam = \"b\"", &[], &["agent.toml:2", "node_nam"]);
         check_error(
             "[autopilot]\nlast_contact_threshold = \"10 parsecs\"",
@@ -596,7 +599,7 @@ mod tests {
     }
 
     #[test]
-    fn values_out_of_bounds_are_refused_with_what_to_do() {
+    fn out_of_bounds_values_are_rejected_with_advice() {
         check_error("bind = \"0.0.0.0\"", &[], &["raft_addr", "advertise"]);
         check_error("join = [\"no!body\"]", &[], &["join", "no!body", "HOST:PORT"]);
         check_error("node_name = \"two words\"", &[], &["node_name"]);
@@ -615,25 +618,25 @@ mod tests {
     }
 
     #[test]
-    fn a_server_is_reached_from_other_machines_at_all_ports_or_at_none() {
-        let beyond = ["--raft-addr", "10.0.0.1:8300", "--gossip-addr", "10.0.0.1:8301"];
-        check_error("", &beyond, &["http_addr: 127.0.0.1:8500", "raft_addr 10.0.0.1:8300", "bind"]);
-        let everywhere = "raft_addr = \"0.0.0.0:8300\"\ngossip_addr = \"0.0.0.0:8301\"";
-        check_error(everywhere, &["--advertise", "10.0.0.1"], &["http_addr", "bind"]);
+    fn mixing_loopback_and_routable_ports_is_rejected() {
+        let routable = ["--raft-addr", "10.0.0.1:8300", "--gossip-addr", "10.0.0.1:8301"];
+        check_error("", &routable, &["http_addr: 127.0.0.1:8500", "raft_addr 10.0.0.1:8300", "bind"]);
+        let all_interfaces = "raft_addr = \"0.0.0.0:8300\"\ngossip_addr = \"0.0.0.0:8301\"";
+        check_error(all_interfaces, &["--advertise", "10.0.0.1"], &["http_addr", "bind"]);
         check_error("gossip_addr = \"10.0.0.1:8301\"", &[], &["raft_addr: 127.0.0.1:8300"]);
         check_error("join = [\"10.0.0.2:8301\"]", &[], &["gossip_addr", "10.0.0.2:8301", "bind"]);
-        load("bind = \"10.0.0.1\"\njoin = [\"10.0.0.2:8301\"]", &[]).expect("all of them");
-        load("http_addr = \"10.0.0.1:8500\"", &[]).expect("a cluster on one machine, with clients elsewhere");
+        load("bind = \"10.0.0.1\"\njoin = [\"10.0.0.2:8301\"]", &[]).expect("all ports are routable");
+        load("http_addr = \"10.0.0.1:8500\"", &[]).expect("only HTTP is routable, for remote clients");
     }
 
     #[test]
-    fn addresses_are_taken_as_people_and_environment_files_write_them() {
-        let bound = ["--bind", "10.0.0.1"];
-        let two = ["10.0.0.2:8301", "10.0.0.3:8301"];
+    fn addresses_are_parsed_leniently() {
+        let bind_flags = ["--bind", "10.0.0.1"];
+        let expected = ["10.0.0.2:8301", "10.0.0.3:8301"];
         for list in ["10.0.0.2,10.0.0.3", "10.0.0.2:8301 10.0.0.3:8301", "http://10.0.0.2:8301, 10.0.0.3\r"] {
-            assert_eq!(load("", &[&bound[..], &["--join", list]].concat()).expect(list).join, two);
+            assert_eq!(load("", &[&bind_flags[..], &["--join", list]].concat()).expect(list).join, expected);
             let file = format!("join = {}", serde_json::Value::from(list));
-            assert_eq!(load(&file, &bound).expect(list).join, two, "{file}");
+            assert_eq!(load(&file, &bind_flags).expect(list).join, expected, "{file}");
         }
         let flags =
             ["--raft-addr", "localhost", "--http-addr", "http://127.0.0.1", "--gossip-addr=127.0.0.1:9\r"];
@@ -649,7 +652,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_that_are_none_are_refused_at_the_start() {
+    fn invalid_addresses_are_rejected_at_startup() {
         check_error("", &["--join", ""], &["join", "empty", "10.0.0.1:8301"]);
         check_error("", &["--join", "a:1,10.0.0.256"], &["join: \"10.0.0.256\"", "10.0.0.1:8301"]);
         check_error("", &["--join", "http://10.0.0.2:8500"], &["join", "8301"]);
@@ -660,18 +663,19 @@ mod tests {
     }
 
     #[test]
-    fn no_data_goes_to_a_folder_that_nobody_meant() {
-        for slip in ["~/data", "/var/lib/data\r", "\"/var/lib/data\""] {
-            check_error("", &["--data-dir", slip], &["data_dir", &format!("{slip:?}")]);
+    fn unexpanded_data_dir_is_rejected_unless_it_exists() {
+        for path in ["~/data", "/var/lib/data\r", "\"/var/lib/data\""] {
+            check_error("", &["--data-dir", path], &["data_dir", &format!("{path:?}")]);
         }
-        let there = tempfile::Builder::new().suffix(" ").tempdir().expect("a temporary directory");
-        load("", &["--data-dir", there.path().to_str().expect("text")]).expect("it is there");
+        let existing = tempfile::Builder::new().suffix(" ").tempdir().expect("a temporary directory");
+        load("", &["--data-dir", existing.path().to_str().expect("text")])
+            .expect("an existing directory is accepted");
     }
 
     #[test]
-    fn a_missing_file_is_named() {
+    fn missing_file_error_names_the_path() {
         let args = AgentArgs { config: Some("/nowhere/agent.toml".into()), settings: Settings::default() };
-        let error = AgentConfig::load(&args).expect_err("refused").to_string();
+        let error = AgentConfig::load(&args).expect_err("the file is missing").to_string();
         assert!(error.contains("/nowhere/agent.toml"), "{error}");
     }
 }

@@ -25,6 +25,6 @@ impl ApiArgs {
 
     pub(crate) fn load(&self) -> Result<SecurityConfig, ConfigError> {
         let (_, extra) = self.config.as_deref().map(read_file).transpose()?.unwrap_or_default();
-        extra.security.under(self.tls.clone().into()).validate()
+        extra.security.overridden_by(self.tls.clone().into()).validate()
     }
 }

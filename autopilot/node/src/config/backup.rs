@@ -41,7 +41,7 @@ pub(super) struct BackupSection {
 }
 
 impl BackupSection {
-    pub(super) fn under(self, higher: Self) -> Self {
+    pub(super) fn overridden_by(self, higher: Self) -> Self {
         Self {
             interval: higher.interval.or(self.interval),
             dir: higher.dir.or(self.dir),

@@ -83,23 +83,23 @@ struct TopLevelKeys {
 impl TopLevelKeys {
     const KEYS: [&str; 5] = ["log_json", "cluster_name", "shutdown_wait", "repair_at_start", "backup"];
 
-    fn under(self, higher: Self) -> Self {
+    fn overridden_by(self, higher: Self) -> Self {
         Self {
             log_json: higher.log_json.or(self.log_json),
             cluster_name: higher.cluster_name.or(self.cluster_name),
             shutdown_wait: higher.shutdown_wait.or(self.shutdown_wait),
             repair_at_start: higher.repair_at_start.or(self.repair_at_start),
-            backup: self.backup.under(higher.backup),
+            backup: self.backup.overridden_by(higher.backup),
         }
     }
 }
 
 impl ExtraFile {
     /// Removes and parses the extra keys from a file.
-    pub(super) fn take_out_of(file: &mut Spanned<DeTable<'_>>) -> Result<Self, toml::de::Error> {
-        let policy = PolicySection::take_out_of(file)?;
-        let gossip = GossipSection::take_out_of(file)?;
-        let security = SecuritySections::take_out_of(file)?;
+    pub(super) fn extract_from(file: &mut Spanned<DeTable<'_>>) -> Result<Self, toml::de::Error> {
+        let policy = PolicySection::extract_from(file)?;
+        let gossip = GossipSection::extract_from(file)?;
+        let security = SecuritySections::extract_from(file)?;
         let keys: DeTable<'_> =
             TopLevelKeys::KEYS.iter().filter_map(|key| file.get_mut().remove_entry(*key)).collect();
         let keys = TopLevelKeys::deserialize(toml::Deserializer::from(Spanned::new(file.span(), keys)))?;
@@ -107,18 +107,18 @@ impl ExtraFile {
     }
 
     /// Applies a higher source over this one.
-    pub(super) fn under(self, higher: Self) -> Self {
+    pub(super) fn overridden_by(self, higher: Self) -> Self {
         Self {
             policy: if higher.policy.policy.is_default() { self.policy } else { higher.policy },
             gossip: self.gossip.with(&higher.gossip),
-            security: self.security.under(higher.security),
-            keys: self.keys.under(higher.keys),
+            security: self.security.overridden_by(higher.security),
+            keys: self.keys.overridden_by(higher.keys),
         }
     }
 
-    pub(super) fn under_flags(self, args: &ExtraArgs) -> Self {
+    pub(super) fn overridden_by_flags(self, args: &ExtraArgs) -> Self {
         let (gossip, keys) = (args.gossip.clone(), args.keys.clone());
-        self.under(Self { gossip, security: args.security.clone().into(), keys, ..Self::default() })
+        self.overridden_by(Self { gossip, security: args.security.clone().into(), keys, ..Self::default() })
     }
 
     /// Reads the files that the settings name.
@@ -151,11 +151,11 @@ impl PolicySection {
     const KEYS: [&str; 4] =
         ["redundancy_zone_tag", "disable_upgrade_migration", "upgrade_version_tag", "policy"];
 
-    fn take_out_of(file: &mut Spanned<DeTable<'_>>) -> Result<Self, toml::de::Error> {
-        let mut taken = DeTable::new();
+    fn extract_from(file: &mut Spanned<DeTable<'_>>) -> Result<Self, toml::de::Error> {
+        let mut extracted = DeTable::new();
         if let Some(DeValue::Table(section)) = file.get_mut().get_mut("autopilot").map(Spanned::get_mut) {
-            taken.extend(Self::KEYS.iter().filter_map(|key| section.remove_entry(*key)));
+            extracted.extend(Self::KEYS.iter().filter_map(|key| section.remove_entry(*key)));
         }
-        Self::deserialize(toml::Deserializer::from(Spanned::new(file.span(), taken)))
+        Self::deserialize(toml::Deserializer::from(Spanned::new(file.span(), extracted)))
     }
 }

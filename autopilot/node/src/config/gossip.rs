@@ -8,7 +8,7 @@ use toml::Spanned;
 use toml::de::DeTable;
 
 use super::error::ConfigError;
-use crate::gossip::{Key, KeyError, Keyring, Plain};
+use crate::gossip::{Key, KeyError, Keyring, PlaintextMode};
 
 /// The `[gossip]` section and its flags. Keys have no flag, which any local user could read.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -28,7 +28,7 @@ pub(crate) struct GossipSection {
     /// How a server with keys treats plaintext gossip. Change only while migrating a cluster to gossip encryption
     /// [default: refuse]
     #[cfg_attr(feature = "cli", arg(long = "gossip-plain", value_enum, id = "gossip_plain"))]
-    plain: Option<Plain>,
+    plain: Option<PlaintextMode>,
 }
 
 /// The part of the file that holds `[gossip]`.
@@ -40,9 +40,9 @@ struct GossipTable {
 
 impl GossipSection {
     /// Removes and parses the section from a file.
-    pub(super) fn take_out_of(file: &mut Spanned<DeTable<'_>>) -> Result<Self, toml::de::Error> {
-        let taken: DeTable<'_> = file.get_mut().remove_entry("gossip").into_iter().collect();
-        GossipTable::deserialize(toml::Deserializer::from(Spanned::new(file.span(), taken)))
+    pub(super) fn extract_from(file: &mut Spanned<DeTable<'_>>) -> Result<Self, toml::de::Error> {
+        let extracted: DeTable<'_> = file.get_mut().remove_entry("gossip").into_iter().collect();
+        GossipTable::deserialize(toml::Deserializer::from(Spanned::new(file.span(), extracted)))
             .map(|table| table.gossip)
     }
 
@@ -56,17 +56,17 @@ impl GossipSection {
 
     /// Loads and validates the keys.
     pub(super) fn keyring(self) -> Result<Keyring, ConfigError> {
-        let wrong = |key, message| Err(ConfigError::Value { key, message });
+        let invalid = |key, message| Err(ConfigError::Value { key, message });
         let keys = match (self.keys, self.keys_file) {
             (None, None) if self.plain.is_some() => {
-                return wrong(
+                return invalid(
                     "gossip.plain",
                     "requires gossip.keys; without keys, gossip is not encrypted".to_owned(),
                 );
             }
             (None, None) => return Ok(Keyring::default()),
             (Some(_), Some(_)) => {
-                return wrong(
+                return invalid(
                     "gossip.keys_file",
                     "conflicts with gossip.keys; set only one of them".to_owned(),
                 );
@@ -75,12 +75,12 @@ impl GossipSection {
             (None, Some(file)) => match autopilot_operator::typed::read_text(&file) {
                 Ok(text) => text.lines().filter(|line| !line.trim().is_empty()).map(Key::parse).collect(),
                 Err(error) => {
-                    return wrong("gossip.keys_file", format!("cannot read {}: {error}", file.display()));
+                    return invalid("gossip.keys_file", format!("cannot read {}: {error}", file.display()));
                 }
             },
         };
         let keyring = keys.and_then(|keys| Keyring::new(keys, self.plain.unwrap_or_default()));
-        keyring.or_else(|error| wrong("gossip.keys", error.to_string()))
+        keyring.or_else(|error| invalid("gossip.keys", error.to_string()))
     }
 }
 
@@ -115,48 +115,51 @@ mod tests {
         toml::from_str(text).map_err(|error| error.to_string())
     }
 
-    fn ring(text: &str, args: &GossipSection) -> Result<Keyring, String> {
+    fn load(text: &str, args: &GossipSection) -> Result<Keyring, String> {
         section(text)?.with(args).keyring().map_err(|error| error.to_string())
     }
 
-    fn keyring(keys: &[&str], plain: Plain) -> Result<Keyring, String> {
+    fn keyring(keys: &[&str], plain: PlaintextMode) -> Result<Keyring, String> {
         let keys = keys.iter().map(|key| Key::parse(key).expect("a key")).collect();
-        Ok(Keyring::new(keys, plain).expect("few"))
+        Ok(Keyring::new(keys, plain).expect("a valid number of keys"))
     }
 
     #[test]
-    fn keys_come_from_the_file_or_from_one_of_their_own_and_arguments_come_first() {
-        let none = GossipSection::default();
-        assert_eq!(ring("", &none), Ok(Keyring::default()));
-        assert_eq!(ring(&format!("keys = '{KEY}'"), &none), keyring(&[KEY], Plain::Refuse));
-        let two = format!("plain = 'send'\nkeys = ['{KEY}', '{OTHER}']");
-        assert_eq!(ring(&two, &none), keyring(&[KEY, OTHER], Plain::Send));
+    fn keys_load_inline_or_from_file_flags_win() {
+        let no_flags = GossipSection::default();
+        assert_eq!(load("", &no_flags), Ok(Keyring::default()));
+        assert_eq!(load(&format!("keys = '{KEY}'"), &no_flags), keyring(&[KEY], PlaintextMode::Refuse));
+        let two_keys = format!("plain = 'send'\nkeys = ['{KEY}', '{OTHER}']");
+        assert_eq!(load(&two_keys, &no_flags), keyring(&[KEY, OTHER], PlaintextMode::Send));
 
         let dir = tempfile::tempdir().expect("a temporary directory");
         let file = dir.path().join("keys");
         std::fs::write(&file, format!("{OTHER}\r\n\n{KEY}\n")).expect("written");
-        let args = GossipSection { keys_file: Some(file.clone()), plain: Some(Plain::Accept), keys: None };
-        assert_eq!(ring(&two, &args), keyring(&[OTHER, KEY], Plain::Accept));
+        let args =
+            GossipSection { keys_file: Some(file.clone()), plain: Some(PlaintextMode::Accept), keys: None };
+        assert_eq!(load(&two_keys, &args), keyring(&[OTHER, KEY], PlaintextMode::Accept));
         let both = format!("keys = ['{KEY}']\nkeys_file = {file:?}");
-        assert!(ring(&both, &none).expect_err("both").contains("set only one of them"));
+        assert!(load(&both, &no_flags).expect_err("both").contains("set only one of them"));
         std::fs::write(&file, "\n").expect("written");
-        assert!(ring("", &args).expect_err("a file that was cut").contains("no key"));
-        std::fs::remove_file(&file).expect("there");
-        assert!(ring("", &args).expect_err("no file").contains("gossip.keys_file: cannot read"));
+        assert!(load("", &args).expect_err("a file that was cut").contains("an empty key file"));
+        std::fs::remove_file(&file).expect("the file exists");
+        assert!(load("", &args).expect_err("no file").contains("gossip.keys_file: cannot read"));
     }
 
     #[test]
-    fn what_is_no_key_is_refused_and_not_repeated() {
-        let cut = &KEY[..KEY.len() - 4];
-        for wrong in
-            [format!("keys = ['{cut}']"), format!("keys = '{cut}'"), format!("keys = {{ a = '{cut}' }}")]
-        {
-            let error = section(&wrong).expect_err("no key");
-            let told = error.lines().last().expect("a line");
-            assert!(told.contains("key") && !told.contains(cut), "{told}");
+    fn invalid_key_is_rejected_and_not_echoed() {
+        let truncated = &KEY[..KEY.len() - 4];
+        for invalid in [
+            format!("keys = ['{truncated}']"),
+            format!("keys = '{truncated}'"),
+            format!("keys = {{ a = '{truncated}' }}"),
+        ] {
+            let error = section(&invalid).expect_err("no key");
+            let message = error.lines().last().expect("a line");
+            assert!(message.contains("key") && !message.contains(truncated), "{message}");
         }
-        let none = GossipSection::default();
-        assert!(ring("keys = []", &none).expect_err("no key").contains("no key"));
-        assert!(ring("plain = 'send'", &none).expect_err("no key").contains("gossip.plain"));
+        let no_flags = GossipSection::default();
+        assert!(load("keys = []", &no_flags).expect_err("no key").contains("no key"));
+        assert!(load("plain = 'send'", &no_flags).expect_err("no key").contains("gossip.plain"));
     }
 }

@@ -44,7 +44,7 @@ pub(super) fn merge(layers: &[Layer]) -> Result<(AgentConfig, ExtraConfig), Conf
             }
         };
         config.apply(file, &file_extra, &args.agent)?;
-        extra = extra.under(file_extra).under_flags(&args.extra);
+        extra = extra.overridden_by(file_extra).overridden_by_flags(&args.extra);
     }
     Ok((config, extra.validate()?))
 }

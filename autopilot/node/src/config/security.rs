@@ -8,7 +8,7 @@ use toml::Spanned;
 use toml::de::DeTable;
 
 use super::error::ConfigError;
-use crate::security::certificates::{SERVER_NAME, Section, TlsConfig, Unfit, refuse_public};
+use crate::security::certificates::{SERVER_NAME, Section, SettingError, TlsConfig, reject_world_accessible};
 use crate::security::limits::LimitsConfig;
 use crate::security::tokens::{ANONYMOUS, Hash, Rights, Secret, Token, Tokens};
 
@@ -28,7 +28,7 @@ impl SecurityConfig {
     pub(crate) fn check_server_identity(&self, has_peers: bool) -> Result<(), ConfigError> {
         if has_peers && self.tokens.is_enabled() && self.tls.is_none() && self.tokens.own.is_none() {
             let message = "servers with tokens must authenticate each other, or they cannot bootstrap or leave; configure [tls], or add a server token with: autopilot token new servers --servers";
-            return wrong("token", message.to_owned());
+            return invalid("token", message.to_owned());
         }
         Ok(())
     }
@@ -97,13 +97,13 @@ struct LimitsSection {
     connections: Option<u32>,
 }
 
-impl From<Unfit> for ConfigError {
-    fn from(Unfit { key, message }: Unfit) -> Self {
+impl From<SettingError> for ConfigError {
+    fn from(SettingError { key, message }: SettingError) -> Self {
         Self::Value { key, message }
     }
 }
 
-fn wrong<T>(key: &'static str, message: String) -> Result<T, ConfigError> {
+fn invalid<T>(key: &'static str, message: String) -> Result<T, ConfigError> {
     Err(ConfigError::Value { key, message })
 }
 
@@ -111,15 +111,14 @@ impl SecuritySections {
     const KEYS: [&str; 3] = ["tls", "token", "limits"];
 
     /// Removes and parses these sections from a file.
-    pub(super) fn take_out_of(file: &mut Spanned<DeTable<'_>>) -> Result<Self, toml::de::Error> {
-        let taken: DeTable<'_> =
+    pub(super) fn extract_from(file: &mut Spanned<DeTable<'_>>) -> Result<Self, toml::de::Error> {
+        let extracted: DeTable<'_> =
             Self::KEYS.iter().filter_map(|key| file.get_mut().remove_entry(*key)).collect();
-        Self::deserialize(toml::Deserializer::from(Spanned::new(file.span(), taken)))
+        Self::deserialize(toml::Deserializer::from(Spanned::new(file.span(), extracted)))
     }
 
-    /// Applies the flags and validates the result.
     /// Applies a higher source over this one. It replaces a token with the same name, and adds the others.
-    pub(super) fn under(mut self, higher: Self) -> Self {
+    pub(super) fn overridden_by(mut self, higher: Self) -> Self {
         self.token.retain(|token| higher.token.iter().all(|other| other.name != token.name));
         self.token.extend(higher.token);
         let (lower, tls) = (self.tls, higher.tls);
@@ -178,16 +177,16 @@ impl TlsSection {
                 };
                 let message = "is missing; TLS needs cert, key and ca on every server; \
                                create them with: autopilot tls init";
-                return wrong(missing, message.to_owned());
+                return invalid(missing, message.to_owned());
             }
         };
         let name = name.unwrap_or_else(|| SERVER_NAME.to_owned());
         let Ok(name) = ServerName::try_from(name.clone()) else {
-            return wrong("tls.name", format!("{name:?} is neither a DNS name nor an IP address"));
+            return invalid("tls.name", format!("{name:?} is neither a DNS name nor an IP address"));
         };
         let (optional, verify_clients) = (optional.unwrap_or(false), verify_clients.unwrap_or(false));
         if optional && verify_clients {
-            return wrong(
+            return invalid(
                 "tls.verify_clients",
                 "conflicts with tls.optional, which admits clients without TLS; set only one of them"
                     .to_owned(),
@@ -204,7 +203,7 @@ fn tokens(entries: Vec<TokenEntry>) -> Result<Tokens, ConfigError> {
         let TokenEntry { name, hash, file, read, write, operate } = entry;
         let rights = Rights { read, write, operate, server: file.is_some() };
         if name.is_empty() || name.len() > NAME_BYTES_MAX || name.chars().any(char::is_control) {
-            return wrong(
+            return invalid(
                 "token.name",
                 format!("{name:?} must have 1 to {NAME_BYTES_MAX} bytes and no control characters"),
             );
@@ -212,11 +211,11 @@ fn tokens(entries: Vec<TokenEntry>) -> Result<Tokens, ConfigError> {
         if tokens.known.iter().any(|token| token.name == name)
             || (name == ANONYMOUS && tokens.anonymous.is_some())
         {
-            return wrong("token.name", format!("duplicate token name {name:?}; rename one of them"));
+            return invalid("token.name", format!("duplicate token name {name:?}; rename one of them"));
         }
         if name == ANONYMOUS {
             if hash.is_some() || file.is_some() {
-                return wrong(
+                return invalid(
                     "token.hash",
                     format!(
                         "{name:?} is reserved for requests without a token; rename the entry that has a hash"
@@ -227,16 +226,16 @@ fn tokens(entries: Vec<TokenEntry>) -> Result<Tokens, ConfigError> {
             continue;
         }
         let hash = match (hash, file) {
-            (Some(hash), None) => known_hash(&name, &hash)?,
+            (Some(hash), None) => parse_hash(&name, &hash)?,
             (None, Some(file)) if tokens.own.is_none() => tokens.own.insert(read_token(&file)?).hash(),
             (None, None) => {
-                return wrong(
+                return invalid(
                     "token.hash",
                     format!("is missing for {name:?}; create a token and its hash with: autopilot token new"),
                 );
             }
             (_, Some(_)) => {
-                return wrong(
+                return invalid(
                     "token.file",
                     format!(
                         "{name:?} needs a hash instead of a file; only the server token has a file, and it has no hash"
@@ -245,7 +244,7 @@ fn tokens(entries: Vec<TokenEntry>) -> Result<Tokens, ConfigError> {
             }
         };
         if tokens.known.iter().any(|token| token.hash == hash) {
-            return wrong(
+            return invalid(
                 "token.hash",
                 format!("{name:?} has the same hash as another token; remove one of them"),
             );
@@ -255,7 +254,7 @@ fn tokens(entries: Vec<TokenEntry>) -> Result<Tokens, ConfigError> {
     Ok(tokens)
 }
 
-fn known_hash(name: &str, text: &str) -> Result<Hash, ConfigError> {
+fn parse_hash(name: &str, text: &str) -> Result<Hash, ConfigError> {
     Hash::parse(text.trim()).ok_or_else(|| ConfigError::Value {
         key: "token.hash",
         message: format!(
@@ -267,14 +266,14 @@ fn known_hash(name: &str, text: &str) -> Result<Hash, ConfigError> {
 
 /// Reads the token with which servers authenticate each other without certificates.
 fn read_token(file: &Path) -> Result<Secret, ConfigError> {
-    refuse_public("token.file", file)?;
+    reject_world_accessible("token.file", file)?;
     let text = autopilot_operator::typed::read_text(file);
     let text = match &text {
         Ok(text) => text.trim(),
-        Err(error) => return wrong("token.file", format!("cannot read {}: {error}", file.display())),
+        Err(error) => return invalid("token.file", format!("cannot read {}: {error}", file.display())),
     };
     if text.len() < 32 || !text.chars().all(|c| c.is_ascii_graphic()) {
-        return wrong(
+        return invalid(
             "token.file",
             format!("{} contains no valid token; create one with: autopilot token new", file.display()),
         );

@@ -253,10 +253,10 @@ pub(super) fn read_file(path: &Path) -> Result<(Settings, ExtraFile), ConfigErro
 
 /// Parses settings from a value by serializing it to TOML first.
 pub(super) fn read_value(settings: &impl Serialize) -> Result<(Settings, ExtraFile), ConfigError> {
-    let wrong = |message| ConfigError::Value { key: "settings", message };
-    let text = toml::to_string(settings).map_err(|error| wrong(error.to_string()))?;
+    let invalid = |message| ConfigError::Value { key: "settings", message };
+    let text = toml::to_string(settings).map_err(|error| invalid(error.to_string()))?;
     parse_file(Path::new(""), &text).map_err(|error| match error {
-        ConfigError::File { message, .. } => wrong(message),
+        ConfigError::File { message, .. } => invalid(message),
         error => error,
     })
 }
@@ -264,7 +264,7 @@ pub(super) fn read_value(settings: &impl Serialize) -> Result<(Settings, ExtraFi
 /// Parses the file, condensing a parser error into one line with the file, line number and key.
 fn parse_file(path: &Path, text: &str) -> Result<(Settings, ExtraFile), ConfigError> {
     let read = DeTable::parse(text).and_then(|mut file| {
-        let extra = ExtraFile::take_out_of(&mut file)?;
+        let extra = ExtraFile::extract_from(&mut file)?;
         Ok((Settings::deserialize(toml::Deserializer::from(file))?, extra))
     });
     read.map_err(|error| {
@@ -286,9 +286,9 @@ fn ip(text: &str) -> Result<IpAddr, String> {
     address::ip(text).map_err(|error| format!("{error}; write an IP address, such as 10.0.0.1"))
 }
 
-fn listen(text: &str, usual: u16) -> Result<SocketAddr, String> {
-    let wrong = |error| format!("{error}; write IP:PORT, such as 127.0.0.1:{usual}");
-    address::listen(text, usual).map_err(wrong)
+fn listen(text: &str, default_port: u16) -> Result<SocketAddr, String> {
+    let invalid = |error| format!("{error}; write IP:PORT, such as 127.0.0.1:{default_port}");
+    address::listen(text, default_port).map_err(invalid)
 }
 
 fn raft_addr(text: &str) -> Result<SocketAddr, String> {
@@ -309,8 +309,8 @@ where
     D: serde::Deserializer<'de>,
 {
     let text = String::deserialize(text)?;
-    let wrong = |error| serde::de::Error::custom(format_args!("{text:?}: {error}"));
-    read(&text).map(Some).map_err(wrong)
+    let invalid = |error| serde::de::Error::custom(format_args!("{text:?}: {error}"));
+    read(&text).map(Some).map_err(invalid)
 }
 
 fn ip_text<'de, D: serde::Deserializer<'de>>(text: D) -> Result<Option<IpAddr>, D::Error> {
@@ -359,19 +359,19 @@ where
 }
 
 fn health_table<'de, D: serde::Deserializer<'de>>(table: D) -> Result<Option<HealthPolicy>, D::Error> {
-    laid_over(AutopilotSettings::default().health, table).map(Some)
+    overlay_table(AutopilotSettings::default().health, table).map(Some)
 }
 
 fn removal_table<'de, D: serde::Deserializer<'de>>(table: D) -> Result<Option<RemovalPolicy>, D::Error> {
-    laid_over(AutopilotSettings::default().removal, table).map(Some)
+    overlay_table(AutopilotSettings::default().removal, table).map(Some)
 }
 
 fn changes_table<'de, D: serde::Deserializer<'de>>(table: D) -> Result<Option<ChangePolicy>, D::Error> {
-    laid_over(AutopilotSettings::default().changes, table).map(Some)
+    overlay_table(AutopilotSettings::default().changes, table).map(Some)
 }
 
 /// Overrides the fields of `base` with the keys of a table.
-fn laid_over<'de, T, D>(base: T, table: D) -> Result<T, D::Error>
+fn overlay_table<'de, T, D>(base: T, table: D) -> Result<T, D::Error>
 where
     T: Serialize + serde::de::DeserializeOwned,
     D: serde::Deserializer<'de>,

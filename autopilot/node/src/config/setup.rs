@@ -96,13 +96,13 @@ impl Setup {
             Some(id) => Ok(Some(id.as_str().into())),
             None => DataDirectory::owner(&config.data_dir),
         };
-        let lacks_id = matches!(id, Ok(None)) && extra.security.tls.is_some();
+        let is_id_unknown = matches!(id, Ok(None)) && extra.security.tls.is_some();
         // A user who may not read the data directory can still check the rest.
         let id = id.ok().flatten();
         for tls in config.raft_tls_config()?.into_iter().chain(extra.security.tls.clone()) {
             certificates::read(tls, id.as_ref())?;
         }
-        Ok(!lacks_id)
+        Ok(!is_id_unknown)
     }
 }
 
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_says_all_that_a_file_and_arguments_say() {
+    fn settings_value_matches_file_and_flags() {
         let file = r#"
             node_id = "n1"
             join = ["127.0.0.1:8401"]
@@ -145,7 +145,7 @@ mod tests {
         std::fs::write(&path, file).expect("written");
         let path = path.to_str().expect("a UTF-8 path");
         let loaded = Setup::from_args(["--config", path, "--tls-name", "raft.example"]).expect("valid");
-        let said = Setup::from_settings(&json!({
+        let from_value = Setup::from_settings(&json!({
             "node_id": "n1",
             "join": ["127.0.0.1:8401"],
             "autopilot": { "min_quorum": 3, "policy": { "target": 5, "leader": { "settle": "1h" } } },
@@ -155,29 +155,32 @@ mod tests {
             "token": [{ "name": "anonymous", "read": ["public/"] }],
             "meta": { "rack": "a \\ b" },
         }));
-        let said = said.expect("valid");
+        let from_value = from_value.expect("valid");
         assert_eq!(
-            format!("{:?}", (&said.config, &said.extra)),
+            format!("{:?}", (&from_value.config, &from_value.extra)),
             format!("{:?}", (loaded.config, loaded.extra))
         );
         assert!(
-            said.extra.gossip.is_enabled()
-                && said.extra.security.tls.is_some()
-                && said.extra.security.tokens.is_enabled()
+            from_value.extra.gossip.is_enabled()
+                && from_value.extra.security.tls.is_some()
+                && from_value.extra.security.tokens.is_enabled()
         );
-        assert_eq!((said.extra.policy.target, said.extra.security.limits.connections), (Some(5), 7));
+        assert_eq!(
+            (from_value.extra.policy.target, from_value.extra.security.limits.connections),
+            (Some(5), 7)
+        );
     }
 
     #[test]
-    fn what_is_wrong_is_named_wherever_it_was_said() {
+    fn errors_name_the_invalid_setting() {
         let text = |error: ConfigError| error.to_string();
-        let wrong = text(Setup::from_args(["--nod-id", "n1"]).expect_err("no such argument"));
-        assert!(wrong.contains("--nod-id"), "{wrong}");
-        let wrong = text(Setup::from_settings(&json!({ "tls": { "certt": 1 } })).expect_err("no such key"));
-        assert!(wrong.contains("settings: ") && wrong.contains("certt"), "{wrong}");
-        let wrong =
+        let message = text(Setup::from_args(["--nod-id", "n1"]).expect_err("no such argument"));
+        assert!(message.contains("--nod-id"), "{message}");
+        let message = text(Setup::from_settings(&json!({ "tls": { "certt": 1 } })).expect_err("no such key"));
+        assert!(message.contains("settings: ") && message.contains("certt"), "{message}");
+        let message =
             text(Setup::from_settings(&json!({ "bootstrap_expect": "three" })).expect_err("no number"));
-        assert!(wrong.contains("bootstrap_expect"), "{wrong}");
+        assert!(message.contains("bootstrap_expect"), "{message}");
         assert!(Setup::from_settings(&json!("node_id = 'n1'")).is_err());
     }
 }

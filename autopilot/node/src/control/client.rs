@@ -65,7 +65,7 @@ impl Control {
     }
 
     /// Keeps this generation of a server out of the cluster; 0 lets the server in again. Idempotent.
-    pub(crate) async fn keep_out(&self, id: &str, life: u64) -> Result<(), ProposeError> {
-        self.propose(&ControlCommand::KeepOut { id: id.to_owned(), life }).await.map(drop)
+    pub(crate) async fn keep_out(&self, id: &str, generation: u64) -> Result<(), ProposeError> {
+        self.propose(&ControlCommand::KeepOut { id: id.to_owned(), life: generation }).await.map(drop)
     }
 }

@@ -21,11 +21,11 @@ const GROUPS_BYTES_MAX: usize = 16 * 1024;
 
 const FORMAT: u8 = 1;
 /// Settings without groups; only read.
-const CONFIGURE_PLAIN: u8 = 4;
+const CONFIGURE_LEGACY: u8 = 4;
 const KEEP_OUT: u8 = 5;
 const CONFIGURE: u8 = 6;
 /// A ledger without [`LedgerVersion`]; only read.
-const KEEP_LEDGER_PLAIN: u8 = 7;
+const KEEP_LEDGER_LEGACY: u8 = 7;
 const KEEP_LEDGER: u8 = 9;
 /// Settings with a policy, which the first release cannot read.
 const CONFIGURE_WITH_POLICY: u8 = 10;
@@ -100,14 +100,14 @@ impl ControlCommand {
                 }
                 put_cas(&mut out, *cas);
             }
-            Self::KeepOut { id, life } => {
+            Self::KeepOut { id, life: generation } => {
                 out.put_u8(KEEP_OUT);
                 put_bytes(&mut out, id.as_bytes());
-                out.put_u64_le(*life);
+                out.put_u64_le(*generation);
             }
-            Self::KeepLedger(kept) => {
+            Self::KeepLedger(ledger) => {
                 out.put_u8(KEEP_LEDGER);
-                put_ledger(&mut out, kept);
+                put_ledger(&mut out, ledger);
             }
             Self::RaiseFormat(format) => {
                 out.put_u8(RAISE_FORMAT);
@@ -126,8 +126,8 @@ impl ControlCommand {
         let mut reader = Reader::new(bytes.clone());
         reader.expect("format", FORMAT)?;
         let command = match reader.u8()? {
-            tag @ (CONFIGURE_PLAIN | CONFIGURE | CONFIGURE_WITH_POLICY) => Self::Configure {
-                settings: Box::new(if tag == CONFIGURE_PLAIN {
+            tag @ (CONFIGURE_LEGACY | CONFIGURE | CONFIGURE_WITH_POLICY) => Self::Configure {
+                settings: Box::new(if tag == CONFIGURE_LEGACY {
                     reader.plain_settings()?
                 } else {
                     reader.settings()?
@@ -139,7 +139,7 @@ impl ControlCommand {
                 },
                 cas: reader.cas()?,
             },
-            tag @ (KEEP_LEDGER | KEEP_LEDGER_PLAIN) => Self::KeepLedger(reader.ledger(tag == KEEP_LEDGER)?),
+            tag @ (KEEP_LEDGER | KEEP_LEDGER_LEGACY) => Self::KeepLedger(reader.ledger(tag == KEEP_LEDGER)?),
             KEEP_OUT => Self::KeepOut { id: reader.text("id", ID_BYTES_MAX)?, life: reader.u64()? },
             RAISE_FORMAT => Self::RaiseFormat(reader.u32()?),
             value => return Err(DecodeError::Unknown { what: "command", value }),
@@ -184,14 +184,14 @@ fn put_plain_settings(out: &mut impl BufMut, settings: &AutopilotSettings) {
 
 /// The fields of control commands and records.
 impl Reader {
-    /// Reads a ledger, which is followed by [`LedgerVersion`] if it is `stamped`.
-    pub(super) fn ledger(&mut self, stamped: bool) -> Result<KeptLedger, DecodeError> {
+    /// Reads a ledger, which is followed by a [`LedgerVersion`] if `has_version`.
+    pub(super) fn ledger(&mut self, has_version: bool) -> Result<KeptLedger, DecodeError> {
         let (ledger, unix_ms) = (self.bytes("ledger", LEDGER_BYTES_MAX)?, self.u64()?);
-        let made = match stamped {
+        let version = match has_version {
             true => LedgerVersion { term: self.u64()?, sequence: self.u64()? },
             false => LedgerVersion::default(),
         };
-        Ok(KeptLedger { ledger, unix_ms, made })
+        Ok(KeptLedger { ledger, unix_ms, made: version })
     }
 
     pub(super) fn settings(&mut self) -> Result<AutopilotSettings, DecodeError> {

@@ -15,11 +15,11 @@ use super::encoding::{DecodeError, Outcome, Reader, put_bytes};
 pub const KEPT_OUT_MAX: usize = 256;
 
 /// Settings without groups; only read.
-const RECORD_SETTINGS_PLAIN: u8 = 2;
+const RECORD_SETTINGS_LEGACY: u8 = 2;
 const RECORD_KEPT_OUT: u8 = 4;
 const RECORD_SETTINGS: u8 = 5;
 /// A ledger without [`LedgerVersion`]; only read.
-const RECORD_LEDGER_PLAIN: u8 = 6;
+const RECORD_LEDGER_LEGACY: u8 = 6;
 const RECORD_LEDGER: u8 = 7;
 const RECORD_POLICY: u8 = 8;
 const RECORD_FORMAT: u8 = 9;
@@ -45,11 +45,11 @@ impl ControlState {
     pub fn apply(&mut self, index: u64, command: ControlCommand) -> Outcome {
         match command {
             ControlCommand::Configure { settings, policy, cas } => {
-                let known = self.autopilot.as_ref();
-                if cas.is_some_and(|wanted| wanted != known.map_or(0, |config| config.modify_index)) {
+                let current = self.autopilot.as_ref();
+                if cas.is_some_and(|expected| expected != current.map_or(0, |config| config.modify_index)) {
                     return Outcome::Refused;
                 }
-                let create_index = known.map_or(index, |config| config.create_index);
+                let create_index = current.map_or(index, |config| config.create_index);
                 if self.policy.is_some() || !policy.is_default() {
                     self.policy = Some(policy.into());
                 }
@@ -57,20 +57,20 @@ impl ControlState {
                     Some(Arc::new(Versioned { value: *settings, create_index, modify_index: index }));
             }
             ControlCommand::KeepOut { id, life: 0 } => drop(Arc::make_mut(&mut self.kept_out).remove(&id)),
-            ControlCommand::KeepOut { id, life } => {
+            ControlCommand::KeepOut { id, life: generation } => {
                 let kept_out = Arc::make_mut(&mut self.kept_out);
-                kept_out.insert(id, life);
+                kept_out.insert(id, generation);
                 while kept_out.len() > KEPT_OUT_MAX
                     && let Some(oldest) =
-                        kept_out.iter().min_by_key(|(_, life)| **life).map(|(id, _)| id.clone())
+                        kept_out.iter().min_by_key(|(_, generation)| **generation).map(|(id, _)| id.clone())
                 {
                     kept_out.remove(&oldest);
                 }
             }
             ControlCommand::KeepLedger(ledger) => {
-                // An earlier ledger that arrives late may lack acknowledged orders.
+                // An earlier ledger that arrives late may lack acknowledged overrides.
                 if ledger.made != LedgerVersion::default()
-                    && self.ledger.as_ref().is_some_and(|kept| ledger.made < kept.made)
+                    && self.ledger.as_ref().is_some_and(|stored| ledger.made < stored.made)
                 {
                     return Outcome::Refused;
                 }
@@ -100,16 +100,16 @@ impl ControlState {
         if let Some(policy) = &self.policy {
             record(RECORD_POLICY, &|out| put_policy(out, policy));
         }
-        if let Some(kept) = &self.ledger {
-            record(RECORD_LEDGER, &|out| put_ledger(out, kept));
+        if let Some(stored) = &self.ledger {
+            record(RECORD_LEDGER, &|out| put_ledger(out, stored));
         }
         if let Some(format) = self.format {
             record(RECORD_FORMAT, &|out| out.put_u32_le(format));
         }
-        for (id, life) in self.kept_out.iter() {
+        for (id, generation) in self.kept_out.iter() {
             record(RECORD_KEPT_OUT, &|out| {
                 put_bytes(out, id.as_bytes());
-                out.put_u64_le(*life);
+                out.put_u64_le(*generation);
             });
         }
         records
@@ -122,7 +122,7 @@ impl ControlState {
     pub fn restore_record(&mut self, record: &[u8]) -> Result<(), DecodeError> {
         let mut reader = Reader::new(Bytes::copy_from_slice(record));
         match reader.u8()? {
-            tag @ (RECORD_SETTINGS | RECORD_SETTINGS_PLAIN) => {
+            tag @ (RECORD_SETTINGS | RECORD_SETTINGS_LEGACY) => {
                 let value =
                     if tag == RECORD_SETTINGS { reader.settings()? } else { reader.plain_settings()? };
                 let (create_index, modify_index) = (reader.u64()?, reader.u64()?);
@@ -130,7 +130,7 @@ impl ControlState {
             }
             RECORD_FORMAT => self.format = Some(reader.u32()?),
             RECORD_POLICY => self.policy = Some(Arc::new(reader.policy()?)),
-            tag @ (RECORD_LEDGER | RECORD_LEDGER_PLAIN) => {
+            tag @ (RECORD_LEDGER | RECORD_LEDGER_LEGACY) => {
                 self.ledger = Some(reader.ledger(tag == RECORD_LEDGER)?);
             }
             RECORD_KEPT_OUT => {

@@ -61,12 +61,12 @@ impl StagedBackup {
         Self { format, ..self }
     }
 
-    /// Returns the prefix and suffix for a cluster whose control state is `present`.
+    /// Returns the prefix and suffix for a cluster whose control state is `current`.
     ///
     /// # Errors
     /// Those of the function.
-    pub fn frame(self, present: &ControlState) -> Frame {
-        (self.frame)(&present.restored_from(&self.control))
+    pub fn frame(self, current: &ControlState) -> Frame {
+        (self.frame)(&current.restored_from(&self.control))
     }
 }
 

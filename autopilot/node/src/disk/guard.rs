@@ -11,24 +11,29 @@ use raft::{RepairError, ServerId};
 use tokio::sync::Notify;
 
 use super::DiskGuard;
-use super::usage::look;
+use super::usage::poll;
 
 /// How often to check the disk and report a shortage to the leader.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often to snapshot to compact the log, or to transfer leadership to a server with space.
-const TIDY_INTERVAL: Duration = Duration::from_secs(5);
+const RECLAIM_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs until the server stops.
 pub(crate) async fn run(guard: Arc<DiskGuard>) {
-    let early = Notify::new();
-    tokio::join!(watch(&guard, &early), tell(&guard), tidy(&guard), compact_early(&guard, &early));
+    let compaction_due = Notify::new();
+    tokio::join!(
+        monitor_usage(&guard, &compaction_due),
+        report_to_leader(&guard),
+        reclaim_space(&guard),
+        compact_early(&guard, &compaction_due)
+    );
 }
 
-async fn compact_early(guard: &DiskGuard, early: &Notify) {
+async fn compact_early(guard: &DiskGuard, compaction_due: &Notify) {
     loop {
-        early.notified().await;
+        compaction_due.notified().await;
         compact(guard).await;
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -40,40 +45,40 @@ async fn compact(guard: &DiskGuard) {
     }
 }
 
-async fn watch(guard: &DiskGuard, early: &Notify) {
-    let mut unkept = false;
+async fn monitor_usage(guard: &DiskGuard, compaction_due: &Notify) {
+    let mut warned_about_reserve = false;
     loop {
-        let (data_dir, was) = (guard.config.data_dir.clone(), guard.own().is_some());
-        let logged = guard.raft.current_metrics().bytes_since_snapshot as u64;
-        let looked = tokio::task::spawn_blocking(move || look(&data_dir, logged, was)).await;
-        match looked.expect("the disk check does not panic") {
-            Ok((look, short, kept)) => {
-                if let Err(error) = kept
-                    && !std::mem::replace(&mut unkept, true)
+        let (data_dir, was_low) = (guard.config.data_dir.clone(), guard.local_shortage().is_some());
+        let log_bytes = guard.raft.current_metrics().bytes_since_snapshot as u64;
+        let result = tokio::task::spawn_blocking(move || poll(&data_dir, log_bytes, was_low)).await;
+        match result.expect("the disk check does not panic") {
+            Ok((usage, is_low, reserve_result)) => {
+                if let Err(error) = reserve_result
+                    && !std::mem::replace(&mut warned_about_reserve, true)
                 {
                     tracing::warn!(%error, "cannot reserve emergency disk space");
                 }
-                *guard.own.lock() = short.then(|| {
-                    let (name, left) = (&guard.config.node_name, (look.free + look.kept) >> 20);
-                    format!("{name} has {left} MiB left for {}", guard.config.data_dir.display())
+                *guard.local_shortage.lock() = is_low.then(|| {
+                    let (name, free_mib) = (&guard.config.node_name, (usage.free + usage.reserved) >> 20);
+                    format!("{name} has {free_mib} MiB left for {}", guard.config.data_dir.display())
                 });
-                if short != was {
-                    tell_of(guard, short);
+                if is_low != was_low {
+                    log_transition(guard, is_low);
                 }
-                if !short && look.is_log_too_long(guard.config.raft.snapshot_threshold_bytes as u64) {
-                    early.notify_waiters();
+                if !is_low && usage.is_log_too_long(guard.config.raft.snapshot_threshold_bytes as u64) {
+                    compaction_due.notify_waiters();
                 }
             }
             Err(error) => tracing::debug!(%error, "cannot determine the free disk space"),
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn tell_of(guard: &DiskGuard, short: bool) {
-    match guard.own() {
-        Some(why) if short => tracing::warn!(
-            "low disk space: {why}; once no quorum has enough space, writes that add data are rejected; reads and \
+fn log_transition(guard: &DiskGuard, is_low: bool) {
+    match guard.local_shortage() {
+        Some(reason) if is_low => tracing::warn!(
+            "low disk space: {reason}; once no quorum has enough space, writes that add data are rejected; reads and \
              deletes continue"
         ),
         _ => tracing::info!("disk space is no longer low"),
@@ -81,15 +86,15 @@ fn tell_of(guard: &DiskGuard, short: bool) {
 }
 
 /// Reports to the leader while disk space is low.
-async fn tell(guard: &DiskGuard) {
+async fn report_to_leader(guard: &DiskGuard) {
     let id = encode(guard.raft.id().as_str(), "");
     loop {
-        tokio::time::sleep(LOOK_INTERVAL).await;
-        let leads = guard.raft.current_metrics().role == Role::Leader;
-        if let Some(why) = guard.own().filter(|_| !leads)
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let is_leader = guard.raft.current_metrics().role == Role::Leader;
+        if let Some(reason) = guard.local_shortage().filter(|_| !is_leader)
             && let Err(error) = guard
                 .leader
-                .expect(Method::PUT, super::PATH, &format!("id={id}&why={}", encode(&why, "")))
+                .call_ok(Method::PUT, super::PATH, &format!("id={id}&why={}", encode(&reason, "")))
                 .await
         {
             tracing::debug!(%error, "cannot report low disk space to the leader");
@@ -98,38 +103,40 @@ async fn tell(guard: &DiskGuard) {
 }
 
 /// While space is low, compacts the log and transfers leadership to a server with space.
-async fn tidy(guard: &DiskGuard) {
+async fn reclaim_space(guard: &DiskGuard) {
     loop {
-        tokio::time::sleep(TIDY_INTERVAL).await;
-        let short = guard.short();
-        if short.is_empty() {
+        tokio::time::sleep(RECLAIM_INTERVAL).await;
+        let low_servers = guard.low_space_servers();
+        if low_servers.is_empty() {
             continue;
         }
         if guard.raft.current_metrics().role == Role::Leader {
             // Only a new snapshot evicts old ones, and it needs a new entry.
             let _ = guard.raft.barrier().await;
-            if short.contains_key(guard.raft.id()) && guard.refusal().is_none() {
-                hand_over(guard, &short).await;
+            if low_servers.contains_key(guard.raft.id()) && guard.refusal().is_none() {
+                transfer_leadership(guard, &low_servers).await;
             }
         }
-        if short.contains_key(guard.raft.id()) {
+        if low_servers.contains_key(guard.raft.id()) {
             compact(guard).await;
         }
     }
 }
 
-async fn hand_over(guard: &DiskGuard, short: &BTreeMap<ServerId, String>) {
-    let heir = {
+async fn transfer_leadership(guard: &DiskGuard, low_servers: &BTreeMap<ServerId, String>) {
+    let target = {
         let metrics = guard.raft.current_metrics();
-        let voters = metrics.configuration.voters().filter(|voter| !short.contains_key(&voter.id));
-        let match_of = |id: &ServerId| metrics.peers.get(id).map(|peer| peer.match_id);
-        voters.map(|voter| voter.id.clone()).max_by_key(match_of)
+        let voters = metrics.configuration.voters().filter(|voter| !low_servers.contains_key(&voter.id));
+        let match_id = |id: &ServerId| metrics.peers.get(id).map(|peer| peer.match_id);
+        voters.map(|voter| voter.id.clone()).max_by_key(match_id)
     };
-    if let Some(heir) = heir {
-        match guard.raft.transfer_leadership(Some(heir.clone())).await {
-            Ok(()) => tracing::info!(%heir, "transferred leadership to a server with enough disk space"),
+    if let Some(target) = target {
+        match guard.raft.transfer_leadership(Some(target.clone())).await {
+            Ok(()) => {
+                tracing::info!(heir = %target, "transferred leadership to a server with enough disk space");
+            }
             Err(error) => {
-                tracing::warn!(%heir, %error, "cannot transfer leadership to a server with enough disk space");
+                tracing::warn!(heir = %target, %error, "cannot transfer leadership to a server with enough disk space");
             }
         }
     }

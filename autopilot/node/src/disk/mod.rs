@@ -25,47 +25,47 @@ pub(crate) struct DiskGuard {
     config: Arc<AgentConfig>,
     raft: Raft,
     leader: LeaderClient,
-    own: Mutex<Option<String>>,
+    local_shortage: Mutex<Option<String>>,
     /// The reports that this server received as the leader.
-    others: Mutex<BTreeMap<ServerId, (Instant, String)>>,
+    reports: Mutex<BTreeMap<ServerId, (Instant, String)>>,
 }
 
 impl DiskGuard {
     pub(crate) fn new(config: Arc<AgentConfig>, raft: Raft, leader: LeaderClient) -> Self {
-        Self { config, raft, leader, own: Mutex::default(), others: Mutex::default() }
+        Self { config, raft, leader, local_shortage: Mutex::default(), reports: Mutex::default() }
     }
 
     /// Describes this server's shortage, if it has one.
-    pub(crate) fn own(&self) -> Option<String> {
-        self.own.lock().clone()
+    pub(crate) fn local_shortage(&self) -> Option<String> {
+        self.local_shortage.lock().clone()
     }
 
-    fn short(&self) -> BTreeMap<ServerId, String> {
-        let mut others = self.others.lock();
-        others.retain(|_, (at, _)| at.elapsed() < REPORT_TTL);
-        let others = others.iter().map(|(id, (_, why))| (id.clone(), why.clone()));
-        others.chain(self.own().map(|why| (self.raft.id().clone(), why))).collect()
+    fn low_space_servers(&self) -> BTreeMap<ServerId, String> {
+        let mut reports = self.reports.lock();
+        reports.retain(|_, (received, _)| received.elapsed() < REPORT_TTL);
+        let reports = reports.iter().map(|(id, (_, reason))| (id.clone(), reason.clone()));
+        reports.chain(self.local_shortage().map(|reason| (self.raft.id().clone(), reason))).collect()
     }
 
     /// Returns why the leader accepts no more data, if it does not.
     pub(crate) fn refusal(&self) -> Option<String> {
-        let short = self.short();
-        if short.is_empty() {
+        let low_servers = self.low_space_servers();
+        if low_servers.is_empty() {
             return None;
         }
         let members = self.raft.configuration().configuration;
-        let without: Vec<&str> =
-            members.voters().filter_map(|voter| short.get(&voter.id)).map(String::as_str).collect();
-        (members.voters_count() - without.len() < members.quorum()).then(|| {
+        let low_voters: Vec<&str> =
+            members.voters().filter_map(|voter| low_servers.get(&voter.id)).map(String::as_str).collect();
+        (members.voters_count() - low_voters.len() < members.quorum()).then(|| {
             format!(
                 "not enough disk space: {}; delete keys or free disk space, and writes resume automatically",
-                without.join("; ")
+                low_voters.join("; ")
             )
         })
     }
 
     pub(crate) fn check(&self) -> Result<(), ApiError> {
-        self.refusal().map_or(Ok(()), |why| Err(ApiError::DiskFull(why)))
+        self.refusal().map_or(Ok(()), |reason| Err(ApiError::DiskFull(reason)))
     }
 
     pub(crate) fn endpoints(self: &Arc<Self>) -> Vec<Endpoint> {
@@ -74,14 +74,14 @@ impl DiskGuard {
             .finish()
     }
 
-    #[allow(clippy::unused_async, reason = "a handler")]
+    #[allow(clippy::unused_async, reason = "handlers must be async")]
     async fn report(self: Arc<Self>, call: Arc<Call>) -> Result<Reply, ApiError> {
-        let named =
+        let required_param =
             |name: &str| call.params.get(name).ok_or_else(|| ApiError::BadRequest(format!("Missing {name}")));
-        let (id, why) = (ServerId::from(named("id")?), named("why")?);
+        let (id, reason) = (ServerId::from(required_param("id")?), required_param("why")?);
         // Only members count, which also bounds the map.
         if self.raft.configuration().configuration.server(&id).is_some() {
-            self.others.lock().insert(id, (Instant::now(), why.to_owned()));
+            self.reports.lock().insert(id, (Instant::now(), reason.to_owned()));
         }
         Ok(Reply::empty())
     }

@@ -8,35 +8,35 @@ use std::path::Path;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 /// The reserve file in the data directory.
-const RESERVE: &str = "reserve";
+const RESERVE_FILE: &str = "reserve";
 /// The reserve's size: this fraction of the disk, up to a limit. It fits tens of thousands of deletions.
-const RESERVE_PART: u64 = 32;
+const RESERVE_DIVISOR: u64 = 32;
 const RESERVE_BYTES_MAX: u64 = 32 << 20;
 /// A measurement of disk usage, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Look {
+pub(super) struct Usage {
     size: u64,
     pub(super) free: u64,
     /// The size of the reserve file.
-    pub(super) kept: u64,
+    pub(super) reserved: u64,
     /// The space that the next snapshot may still need: the largest one plus the log since, less what is written of it.
     snapshot: u64,
     /// The size of the log since the last snapshot.
-    logged: u64,
+    log_bytes: u64,
 }
 
 /// The action to take on the reserve file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Reserve {
-    Stays,
-    Goes,
-    Comes(u64),
+enum ReserveAction {
+    Keep,
+    Release,
+    Allocate(u64),
 }
 
-impl Look {
-    fn at(data_dir: &Path, logged: u64) -> io::Result<Self> {
+impl Usage {
+    fn measure(data_dir: &Path, log_bytes: u64) -> io::Result<Self> {
         let disk = statvfs(data_dir)?;
-        let kept = fs::metadata(data_dir.join(RESERVE)).map_or(0, |file| file.len());
+        let reserved = fs::metadata(data_dir.join(RESERVE_FILE)).map_or(0, |file| file.len());
         let (mut largest, mut written) = (0, 0);
         // There may be no snapshots yet, or one may be deleted concurrently.
         for entry in fs::read_dir(data_dir.join("snapshots")).into_iter().flatten().flatten() {
@@ -48,72 +48,77 @@ impl Look {
             }
         }
         let (size, free) = (disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize);
-        Ok(Self { size, free, kept, snapshot: largest + logged - written, logged })
+        Ok(Self { size, free, reserved, snapshot: largest + log_bytes - written, log_bytes })
     }
 
     /// Returns whether to take a snapshot early, because the log of a large state would otherwise cause a shortage. Each
     /// logged byte counts twice: it takes space, and may add to the next snapshot.
     pub(super) fn is_log_too_long(&self, threshold: u64) -> bool {
-        self.logged >= threshold && self.free + self.kept < self.snapshot + 2 * (self.reserve() + self.logged)
+        self.log_bytes >= threshold
+            && self.free + self.reserved < self.snapshot + 2 * (self.reserve() + self.log_bytes)
     }
 
     fn reserve(&self) -> u64 {
-        (self.size / RESERVE_PART).min(RESERVE_BYTES_MAX)
+        (self.size / RESERVE_DIVISOR).min(RESERVE_BYTES_MAX)
     }
 
     /// Returns whether to refuse new data. Recovery needs a margin, so that one write cannot flip the result.
-    fn is_short(&self, was: bool) -> bool {
+    fn is_low(&self, was_low: bool) -> bool {
         let reserve = self.reserve();
-        let margin = if was { reserve } else { reserve / 2 };
-        self.free + self.kept < self.snapshot + reserve + margin
+        let margin = if was_low { reserve } else { reserve / 2 };
+        self.free + self.reserved < self.snapshot + reserve + margin
     }
 
-    fn next(&self, short: bool) -> Reserve {
+    fn reserve_action(&self, low: bool) -> ReserveAction {
         let reserve = self.reserve();
-        if self.kept > 0 && self.free < reserve / 16 {
-            Reserve::Goes
-        } else if self.kept == 0 && !short {
-            Reserve::Comes(reserve)
+        if self.reserved > 0 && self.free < reserve / 16 {
+            ReserveAction::Release
+        } else if self.reserved == 0 && !low {
+            ReserveAction::Allocate(reserve)
         } else {
-            Reserve::Stays
+            ReserveAction::Keep
         }
     }
 }
 
-impl Reserve {
-    fn carry_out(self, data_dir: &Path) -> io::Result<()> {
-        let path = data_dir.join(RESERVE);
+impl ReserveAction {
+    fn apply(self, data_dir: &Path) -> io::Result<()> {
+        let path = data_dir.join(RESERVE_FILE);
         match self {
-            Self::Stays => Ok(()),
-            Self::Goes => fs::remove_file(path),
-            Self::Comes(bytes) => {
-                let made = File::create(&path)
+            Self::Keep => Ok(()),
+            Self::Release => fs::remove_file(path),
+            Self::Allocate(bytes) => {
+                let result = File::create(&path)
                     .and_then(|file| Ok(fallocate(file, FallocateFlags::empty(), 0, bytes)?));
-                if made.is_err() {
+                if result.is_err() {
                     // An empty file reserves nothing.
                     fs::remove_file(path)?;
                 }
-                made
+                result
             }
         }
     }
 }
 
 /// Releases the reserve if the disk is full: a server needs some space to start.
-pub(crate) fn make_room_to_start(data_dir: &Path) {
-    if let Ok(look) = Look::at(data_dir, 0)
-        && look.next(true) == Reserve::Goes
-        && let Err(error) = Reserve::Goes.carry_out(data_dir)
+pub(crate) fn release_reserve_if_full(data_dir: &Path) {
+    if let Ok(usage) = Usage::measure(data_dir, 0)
+        && usage.reserve_action(true) == ReserveAction::Release
+        && let Err(error) = ReserveAction::Release.apply(data_dir)
     {
         tracing::warn!(%error, "the disk is full, and the reserved space cannot be released");
     }
 }
 
-/// Measures the disk, adjusts the reserve and returns whether space is low. `was` is the last result.
-pub(super) fn look(data_dir: &Path, logged: u64, was: bool) -> io::Result<(Look, bool, io::Result<()>)> {
-    let look = Look::at(data_dir, logged)?;
-    let short = look.is_short(was);
-    Ok((look, short, look.next(short).carry_out(data_dir)))
+/// Measures the disk, adjusts the reserve and returns whether space is low. `was_low` is the last result.
+pub(super) fn poll(
+    data_dir: &Path,
+    log_bytes: u64,
+    was_low: bool,
+) -> io::Result<(Usage, bool, io::Result<()>)> {
+    let usage = Usage::measure(data_dir, log_bytes)?;
+    let low = usage.is_low(was_low);
+    Ok((usage, low, usage.reserve_action(low).apply(data_dir)))
 }
 
 #[cfg(test)]
@@ -122,60 +127,61 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
     /// The reserve of a 320 MiB disk.
-    const KEPT: u64 = 10 * MIB;
+    const RESERVED: u64 = 10 * MIB;
 
-    fn look(free: u64, kept: u64, snapshot: u64) -> Look {
-        Look { size: 320 * MIB, free, kept, snapshot, logged: 0 }
+    fn usage(free: u64, reserved: u64, snapshot: u64) -> Usage {
+        Usage { size: 320 * MIB, free, reserved, snapshot, log_bytes: 0 }
     }
 
     #[test]
-    fn room_is_kept_while_there_is_some_and_given_up_when_there_is_no_other() {
-        let calm = look(100 * MIB, 0, 0);
-        assert!(!calm.is_short(false) && calm.next(false) == Reserve::Comes(KEPT));
-        assert_eq!(look(90 * MIB, KEPT, 0).next(false), Reserve::Stays);
-        let full = look(0, KEPT, 0);
-        assert!(full.is_short(false) && full.next(true) == Reserve::Goes);
-        let given_up = look(KEPT, 0, 0);
-        assert!(given_up.is_short(true) && given_up.next(true) == Reserve::Stays);
+    fn reserve_is_allocated_then_released_when_full() {
+        let ample = usage(100 * MIB, 0, 0);
+        assert!(!ample.is_low(false) && ample.reserve_action(false) == ReserveAction::Allocate(RESERVED));
+        assert_eq!(usage(90 * MIB, RESERVED, 0).reserve_action(false), ReserveAction::Keep);
+        let full = usage(0, RESERVED, 0);
+        assert!(full.is_low(false) && full.reserve_action(true) == ReserveAction::Release);
+        let released = usage(RESERVED, 0, 0);
+        assert!(released.is_low(true) && released.reserve_action(true) == ReserveAction::Keep);
     }
 
     #[test]
-    fn the_next_snapshot_must_fit_and_a_little_room_does_not_end_a_refusal() {
-        assert!(!look(50 * MIB, KEPT, 40 * MIB).is_short(false));
-        assert!(look(44 * MIB, KEPT, 40 * MIB).is_short(false));
+    fn low_space_counts_next_snapshot_and_has_hysteresis() {
+        assert!(!usage(50 * MIB, RESERVED, 40 * MIB).is_low(false));
+        assert!(usage(44 * MIB, RESERVED, 40 * MIB).is_low(false));
         assert!(
-            look(49 * MIB, KEPT, 40 * MIB).is_short(true) && !look(50 * MIB, KEPT, 40 * MIB).is_short(true)
+            usage(49 * MIB, RESERVED, 40 * MIB).is_low(true)
+                && !usage(50 * MIB, RESERVED, 40 * MIB).is_low(true)
         );
     }
 
     #[test]
-    fn a_long_log_is_compacted_before_space_is_low() {
-        let after = |logged: u64| Look {
-            logged: logged * MIB,
-            ..look((1500 - logged) * MIB, KEPT, (1000 + logged) * MIB)
+    fn long_log_is_compacted_before_space_is_low() {
+        let after = |log_bytes: u64| Usage {
+            log_bytes: log_bytes * MIB,
+            ..usage((1500 - log_bytes) * MIB, RESERVED, (1000 + log_bytes) * MIB)
         };
         assert!(!after(100).is_log_too_long(64 * MIB));
-        assert!(after(130).is_log_too_long(64 * MIB) && !after(240).is_short(false));
+        assert!(after(130).is_log_too_long(64 * MIB) && !after(240).is_low(false));
     }
 
     #[test]
-    fn a_snapshot_in_progress_is_not_counted_twice() {
+    fn snapshot_in_progress_is_not_counted_twice() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         for (name, size) in [("1-5-0", 100), ("1-9-0.tmp", 30), ("1-7-50-0.part.tmp", 20)] {
-            let folder = dir.path().join("snapshots").join(name);
-            fs::create_dir_all(&folder)
-                .and_then(|()| fs::write(folder.join("state.bin"), vec![0; size]))
+            let snapshot_dir = dir.path().join("snapshots").join(name);
+            fs::create_dir_all(&snapshot_dir)
+                .and_then(|()| fs::write(snapshot_dir.join("state.bin"), vec![0; size]))
                 .expect("a file");
         }
-        assert_eq!(Look::at(dir.path(), 5).expect("it is there").snapshot, 75);
+        assert_eq!(Usage::measure(dir.path(), 5).expect("the directory exists").snapshot, 75);
     }
 
     #[test]
-    fn the_reserve_is_a_real_file_that_takes_its_room() {
+    fn reserve_file_is_allocated_and_deleted() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        Reserve::Comes(MIB).carry_out(dir.path()).expect("there is room");
-        assert_eq!(Look::at(dir.path(), 0).expect("it is there").kept, MIB);
-        Reserve::Goes.carry_out(dir.path()).expect("it goes");
-        assert_eq!(Look::at(dir.path(), 0).expect("it is there").kept, 0);
+        ReserveAction::Allocate(MIB).apply(dir.path()).expect("enough disk space");
+        assert_eq!(Usage::measure(dir.path(), 0).expect("the directory exists").reserved, MIB);
+        ReserveAction::Release.apply(dir.path()).expect("the reserve is deleted");
+        assert_eq!(Usage::measure(dir.path(), 0).expect("the directory exists").reserved, 0);
     }
 }

@@ -1,6 +1,6 @@
 //! The address book: the last known addresses of peers, and the retry schedule for silent ones.
 //!
-//! It depends only on the time and the member list; the gossip task polls it for addresses to greet. Entries outlast
+//! It depends only on the time and the member list; the gossip task polls it for addresses to contact. Entries outlast
 //! SWIM membership: they are persisted, and all are retried for as long as no peer responds.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,31 +8,31 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use super::member::{Liveness, MemberView};
-use super::places::{PLACES_MAX, Place};
+use super::places::{KnownPeer, PEERS_MAX};
 
 /// Delay after the first attempt; doubles each time.
-const PAUSE: Duration = Duration::from_millis(500);
+const INITIAL_DELAY: Duration = Duration::from_millis(500);
 /// Maximum delay. A wiped server that would bootstrap alone waits slightly longer, so former peers can reach it.
-const PAUSE_MAX: Duration = Duration::from_secs(4);
+const MAX_DELAY: Duration = Duration::from_secs(4);
 
 /// An exponential backoff schedule.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Retry {
     next: Instant,
-    pause: Duration,
+    delay: Duration,
 }
 
 impl Retry {
     pub(super) const fn at(now: Instant) -> Self {
-        Self { next: now, pause: PAUSE }
+        Self { next: now, delay: INITIAL_DELAY }
     }
 
     /// Returns whether an attempt is due, and if so schedules the next.
     pub(super) fn is_due(&mut self, now: Instant) -> bool {
         let due = self.next <= now;
         if due {
-            self.next = now + self.pause;
-            self.pause = (self.pause * 2).min(PAUSE_MAX);
+            self.next = now + self.delay;
+            self.delay = (self.delay * 2).min(MAX_DELAY);
         }
         due
     }
@@ -40,18 +40,18 @@ impl Retry {
 
 #[derive(Debug)]
 struct Entry {
-    place: Place,
+    peer: KnownPeer,
     alive: bool,
     /// Whether it failed. A later leave is then forced: it may return with an empty disk and no join addresses.
     failed: bool,
     /// When it was last seen alive, or when this server started.
-    heard: Instant,
+    last_contact: Instant,
     retry: Retry,
 }
 
 #[derive(Debug)]
 pub(super) struct AddressBook {
-    own: SocketAddr,
+    local_address: SocketAddr,
     /// How long a silent peer is kept while others respond.
     forget_after: Duration,
     /// By Raft server id.
@@ -63,36 +63,41 @@ pub(super) struct AddressBook {
 }
 
 impl AddressBook {
-    /// Creates a book from the addresses that the server at `own` persisted.
-    pub(super) fn new(own: SocketAddr, places: &[Place], forget_after: Duration, now: Instant) -> Self {
-        let reachable = places.iter().filter(|place| place.gossip.is_ipv4() == own.is_ipv4());
-        let entries = reachable.map(|place| {
+    /// Creates a book from the addresses that the server at `local_address` persisted.
+    pub(super) fn new(
+        local_address: SocketAddr,
+        peers: &[KnownPeer],
+        forget_after: Duration,
+        now: Instant,
+    ) -> Self {
+        let reachable = peers.iter().filter(|peer| peer.gossip.is_ipv4() == local_address.is_ipv4());
+        let entries = reachable.map(|peer| {
             let entry = Entry {
-                place: place.clone(),
+                peer: peer.clone(),
                 alive: false,
                 failed: false,
-                heard: now,
+                last_contact: now,
                 retry: Retry::at(now),
             };
-            (place.id.clone(), entry)
+            (peer.id.clone(), entry)
         });
         let (left, guesses) = (BTreeSet::new(), BTreeMap::new());
-        Self { own, forget_after, entries: entries.collect(), left, guesses }
+        Self { local_address, forget_after, entries: entries.collect(), left, guesses }
     }
 
     /// Returns the addresses to persist.
-    pub(super) fn places(&self) -> Vec<Place> {
-        self.entries.values().map(|entry| entry.place.clone()).collect()
+    pub(super) fn peers(&self) -> Vec<KnownPeer> {
+        self.entries.values().map(|entry| entry.peer.clone()).collect()
     }
 
     /// Applies the current member list. Returns whether the addresses changed.
-    pub(super) fn hear(&mut self, now: Instant, members: &[MemberView]) -> bool {
+    pub(super) fn update(&mut self, now: Instant, members: &[MemberView]) -> bool {
         for entry in self.entries.values_mut() {
             entry.alive = false;
         }
         self.left.clear();
         let mut changed = false;
-        for member in members.iter().filter(|member| member.gossip != self.own) {
+        for member in members.iter().filter(|member| member.gossip != self.local_address) {
             let id = &member.profile.id;
             if member.liveness == Liveness::Left {
                 if self.entries.get(id).is_some_and(|entry| entry.failed) {
@@ -103,32 +108,32 @@ impl AddressBook {
                 continue;
             }
             let alive = member.liveness == Liveness::Alive;
-            let place = Place {
+            let peer = KnownPeer {
                 id: id.clone(),
                 name: member.profile.name.clone(),
                 gossip: member.gossip,
                 raft: member.profile.raft,
                 http: member.profile.http,
-                format: self.entries.get(id).and_then(|entry| entry.place.format),
+                format: self.entries.get(id).and_then(|entry| entry.peer.format),
             };
             let before = self.entries.len();
             if alive {
                 // Drop any server that had this address before.
-                self.entries.retain(|other, entry| entry.place.gossip != member.gossip || other == id);
+                self.entries.retain(|other, entry| entry.peer.gossip != member.gossip || other == id);
             }
             changed |= before != self.entries.len();
-            if self.entries.len() >= PLACES_MAX && !self.entries.contains_key(id) {
+            if self.entries.len() >= PEERS_MAX && !self.entries.contains_key(id) {
                 continue;
             }
             let entry = self.entries.entry(id.clone()).or_insert_with(|| {
                 changed = true;
-                Entry { place: place.clone(), alive, failed: false, heard: now, retry: Retry::at(now) }
+                Entry { peer: peer.clone(), alive, failed: false, last_contact: now, retry: Retry::at(now) }
             });
-            changed |= entry.place != place;
-            entry.place = place;
+            changed |= entry.peer != peer;
+            entry.peer = peer;
             (entry.alive, entry.failed) = (alive, !alive);
             if alive {
-                (entry.heard, entry.retry) = (now, Retry::at(now));
+                (entry.last_contact, entry.retry) = (now, Retry::at(now));
             }
         }
         self.guesses.retain(|id, _| !self.entries.contains_key(id) && !self.left.contains(id));
@@ -139,10 +144,10 @@ impl AddressBook {
     /// this server.
     pub(super) fn follow_raft(&mut self, now: Instant, servers: &[(String, SocketAddr)]) {
         let mut before = std::mem::take(&mut self.guesses);
-        for (id, raft) in servers.iter().take(PLACES_MAX) {
-            let gossip = SocketAddr::new(raft.ip(), self.own.port());
+        for (id, raft) in servers.iter().take(PEERS_MAX) {
+            let gossip = SocketAddr::new(raft.ip(), self.local_address.port());
             let unknown = !self.entries.contains_key(id) && !self.left.contains(id);
-            if unknown && gossip != self.own && gossip.is_ipv4() == self.own.is_ipv4() {
+            if unknown && gossip != self.local_address && gossip.is_ipv4() == self.local_address.is_ipv4() {
                 let known = before.remove(id).filter(|(address, _)| *address == gossip);
                 self.guesses.insert(id.clone(), known.unwrap_or((gossip, Retry::at(now))));
             }
@@ -153,13 +158,13 @@ impl AddressBook {
     pub(super) fn set_format(&mut self, id: &str, format: Option<u32>) -> bool {
         self.entries
             .get_mut(id)
-            .is_some_and(|entry| std::mem::replace(&mut entry.place.format, format) != format)
+            .is_some_and(|entry| std::mem::replace(&mut entry.peer.format, format) != format)
     }
 
     /// Returns whether this is the server that was last at its address. One with an empty disk may have a new id.
     pub(super) fn expects(&self, address: SocketAddr, id: &str, name: &str) -> bool {
-        let mut places = self.entries.values().map(|entry| &entry.place);
-        places.any(|place| place.gossip == address && (place.id == id || place.name == name))
+        let mut peers = self.entries.values().map(|entry| &entry.peer);
+        peers.any(|peer| peer.gossip == address && (peer.id == id || peer.name == name))
             || self.guesses.get(id).is_some_and(|(guess, _)| *guess == address)
     }
 
@@ -169,25 +174,26 @@ impl AddressBook {
     }
 
     /// Makes this server due at the next poll, regardless of its backoff.
-    pub(super) fn hurry(&mut self, now: Instant, id: &str) {
+    pub(super) fn expedite(&mut self, now: Instant, id: &str) {
         let known = self.entries.get_mut(id).filter(|entry| !entry.alive).map(|entry| &mut entry.retry);
         if let Some(retry) = known.or_else(|| self.guesses.get_mut(id).map(|(_, retry)| retry)) {
             retry.next = retry.next.min(now);
         }
     }
 
-    /// Returns the addresses to greet, and whether entries expired, which happens only while a peer is alive.
+    /// Returns the addresses to contact, and whether entries expired, which happens only while a peer is alive.
     pub(super) fn due(&mut self, now: Instant) -> (Vec<SocketAddr>, bool) {
         let before = self.entries.len();
         if self.entries.values().any(|entry| entry.alive) {
             let forget_after = self.forget_after;
-            self.entries.retain(|_, entry| entry.alive || now - entry.heard < forget_after);
+            self.entries.retain(|_, entry| entry.alive || now - entry.last_contact < forget_after);
         }
-        let silent = self.entries.values_mut().filter(|entry| !entry.alive);
-        let silent = silent.filter_map(|entry| entry.retry.is_due(now).then_some(entry.place.gossip));
+        let unresponsive = self.entries.values_mut().filter(|entry| !entry.alive);
+        let unresponsive =
+            unresponsive.filter_map(|entry| entry.retry.is_due(now).then_some(entry.peer.gossip));
         let guesses = self.guesses.values_mut();
         let guesses = guesses.filter_map(|(address, retry)| retry.is_due(now).then_some(*address));
-        (silent.chain(guesses).collect(), before != self.entries.len())
+        (unresponsive.chain(guesses).collect(), before != self.entries.len())
     }
 }
 
@@ -198,36 +204,36 @@ mod tests {
 
     const FORGET_AFTER: Duration = Duration::from_secs(1000);
 
-    fn at(host: u8, port: u16) -> SocketAddr {
+    fn address_of(host: u8, port: u16) -> SocketAddr {
         SocketAddr::from(([127, 0, 0, host], port))
     }
 
-    fn place(host: u8) -> Place {
-        Place {
+    fn peer(host: u8) -> KnownPeer {
+        KnownPeer {
             id: format!("n{host}"),
             name: format!("N{host}"),
-            gossip: at(host, 8301),
-            raft: Some(at(host, 8300)),
-            http: Some(at(host, 8500)),
+            gossip: address_of(host, 8301),
+            raft: Some(address_of(host, 8300)),
+            http: Some(address_of(host, 8500)),
             format: None,
         }
     }
 
     fn member(host: u8, liveness: Liveness) -> MemberView {
-        let Place { id, name, gossip, raft, http, .. } = place(host);
+        let KnownPeer { id, name, gossip, raft, http, .. } = peer(host);
         let profile = Profile { id, name, raft, http, ..Profile::default() };
         MemberView { gossip, life: 1, liveness, since: Instant::now(), profile }
     }
 
-    fn book(places: &[Place]) -> (AddressBook, Instant) {
+    fn book(peers: &[KnownPeer]) -> (AddressBook, Instant) {
         let start = Instant::now();
-        (AddressBook::new(at(1, 8301), places, FORGET_AFTER, start), start)
+        (AddressBook::new(address_of(1, 8301), peers, FORGET_AFTER, start), start)
     }
 
     /// Returns the attempts made within `seconds`, with times in milliseconds.
-    fn tries(book: &mut AddressBook, start: Instant, seconds: u64) -> Vec<(u64, SocketAddr)> {
-        let looks = (0..=seconds * 2).map(|n| n * 500);
-        looks
+    fn attempts(book: &mut AddressBook, start: Instant, seconds: u64) -> Vec<(u64, SocketAddr)> {
+        let poll_times = (0..=seconds * 2).map(|n| n * 500);
+        poll_times
             .flat_map(|ms| {
                 let due = book.due(start + Duration::from_millis(ms)).0;
                 due.into_iter().map(move |address| (ms, address))
@@ -236,70 +242,74 @@ mod tests {
     }
 
     #[test]
-    fn who_is_silent_is_tried_with_growing_pauses_for_as_long_as_nobody_answers() {
-        let (mut book, start) = book(&[place(2)]);
-        let times: Vec<u64> = tries(&mut book, start, 20).into_iter().map(|(ms, _)| ms).collect();
+    fn unresponsive_peer_is_retried_with_backoff_forever() {
+        let (mut book, start) = book(&[peer(2)]);
+        let times: Vec<u64> = attempts(&mut book, start, 20).into_iter().map(|(ms, _)| ms).collect();
         assert_eq!(times, [0, 500, 1500, 3500, 7500, 11500, 15500, 19500]);
         let much_later = start + FORGET_AFTER * 10;
-        assert_eq!(book.due(much_later), (vec![at(2, 8301)], false));
-        book.hurry(much_later, "n2");
-        assert_eq!(book.due(much_later).0, [at(2, 8301)], "a request needs it");
+        assert_eq!(book.due(much_later), (vec![address_of(2, 8301)], false));
+        book.expedite(much_later, "n2");
+        assert_eq!(book.due(much_later).0, [address_of(2, 8301)], "an expedited peer is due at once");
     }
 
     #[test]
-    fn who_answers_is_not_greeted_and_who_left_is_not_looked_for() {
-        let (mut book, now) = book(&[place(2), place(3), place(4)]);
-        let servers = [2, 3, 4, 5].map(|host| (format!("n{host}"), at(host, 8300)));
+    fn live_and_departed_members_are_not_contacted() {
+        let (mut book, now) = book(&[peer(2), peer(3), peer(4)]);
+        let servers = [2, 3, 4, 5].map(|host| (format!("n{host}"), address_of(host, 8300)));
         book.follow_raft(now, &servers);
         let list = [member(1, Liveness::Alive), member(2, Liveness::Alive), member(3, Liveness::Left)];
-        assert!(book.hear(now, &list), "one is gone");
-        assert!(!book.hear(now, &list), "that is no news");
+        assert!(book.update(now, &list), "a member left");
+        assert!(!book.update(now, &list), "the same list changes nothing");
         book.follow_raft(now, &servers);
-        assert_eq!(book.due(now).0, [at(4, 8301), at(5, 8301)]);
-        assert_eq!(book.places(), [place(2), place(4)]);
+        assert_eq!(book.due(now).0, [address_of(4, 8301), address_of(5, 8301)]);
+        assert_eq!(book.peers(), [peer(2), peer(4)]);
         let later = now + FORGET_AFTER;
-        assert_eq!((book.due(later).1, book.places()), (true, vec![place(2)]), "others answer");
-        book.hear(later, &[member(2, Liveness::Failed)]);
-        assert_eq!(book.due(later).0, [at(2, 8301)]);
+        assert_eq!(
+            (book.due(later).1, book.peers()),
+            (true, vec![peer(2)]),
+            "an entry expires while another peer is alive"
+        );
+        book.update(later, &[member(2, Liveness::Failed)]);
+        assert_eq!(book.due(later).0, [address_of(2, 8301)]);
     }
 
     #[test]
-    fn who_failed_and_was_sent_away_is_called_back() {
+    fn failed_member_is_retried_after_forced_leave() {
         let (mut book, now) = book(&[]);
         for liveness in [Liveness::Alive, Liveness::Failed, Liveness::Left, Liveness::Left] {
-            book.hear(now, &[member(2, liveness), member(3, Liveness::Alive)]);
+            book.update(now, &[member(2, liveness), member(3, Liveness::Alive)]);
         }
-        assert_eq!(book.due(now).0, [at(2, 8301)]);
+        assert_eq!(book.due(now).0, [address_of(2, 8301)]);
         for liveness in [Liveness::Alive, Liveness::Left] {
-            book.hear(now, &[member(2, liveness), member(3, Liveness::Alive)]);
+            book.update(now, &[member(2, liveness), member(3, Liveness::Alive)]);
         }
-        assert_eq!(book.due(now + PAUSE_MAX).0, [], "it went by itself");
+        assert_eq!(book.due(now + MAX_DELAY).0, [], "a member that left gracefully is not retried");
     }
 
     #[test]
-    fn a_server_with_a_new_id_takes_the_place_of_the_one_before() {
-        let (mut book, now) = book(&[place(2)]);
+    fn new_id_replaces_entry_with_same_address() {
+        let (mut book, now) = book(&[peer(2)]);
         let mut wiped = member(2, Liveness::Alive);
         wiped.profile.id = "new".into();
-        assert!(book.hear(now, &[wiped]));
-        assert_eq!(book.places().iter().map(|place| place.id.as_str()).collect::<Vec<_>>(), ["new"]);
+        assert!(book.update(now, &[wiped]));
+        assert_eq!(book.peers().iter().map(|peer| peer.id.as_str()).collect::<Vec<_>>(), ["new"]);
     }
 
     #[test]
-    fn members_of_the_configuration_that_gossip_never_showed_are_asked_for_at_their_host() {
+    fn unknown_raft_members_are_tried_at_their_host() {
         let (mut book, now) = book(&[]);
-        let mine = ("n1".to_owned(), at(1, 8300));
-        book.follow_raft(now, &[mine.clone(), ("n2".to_owned(), at(2, 9300))]);
-        assert_eq!(book.due(now).0, [at(2, 8301)]);
-        book.follow_raft(now, &[mine]);
-        assert_eq!(book.due(now + PAUSE_MAX).0, []);
+        let local = ("n1".to_owned(), address_of(1, 8300));
+        book.follow_raft(now, &[local.clone(), ("n2".to_owned(), address_of(2, 9300))]);
+        assert_eq!(book.due(now).0, [address_of(2, 8301)]);
+        book.follow_raft(now, &[local]);
+        assert_eq!(book.due(now + MAX_DELAY).0, []);
     }
 
     #[test]
-    fn the_book_has_a_last_page() {
+    fn address_book_is_bounded() {
         let (mut book, now) = book(&[]);
         let many = (2..250).map(|host| member(host, Liveness::Alive)).collect::<Vec<_>>();
-        book.hear(now, &many);
-        assert_eq!(book.places().len(), PLACES_MAX);
+        book.update(now, &many);
+        assert_eq!(book.peers().len(), PEERS_MAX);
     }
 }

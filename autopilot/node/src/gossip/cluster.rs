@@ -18,20 +18,20 @@ const KEY: &str = "cluster id";
 /// Advertised by a server with no cluster, or whose cluster has no id.
 const NONE: &str = "none";
 /// Limit on the servers of other clusters that are tracked to log each only once.
-const STRANGERS_MAX: usize = 64;
+const FOREIGN_PEERS_MAX: usize = 64;
 
 /// Returns the cluster id that a member advertises.
-pub(super) fn told(identity: &Identity) -> Option<ClusterId> {
+pub(super) fn advertised_id(identity: &Identity) -> Option<ClusterId> {
     identity.profile.meta.get(KEY).and_then(|text| ClusterId::parse(text))
 }
 
 /// Returns whether a member advertises a cluster id or `none`.
-pub(super) fn tells(identity: &Identity) -> bool {
+pub(super) fn is_advertised(identity: &Identity) -> bool {
     identity.profile.meta.contains_key(KEY)
 }
 
 /// Adds the cluster id to `identity`. If it does not fit, it is omitted and only Raft keeps clusters apart.
-pub(super) fn tell(identity: &mut Identity, cluster: Option<ClusterId>) {
+pub(super) fn advertise(identity: &mut Identity, cluster: Option<ClusterId>) {
     let cluster = cluster.map_or_else(|| NONE.to_owned(), |cluster| cluster.to_string());
     identity.profile.meta.insert(KEY.to_owned(), cluster);
     let size = identity.size();
@@ -46,12 +46,12 @@ pub(super) fn tell(identity: &mut Identity, cluster: Option<ClusterId>) {
 }
 
 /// Removes all metadata except the cluster id.
-pub(super) fn keep_only(profile: &mut Profile) {
+pub(super) fn strip_other_meta(profile: &mut Profile) {
     profile.meta.retain(|key, _| key == KEY);
 }
 
 /// Returns the profile without the cluster id and the labels.
-pub(super) fn shown(profile: &Profile) -> Profile {
+pub(super) fn public_profile(profile: &Profile) -> Profile {
     let mut profile = profile.clone();
     profile.meta.remove(KEY);
     labels::remove(&mut profile);
@@ -60,12 +60,12 @@ pub(super) fn shown(profile: &Profile) -> Profile {
 
 /// A cluster id mismatch. Its `Display` is the only source of the message and remedy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Apart {
+pub(crate) struct ClusterMismatch {
     pub(crate) theirs: ClusterId,
     pub(crate) own: ClusterId,
 }
 
-impl Apart {
+impl ClusterMismatch {
     /// Returns the mismatch, if any. A server without a cluster matches every cluster.
     pub(crate) fn between(own: Option<ClusterId>, theirs: Option<ClusterId>) -> Option<Self> {
         let (theirs, own) = (theirs?, own?);
@@ -73,7 +73,7 @@ impl Apart {
     }
 }
 
-impl fmt::Display for Apart {
+impl fmt::Display for ClusterMismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { theirs, own } = self;
         write!(
@@ -86,23 +86,23 @@ impl fmt::Display for Apart {
 
 /// The cluster ids of servers seen from other clusters, by address.
 #[derive(Debug, Default)]
-pub(super) struct Strangers(BTreeMap<SocketAddr, ClusterId>);
+pub(super) struct ForeignPeers(BTreeMap<SocketAddr, ClusterId>);
 
-impl Strangers {
-    /// Records a server and returns whether the record changed. Ignores new addresses beyond [`STRANGERS_MAX`], so
+impl ForeignPeers {
+    /// Records a server and returns whether the record changed. Ignores new addresses beyond [`FOREIGN_PEERS_MAX`], so
     /// that forged datagrams cannot fill memory or the log.
-    pub(super) fn note(&mut self, addresses: [SocketAddr; 2], cluster: ClusterId) -> bool {
-        let mut news = false;
+    pub(super) fn record(&mut self, addresses: [SocketAddr; 2], cluster: ClusterId) -> bool {
+        let mut changed = false;
         for address in addresses {
-            if self.0.len() < STRANGERS_MAX || self.0.contains_key(&address) {
-                news |= self.0.insert(address, cluster) != Some(cluster);
+            if self.0.len() < FOREIGN_PEERS_MAX || self.0.contains_key(&address) {
+                changed |= self.0.insert(address, cluster) != Some(cluster);
             }
         }
-        news
+        changed
     }
 
     /// Removes a server that now belongs to this cluster or to none.
-    pub(super) fn forget(&mut self, addresses: &[SocketAddr]) {
+    pub(super) fn remove(&mut self, addresses: &[SocketAddr]) {
         self.0.retain(|address, _| !addresses.contains(address));
     }
 
@@ -120,53 +120,65 @@ impl Strangers {
 mod tests {
     use super::*;
 
-    const fn number(number: u64) -> Option<ClusterId> {
-        Some(ClusterId(number))
+    const fn cluster_id(id: u64) -> Option<ClusterId> {
+        Some(ClusterId(id))
     }
 
     #[test]
-    fn only_two_that_are_both_of_a_cluster_can_be_apart() {
-        assert!(Apart::between(number(1), number(2)).is_some());
-        for (own, theirs) in [(None, None), (number(1), None), (None, number(1)), (number(1), number(1))] {
-            assert_eq!(Apart::between(own, theirs), None);
+    fn mismatch_requires_two_different_ids() {
+        assert!(ClusterMismatch::between(cluster_id(1), cluster_id(2)).is_some());
+        for (own, theirs) in
+            [(None, None), (cluster_id(1), None), (None, cluster_id(1)), (cluster_id(1), cluster_id(1))]
+        {
+            assert_eq!(ClusterMismatch::between(own, theirs), None);
         }
     }
 
     #[test]
-    fn a_profile_carries_its_cluster_unseen_and_stays_as_it_was_without_room() {
-        let at = "127.0.0.1:1".parse().expect("address");
-        let mut identity = Identity::at(at, 1, 0);
+    fn cluster_id_is_hidden_and_omitted_if_oversized() {
+        let address = "127.0.0.1:1".parse().expect("address");
+        let mut identity = Identity::at(address, 1, 0);
         identity.profile.meta.insert("rack".into(), "7".into());
         let before = identity.profile.clone();
-        for cluster in [number(0xab), number(0xcd)] {
-            tell(&mut identity, cluster);
-            assert_eq!((told(&identity), shown(&identity.profile)), (cluster, before.clone()));
+        for cluster in [cluster_id(0xab), cluster_id(0xcd)] {
+            advertise(&mut identity, cluster);
+            assert_eq!(
+                (advertised_id(&identity), public_profile(&identity.profile)),
+                (cluster, before.clone())
+            );
         }
-        assert!(!tells(&Identity { profile: before.clone(), ..identity.clone() }), "as earlier versions do");
-        tell(&mut identity, None);
-        assert_eq!((told(&identity), tells(&identity)), (None, true));
-        assert_eq!(shown(&identity.profile), before);
+        assert!(
+            !is_advertised(&Identity { profile: before.clone(), ..identity.clone() }),
+            "earlier versions advertise no cluster key"
+        );
+        advertise(&mut identity, None);
+        assert_eq!((advertised_id(&identity), is_advertised(&identity)), (None, true));
+        assert_eq!(public_profile(&identity.profile), before);
         identity.profile = before;
 
         for key in ["a", "b", "c"] {
-            let room = IDENTITY_BYTES_MAX - identity.size();
-            identity.profile.meta.insert(key.into(), "x".repeat(room.saturating_sub(3).min(200)));
+            let spare_bytes = IDENTITY_BYTES_MAX - identity.size();
+            identity.profile.meta.insert(key.into(), "x".repeat(spare_bytes.saturating_sub(3).min(200)));
         }
         let full = identity.profile.clone();
         assert_eq!(identity.size(), IDENTITY_BYTES_MAX);
-        tell(&mut identity, number(0xab));
+        advertise(&mut identity, cluster_id(0xab));
         assert_eq!(identity.profile, full);
     }
 
     #[test]
-    fn each_stranger_is_news_once_and_again_once_it_is_of_another_cluster() {
-        let mut strangers = Strangers::default();
-        let at = |port: u16| [SocketAddr::from(([127, 0, 0, 1], port)); 2];
+    fn foreign_peer_is_reported_once_per_cluster() {
+        let mut foreign_peers = ForeignPeers::default();
+        let addresses = |port: u16| [SocketAddr::from(([127, 0, 0, 1], port)); 2];
         let [one, two] = [1, 2].map(ClusterId);
-        assert!(strangers.note(at(1), one) && !strangers.note(at(1), one) && strangers.note(at(1), two));
-        strangers.forget(&at(1));
-        assert!(strangers.note(at(1), two));
-        let news = (2..1000).filter(|port| strangers.note(at(*port), one)).count();
-        assert_eq!(news, STRANGERS_MAX - 1);
+        assert!(
+            foreign_peers.record(addresses(1), one)
+                && !foreign_peers.record(addresses(1), one)
+                && foreign_peers.record(addresses(1), two)
+        );
+        foreign_peers.remove(&addresses(1));
+        assert!(foreign_peers.record(addresses(1), two));
+        let changed = (2..1000).filter(|port| foreign_peers.record(addresses(*port), one)).count();
+        assert_eq!(changed, FOREIGN_PEERS_MAX - 1);
     }
 }

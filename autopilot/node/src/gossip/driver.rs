@@ -12,17 +12,17 @@ use tokio::task::JoinHandle;
 
 use super::identity::DATAGRAM_BYTES_MAX;
 use super::places;
-use super::seal::{Keyring, RANDOM_BYTES, Refused};
-use super::swim::{GREET_INTERVAL, Gossip, Request};
+use super::seal::{Keyring, Rejection, SALT_BYTES};
+use super::swim::{ANNOUNCE_INTERVAL, Gossip, Request};
 use crate::partition::Partition;
 
-const REFUSED: &str = "autopilot_gossip_refused";
+const REJECTED_METRIC: &str = "autopilot_gossip_refused";
 
 /// Gossip rounds when leaving, so that one lost datagram does not turn a leave into a failure.
 const LEAVE_ROUNDS: u32 = 3;
 
 /// Minimum interval between warnings about rejected datagrams.
-const REFUSED_PAUSE: Duration = Duration::from_secs(60);
+const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(super) struct Driver {
     socket: UdpSocket,
@@ -30,11 +30,11 @@ pub(super) struct Driver {
     partition: Arc<Partition>,
     gossip: Gossip,
     /// When a rejected datagram was last logged.
-    refused: Option<Instant>,
+    last_rejection_log: Option<Instant>,
     /// Counters of rejected datagrams, by reason code.
     counters: Vec<(&'static str, metrics::Counter)>,
     /// The task that persists peer addresses.
-    keeper: Option<JoinHandle<()>>,
+    persist_task: Option<JoinHandle<()>>,
 }
 
 impl Driver {
@@ -44,21 +44,22 @@ impl Driver {
         partition: Arc<Partition>,
         gossip: Gossip,
     ) -> Self {
-        metrics::describe_counter!(REFUSED, "rejected gossip datagrams, by reason");
-        let counters =
-            Refused::ALL.map(|it| (it.code(), metrics::counter!(REFUSED, "reason" => it.code()))).into();
-        Self { socket, keyring, partition, gossip, refused: None, counters, keeper: None }
+        metrics::describe_counter!(REJECTED_METRIC, "rejected gossip datagrams, by reason");
+        let counters = Rejection::ALL
+            .map(|it| (it.code(), metrics::counter!(REJECTED_METRIC, "reason" => it.code())))
+            .into();
+        Self { socket, keyring, partition, gossip, last_rejection_log: None, counters, persist_task: None }
     }
 
     /// Persists peer addresses to this file until the task exits.
-    pub(super) fn keep_places(&mut self, file: PathBuf) {
-        self.keeper = Some(tokio::spawn(places::keep(file, self.gossip.follow_places())));
+    pub(super) fn persist_peers(&mut self, file: PathBuf) {
+        self.persist_task = Some(tokio::spawn(places::persist(file, self.gossip.watch_peers())));
     }
 
     pub(super) async fn run(mut self, mut requests: mpsc::Receiver<Request>) {
         let mut buffer = vec![0; DATAGRAM_BYTES_MAX + 1];
-        let mut greet = tokio::time::interval(GREET_INTERVAL);
-        greet.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut announce_timer = tokio::time::interval(ANNOUNCE_INTERVAL);
+        announce_timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             self.flush().await;
             let next_timer = self.gossip.next_timer();
@@ -66,10 +67,10 @@ impl Driver {
                 received = self.socket.recv_from(&mut buffer) => match received {
                     Ok((_, from)) if self.partition.blocks_gossip(from) => {}
                     Ok((length, from)) => {
-                        let opened = self.keyring.borrow().open(&buffer[..length]);
-                        match opened {
+                        let decrypted = self.keyring.borrow().decrypt(&buffer[..length]);
+                        match decrypted {
                             Ok(datagram) => self.gossip.receive(&datagram, from),
-                            Err(refused) => self.refuse(from, refused),
+                            Err(rejection) => self.reject(from, rejection),
                         }
                     }
                     // Some systems report a peer's closed port here; the next datagram is unaffected.
@@ -79,15 +80,15 @@ impl Driver {
                     }
                 },
                 () = sleep_until(next_timer) => self.gossip.run_timers(Instant::now()),
-                _ = greet.tick() => self.gossip.greet(Instant::now()),
+                _ = announce_timer.tick() => self.gossip.send_announcements(Instant::now()),
                 request = requests.recv() => match request {
-                    Some(Request::End { leave, done }) => {
+                    Some(Request::Stop { leave, done }) => {
                         if leave {
                             self.leave().await;
                         }
-                        if let Some(keeper) = self.keeper.take() {
+                        if let Some(persist_task) = self.persist_task.take() {
                             drop(self.gossip);
-                            let _ = keeper.await;
+                            let _ = persist_task.await;
                         }
                         let _ = done.send(());
                         return;
@@ -101,26 +102,26 @@ impl Driver {
     }
 
     /// Counts a rejected datagram and logs a rate-limited warning: a peer may have the wrong keys.
-    fn refuse(&mut self, from: SocketAddr, refused: Refused) {
+    fn reject(&mut self, from: SocketAddr, rejection: Rejection) {
         self.counters
             .iter()
-            .filter(|(code, _)| *code == refused.code())
+            .filter(|(code, _)| *code == rejection.code())
             .for_each(|(_, counter)| counter.increment(1));
-        if self.refused.is_none_or(|last| last.elapsed() >= REFUSED_PAUSE) {
-            self.refused = Some(Instant::now());
-            tracing::warn!(%from, "rejected a gossip datagram: {refused}; if a server of this cluster sent it, \
+        if self.last_rejection_log.is_none_or(|last| last.elapsed() >= REJECTION_LOG_INTERVAL) {
+            self.last_rejection_log = Some(Instant::now());
+            tracing::warn!(%from, "rejected a gossip datagram: {rejection}; if a server of this cluster sent it, \
                  compare their gossip keys");
         }
     }
 
     async fn leave(&mut self) {
-        self.gossip.say_leaving();
+        self.gossip.announce_leave();
         self.flush().await;
         for round in 0..LEAVE_ROUNDS {
             if round > 0 {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
-            self.gossip.tell_news();
+            self.gossip.gossip_updates();
             self.flush().await;
         }
         self.gossip.end();
@@ -128,30 +129,30 @@ impl Driver {
     }
 
     async fn flush(&mut self) {
-        self.gossip.settle(Instant::now());
+        self.gossip.finish_step(Instant::now());
         while let Some((to, datagram)) = self.gossip.next_datagram() {
             if self.partition.blocks_gossip(to) {
                 continue;
             }
-            let mut random = [0; RANDOM_BYTES];
-            if SystemRandom::new().fill(&mut random).is_err() {
+            let mut salt = [0; SALT_BYTES];
+            if SystemRandom::new().fill(&mut salt).is_err() {
                 // Never observed. Reusing the salt would expose the plaintext of both datagrams.
                 tracing::warn!(
                     "dropped an outgoing gossip datagram: the system's random number generator failed"
                 );
                 continue;
             }
-            let sealed = self.keyring.borrow().seal(random, &datagram);
-            if let Err(error) = self.socket.send_to(&sealed, to).await {
+            let encrypted = self.keyring.borrow().encrypt(salt, &datagram);
+            if let Err(error) = self.socket.send_to(&encrypted, to).await {
                 tracing::debug!(%to, %error, "gossip send");
             }
         }
     }
 }
 
-async fn sleep_until(at: Option<Instant>) {
-    match at {
-        Some(at) => tokio::time::sleep_until(at.into()).await,
+async fn sleep_until(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => tokio::time::sleep_until(deadline.into()).await,
         None => std::future::pending().await,
     }
 }

@@ -12,7 +12,7 @@ const KEY: &str = "is forgotten";
 /// Marks `identity` as forgotten, dropping its user metadata to make the mark fit.
 pub(super) fn forget(identity: &mut Identity) {
     let before = identity.profile.meta.clone();
-    cluster::keep_only(&mut identity.profile);
+    cluster::strip_other_meta(&mut identity.profile);
     identity.profile.meta.insert(KEY.to_owned(), String::new());
     if identity.size() > IDENTITY_BYTES_MAX {
         tracing::warn!(
@@ -28,7 +28,7 @@ pub(super) fn is_forgotten(identity: &Identity) -> bool {
 }
 
 /// Returns the profile without the mark.
-pub(super) fn shown(mut profile: Profile) -> Profile {
+pub(super) fn strip_mark(mut profile: Profile) -> Profile {
     profile.meta.remove(KEY);
     profile
 }
@@ -40,18 +40,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_makes_room_for_itself_and_is_not_said_where_there_is_none() {
+    fn prune_mark_evicts_metadata_or_is_omitted() {
         let mut identity = Identity::at("127.0.0.1:1".parse().expect("address"), 1, 0);
         identity.left = true;
-        cluster::tell(&mut identity, Some(ClusterId(7)));
+        cluster::advertise(&mut identity, Some(ClusterId(7)));
         identity.profile.meta.insert("note".into(), "x".repeat(255));
         identity.profile.id = "i".repeat(IDENTITY_BYTES_MAX - identity.size());
         forget(&mut identity);
         assert!(is_forgotten(&identity) && identity.size() <= IDENTITY_BYTES_MAX);
-        assert_eq!(cluster::told(&identity), Some(ClusterId(7)));
-        assert!(cluster::shown(&shown(identity.profile.clone())).meta.is_empty());
+        assert_eq!(cluster::advertised_id(&identity), Some(ClusterId(7)));
+        assert!(cluster::public_profile(&strip_mark(identity.profile.clone())).meta.is_empty());
 
-        cluster::keep_only(&mut identity.profile);
+        cluster::strip_other_meta(&mut identity.profile);
         identity.profile.name = "n".repeat(200);
         identity.profile.zone = "z".repeat(IDENTITY_BYTES_MAX - identity.size());
         assert_eq!(identity.size(), IDENTITY_BYTES_MAX);

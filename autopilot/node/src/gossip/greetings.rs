@@ -9,50 +9,50 @@ use super::book::Retry;
 use super::identity::Identity;
 
 /// Limit on announcements per round. The responses arrive together and must fit the buffer.
-const AT_ONCE_MAX: usize = 64;
+const BATCH_MAX: usize = 64;
 /// The newer server announces immediately; the older one waits this long.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// Limit on tracked members. An untracked member is greeted again.
-const HEARD_MAX: usize = 4096;
+const OLDER_SERVER_DELAY: Duration = Duration::from_secs(2);
+/// Limit on tracked members. An untracked member gets another announcement.
+const TRACKED_MAX: usize = 4096;
 
 #[derive(Debug)]
-struct Acquaintance {
-    life: u64,
-    /// When to greet it. `None` once it has sent a datagram, which shows that it knows this server.
+struct PeerState {
+    generation: u64,
+    /// When to announce to it. `None` once it has sent a datagram, which shows that it knows this server.
     retry: Option<Retry>,
 }
 
-/// The greeting state of each member.
+/// The announcement state of each member.
 #[derive(Debug, Default)]
-pub(super) struct Greetings(BTreeMap<SocketAddr, Acquaintance>);
+pub(super) struct Announcer(BTreeMap<SocketAddr, PeerState>);
 
-impl Greetings {
+impl Announcer {
     /// Records a datagram from a member.
-    pub(super) fn hear(&mut self, from: &Identity) {
-        if self.0.len() < HEARD_MAX || self.0.contains_key(&from.address) {
-            self.0.insert(from.address, Acquaintance { life: from.life, retry: None });
+    pub(super) fn record_contact(&mut self, from: &Identity) {
+        if self.0.len() < TRACKED_MAX || self.0.contains_key(&from.address) {
+            self.0.insert(from.address, PeerState { generation: from.life, retry: None });
         }
     }
 
-    /// Returns those of the current `members` that are due a greeting.
+    /// Returns those of the current `members` that are due an announcement.
     pub(super) fn due<'a>(
         &mut self,
         now: Instant,
         own: &Identity,
         members: impl Iterator<Item = &'a Identity>,
     ) -> Vec<Identity> {
-        let mut before = std::mem::take(&mut self.0);
+        let mut previous = std::mem::take(&mut self.0);
         let mut due = Vec::new();
         for member in members {
-            let known = before.remove(&member.address).filter(|known| known.life == member.life);
-            let mut known = known.unwrap_or_else(|| {
-                let patience = if own.life > member.life { Duration::ZERO } else { PATIENCE };
-                Acquaintance { life: member.life, retry: Some(Retry::at(now + patience)) }
+            let state = previous.remove(&member.address).filter(|state| state.generation == member.life);
+            let mut state = state.unwrap_or_else(|| {
+                let delay = if own.life > member.life { Duration::ZERO } else { OLDER_SERVER_DELAY };
+                PeerState { generation: member.life, retry: Some(Retry::at(now + delay)) }
             });
-            if due.len() < AT_ONCE_MAX && known.retry.as_mut().is_some_and(|retry| retry.is_due(now)) {
+            if due.len() < BATCH_MAX && state.retry.as_mut().is_some_and(|retry| retry.is_due(now)) {
                 due.push(member.clone());
             }
-            self.0.insert(member.address, known);
+            self.0.insert(member.address, state);
         }
         due
     }
@@ -62,39 +62,39 @@ impl Greetings {
 mod tests {
     use super::*;
 
-    fn member(port: u16, life: u64) -> Identity {
-        Identity::at(SocketAddr::from(([127, 0, 0, 1], port)), life, 0)
+    fn member(port: u16, generation: u64) -> Identity {
+        Identity::at(SocketAddr::from(([127, 0, 0, 1], port)), generation, 0)
     }
 
     #[test]
-    fn who_came_later_greets_until_it_is_heard_and_the_other_waits_a_moment() {
+    fn newer_server_announces_first_until_it_gets_a_response() {
         let (now, older, newer) = (Instant::now(), member(1, 5), member(2, 6));
-        let mut greetings = Greetings::default();
-        let due = |greetings: &mut Greetings, own: &Identity, other: &Identity, after: Duration| {
-            !greetings.due(now + after, own, [other].into_iter()).is_empty()
+        let mut announcer = Announcer::default();
+        let due = |announcer: &mut Announcer, own: &Identity, other: &Identity, after: Duration| {
+            !announcer.due(now + after, own, [other].into_iter()).is_empty()
         };
         let ms = Duration::from_millis;
-        assert!(due(&mut greetings, &newer, &older, ms(0)), "at once");
-        assert!(!due(&mut greetings, &newer, &older, ms(400)), "it has time to answer");
-        assert!(due(&mut greetings, &newer, &older, ms(500)), "the greeting was lost");
-        greetings.hear(&older);
-        assert!(!due(&mut greetings, &newer, &older, PATIENCE * 10));
-        let again = member(1, 7);
-        assert!(!due(&mut greetings, &newer, &again, ms(0)), "it has started again, and greets");
-        assert!(due(&mut greetings, &newer, &again, PATIENCE));
+        assert!(due(&mut announcer, &newer, &older, ms(0)), "the newer server announces at once");
+        assert!(!due(&mut announcer, &newer, &older, ms(400)), "the response may still arrive");
+        assert!(due(&mut announcer, &newer, &older, ms(500)), "the announcement is retried");
+        announcer.record_contact(&older);
+        assert!(!due(&mut announcer, &newer, &older, OLDER_SERVER_DELAY * 10));
+        let restarted = member(1, 7);
+        assert!(!due(&mut announcer, &newer, &restarted, ms(0)), "the restarted peer is now the newer one");
+        assert!(due(&mut announcer, &newer, &restarted, OLDER_SERVER_DELAY));
     }
 
     #[test]
-    fn greetings_are_sent_a_few_at_a_time_until_all_are_greeted() {
+    fn announcements_are_sent_in_bounded_batches() {
         let (now, own) = (Instant::now(), member(1, 9));
         let many: Vec<Identity> = (2..302).map(|port| member(port, 1)).collect();
-        let mut greetings = Greetings::default();
-        let mut greeted = 0;
-        while greeted < many.len() {
-            let due = greetings.due(now, &own, many.iter());
-            assert!((1..=AT_ONCE_MAX).contains(&due.len()), "{}", due.len());
-            greeted += due.len();
+        let mut announcer = Announcer::default();
+        let mut announced = 0;
+        while announced < many.len() {
+            let due = announcer.due(now, &own, many.iter());
+            assert!((1..=BATCH_MAX).contains(&due.len()), "{}", due.len());
+            announced += due.len();
         }
-        assert!(greetings.due(now, &own, many.iter()).is_empty());
+        assert!(announcer.due(now, &own, many.iter()).is_empty());
     }
 }

@@ -62,12 +62,12 @@ pub struct Identity {
 impl Identity {
     /// Returns the short form, enough to address a member.
     #[must_use]
-    pub fn at(address: SocketAddr, life: u64, version: u32) -> Self {
-        Self { address, life, version, left: false, profile: Profile::default() }
+    pub fn at(address: SocketAddr, generation: u64, version: u32) -> Self {
+        Self { address, life: generation, version, left: false, profile: Profile::default() }
     }
 
     /// Returns the ordering key for one member's identities; the higher wins.
-    pub(super) const fn age(&self) -> (u64, u32) {
+    pub(super) const fn precedence_key(&self) -> (u64, u32) {
         (self.life, self.version)
     }
 
@@ -90,7 +90,7 @@ impl Identity {
 
 impl PartialEq for Identity {
     fn eq(&self, other: &Self) -> bool {
-        self.address == other.address && self.age() == other.age()
+        self.address == other.address && self.precedence_key() == other.precedence_key()
     }
 }
 
@@ -110,8 +110,8 @@ impl foca::Identity for Identity {
         self.address
     }
 
-    fn win_addr_conflict(&self, adversary: &Self) -> bool {
-        self.age() > adversary.age()
+    fn win_addr_conflict(&self, other: &Self) -> bool {
+        self.precedence_key() > other.precedence_key()
     }
 }
 
@@ -434,11 +434,11 @@ mod tests {
     }
 
     #[test]
-    fn headers_and_members_survive_their_bytes() {
+    fn headers_and_members_round_trip() {
         for message in messages() {
             let mut bytes = Vec::new();
             let sent = header(message);
-            DatagramCodec.encode_header(&sent, &mut bytes).expect("room");
+            DatagramCodec.encode_header(&sent, &mut bytes).expect("enough capacity");
             let mut rest = bytes.as_slice();
             let received = DatagramCodec.decode_header(&mut rest).expect("valid");
             assert_eq!(received, sent);
@@ -448,7 +448,7 @@ mod tests {
         for state in [State::Alive, State::Suspect, State::Down] {
             let mut bytes = Vec::new();
             let sent = Member::new(sample(), 4, state);
-            DatagramCodec.encode_member(&sent, &mut bytes).expect("room");
+            DatagramCodec.encode_member(&sent, &mut bytes).expect("enough capacity");
             let received = DatagramCodec.decode_member(bytes.as_slice()).expect("valid");
             assert_eq!(received, sent);
             assert_eq!(received.id().profile, sample().profile);
@@ -456,41 +456,43 @@ mod tests {
     }
 
     #[test]
-    fn every_cut_is_refused() {
+    fn truncated_headers_are_rejected() {
         for message in messages() {
             let mut bytes = Vec::new();
-            DatagramCodec.encode_header(&header(message), &mut bytes).expect("room");
+            DatagramCodec.encode_header(&header(message), &mut bytes).expect("enough capacity");
             for length in 0..bytes.len() {
-                assert!(DatagramCodec.decode_header(&bytes[..length]).is_err(), "cut to {length}");
+                assert!(DatagramCodec.decode_header(&bytes[..length]).is_err(), "truncated to {length}");
             }
         }
     }
 
     /// Datagrams are untrusted input.
     #[test]
-    fn any_datagram_is_read_or_refused_and_what_is_read_survives() {
+    fn fuzzed_datagrams_round_trip_or_are_rejected() {
         let mut seeds: Vec<Vec<u8>> = Vec::new();
         for message in messages() {
             let mut bytes = Vec::new();
-            DatagramCodec.encode_header(&header(message), &mut bytes).expect("room");
+            DatagramCodec.encode_header(&header(message), &mut bytes).expect("enough capacity");
             bytes.put_u16(1);
-            DatagramCodec.encode_member(&Member::new(sample(), 4, State::Suspect), &mut bytes).expect("room");
+            DatagramCodec
+                .encode_member(&Member::new(sample(), 4, State::Suspect), &mut bytes)
+                .expect("enough capacity");
             seeds.push(bytes);
         }
         crate::testing::fuzz::run(&seeds, |datagram| {
             let mut rest = datagram;
             if let Ok(header) = DatagramCodec.decode_header(&mut rest) {
                 let mut bytes = Vec::new();
-                DatagramCodec.encode_header(&header, &mut bytes).expect("room");
+                DatagramCodec.encode_header(&header, &mut bytes).expect("enough capacity");
                 assert_eq!(DatagramCodec.decode_header(bytes.as_slice()), Ok(header));
             }
             let mut rest = rest.get(2..).unwrap_or_default();
             while let Ok(member) = DatagramCodec.decode_member(&mut rest) {
                 let mut bytes = Vec::new();
-                DatagramCodec.encode_member(&member, &mut bytes).expect("room");
-                let again = DatagramCodec.decode_member(bytes.as_slice()).expect("valid");
+                DatagramCodec.encode_member(&member, &mut bytes).expect("enough capacity");
+                let decoded = DatagramCodec.decode_member(bytes.as_slice()).expect("valid");
                 assert_eq!(
-                    (again.id().profile.clone(), again.state()),
+                    (decoded.id().profile.clone(), decoded.state()),
                     (member.id().profile.clone(), member.state())
                 );
                 assert!(bytes.len() <= IDENTITY_BYTES_MAX + 3, "{} bytes", bytes.len());
@@ -499,33 +501,33 @@ mod tests {
     }
 
     #[test]
-    fn a_member_without_room_leaves_the_buffer_as_it_was() {
+    fn full_buffer_is_left_unchanged() {
         let mut buffer = [0_u8; 20];
-        let mut room = &mut buffer[..];
-        let full = DatagramCodec.encode_member(&Member::alive(sample()), &mut room);
+        let mut remaining = &mut buffer[..];
+        let full = DatagramCodec.encode_member(&Member::alive(sample()), &mut remaining);
         assert_eq!(full, Err(DatagramError::Full));
-        assert_eq!(room.len(), 20);
+        assert_eq!(remaining.len(), 20);
     }
 
     #[test]
-    fn control_characters_in_names_are_refused() {
+    fn control_characters_in_names_are_rejected() {
         let mut forged = sample();
         forged.profile.name = "n1\nERROR all is lost".into();
         let mut bytes = Vec::new();
-        DatagramCodec.encode_member(&Member::alive(forged), &mut bytes).expect("room");
+        DatagramCodec.encode_member(&Member::alive(forged), &mut bytes).expect("enough capacity");
         assert_eq!(DatagramCodec.decode_member(bytes.as_slice()).err(), Some(DatagramError::Text));
     }
 
     #[test]
-    fn the_later_life_and_then_the_higher_version_is_kept_and_renewal_passes_a_forced_leave() {
+    fn conflicts_resolve_by_generation_then_version() {
         use foca::Identity as _;
         let old = sample();
         let earlier = Identity { life: 5, version: u32::MAX, ..sample() };
         assert!(old.win_addr_conflict(&earlier) && !earlier.win_addr_conflict(&old));
         let forced = old.changed(|identity| identity.left = true);
         assert!(forced.win_addr_conflict(&old), "{forced:?}");
-        let renewed = old.renew().expect("always");
+        let renewed = old.renew().expect("renewal always succeeds");
         assert!(renewed.win_addr_conflict(&forced) && !renewed.left, "{renewed:?}");
-        assert_eq!(renewed.life, old.life, "it lived all the time");
+        assert_eq!(renewed.life, old.life, "renewal keeps the generation");
     }
 }

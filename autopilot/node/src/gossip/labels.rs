@@ -17,7 +17,7 @@ pub(crate) fn add(profile: &mut Profile, cluster_name: Option<&str>, format: u32
 }
 
 /// Omits the format if it leaves no space for the cluster id. The leader then asks for it over HTTP.
-pub(super) fn fit(identity: &mut Identity) {
+pub(super) fn drop_format_if_oversized(identity: &mut Identity) {
     if identity.size() + CLUSTER_ID_BYTES > IDENTITY_BYTES_MAX {
         identity.profile.meta.remove(FORMAT);
     }

@@ -30,10 +30,10 @@ use tokio::sync::{mpsc, oneshot, watch};
 pub use identity::{DATAGRAM_BYTES_MAX, IDENTITY_BYTES_MAX, Identity, Profile};
 pub use member::{Liveness, MemberList, MemberView};
 
-pub(crate) use cluster::Apart;
+pub(crate) use cluster::ClusterMismatch;
 use driver::Driver;
-use places::Place;
-pub(crate) use seal::{Key, KeyError, Keyring, Plain};
+use places::KnownPeer;
+pub(crate) use seal::{Key, KeyError, Keyring, PlaintextMode};
 use swim::{Gossip, Published, Request};
 
 use autopilot_operator::clock::unix_ms;
@@ -44,9 +44,9 @@ use crate::partition::Partition;
 /// Capacity of the gossip task's request queue.
 const REQUESTS_MAX: usize = 64;
 /// Initial delay before join addresses are resolved again; doubles each time.
-const RESOLVE_PAUSE: Duration = Duration::from_secs(1);
+const RESOLVE_DELAY: Duration = Duration::from_secs(1);
 /// Upper bound of that delay.
-const RESOLVE_PAUSE_MAX: Duration = Duration::from_secs(60);
+const RESOLVE_DELAY_MAX: Duration = Duration::from_secs(60);
 /// How long a join waits for a response.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -110,7 +110,7 @@ pub enum JoinError {
         datacenter: String,
     },
     /// The target belongs to another cluster. Retries fail while both servers keep their data.
-    #[error("{}", Apart { theirs: *.theirs, own: *.own })]
+    #[error("{}", ClusterMismatch { theirs: *.theirs, own: *.own })]
     OtherCluster {
         /// The target's cluster.
         theirs: ClusterId,
@@ -151,7 +151,7 @@ pub struct GossipSocket {
 #[must_use]
 pub fn generate_key() -> Option<String> {
     let random = ring::rand::generate(&ring::rand::SystemRandom::new()).ok()?;
-    Some(Key::of(random.expose()).to_string())
+    Some(Key::from_bytes(random.expose()).to_string())
 }
 
 impl GossipSocket {
@@ -187,18 +187,18 @@ impl GossipSocket {
 
 /// State persisted by this server's previous runs.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Past<'a> {
+pub(crate) struct PersistedState<'a> {
     /// The cluster that its Raft state belongs to.
     pub(crate) cluster: Option<ClusterId>,
     /// Stores the last generation number.
-    pub(crate) life_file: &'a Path,
+    pub(crate) generation_file: &'a Path,
     /// Stores the peers' last known addresses.
-    pub(crate) places_file: Option<&'a Path>,
+    pub(crate) peers_path: Option<&'a Path>,
 }
 
 impl Members {
-    /// Starts gossiping. `life_file` stores the last generation number, so that the generation increases even if the
-    /// clock is set back. The task runs until [`Members::leave`] or [`Members::stop`].
+    /// Starts gossiping. `generation_file` stores the last generation number, so that the generation increases even if
+    /// the clock is set back. The task runs until [`Members::leave`] or [`Members::stop`].
     ///
     /// Unresolvable names in `join` are retried, because an existing member must be able to start without them.
     ///
@@ -208,45 +208,52 @@ impl Members {
         socket: GossipSocket,
         profile: Profile,
         join: &[String],
-        life_file: &Path,
+        generation_file: &Path,
     ) -> Result<Self, GossipError> {
-        Self::start_again(socket, profile, join, Past { cluster: None, life_file, places_file: None }).await
+        Self::start_with_state(
+            socket,
+            profile,
+            join,
+            PersistedState { cluster: None, generation_file, peers_path: None },
+        )
+        .await
     }
 
     /// Like [`Members::start`], with the state of previous runs.
     ///
     /// # Errors
     /// See [`GossipError`].
-    pub(crate) async fn start_again(
+    pub(crate) async fn start_with_state(
         socket: GossipSocket,
         profile: Profile,
         join: &[String],
-        past: Past<'_>,
+        persisted: PersistedState<'_>,
     ) -> Result<Self, GossipError> {
-        let life = next_life(past.life_file)?;
+        let generation = next_generation(persisted.generation_file)?;
         let id: Arc<str> = profile.id.as_str().into();
         let datacenter: Arc<str> = profile.datacenter.as_str().into();
-        let mut identity = Identity { address: socket.advertised, life, version: 0, left: false, profile };
-        labels::fit(&mut identity);
+        let mut identity =
+            Identity { address: socket.advertised, life: generation, version: 0, left: false, profile };
+        labels::drop_format_if_oversized(&mut identity);
         let size = identity.size();
         if size > IDENTITY_BYTES_MAX {
             return Err(GossipError::TooLarge { size });
         }
         let address = socket.advertised;
         let (requests, queue) = mpsc::channel(REQUESTS_MAX);
-        let places = past.places_file.map_or_else(Vec::new, places::load);
-        let gossip = Gossip::new(Instant::now(), identity, past.cluster, places);
+        let peers = persisted.peers_path.map_or_else(Vec::new, places::load);
+        let gossip = Gossip::new(Instant::now(), identity, persisted.cluster, peers);
         let published = gossip.published();
         let (keyring, keys) = watch::channel(socket.keyring);
         let mut driver = Driver::new(socket.socket, keys, socket.partition, gossip);
-        if let Some(file) = past.places_file {
-            driver.keep_places(file.to_owned());
+        if let Some(file) = persisted.peers_path {
+            driver.persist_peers(file.to_owned());
         }
         let list = published.list.clone();
         tokio::spawn(driver.run(queue));
-        let (found, joins) = watch::channel(join.is_empty().then(Vec::new));
-        let names = Joins { names: join.to_vec(), own: address, found, list };
-        tokio::spawn(names.keep_resolved(requests.downgrade()));
+        let (resolved, joins) = watch::channel(join.is_empty().then(Vec::new));
+        let names = JoinResolver { names: join.to_vec(), own: address, resolved, list };
+        tokio::spawn(names.run(requests.downgrade()));
         Ok(Self { requests, published, joins, keyring, address, id, datacenter })
     }
 
@@ -281,24 +288,24 @@ impl Members {
     }
 
     /// Returns the last known HTTP address for this Raft id and address, even if gossip no longer lists the server.
-    pub(crate) fn http_once_of(&self, id: &str, raft: &str) -> Option<SocketAddr> {
-        self.place(id).filter(|place| place.raft.is_some_and(|address| address.to_string() == raft))?.http
+    pub(crate) fn last_known_http(&self, id: &str, raft: &str) -> Option<SocketAddr> {
+        self.known_peer(id).filter(|peer| peer.raft.is_some_and(|address| address.to_string() == raft))?.http
     }
 
     /// Returns the last known addresses of this Raft server, possibly from a previous run.
-    pub(crate) fn place(&self, id: &str) -> Option<Place> {
-        self.published.places.borrow().iter().find(|place| place.id == id).cloned()
+    pub(crate) fn known_peer(&self, id: &str) -> Option<KnownPeer> {
+        self.published.peers.borrow().iter().find(|peer| peer.id == id).cloned()
     }
 
     /// Watches for another live member with this server's id.
-    pub(crate) fn twin(&self) -> watch::Receiver<Option<MemberView>> {
-        self.published.twin.clone()
+    pub(crate) fn duplicate(&self) -> watch::Receiver<Option<MemberView>> {
+        self.published.duplicate.clone()
     }
 
     /// Returns the name of this Raft server, even if it has been unreachable since this server started.
     pub(crate) fn name(&self, id: &str) -> Option<String> {
         let member = self.member(id).map(|member| member.profile.name);
-        member.or_else(|| Some(self.place(id)?.name))
+        member.or_else(|| Some(self.known_peer(id)?.name))
     }
 
     /// Returns whether a join target is alive, or there are no targets.
@@ -306,10 +313,10 @@ impl Members {
     pub fn is_joined(&self) -> bool {
         let joins = self.joins.borrow();
         let list = self.list();
-        let mut there = list.iter().filter(|member| member.liveness == Liveness::Alive);
+        let mut alive = list.iter().filter(|member| member.liveness == Liveness::Alive);
         joins.as_ref().is_some_and(|joins| {
             joins.is_empty()
-                || there.any(|member| member.gossip != self.address && joins.contains(&member.gossip))
+                || alive.any(|member| member.gossip != self.address && joins.contains(&member.gossip))
         })
     }
 
@@ -340,24 +347,24 @@ impl Members {
         let (refused, refusal) = oneshot::channel();
         self.request(Request::Announce { to: target, refused })?;
         let mut list = self.watch();
-        let answered = list.wait_for(|list| {
+        let responded = list.wait_for(|list| {
             list.iter().any(|member| member.gossip == target && member.liveness == Liveness::Alive)
         });
         let refused = async {
             match refusal.await {
-                Ok(apart) => apart,
+                Ok(mismatch) => mismatch,
                 // No refusal will arrive; the member list shows the outcome.
                 Err(_) => std::future::pending().await,
             }
         };
         tokio::select! {
-            answered = answered => answered.map(|_| target).map_err(|_| JoinError::Stopped),
-            Apart { theirs, own } = refused => Err(JoinError::OtherCluster { theirs, own }),
-            () = tokio::time::sleep(JOIN_TIMEOUT) => Err(self.no_answer(target)),
+            responded = responded => responded.map(|_| target).map_err(|_| JoinError::Stopped),
+            ClusterMismatch { theirs, own } = refused => Err(JoinError::OtherCluster { theirs, own }),
+            () = tokio::time::sleep(JOIN_TIMEOUT) => Err(self.timeout_error(target)),
         }
     }
 
-    fn no_answer(&self, address: SocketAddr) -> JoinError {
+    fn timeout_error(&self, address: SocketAddr) -> JoinError {
         JoinError::NoAnswer { address, datacenter: self.datacenter.as_ref().to_owned() }
     }
 
@@ -395,13 +402,13 @@ impl Members {
     /// Returns whether the member exists and had failed.
     pub fn force_leave(&self, id: &str) -> bool {
         let failed = self.member(id).is_some_and(|member| member.liveness == Liveness::Failed);
-        failed && self.send_away(id, false)
+        failed && self.mark_left(id, false)
     }
 
     /// Marks any member that is down as left. With `forget`, all servers prune it once Raft has removed it.
-    pub(crate) fn send_away(&self, id: &str, forget: bool) -> bool {
-        let gone = self.member(id).is_some_and(|member| member.liveness != Liveness::Alive);
-        gone && self.request(Request::ForceLeave { id: id.to_owned(), forget }).is_ok()
+    pub(crate) fn mark_left(&self, id: &str, forget: bool) -> bool {
+        let is_down = self.member(id).is_some_and(|member| member.liveness != Liveness::Alive);
+        is_down && self.request(Request::ForceLeave { id: id.to_owned(), forget }).is_ok()
     }
 
     /// Announces a graceful leave and stops gossiping.
@@ -416,7 +423,7 @@ impl Members {
 
     async fn end(&self, leave: bool) {
         let (done, ended) = oneshot::channel();
-        if self.requests.send(Request::End { leave, done }).await.is_ok() {
+        if self.requests.send(Request::Stop { leave, done }).await.is_ok() {
             let _ = ended.await;
         }
     }
@@ -430,21 +437,21 @@ impl Members {
 }
 
 /// The names to join, which may not resolve at first and may change address later.
-struct Joins {
+struct JoinResolver {
     names: Vec<String>,
     own: SocketAddr,
-    found: watch::Sender<Option<Vec<SocketAddr>>>,
+    resolved: watch::Sender<Option<Vec<SocketAddr>>>,
     list: watch::Receiver<MemberList>,
 }
 
-impl Joins {
+impl JoinResolver {
     /// Sends the resolved addresses to the gossip task, repeating with backoff while no peer is alive.
-    async fn keep_resolved(mut self, requests: mpsc::WeakSender<Request>) {
-        let mut pause = RESOLVE_PAUSE;
+    async fn run(mut self, requests: mpsc::WeakSender<Request>) {
+        let mut delay = RESOLVE_DELAY;
         while !self.names.is_empty() {
-            let (targets, all) = self.resolve().await;
-            if all || !targets.is_empty() {
-                self.found.send_replace(Some(targets.clone()));
+            let (targets, all_resolved) = self.resolve().await;
+            if all_resolved || !targets.is_empty() {
+                self.resolved.send_replace(Some(targets.clone()));
             }
             // An error means that gossip has stopped.
             let Some(requests) = requests.upgrade() else { return };
@@ -452,14 +459,14 @@ impl Joins {
                 return;
             }
             drop(requests);
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(RESOLVE_PAUSE_MAX);
+            tokio::time::sleep(delay).await;
+            delay = (delay * 2).min(RESOLVE_DELAY_MAX);
             // Any live peer reports the other members and their address changes.
             let own = self.own;
-            let alone = |list: &MemberList| {
+            let is_alone = |list: &MemberList| {
                 list.iter().all(|member| member.gossip == own || member.liveness != Liveness::Alive)
             };
-            if self.list.wait_for(alone).await.is_err() {
+            if self.list.wait_for(is_alone).await.is_err() {
                 return;
             }
         }
@@ -471,7 +478,7 @@ impl Joins {
         let mut resolved = true;
         for name in &self.names {
             match resolve(name, self.own).await {
-                Ok(found) => targets.extend(found),
+                Ok(addresses) => targets.extend(addresses),
                 Err(reason) => {
                     resolved = false;
                     tracing::warn!(address = %name, %reason, "cannot resolve a join address; will retry");
@@ -485,32 +492,32 @@ impl Joins {
 
 /// Resolves a name to at least one address, keeping only those in the address family of `own`.
 async fn resolve(address: &str, own: SocketAddr) -> Result<Vec<SocketAddr>, String> {
-    let mut found: Vec<SocketAddr> =
+    let mut addresses: Vec<SocketAddr> =
         tokio::net::lookup_host(address).await.map_err(|error| error.to_string())?.collect();
-    if found.is_empty() {
+    if addresses.is_empty() {
         return Err("the name has no address".to_owned());
     }
-    found.retain(|address| address.is_ipv4() == own.is_ipv4());
-    if found.is_empty() {
+    addresses.retain(|address| address.is_ipv4() == own.is_ipv4());
+    if addresses.is_empty() {
         let family = if own.is_ipv4() { "IPv4" } else { "IPv6" };
         return Err(format!("it has no {family} address, and this server gossips over {family}"));
     }
-    Ok(found)
+    Ok(addresses)
 }
 
 /// Persists and returns a generation above all earlier ones, even if the clock was set back.
-fn next_life(file: &Path) -> Result<u64, GossipError> {
-    let before = std::fs::read_to_string(file).ok().and_then(|text| text.trim().parse::<u64>().ok());
-    let life = before.map_or(0, |number| number.saturating_add(1)).max(unix_ms());
+fn next_generation(file: &Path) -> Result<u64, GossipError> {
+    let previous = std::fs::read_to_string(file).ok().and_then(|text| text.trim().parse::<u64>().ok());
+    let generation = previous.map_or(0, |number| number.saturating_add(1)).max(unix_ms());
     let temporary = file.with_extension("new");
-    let written =
-        std::fs::write(&temporary, format!("{life}\n")).and_then(|()| std::fs::rename(&temporary, file));
+    let written = std::fs::write(&temporary, format!("{generation}\n"))
+        .and_then(|()| std::fs::rename(&temporary, file));
     match written {
-        Ok(()) => Ok(life),
+        Ok(()) => Ok(generation),
         // Deleting keys needs a running server, and the clock still raises the next generation.
         Err(error) if error.kind() == std::io::ErrorKind::StorageFull => {
             tracing::warn!(path = %file.display(), %error, "the disk is full; starting anyway");
-            Ok(life)
+            Ok(generation)
         }
         Err(cause) => Err(GossipError::Life { path: file.display().to_string(), cause }),
     }

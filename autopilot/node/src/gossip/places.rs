@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 /// Limit on stored peers. A few suffice to discover the rest.
-pub(super) const PLACES_MAX: usize = 128;
+pub(super) const PEERS_MAX: usize = 128;
 /// Maximum file size to read, in bytes.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 const FORMAT: u32 = 1;
@@ -21,7 +21,7 @@ pub(crate) const FILE: &str = "known-servers.json";
 /// What was last known about a server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(crate) struct Place {
+pub(crate) struct KnownPeer {
     /// Its Raft server id.
     #[serde(rename = "ID")]
     pub(crate) id: String,
@@ -38,15 +38,15 @@ pub(crate) struct Place {
 /// The file format.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Places<T> {
+struct PeerFile<T> {
     format: u32,
     servers: T,
 }
 
 /// Reads the file. An unusable file counts as empty, since the join addresses are tried as well.
-pub(crate) fn load(path: &Path) -> Vec<Place> {
+pub(crate) fn load(path: &Path) -> Vec<KnownPeer> {
     match read(path) {
-        Ok(places) => places,
+        Ok(peers) => peers,
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         Err(error) => {
             tracing::warn!(
@@ -58,35 +58,35 @@ pub(crate) fn load(path: &Path) -> Vec<Place> {
     }
 }
 
-fn read(path: &Path) -> io::Result<Vec<Place>> {
+fn read(path: &Path) -> io::Result<Vec<KnownPeer>> {
     let mut bytes = Vec::new();
     File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(io::Error::other(format!("the file is larger than {FILE_BYTES_MAX} bytes")));
     }
-    let Places { format, mut servers } = serde_json::from_slice::<Places<Vec<Place>>>(&bytes)?;
+    let PeerFile { format, mut servers } = serde_json::from_slice::<PeerFile<Vec<KnownPeer>>>(&bytes)?;
     if format != FORMAT {
         return Err(io::Error::other(format!(
             "the file has format {format}, this version supports {FORMAT}"
         )));
     }
-    servers.truncate(PLACES_MAX);
+    servers.truncate(PEERS_MAX);
     Ok(servers)
 }
 
 /// Replaces the file atomically, even across a power failure.
-fn write(path: &Path, places: &[Place]) -> io::Result<()> {
-    let mut bytes = serde_json::to_vec_pretty(&Places { format: FORMAT, servers: places })?;
+fn write(path: &Path, peers: &[KnownPeer]) -> io::Result<()> {
+    let mut bytes = serde_json::to_vec_pretty(&PeerFile { format: FORMAT, servers: peers })?;
     bytes.push(b'\n');
     crate::files::replace(path, &bytes)
 }
 
 /// Persists each change until the sender is dropped. Changes made during a write are coalesced.
-pub(super) async fn keep(path: PathBuf, mut places: watch::Receiver<Arc<[Place]>>) {
-    while places.changed().await.is_ok() {
-        let now = Arc::clone(&places.borrow_and_update());
-        let to = path.clone();
-        let written = tokio::task::spawn_blocking(move || write(&to, &now)).await;
+pub(super) async fn persist(path: PathBuf, mut peers: watch::Receiver<Arc<[KnownPeer]>>) {
+    while peers.changed().await.is_ok() {
+        let latest = Arc::clone(&peers.borrow_and_update());
+        let target = path.clone();
+        let written = tokio::task::spawn_blocking(move || write(&target, &latest)).await;
         if let Ok(Err(error)) = written {
             tracing::warn!(
                 path = %path.display(), %error,
@@ -101,44 +101,55 @@ mod tests {
     use super::*;
     use std::fs;
 
-    fn place(port: u16) -> Place {
-        let at = SocketAddr::from(([127, 0, 0, 1], port));
+    fn peer(port: u16) -> KnownPeer {
+        let address = SocketAddr::from(([127, 0, 0, 1], port));
         let id = format!("n{port}");
-        Place { name: id.to_uppercase(), id, gossip: at, raft: Some(at), http: None, format: Some(2) }
+        KnownPeer {
+            name: id.to_uppercase(),
+            id,
+            gossip: address,
+            raft: Some(address),
+            http: None,
+            format: Some(2),
+        }
     }
 
     #[tokio::test]
-    async fn what_is_written_is_read_again_and_the_last_change_is_written() {
+    async fn latest_change_is_persisted() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let path = dir.path().join("places.json");
+        let path = dir.path().join(FILE);
         assert_eq!(load(&path), []);
-        let (changes, places) = watch::channel(Arc::from([]));
-        let keeping = tokio::spawn(keep(path.clone(), places));
+        let (changes, peers) = watch::channel(Arc::from([]));
+        let writer = tokio::spawn(persist(path.clone(), peers));
         for last in 1..5 {
-            changes.send_replace((1..=last).map(place).collect());
+            changes.send_replace((1..=last).map(peer).collect());
         }
         drop(changes);
-        keeping.await.expect("no panic");
-        assert_eq!(load(&path), (1..5).map(place).collect::<Vec<_>>());
-        assert_eq!(fs::read_dir(dir.path()).expect("there").count(), 1, "nothing else stays behind");
+        writer.await.expect("the writer does not panic");
+        assert_eq!(load(&path), (1..5).map(peer).collect::<Vec<_>>());
+        assert_eq!(
+            fs::read_dir(dir.path()).expect("the directory exists").count(),
+            1,
+            "no temporary file remains"
+        );
     }
 
     #[test]
-    fn a_damaged_file_is_as_good_as_none() {
+    fn damaged_file_is_treated_as_empty() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let path = dir.path().join("places.json");
-        write(&path, &[place(1), place(2)]).expect("written");
-        let whole = fs::read(&path).expect("there");
-        for length in 0..whole.len() - 2 {
-            fs::write(&path, &whole[..length]).expect("written");
-            assert_eq!(load(&path), [], "cut to {length}");
+        let path = dir.path().join(FILE);
+        write(&path, &[peer(1), peer(2)]).expect("written");
+        let intact = fs::read(&path).expect("the file exists");
+        for length in 0..intact.len() - 2 {
+            fs::write(&path, &intact[..length]).expect("written");
+            assert_eq!(load(&path), [], "truncated to {length}");
         }
-        for wrong in ["{\"Format\": 2, \"Servers\": []}", "[]", "\0\0\0\0", &" ".repeat(70_000)] {
-            fs::write(&path, wrong).expect("written");
+        for invalid in ["{\"Format\": 2, \"Servers\": []}", "[]", "\0\0\0\0", &" ".repeat(70_000)] {
+            fs::write(&path, invalid).expect("written");
             assert_eq!(load(&path), []);
         }
-        let many: Vec<Place> = (1..=200).map(place).collect();
+        let many: Vec<KnownPeer> = (1..=200).map(peer).collect();
         write(&path, &many).expect("written");
-        assert_eq!(load(&path).len(), PLACES_MAX);
+        assert_eq!(load(&path).len(), PEERS_MAX);
     }
 }

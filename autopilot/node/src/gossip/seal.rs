@@ -1,6 +1,6 @@
 //! Gossip encryption with shared keys. Datagrams are encrypted before sending and decrypted before parsing.
 //!
-//! An encrypted datagram starts with a marker byte and a salt of [`RANDOM_BYTES`] random bytes; the rest is encrypted
+//! An encrypted datagram starts with a marker byte and a salt of [`SALT_BYTES`] random bytes; the rest is encrypted
 //! and authenticated. Each datagram's key is derived from the shared key and the salt, so servers need not coordinate
 //! nonces, however many datagrams they send.
 //!
@@ -23,14 +23,14 @@ use super::identity::DATAGRAM_BYTES_MAX;
 /// Key length in bytes.
 const KEY_BYTES: usize = 32;
 /// Salt length: that of an XChaCha20 nonce, so random values do not collide.
-pub(super) const RANDOM_BYTES: usize = 24;
+pub(super) const SALT_BYTES: usize = 24;
 /// Authentication tag length.
 const TAG_BYTES: usize = 16;
 /// Maximum payload size, with or without encryption.
-pub(super) const INSIDE_BYTES_MAX: usize = DATAGRAM_BYTES_MAX - SEAL_BYTES;
-const SEAL_BYTES: usize = 1 + RANDOM_BYTES + TAG_BYTES;
+pub(super) const PAYLOAD_BYTES_MAX: usize = DATAGRAM_BYTES_MAX - OVERHEAD_BYTES;
+const OVERHEAD_BYTES: usize = 1 + SALT_BYTES + TAG_BYTES;
 /// First byte of an encrypted datagram. Plaintext starts with its format number, which differs.
-const SEALED: u8 = 0xa5;
+const ENCRYPTED_MARKER: u8 = 0xa5;
 /// Every key is tried on untrusted input, and a rotation needs only two.
 const KEYS_MAX: usize = 8;
 
@@ -44,19 +44,19 @@ impl Key {
     /// # Errors
     /// The text is not a key. The error omits the text.
     pub(crate) fn parse(text: &str) -> Result<Self, KeyError> {
-        let bytes = BASE64_STANDARD.decode(text.trim()).map_err(|_| KeyError::Form)?;
-        bytes.try_into().map(Self).map_err(|_| KeyError::Form)
+        let bytes = BASE64_STANDARD.decode(text.trim()).map_err(|_| KeyError::Malformed)?;
+        bytes.try_into().map(Self).map_err(|_| KeyError::Malformed)
     }
 
-    pub(crate) const fn of(random: [u8; KEY_BYTES]) -> Self {
-        Self(random)
+    pub(crate) const fn from_bytes(bytes: [u8; KEY_BYTES]) -> Self {
+        Self(bytes)
     }
 
     /// Derives the key of one datagram from its salt.
-    fn of_datagram(&self, random: &[u8]) -> LessSafeKey {
-        let derived = Salt::new(HKDF_SHA256, random).extract(&self.0);
+    fn derive(&self, salt: &[u8]) -> LessSafeKey {
+        let derived = Salt::new(HKDF_SHA256, salt).extract(&self.0);
         let derived = derived.expand(&[b"autopilot gossip"], &CHACHA20_POLY1305);
-        LessSafeKey::new(UnboundKey::from(derived.expect("as long as a key is")))
+        LessSafeKey::new(UnboundKey::from(derived.expect("the output has the length of a key")))
     }
 }
 
@@ -78,7 +78,7 @@ impl fmt::Debug for Key {
 pub(crate) enum KeyError {
     /// The text is not a key.
     #[error("a key must be 32 bytes in base64; create one with: autopilot keygen")]
-    Form,
+    Malformed,
     /// The list is empty, which must not silently disable encryption.
     #[error("the list has no keys; omit it to disable gossip encryption")]
     None,
@@ -91,7 +91,7 @@ pub(crate) enum KeyError {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[cfg_attr(feature = "cli", derive(clap::ValueEnum))]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Plain {
+pub(crate) enum PlaintextMode {
     /// Send and accept only encrypted gossip.
     #[default]
     Refuse,
@@ -106,27 +106,27 @@ pub(crate) enum Plain {
 pub(crate) struct Keyring {
     /// The first key encrypts; any key decrypts.
     keys: Vec<Key>,
-    plain: Plain,
+    plain: PlaintextMode,
 }
 
 /// Why a datagram was rejected. Nothing was changed.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
-pub(super) enum Refused {
+pub(super) enum Rejection {
     /// It is not encrypted.
     #[error("it is not encrypted, and this server requires gossip encryption")]
-    Plain,
+    Plaintext,
     /// No key decrypts it.
     #[error("none of this server's gossip keys decrypts it")]
     Key,
 }
 
-impl Refused {
-    pub(super) const ALL: [Self; 2] = [Self::Plain, Self::Key];
+impl Rejection {
+    pub(super) const ALL: [Self; 2] = [Self::Plaintext, Self::Key];
 
     /// Returns the metric label.
     pub(super) const fn code(self) -> &'static str {
         match self {
-            Self::Plain => "plain",
+            Self::Plaintext => "plain",
             Self::Key => "key",
         }
     }
@@ -134,13 +134,13 @@ impl Refused {
 
 impl Keyring {
     /// Returns how plain gossip is treated, or `None` without keys.
-    pub(crate) fn plain(&self) -> Option<Plain> {
+    pub(crate) fn plain(&self) -> Option<PlaintextMode> {
         self.is_enabled().then_some(self.plain)
     }
 
     /// # Errors
     /// [`KeyError::None`] and [`KeyError::TooMany`].
-    pub(crate) fn new(keys: Vec<Key>, plain: Plain) -> Result<Self, KeyError> {
+    pub(crate) fn new(keys: Vec<Key>, plain: PlaintextMode) -> Result<Self, KeyError> {
         match keys.len() {
             0 => Err(KeyError::None),
             1..=KEYS_MAX => Ok(Self { keys, plain }),
@@ -150,43 +150,44 @@ impl Keyring {
 
     /// Returns whether encryption is required.
     pub(crate) fn is_enabled(&self) -> bool {
-        !self.keys.is_empty() && self.plain == Plain::Refuse
+        !self.keys.is_empty() && self.plain == PlaintextMode::Refuse
     }
 
-    /// Returns the datagram in wire form. `random` must never be reused.
-    pub(super) fn seal<'a>(&self, random: [u8; RANDOM_BYTES], datagram: &'a [u8]) -> Cow<'a, [u8]> {
-        let Some(key) = self.keys.first().filter(|_| self.plain != Plain::Send) else {
+    /// Returns the datagram in wire form. `salt` must never be reused.
+    pub(super) fn encrypt<'a>(&self, salt: [u8; SALT_BYTES], datagram: &'a [u8]) -> Cow<'a, [u8]> {
+        let Some(key) = self.keys.first().filter(|_| self.plain != PlaintextMode::Send) else {
             return datagram.into();
         };
-        let mut sealed = Vec::with_capacity(datagram.len() + SEAL_BYTES);
-        sealed.push(SEALED);
-        sealed.extend(random);
-        sealed.extend(datagram);
-        let (_, inside) = sealed.split_at_mut(1 + RANDOM_BYTES);
-        let tag = key.of_datagram(&random).seal_in_place_separate_tag(only_nonce(), Aad::empty(), inside);
-        sealed.extend(tag.expect("a datagram is short").as_ref());
-        sealed.into()
+        let mut encrypted = Vec::with_capacity(datagram.len() + OVERHEAD_BYTES);
+        encrypted.push(ENCRYPTED_MARKER);
+        encrypted.extend(salt);
+        encrypted.extend(datagram);
+        let (_, payload) = encrypted.split_at_mut(1 + SALT_BYTES);
+        let tag = key.derive(&salt).seal_in_place_separate_tag(fixed_nonce(), Aad::empty(), payload);
+        encrypted.extend(tag.expect("a datagram is short").as_ref());
+        encrypted.into()
     }
 
     /// Decrypts a datagram, or passes plaintext through if allowed.
-    pub(super) fn open<'a>(&self, datagram: &'a [u8]) -> Result<Cow<'a, [u8]>, Refused> {
-        let sealed = datagram.strip_prefix(&[SEALED]).and_then(|rest| rest.split_at_checked(RANDOM_BYTES));
-        let Some((random, inside)) = sealed else {
-            return if self.is_enabled() { Err(Refused::Plain) } else { Ok(datagram.into()) };
+    pub(super) fn decrypt<'a>(&self, datagram: &'a [u8]) -> Result<Cow<'a, [u8]>, Rejection> {
+        let encrypted =
+            datagram.strip_prefix(&[ENCRYPTED_MARKER]).and_then(|rest| rest.split_at_checked(SALT_BYTES));
+        let Some((salt, payload)) = encrypted else {
+            return if self.is_enabled() { Err(Rejection::Plaintext) } else { Ok(datagram.into()) };
         };
-        let opened = self.keys.iter().find_map(|key| {
-            let mut inside = inside.to_vec();
-            let opened = key.of_datagram(random).open_in_place(only_nonce(), Aad::empty(), &mut inside);
-            let length = opened.ok()?.len();
-            inside.truncate(length);
-            Some(inside)
+        let decrypted = self.keys.iter().find_map(|key| {
+            let mut payload = payload.to_vec();
+            let decrypted = key.derive(salt).open_in_place(fixed_nonce(), Aad::empty(), &mut payload);
+            let length = decrypted.ok()?.len();
+            payload.truncate(length);
+            Some(payload)
         });
-        opened.map(Cow::Owned).ok_or(Refused::Key)
+        decrypted.map(Cow::Owned).ok_or(Rejection::Key)
     }
 }
 
 /// A fixed nonce is safe because each derived key is used once.
-fn only_nonce() -> Nonce {
+fn fixed_nonce() -> Nonce {
     Nonce::assume_unique_for_key([0; 12])
 }
 
@@ -194,95 +195,106 @@ fn only_nonce() -> Nonce {
 mod tests {
     use super::*;
 
-    fn ring(keys: &[u8], plain: Plain) -> Keyring {
+    fn keyring(keys: &[u8], plain: PlaintextMode) -> Keyring {
         Keyring { keys: keys.iter().map(|byte| Key([*byte; KEY_BYTES])).collect(), plain }
     }
 
-    const RANDOM: [u8; RANDOM_BYTES] = [9; RANDOM_BYTES];
+    const SALT: [u8; SALT_BYTES] = [9; SALT_BYTES];
 
     #[test]
-    fn the_first_key_seals_and_every_key_opens() {
-        let inside = b"\x02n1 of cluster 7";
-        let sealed = ring(&[1, 2], Plain::Refuse).seal(RANDOM, inside);
-        assert_eq!(sealed.len(), inside.len() + SEAL_BYTES);
-        assert!(!sealed.windows(2).any(|two| two == b"n1"), "{sealed:?}");
+    fn first_key_encrypts_and_any_key_decrypts() {
+        let plaintext = b"\x02n1 of cluster 7";
+        let encrypted = keyring(&[1, 2], PlaintextMode::Refuse).encrypt(SALT, plaintext);
+        assert_eq!(encrypted.len(), plaintext.len() + OVERHEAD_BYTES);
+        assert!(!encrypted.windows(2).any(|pair| pair == b"n1"), "{encrypted:?}");
         for keys in [&[1][..], &[1, 2], &[3, 1]] {
-            assert_eq!(ring(keys, Plain::Refuse).open(&sealed).as_deref(), Ok(&inside[..]));
+            assert_eq!(
+                keyring(keys, PlaintextMode::Refuse).decrypt(&encrypted).as_deref(),
+                Ok(&plaintext[..])
+            );
         }
         for keys in [&[][..], &[2], &[3, 4]] {
-            for plain in [Plain::Refuse, Plain::Accept, Plain::Send] {
-                assert_eq!(ring(keys, plain).open(&sealed), Err(Refused::Key));
+            for plain in [PlaintextMode::Refuse, PlaintextMode::Accept, PlaintextMode::Send] {
+                assert_eq!(keyring(keys, plain).decrypt(&encrypted), Err(Rejection::Key));
             }
         }
     }
 
     #[test]
-    fn plain_gossip_is_sent_and_heard_only_where_that_is_said() {
-        let inside = &[2, 7][..];
-        for (keys, plain, sends, hears) in [
-            (&[][..], Plain::Refuse, true, true),
-            (&[1], Plain::Refuse, false, false),
-            (&[1], Plain::Accept, false, true),
-            (&[1], Plain::Send, true, true),
+    fn plaintext_follows_the_configured_mode() {
+        let plaintext = &[2, 7][..];
+        for (keys, plain, sends_plaintext, accepts_plaintext) in [
+            (&[][..], PlaintextMode::Refuse, true, true),
+            (&[1], PlaintextMode::Refuse, false, false),
+            (&[1], PlaintextMode::Accept, false, true),
+            (&[1], PlaintextMode::Send, true, true),
         ] {
-            let ring = ring(keys, plain);
-            assert_eq!(*ring.seal(RANDOM, inside) == *inside, sends, "{ring:?}");
-            let heard = if hears { Ok(inside) } else { Err(Refused::Plain) };
-            assert_eq!(ring.open(inside).as_deref(), heard.as_ref().map(|heard| *heard), "{ring:?}");
+            let keyring = keyring(keys, plain);
+            assert_eq!(*keyring.encrypt(SALT, plaintext) == *plaintext, sends_plaintext, "{keyring:?}");
+            let expected = if accepts_plaintext { Ok(plaintext) } else { Err(Rejection::Plaintext) };
+            assert_eq!(
+                keyring.decrypt(plaintext).as_deref(),
+                expected.as_ref().map(|expected| *expected),
+                "{keyring:?}"
+            );
         }
     }
 
-    /// docs/operations/operations.md says so.
+    /// The migration steps of docs/operations/operations.md.
     #[test]
-    fn servers_one_step_apart_hear_each_other_while_keys_come_and_change() {
-        let taking_on = [ring(&[], Plain::Refuse), ring(&[1], Plain::Send), ring(&[1], Plain::Accept)];
-        let changing = [&[1][..], &[1, 2], &[2, 1], &[2]].map(|keys| ring(keys, Plain::Refuse));
-        let steps = [&taking_on[..], &changing].concat();
-        for two in steps.windows(2) {
-            for (from, to) in [(&two[0], &two[1]), (&two[1], &two[0])] {
-                let sent = from.seal(RANDOM, &[2, 7]);
-                assert_eq!(to.open(&sent).as_deref(), Ok(&[2, 7][..]), "{from:?} to {to:?}");
+    fn adjacent_rotation_steps_interoperate() {
+        let enabling = [
+            keyring(&[], PlaintextMode::Refuse),
+            keyring(&[1], PlaintextMode::Send),
+            keyring(&[1], PlaintextMode::Accept),
+        ];
+        let rotating = [&[1][..], &[1, 2], &[2, 1], &[2]].map(|keys| keyring(keys, PlaintextMode::Refuse));
+        let steps = [&enabling[..], &rotating].concat();
+        for pair in steps.windows(2) {
+            for (from, to) in [(&pair[0], &pair[1]), (&pair[1], &pair[0])] {
+                let sent = from.encrypt(SALT, &[2, 7]);
+                assert_eq!(to.decrypt(&sent).as_deref(), Ok(&[2, 7][..]), "{from:?} to {to:?}");
             }
         }
     }
 
     /// Datagrams are untrusted input.
     #[test]
-    fn whatever_is_changed_is_refused() {
-        let ring = ring(&[1], Plain::Refuse);
-        let inside = vec![2; INSIDE_BYTES_MAX];
-        let sealed = ring.seal(RANDOM, &inside).into_owned();
-        assert_eq!(sealed.len(), DATAGRAM_BYTES_MAX);
-        for at in 0..sealed.len() {
-            let mut changed = sealed.clone();
-            changed[at] ^= 1;
-            assert!(ring.open(&changed).is_err(), "byte {at}");
-            assert!(ring.open(&sealed[..at]).is_err(), "cut to {at}");
+    fn tampered_datagrams_are_rejected() {
+        let keyring = keyring(&[1], PlaintextMode::Refuse);
+        let plaintext = vec![2; PAYLOAD_BYTES_MAX];
+        let encrypted = keyring.encrypt(SALT, &plaintext).into_owned();
+        assert_eq!(encrypted.len(), DATAGRAM_BYTES_MAX);
+        for offset in 0..encrypted.len() {
+            let mut changed = encrypted.clone();
+            changed[offset] ^= 1;
+            assert!(keyring.decrypt(&changed).is_err(), "byte {offset}");
+            assert!(keyring.decrypt(&encrypted[..offset]).is_err(), "truncated to {offset}");
         }
-        crate::testing::fuzz::run(std::slice::from_ref(&sealed), |datagram| {
-            assert!(ring.open(datagram).is_err() || datagram == sealed);
+        crate::testing::fuzz::run(std::slice::from_ref(&encrypted), |datagram| {
+            assert!(keyring.decrypt(datagram).is_err() || datagram == encrypted);
         });
     }
 
     /// Other implementations and versions must be able to decrypt it.
     #[test]
-    fn the_bytes_are_those_of_hkdf_and_chacha20_poly1305() {
-        let sealed = ring(&[1], Plain::Refuse).seal(RANDOM, b"gossip");
-        let hex: String = sealed.iter().map(|byte| format!("{byte:02x}")).collect();
+    fn wire_format_matches_hkdf_chacha20_poly1305() {
+        let encrypted = keyring(&[1], PlaintextMode::Refuse).encrypt(SALT, b"gossip");
+        let hex: String = encrypted.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(
             hex,
-            "a5".to_owned() + &"09".repeat(RANDOM_BYTES) + "27f8b25050af408aac970dd8d2d3ae129506a2b89bb4"
+            "a5".to_owned() + &"09".repeat(SALT_BYTES) + "27f8b25050af408aac970dd8d2d3ae129506a2b89bb4"
         );
     }
 
     #[test]
-    fn a_key_is_32_bytes_in_base64_and_no_error_repeats_it() {
+    fn key_is_32_base64_bytes_and_redacted() {
         let key = Key([7; KEY_BYTES]);
         assert_eq!(Key::parse(&format!(" {key}\n")), Ok(key.clone()));
         assert_eq!(format!("{key:?}"), "Key(..)");
-        for wrong in ["", "secret", "c2VjcmV0", &format!("{key}{key}")] {
-            assert_eq!(Key::parse(wrong), Err(KeyError::Form));
+        for invalid in ["", "secret", "c2VjcmV0", &format!("{key}{key}")] {
+            assert_eq!(Key::parse(invalid), Err(KeyError::Malformed));
         }
-        assert_eq!(Keyring::new(vec![key; KEYS_MAX + 1], Plain::Refuse), Err(KeyError::TooMany));
+        assert_eq!(Keyring::new(vec![key; KEYS_MAX + 1], PlaintextMode::Refuse), Err(KeyError::TooMany));
     }
 }

@@ -18,17 +18,17 @@ use rand::rngs::Xoshiro256PlusPlus;
 use tokio::sync::{oneshot, watch};
 
 use super::book::AddressBook;
-use super::cluster::{self, Apart, Strangers};
+use super::cluster::{self, ClusterMismatch, ForeignPeers};
 use super::forgotten;
-use super::greetings::Greetings;
+use super::greetings::Announcer;
 use super::identity::{DatagramCodec, Identity};
 use super::labels;
 use super::member::{Liveness, MemberList, MemberView};
-use super::places::Place;
-use super::seal::INSIDE_BYTES_MAX;
+use super::places::KnownPeer;
+use super::seal::PAYLOAD_BYTES_MAX;
 
-/// How often to call [`Gossip::greet`].
-pub(super) const GREET_INTERVAL: Duration = Duration::from_millis(500);
+/// How often to call [`Gossip::send_announcements`].
+pub(super) const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(500);
 /// Unanswered join attempts between warnings.
 const ANNOUNCES_PER_WARNING: u32 = 10;
 /// A member that is down is forgotten after this long (as in Serf).
@@ -47,7 +47,7 @@ pub(super) enum Request {
         /// The target.
         to: SocketAddr,
         /// Notified if the target belongs to another cluster.
-        refused: oneshot::Sender<Apart>,
+        refused: oneshot::Sender<ClusterMismatch>,
     },
     /// Replace the join addresses, and announce to them until a peer responds.
     Join(Vec<SocketAddr>),
@@ -70,7 +70,7 @@ pub(super) enum Request {
         forget: bool,
     },
     /// Stop the task.
-    End {
+    Stop {
         /// Whether to announce a leave.
         leave: bool,
         /// Notified when the task exits.
@@ -111,26 +111,26 @@ pub(super) struct Gossip {
     outbox: Outbox,
     /// Timers by deadline, then by insertion order.
     timers: BTreeMap<(Instant, u64), Timer<Identity>>,
-    timers_made: u64,
+    timer_sequence: u64,
     /// The latest `RemoveDown` timer for each address; earlier ones are obsolete.
-    forgetting: BTreeMap<SocketAddr, (Instant, u64)>,
+    removal_timers: BTreeMap<SocketAddr, (Instant, u64)>,
     join: Vec<SocketAddr>,
-    unanswered: u32,
+    join_attempts: u32,
     /// Pending joins and their targets.
-    joining: Vec<(SocketAddr, oneshot::Sender<Apart>)>,
+    joining: Vec<(SocketAddr, oneshot::Sender<ClusterMismatch>)>,
     /// This server's cluster, even if the id does not fit into its identity.
     cluster: Option<ClusterId>,
-    strangers: Strangers,
+    foreign_peers: ForeignPeers,
     /// The addresses at which another server than the expected one was reported.
     reused: BTreeSet<SocketAddr>,
     /// The ids in the Raft configuration.
     raft: BTreeMap<String, SocketAddr>,
     book: AddressBook,
-    greetings: Greetings,
+    announcer: Announcer,
     publish: watch::Sender<MemberList>,
     clusters: watch::Sender<Arc<Clusters>>,
-    twin: watch::Sender<Option<MemberView>>,
-    places: watch::Sender<Arc<[Place]>>,
+    duplicate: watch::Sender<Option<MemberView>>,
+    peers: watch::Sender<Arc<[KnownPeer]>>,
 }
 
 /// The cluster id that each member advertises, by server id. Older versions have no entry.
@@ -141,9 +141,9 @@ pub(super) type Clusters = BTreeMap<String, Option<ClusterId>>;
 pub(super) struct Published {
     pub(super) list: watch::Receiver<MemberList>,
     pub(super) clusters: watch::Receiver<Arc<Clusters>>,
-    pub(super) places: watch::Receiver<Arc<[Place]>>,
+    pub(super) peers: watch::Receiver<Arc<[KnownPeer]>>,
     /// Another live member with this server's id.
-    pub(super) twin: watch::Receiver<Option<MemberView>>,
+    pub(super) duplicate: watch::Receiver<Option<MemberView>>,
 }
 
 impl Gossip {
@@ -152,34 +152,34 @@ impl Gossip {
         now: Instant,
         mut identity: Identity,
         cluster: Option<ClusterId>,
-        places: Vec<Place>,
+        peers: Vec<KnownPeer>,
     ) -> Self {
-        cluster::tell(&mut identity, cluster);
+        cluster::advertise(&mut identity, cluster);
         let list: MemberList = Arc::new([own_view(now, &identity)]);
         let (publish, _) = watch::channel(list);
         let (clusters, _) = watch::channel(Arc::new(clusters_of([&identity])));
-        let book = AddressBook::new(identity.address, &places, FORGET_AFTER, now);
+        let book = AddressBook::new(identity.address, &peers, FORGET_AFTER, now);
         let seed = identity.life ^ u64::from(identity.address.port());
         let rng = Xoshiro256PlusPlus::seed_from_u64(seed);
         Self {
             foca: Foca::new(identity, config(), rng, DatagramCodec),
             outbox: Outbox::default(),
             timers: BTreeMap::new(),
-            timers_made: 0,
-            forgetting: BTreeMap::new(),
+            timer_sequence: 0,
+            removal_timers: BTreeMap::new(),
             join: Vec::new(),
-            unanswered: 0,
+            join_attempts: 0,
             joining: Vec::new(),
             cluster,
-            strangers: Strangers::default(),
+            foreign_peers: ForeignPeers::default(),
             reused: BTreeSet::new(),
             raft: BTreeMap::new(),
             book,
-            greetings: Greetings::default(),
+            announcer: Announcer::default(),
             publish,
             clusters,
-            twin: watch::channel(None).0,
-            places: watch::channel(places.into()).0,
+            duplicate: watch::channel(None).0,
+            peers: watch::channel(peers.into()).0,
         }
     }
 
@@ -187,14 +187,14 @@ impl Gossip {
         Published {
             list: self.publish.subscribe(),
             clusters: self.clusters.subscribe(),
-            twin: self.twin.subscribe(),
-            places: self.places.subscribe(),
+            duplicate: self.duplicate.subscribe(),
+            peers: self.peers.subscribe(),
         }
     }
 
     /// Subscribes to the peer addresses, to persist them.
-    pub(super) fn follow_places(&self) -> watch::Receiver<Arc<[Place]>> {
-        self.places.subscribe()
+    pub(super) fn watch_peers(&self) -> watch::Receiver<Arc<[KnownPeer]>> {
+        self.peers.subscribe()
     }
 
     /// Pops the next outgoing datagram and its destination.
@@ -211,9 +211,9 @@ impl Gossip {
         while let Some(due) = self.timers.first_entry().filter(|entry| entry.key().0 <= now) {
             let (key, timer) = due.remove_entry();
             if let Timer::RemoveDown(id) = &timer
-                && self.forgetting.get(&id.address) == Some(&key)
+                && self.removal_timers.get(&id.address) == Some(&key)
             {
-                self.forgetting.remove(&id.address);
+                self.removal_timers.remove(&id.address);
             }
             if self.is_refuted(&timer) {
                 continue;
@@ -233,37 +233,37 @@ impl Gossip {
     }
 
     /// Announces to silent peers, to members that may not know this server, and to the join addresses.
-    pub(super) fn greet(&mut self, now: Instant) {
+    pub(super) fn send_announcements(&mut self, now: Instant) {
         let (due, forgotten) = self.book.due(now);
         for address in due {
             self.reconnect(address);
         }
         if forgotten {
-            self.places.send_replace(self.book.places().into());
+            self.peers.send_replace(self.book.peers().into());
         }
         let members = self.foca.iter_members().map(Member::id).filter(|member| !member.left);
-        for member in self.greetings.due(now, self.foca.identity(), members) {
+        for member in self.announcer.due(now, self.foca.identity(), members) {
             self.announce(member);
         }
-        self.announce_until_answered();
+        self.announce_to_join_addresses();
     }
 
     /// Announces to the join addresses while there are no live peers.
-    fn announce_until_answered(&mut self) {
+    fn announce_to_join_addresses(&mut self) {
         if self.foca.num_members() > 0 || self.join.is_empty() {
-            self.unanswered = 0;
+            self.join_attempts = 0;
             return;
         }
-        self.unanswered += 1;
+        self.join_attempts += 1;
         // A server of another cluster may move to this one, so retry it occasionally.
-        let (strangers, silent): (Vec<SocketAddr>, Vec<SocketAddr>) =
-            self.join.iter().partition(|address| self.strangers.contains(**address));
-        let seldom = self.unanswered.is_multiple_of(ANNOUNCES_PER_WARNING);
-        if seldom && !silent.is_empty() {
+        let (foreign_peers, silent): (Vec<SocketAddr>, Vec<SocketAddr>) =
+            self.join.iter().partition(|address| self.foreign_peers.contains(**address));
+        let is_periodic_retry = self.join_attempts.is_multiple_of(ANNOUNCES_PER_WARNING);
+        if is_periodic_retry && !silent.is_empty() {
             tracing::warn!(addresses = ?silent, "no server responds at the join addresses; still trying");
         }
-        let strangers = strangers.into_iter().filter(|_| seldom);
-        for address in silent.into_iter().chain(strangers) {
+        let foreign_peers = foreign_peers.into_iter().filter(|_| is_periodic_retry);
+        for address in silent.into_iter().chain(foreign_peers) {
             self.announce(Identity::at(address, 0, 0));
         }
     }
@@ -286,7 +286,7 @@ impl Gossip {
             }
             Request::Join(targets) => {
                 self.join = targets;
-                self.announce_until_answered();
+                self.announce_to_join_addresses();
             }
             Request::Bootstrapped => {
                 let identity = self.foca.identity();
@@ -299,11 +299,11 @@ impl Gossip {
                 self.raft = servers.into_iter().collect();
                 // Members removed from Raft may now be pruned.
                 self.outbox.changed = true;
-                self.be_of(cluster);
+                self.set_cluster(cluster);
             }
-            Request::Find(id) => self.book.hurry(now, &id),
+            Request::Find(id) => self.book.expedite(now, &id),
             Request::ForceLeave { id, forget } => self.force_leave(&id, forget),
-            Request::End { .. } => unreachable!("handled by the task, which ends with it"),
+            Request::Stop { .. } => unreachable!("handled by the task, which ends with it"),
         }
     }
 
@@ -315,31 +315,31 @@ impl Gossip {
     }
 
     fn force_leave(&mut self, id: &str, forget: bool) {
-        let sent_away = |identity: &mut Identity| {
+        let mark_left = |identity: &mut Identity| {
             identity.left = true;
             if forget {
                 forgotten::forget(identity);
             }
         };
-        let gone: Vec<Member<Identity>> = self
+        let departed: Vec<Member<Identity>> = self
             .foca
             .iter_membership_state()
             .filter(|member| member.id().profile.id == id && member.state() == State::Down)
-            .map(|member| Member::down(member.id().changed(sent_away)))
+            .map(|member| Member::down(member.id().changed(mark_left)))
             .collect();
-        if let Err(error) = self.foca.apply_many(gone.into_iter(), true, &mut self.outbox) {
+        if let Err(error) = self.foca.apply_many(departed.into_iter(), true, &mut self.outbox) {
             tracing::warn!(%error, %id, "cannot force a member to leave");
         }
         self.outbox.changed = true;
     }
 
     /// Announces a graceful leave.
-    pub(super) fn say_leaving(&mut self) {
+    pub(super) fn announce_leave(&mut self) {
         self.change_identity(self.foca.identity().changed(|identity| identity.left = true));
     }
 
     /// Gossips pending updates to a few members.
-    pub(super) fn tell_news(&mut self) {
+    pub(super) fn gossip_updates(&mut self) {
         let _ = self.foca.gossip(&mut self.outbox);
     }
 
@@ -349,12 +349,12 @@ impl Gossip {
     }
 
     /// Schedules the requested timers and publishes any changes. Call this after every other operation.
-    pub(super) fn settle(&mut self, now: Instant) {
+    pub(super) fn finish_step(&mut self, now: Instant) {
         for (after, timer) in self.outbox.timers.drain(..) {
-            self.timers_made += 1;
-            let key = (now + after, self.timers_made);
+            self.timer_sequence += 1;
+            let key = (now + after, self.timer_sequence);
             if let Timer::RemoveDown(id) = &timer
-                && let Some(before) = self.forgetting.insert(id.address, key)
+                && let Some(before) = self.removal_timers.insert(id.address, key)
             {
                 self.timers.remove(&before);
             }
@@ -365,17 +365,19 @@ impl Gossip {
         }
     }
 
-    fn publish_twin(&self, twin: Option<MemberView>) {
-        self.twin.send_if_modified(|known| {
-            let place = |twin: &Option<MemberView>| twin.as_ref().map(|twin| (twin.gossip, twin.life));
-            let changed = place(known) != place(&twin);
-            if let Some(twin) = twin.as_ref().filter(|_| changed) {
+    fn publish_duplicate(&self, duplicate: Option<MemberView>) {
+        self.duplicate.send_if_modified(|known| {
+            let key = |duplicate: &Option<MemberView>| {
+                duplicate.as_ref().map(|duplicate| (duplicate.gossip, duplicate.life))
+            };
+            let changed = key(known) != key(&duplicate);
+            if let Some(duplicate) = duplicate.as_ref().filter(|_| changed) {
                 tracing::warn!(
-                    id = %twin.profile.id, name = %twin.profile.name, gossip = %twin.gossip,
+                    id = %duplicate.profile.id, name = %duplicate.profile.name, gossip = %duplicate.gossip,
                     "another server has the same id; if both are running, the one that started later stops"
                 );
             }
-            *known = twin;
+            *known = duplicate;
             changed
         });
     }
@@ -383,10 +385,10 @@ impl Gossip {
     fn publish_list(&mut self, now: Instant) {
         let own = self.foca.identity();
         let mut members: BTreeMap<&str, (&Identity, MemberView)> = BTreeMap::new();
-        let list_before = Arc::clone(&self.publish.borrow());
+        let previous_list = Arc::clone(&self.publish.borrow());
         let before: BTreeMap<&str, &MemberView> =
-            list_before.iter().map(|member| (member.profile.id.as_str(), member)).collect();
-        let (mut twin, mut forgotten) = (None, BTreeSet::new());
+            previous_list.iter().map(|member| (member.profile.id.as_str(), member)).collect();
+        let (mut duplicate, mut forgotten) = (None, BTreeSet::new());
         for member in self.foca.iter_membership_state() {
             let identity = member.id();
             let profile = &identity.profile;
@@ -395,7 +397,7 @@ impl Gossip {
             }
             if profile.id == own.profile.id {
                 if member.state() != State::Down && !identity.left {
-                    twin = Some(view(now, member, &before));
+                    duplicate = Some(view(now, member, &before));
                 }
                 continue;
             }
@@ -406,20 +408,21 @@ impl Gossip {
             }
             // Prefer a live identity regardless of generation: an earlier run's clock may have been ahead. Of two live
             // ones, the one at the member's Raft address is the original, and the other may be a clone.
-            let seen = view(now, member, &before);
-            let counts = |identity: &Identity, seen: &MemberView| {
-                let alive = seen.liveness == Liveness::Alive;
-                let in_place =
+            let candidate = view(now, member, &before);
+            let precedence = |identity: &Identity, candidate: &MemberView| {
+                let alive = candidate.liveness == Liveness::Alive;
+                let at_raft_address =
                     self.raft.get(&profile.id).is_some_and(|at| identity.profile.raft == Some(*at));
-                (alive, alive && in_place, identity.age())
+                (alive, alive && at_raft_address, identity.precedence_key())
             };
-            let known = members.get(profile.id.as_str()).map(|(identity, seen)| counts(identity, seen));
-            if known.is_none_or(|known| known < counts(identity, &seen)) {
-                members.insert(&profile.id, (identity, seen));
+            let known =
+                members.get(profile.id.as_str()).map(|(identity, candidate)| precedence(identity, candidate));
+            if known.is_none_or(|known| known < precedence(identity, &candidate)) {
+                members.insert(&profile.id, (identity, candidate));
             }
         }
         members.insert(&own.profile.id, (own, own_view(now, own)));
-        self.publish_twin(twin);
+        self.publish_duplicate(duplicate);
         self.clusters.send_replace(Arc::new(clusters_of(members.values().map(|(identity, _)| *identity))));
         let formats: Vec<_> =
             members.iter().map(|(id, (identity, _))| (*id, labels::format(identity))).collect();
@@ -427,20 +430,20 @@ impl Gossip {
         list.sort_by(|a, b| (&a.profile.name, &a.profile.id).cmp(&(&b.profile.name, &b.profile.id)));
         log_changes(&before, &list);
         forgotten.retain(|id| list.iter().all(|member| member.profile.id != *id) && self.book.forget(id));
-        let mut changed = self.book.hear(now, &list) || !forgotten.is_empty();
+        let mut changed = self.book.update(now, &list) || !forgotten.is_empty();
         for (id, format) in formats {
             changed |= self.book.set_format(id, format);
         }
         if changed {
-            self.places.send_replace(self.book.places().into());
+            self.peers.send_replace(self.book.peers().into());
         }
         self.publish.send_replace(list.into());
     }
 }
 
 fn clusters_of<'a>(identities: impl IntoIterator<Item = &'a Identity>) -> Clusters {
-    let tell = identities.into_iter().filter(|identity| cluster::tells(identity));
-    tell.map(|identity| (identity.profile.id.clone(), cluster::told(identity))).collect()
+    let advertising = identities.into_iter().filter(|identity| cluster::is_advertised(identity));
+    advertising.map(|identity| (identity.profile.id.clone(), cluster::advertised_id(identity))).collect()
 }
 
 fn own_view(now: Instant, identity: &Identity) -> MemberView {
@@ -449,7 +452,7 @@ fn own_view(now: Instant, identity: &Identity) -> MemberView {
         life: identity.life,
         liveness: if identity.left { Liveness::Left } else { Liveness::Alive },
         since: now,
-        profile: cluster::shown(&identity.profile),
+        profile: cluster::public_profile(&identity.profile),
     }
 }
 
@@ -467,7 +470,7 @@ fn view(now: Instant, member: &Member<Identity>, before: &BTreeMap<&str, &Member
         life: identity.life,
         liveness,
         since: known.map_or(now, |known| known.since),
-        profile: forgotten::shown(cluster::shown(&identity.profile)),
+        profile: forgotten::strip_mark(cluster::public_profile(&identity.profile)),
     }
 }
 
@@ -496,7 +499,7 @@ fn config() -> Config {
         max_transmissions: NonZeroU8::new(8).expect("not zero"),
         suspect_to_down_after: Duration::from_millis(1500),
         remove_down_after: Some(FORGET_AFTER),
-        max_packet_size: NonZeroUsize::new(INSIDE_BYTES_MAX).expect("not zero"),
+        max_packet_size: NonZeroUsize::new(PAYLOAD_BYTES_MAX).expect("not zero"),
         notify_down_members: true,
         periodic_announce: periodic(5_000, 1),
         periodic_announce_to_down_members: periodic(2_000, 2),
@@ -515,66 +518,67 @@ mod tests {
     use super::*;
 
     fn gossip() -> Gossip {
-        Gossip::new(Instant::now(), Identity::at(at(9), 9, 0), None, Vec::new())
+        Gossip::new(Instant::now(), Identity::at(address_of(9), 9, 0), None, Vec::new())
     }
 
     /// An address with no listener.
-    fn at(port: u16) -> SocketAddr {
+    fn address_of(port: u16) -> SocketAddr {
         SocketAddr::from(([127, 77, 0, 1], port))
     }
 
-    fn datagram(to: &Identity, news: &[Member<Identity>]) -> Vec<u8> {
-        let src = Identity::at(at(1), 1, 0);
+    fn datagram(to: &Identity, updates: &[Member<Identity>]) -> Vec<u8> {
+        let src = Identity::at(address_of(1), 1, 0);
         let header = Header { src, src_incarnation: 0, dst: to.clone(), message: Message::Gossip };
         let mut bytes = Vec::new();
-        DatagramCodec.encode_header(&header, &mut bytes).expect("room");
-        bytes.put_u16(u16::try_from(news.len()).expect("few"));
-        for member in news {
-            DatagramCodec.encode_member(member, &mut bytes).expect("room");
+        DatagramCodec.encode_header(&header, &mut bytes).expect("enough capacity");
+        bytes.put_u16(u16::try_from(updates.len()).expect("the count fits"));
+        for member in updates {
+            DatagramCodec.encode_member(member, &mut bytes).expect("enough capacity");
         }
-        assert!(bytes.len() <= INSIDE_BYTES_MAX);
+        assert!(bytes.len() <= PAYLOAD_BYTES_MAX);
         bytes
     }
 
     #[test]
-    fn who_is_down_is_forgotten_by_one_timer_however_often_that_is_told() {
+    fn repeated_down_updates_keep_one_removal_timer() {
         let mut gossip = gossip();
         let own = gossip.foca.identity().clone();
         for version in 0..10_000 {
-            let down = Member::down(Identity::at(at(2), 1, version));
-            gossip.receive(&datagram(&own, &[down]), at(1));
-            gossip.settle(Instant::now());
+            let down = Member::down(Identity::at(address_of(2), 1, version));
+            gossip.receive(&datagram(&own, &[down]), address_of(1));
+            gossip.finish_step(Instant::now());
         }
-        assert_eq!(gossip.known(at(2)).map(|known| known.version), Some(9_999));
-        let forgetting = gossip.timers.values().filter(|timer| matches!(timer, Timer::RemoveDown(_)));
-        assert_eq!((forgetting.count(), gossip.forgetting.len()), (1, 1));
+        assert_eq!(gossip.known(address_of(2)).map(|known| known.version), Some(9_999));
+        let removal_timers = gossip.timers.values().filter(|timer| matches!(timer, Timer::RemoveDown(_)));
+        assert_eq!((removal_timers.count(), gossip.removal_timers.len()), (1, 1));
     }
 
     #[test]
-    fn who_has_not_heard_of_a_change_of_this_server_is_heard_all_the_same() {
+    fn datagram_to_outdated_identity_is_accepted() {
         let mut gossip = gossip();
         let before = gossip.foca.identity().clone();
         gossip.handle(Instant::now(), Request::Bootstrapped);
         assert_ne!(*gossip.foca.identity(), before);
-        gossip.receive(&datagram(&before, &[Member::alive(Identity::at(at(2), 1, 0))]), at(1));
-        assert!(gossip.known(at(1)).is_some() && gossip.known(at(2)).is_some());
+        gossip
+            .receive(&datagram(&before, &[Member::alive(Identity::at(address_of(2), 1, 0))]), address_of(1));
+        assert!(gossip.known(address_of(1)).is_some() && gossip.known(address_of(2)).is_some());
     }
 
     #[test]
-    fn a_member_that_tells_of_ever_more_strangers_does_not_fill_the_memory() {
+    fn member_table_is_bounded() {
         let mut gossip = gossip();
         let own = gossip.foca.identity().clone();
         for first in (10..2 * MEMBERS_MAX).step_by(30) {
-            let news = (first..first + 30).map(|port| {
-                let port = u16::try_from(port).expect("not so many");
-                Member::alive(Identity::at(at(port), 1, 0))
+            let updates = (first..first + 30).map(|port| {
+                let port = u16::try_from(port).expect("a valid port");
+                Member::alive(Identity::at(address_of(port), 1, 0))
             });
-            gossip.receive(&datagram(&own, &news.collect::<Vec<_>>()), at(1));
+            gossip.receive(&datagram(&own, &updates.collect::<Vec<_>>()), address_of(1));
         }
         let known = gossip.foca.iter_membership_state().len();
         assert!((MEMBERS_MAX..MEMBERS_MAX + 30).contains(&known), "{known}");
         // Its datagrams are still accepted, including updates about known members.
-        gossip.receive(&datagram(&own, &[Member::down(Identity::at(at(10), 1, 1))]), at(1));
-        assert_eq!(gossip.known(at(10)).map(|known| known.version), Some(1));
+        gossip.receive(&datagram(&own, &[Member::down(Identity::at(address_of(10), 1, 1))]), address_of(1));
+        assert_eq!(gossip.known(address_of(10)).map(|known| known.version), Some(1));
     }
 }

@@ -13,7 +13,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 
-use crate::security::caller::Visitor;
+use crate::security::caller::Remote;
 use crate::security::certificates::Certificates;
 
 /// The first byte of a TLS handshake; HTTP starts with a letter.
@@ -24,11 +24,11 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) type Stream = Either<TcpStream, Box<Revocable<TlsStream<TcpStream>>>>;
 
 /// The outcome of connection setup.
-pub(super) enum Entry {
+pub(super) enum Accepted {
     /// The connection is accepted.
-    Welcome(Stream, Visitor),
+    Ready(Stream, Remote),
     /// Plaintext where TLS is required. The client gets an error.
-    Plain(Stream),
+    TlsRequired(Stream),
 }
 
 /// Sets up a connection. Cancelling closes it.
@@ -36,10 +36,10 @@ pub(super) async fn open(
     stream: TcpStream,
     from: IpAddr,
     certificates: Option<&Certificates>,
-) -> io::Result<Entry> {
-    let visitor = Visitor { from, server: false };
+) -> io::Result<Accepted> {
+    let remote = Remote { from, server: false };
     let Some(certificates) = certificates else {
-        return Ok(Entry::Welcome(Either::Left(stream), visitor));
+        return Ok(Accepted::Ready(Either::Left(stream), remote));
     };
     let mut first = [0];
     stream.peek(&mut first).await?;
@@ -47,20 +47,20 @@ pub(super) async fn open(
     if first[0] != HANDSHAKE {
         let stream = Either::Left(stream);
         return Ok(match current.config.optional {
-            true => Entry::Welcome(stream, visitor),
-            false => Entry::Plain(stream),
+            true => Accepted::Ready(stream, remote),
+            false => Accepted::TlsRequired(stream),
         });
     }
     let accepting = TlsAcceptor::from(Arc::clone(&current.https)).accept(stream);
     let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, accepting).await??;
-    let shown = stream.get_ref().1.peer_certificates();
-    let server = shown.and_then(<[_]>::first).is_some_and(|certificate| {
+    let peer_chain = stream.get_ref().1.peer_certificates();
+    let server = peer_chain.and_then(<[_]>::first).is_some_and(|certificate| {
         let parsed = ParsedCertificate::try_from(certificate);
         parsed.is_ok_and(|parsed| verify_server_name(&parsed, &current.config.name).is_ok())
     });
-    let revocation = certificates.revocation(shown.unwrap_or_default().to_vec());
-    Ok(Entry::Welcome(
+    let revocation = certificates.revocation(peer_chain.unwrap_or_default().to_vec());
+    Ok(Accepted::Ready(
         Either::Right(Box::new(Revocable::new(stream, revocation))),
-        Visitor { server, ..visitor },
+        Remote { server, ..remote },
     ))
 }

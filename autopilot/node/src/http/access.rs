@@ -11,57 +11,57 @@ use axum::http::{HeaderMap, StatusCode};
 
 use crate::headers::{CLUSTER, HOPS, SERVER_TOKEN};
 use crate::security::Security;
-use crate::security::caller::{Caller, Visitor, knows_server};
-use crate::security::tokens::{ANONYMOUS, Secret, Who};
+use crate::security::caller::{Caller, Remote, is_server_token};
+use crate::security::tokens::{ANONYMOUS, Authentication, Secret};
 
 /// Authorizes a request and records the principal.
 ///
 /// # Errors
 /// A permission is missing. Nothing was read or changed.
-pub(super) fn admit(security: &Security, call: &mut Call, need: Permission) -> Result<(), ApiError> {
+pub(super) fn admit(security: &Security, call: &mut Call, required: Permission) -> Result<(), ApiError> {
     // Once forwarded, a client's claim would pass for this server's.
     let mut caller = Caller::read(call);
     caller.own &= caller.is_server(security);
     call.extensions.insert(caller.clone());
     let tokens = security.tokens();
     (call.may_operate, call.may_write) = (!tokens.is_enabled(), !tokens.is_enabled());
-    if !tokens.is_enabled() || matches!(need, Permission::None) {
+    if !tokens.is_enabled() || matches!(required, Permission::None) {
         return Ok(());
     }
     if caller.own {
-        return match need {
+        return match required {
             Permission::View | Permission::Server | Permission::OperateOrServer => Ok(()),
             _ => Err(denied("servers may not make this request on their own behalf")),
         };
     }
-    let (name, rights) = match tokens.who(caller.token.as_ref()) {
-        Who::Anybody => return Ok(()),
-        Who::Known { name, rights } => (name, rights),
-        Who::Unknown => {
+    let (name, rights) = match tokens.authenticate(caller.token.as_ref()) {
+        Authentication::Disabled => return Ok(()),
+        Authentication::Known { name, rights } => (name, rights),
+        Authentication::Unknown => {
             return Err(denied(
                 "this server does not know the token; every server needs a [[token]] entry for it",
             ));
         }
-        Who::Nobody => {
+        Authentication::MissingToken => {
             return Err(denied(
                 "a token is required; send it in the X-Consul-Token header, or use --token-file",
             ));
         }
     };
-    let missing = match need {
+    let missing = match required {
         Permission::None | Permission::View => None,
-        Permission::Resources(touched) => {
-            touched(call)?.into_iter().find(|touch| !rights.allow(touch)).map(|touch| {
-                let right = if touch.writes { "write" } else { "read" };
-                format!("has no {right} permission for key {:?}", touch.key)
+        Permission::Resources(resources) => {
+            resources(call)?.into_iter().find(|access| !rights.allow(access)).map(|access| {
+                let right = if access.writes { "write" } else { "read" };
+                format!("has no {right} permission for key {:?}", access.key)
             })
         }
         Permission::Operate | Permission::OperateOrServer => {
             (!rights.operate).then(|| "has no operate permission".to_owned())
         }
         Permission::Everything => {
-            let all = rights.allow(&Access::new(true, String::new()));
-            (!rights.operate || !all)
+            let writes_all_keys = rights.allow(&Access::new(true, String::new()));
+            (!rights.operate || !writes_all_keys)
                 .then(|| "needs operate permission and write permission for all keys".to_owned())
         }
         _ => Some("is not a server token".to_owned()),
@@ -78,12 +78,12 @@ pub(super) fn admit(security: &Security, call: &mut Call, need: Permission) -> R
 pub(super) async fn while_permitted(
     security: &Security,
     call: &Call,
-    need: Permission,
+    required: Permission,
     response: impl Future<Output = Result<Reply, ApiError>>,
 ) -> Result<Reply, ApiError> {
     let mut tokens = security.token_changes();
     let mut response = std::pin::pin!(response);
-    let check = || admit(security, &mut call.clone(), need);
+    let check = || admit(security, &mut call.clone(), required);
     loop {
         check()?;
         tokio::select! {
@@ -94,35 +94,35 @@ pub(super) async fn while_permitted(
 }
 
 /// Uses Consul's wording, which clients recognize.
-fn denied(why: &str) -> ApiError {
-    ApiError::Forbidden(format!("Permission denied: {why}"))
+fn denied(reason: &str) -> ApiError {
+    ApiError::Forbidden(format!("Permission denied: {reason}"))
 }
 
 /// Counts a client's request, and returns a rejection if it exceeds the limit.
-pub(super) fn count(
+pub(super) fn rate_limit(
     security: &Security,
-    visitor: Visitor,
+    remote: Remote,
     headers: &HeaderMap,
-    crowded: bool,
+    over_connection_limit: bool,
 ) -> Option<Reply> {
     let has = |name: &str| headers.contains_key(name);
-    let server = match headers.get(SERVER_TOKEN).and_then(|value| value.to_str().ok()) {
-        _ if visitor.server => true,
-        Some(token) => knows_server(security, &Secret::new(token)),
+    let is_server = match headers.get(SERVER_TOKEN).and_then(|value| value.to_str().ok()) {
+        _ if remote.server => true,
+        Some(token) => is_server_token(security, &Secret::new(token)),
         // Without authentication, trust a peer's claim to be a server.
         None => !security.tokens().is_enabled() && (has(HOPS) || has(CLUSTER)),
     };
-    if server {
+    if is_server {
         return None;
     }
-    let wait = match security.limits.request(visitor.from, Instant::now()) {
-        Ok(()) if !crowded => return None,
+    let wait = match security.limits.request(remote.from, Instant::now()) {
+        Ok(()) if !over_connection_limit => return None,
         Ok(()) => 1,
         Err(wait) => wait.as_secs() + 1,
     };
-    let what = if crowded { "has too many connections" } else { "exceeded the rate limit" };
-    let text = format!("your address {} {what}; retry later, or see [limits]", visitor.from);
+    let what = if over_connection_limit { "has too many connections" } else { "exceeded the rate limit" };
+    let text = format!("your address {} {what}; retry later, or see [limits]", remote.from);
     let reply = Reply::new(StatusCode::TOO_MANY_REQUESTS, "text/plain; charset=utf-8", text);
     let reply = reply.with_header(NOT_APPLIED, 1).with_header("retry-after", wait);
-    Some(if crowded { reply.with_header("connection", "close") } else { reply })
+    Some(if over_connection_limit { reply.with_header("connection", "close") } else { reply })
 }

@@ -15,151 +15,157 @@ use tokio_util::sync::CancellationToken;
 use crate::headers::{CLUSTER, HOPS};
 
 /// One in this many slots is reserved for servers and operators.
-const SHARED_PART: usize = 8;
+const RESERVED_DIVISOR: usize = 8;
 /// At the limit, one in this many connections is closed, longest idle first.
-const ENDED_PART: usize = 32;
+const EVICTED_DIVISOR: usize = 32;
 /// The timeout for request headers once the connection's slot is needed.
 pub(super) const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The retry interval for a slot, and how long a request waits for evicted connections to close.
-const ROOM_PAUSE: Duration = Duration::from_millis(100);
+const SLOT_WAIT: Duration = Duration::from_millis(100);
 /// Operator path prefixes.
-const OPERATORS: [&str; 3] = ["/v1/operator/", "/v1/agent/", "/v1/snapshot"];
+const OPERATOR_PATHS: [&str; 3] = ["/v1/operator/", "/v1/agent/", "/v1/snapshot"];
 
 /// The connection slots.
-pub(super) struct Room {
-    places: Arc<Places>,
-    taken: Vec<Arc<Connection>>,
+pub(super) struct Limiter {
+    pools: Arc<Pools>,
+    connections: Vec<Arc<Connection>>,
 }
 
 #[derive(Debug)]
-struct Places {
+struct Pools {
     size: usize,
     /// General slots.
-    free: Arc<Semaphore>,
+    general: Arc<Semaphore>,
     /// Slots for servers, operators and connections without a request yet.
-    kept: Arc<Semaphore>,
+    reserved: Arc<Semaphore>,
 }
 
 /// The state of one connection.
 #[derive(Debug)]
 pub(super) struct Connection {
     /// When it became idle; `None` during a request.
-    idle: Mutex<Option<Instant>>,
+    idle_since: Mutex<Option<Instant>>,
     /// Cancelled to evict it.
-    pub(super) end: CancellationToken,
+    pub(super) evicted: CancellationToken,
 }
 
 impl Connection {
     pub(super) fn new() -> Arc<Self> {
-        Arc::new(Self { idle: Mutex::new(None), end: CancellationToken::new() })
+        Arc::new(Self { idle_since: Mutex::new(None), evicted: CancellationToken::new() })
     }
 
     /// Marks the connection as busy.
-    pub(super) fn work(&self) {
-        *self.idle.lock() = None;
+    pub(super) fn mark_busy(&self) {
+        *self.idle_since.lock() = None;
     }
 
     /// Marks the connection as idle.
-    pub(super) fn rest(&self) {
-        *self.idle.lock() = Some(Instant::now());
+    pub(super) fn mark_idle(&self) {
+        *self.idle_since.lock() = Some(Instant::now());
     }
 
     /// Resets the idle time after the client has read response data. Data that it sends does not count: the request
     /// might never end.
-    pub(super) fn took(&self) {
-        if let Some(since) = &mut *self.idle.lock() {
+    pub(super) fn record_write(&self) {
+        if let Some(since) = &mut *self.idle_since.lock() {
             *since = Instant::now();
         }
     }
 
     /// Resolves once no complete request has arrived for a while.
     pub(super) async fn stalled(&self) {
-        while self.idle.lock().is_none_or(|since| since.elapsed() < HEADER_TIMEOUT) {
-            tokio::time::sleep(ROOM_PAUSE).await;
+        while self.idle_since.lock().is_none_or(|since| since.elapsed() < HEADER_TIMEOUT) {
+            tokio::time::sleep(SLOT_WAIT).await;
         }
     }
 }
 
 /// A connection slot, released on drop.
-pub(super) struct Place {
+pub(super) struct Slot {
     pub(super) connection: Arc<Connection>,
-    places: Arc<Places>,
-    seat: Mutex<Seat>,
+    pools: Arc<Pools>,
+    current_permit: Mutex<Permit>,
 }
 
-enum Seat {
+enum Permit {
     /// A general slot.
-    Free { _permit: OwnedSemaphorePermit },
+    General { _permit: OwnedSemaphorePermit },
     /// A reserved slot.
-    Kept { _permit: OwnedSemaphorePermit },
+    Reserved { _permit: OwnedSemaphorePermit },
 }
 
-impl Place {
+impl Slot {
     /// Returns whether connections should close when they can.
-    pub(super) fn is_scarce(&self) -> bool {
-        self.places.free.available_permits() < self.places.size / 4
+    pub(super) fn is_near_limit(&self) -> bool {
+        self.pools.general.available_permits() < self.pools.size / 4
     }
 
-    /// Returns whether to serve a request: always if `helps`, and otherwise only if it has or gets a general slot.
-    pub(super) async fn serves(&self, helps: bool) -> bool {
-        if helps || matches!(*self.seat.lock(), Seat::Free { .. }) {
+    /// Returns whether to serve a request: always if `is_privileged`, and otherwise only if it has or gets a general
+    /// slot.
+    pub(super) async fn admits(&self, is_privileged: bool) -> bool {
+        if is_privileged || matches!(*self.current_permit.lock(), Permit::General { .. }) {
             return true;
         }
-        let free = Arc::clone(&self.places.free).acquire_owned();
-        let Ok(Ok(permit)) = tokio::time::timeout(ROOM_PAUSE, free).await else { return false };
-        *self.seat.lock() = Seat::Free { _permit: permit };
+        let general = Arc::clone(&self.pools.general).acquire_owned();
+        let Ok(Ok(permit)) = tokio::time::timeout(SLOT_WAIT, general).await else { return false };
+        *self.current_permit.lock() = Permit::General { _permit: permit };
         true
     }
 }
 
 /// Returns whether a request comes from a server or an operator.
-pub(super) fn is_helper(request: &Request<impl Sized>) -> bool {
+pub(super) fn is_privileged(request: &Request<impl Sized>) -> bool {
     let is_server = [HOPS, CLUSTER].iter().any(|name| request.headers().contains_key(*name));
-    is_server || OPERATORS.iter().any(|path| request.uri().path().starts_with(path))
+    is_server || OPERATOR_PATHS.iter().any(|path| request.uri().path().starts_with(path))
 }
 
-impl Room {
+impl Limiter {
     pub(super) fn new(size: usize) -> Self {
-        let kept = (size / SHARED_PART).max(1);
-        let free = (size - kept).max(1);
-        let places =
-            Places { size, free: Arc::new(Semaphore::new(free)), kept: Arc::new(Semaphore::new(kept)) };
-        Self { places: Arc::new(places), taken: Vec::new() }
+        let reserved = (size / RESERVED_DIVISOR).max(1);
+        let general = (size - reserved).max(1);
+        let pools = Pools {
+            size,
+            general: Arc::new(Semaphore::new(general)),
+            reserved: Arc::new(Semaphore::new(reserved)),
+        };
+        Self { pools: Arc::new(pools), connections: Vec::new() }
     }
 
     /// Acquires a slot. If no general one is free, takes a reserved one until the caller is known.
     ///
     /// Cancel safe.
-    pub(super) async fn place(&mut self) -> Place {
-        let seat = loop {
-            if let Ok(permit) = Arc::clone(&self.places.free).try_acquire_owned() {
-                break Seat::Free { _permit: permit };
+    pub(super) async fn acquire(&mut self) -> Slot {
+        let current_permit = loop {
+            if let Ok(permit) = Arc::clone(&self.pools.general).try_acquire_owned() {
+                break Permit::General { _permit: permit };
             }
-            self.end_idle();
-            let kept = Arc::clone(&self.places.kept).acquire_owned();
-            if let Ok(permit) = tokio::time::timeout(ROOM_PAUSE, kept).await {
-                break Seat::Kept { _permit: permit.expect("the semaphore is never closed") };
+            self.evict_idle();
+            let reserved = Arc::clone(&self.pools.reserved).acquire_owned();
+            if let Ok(permit) = tokio::time::timeout(SLOT_WAIT, reserved).await {
+                break Permit::Reserved { _permit: permit.expect("the semaphore is never closed") };
             }
         };
-        if self.taken.len() >= 2 * self.places.size {
-            self.forget_ended();
+        if self.connections.len() >= 2 * self.pools.size {
+            self.remove_closed();
         }
         let connection = Connection::new();
-        self.taken.push(Arc::clone(&connection));
-        Place { connection, places: Arc::clone(&self.places), seat: Mutex::new(seat) }
+        self.connections.push(Arc::clone(&connection));
+        Slot { connection, pools: Arc::clone(&self.pools), current_permit: Mutex::new(current_permit) }
     }
 
-    fn forget_ended(&mut self) {
-        self.taken.retain(|connection| Arc::strong_count(connection) > 1 && !connection.end.is_cancelled());
+    fn remove_closed(&mut self) {
+        self.connections
+            .retain(|connection| Arc::strong_count(connection) > 1 && !connection.evicted.is_cancelled());
     }
 
-    fn end_idle(&mut self) {
-        self.forget_ended();
-        let since = |connection: &Arc<Connection>| *connection.idle.lock();
-        let mut idle: Vec<_> = self.taken.iter().filter_map(|c| since(c).map(|since| (since, c))).collect();
+    fn evict_idle(&mut self) {
+        self.remove_closed();
+        let since = |connection: &Arc<Connection>| *connection.idle_since.lock();
+        let mut idle: Vec<_> =
+            self.connections.iter().filter_map(|c| since(c).map(|since| (since, c))).collect();
         idle.sort_by_key(|(since, _)| *since);
-        for (_, connection) in idle.into_iter().take(1 + self.places.size / ENDED_PART) {
-            connection.end.cancel();
+        for (_, connection) in idle.into_iter().take(1 + self.pools.size / EVICTED_DIVISOR) {
+            connection.evicted.cancel();
         }
     }
 }

@@ -37,16 +37,16 @@ impl NodeGateway {
 
     /// Builds the router. The application's own routes get every path that no endpoint has, and run on its
     /// runtime.
-    pub(crate) fn router(self, endpoints: Vec<Endpoint>, own: Option<(Router, Handle)>) -> Router {
+    pub(crate) fn router(self, endpoints: Vec<Endpoint>, app_routes: Option<(Router, Handle)>) -> Router {
         let security = Arc::clone(&self.security);
         let router = http::router(endpoints, &Arc::new(self)).merge(autopilot_operator::web_ui());
-        let Some((mut own, runtime)) = own else { return router.fallback(http::not_found) };
+        let Some((mut app_routes, runtime)) = app_routes else { return router.fallback(http::not_found) };
         router.fallback(async move |request: Request| {
             match Call::of_head(&request)
                 .and_then(|mut call| admit(&security, &mut call, Permission::Resources(path_access)))
             {
                 Ok(()) => {
-                    let handler = async move { own.call(request).await.into_response() };
+                    let handler = async move { app_routes.call(request).await.into_response() };
                     http::run_on(&runtime, handler).await.into_response()
                 }
                 Err(error) => error.into_response(),
@@ -63,9 +63,9 @@ impl NodeGateway {
         }
         let mut datacenters =
             call.params.all("dc").chain(call.params.all("datacenter").filter(|_| follows_consul));
-        if let Some(wanted) = datacenters.find(|dc| !dc.is_empty() && *dc != config.datacenter) {
+        if let Some(requested) = datacenters.find(|dc| !dc.is_empty() && *dc != config.datacenter) {
             return Err(ApiError::Failed(format!(
-                "No path to datacenter: {wanted:?}; this is {:?}",
+                "No path to datacenter: {requested:?}; this is {:?}",
                 config.datacenter
             )));
         }

@@ -1,4 +1,4 @@
-//! The HTTP server: connections, TLS, authorization and forwarding. Each folder defines its own endpoints.
+//! The HTTP server: connections, TLS, authorization and forwarding. Each module defines its own endpoints.
 
 mod accept;
 mod access;

@@ -28,9 +28,9 @@ use tokio::time::Sleep;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::accept::{self, Entry};
+use super::accept::{self, Accepted};
 use super::access;
-use super::connection_limit::{self, Connection, Place, Room};
+use super::connection_limit::{self, Connection, Limiter, Slot};
 use crate::security::Security;
 
 /// The connection limit.
@@ -40,7 +40,7 @@ const HEADER_BYTES_MAX: usize = 64 * 1024;
 /// The pause after a failed accept, as when file descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How long a write to a client may stall.
-const STUCK_TIMEOUT: Duration = Duration::from_secs(30);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Serves until `stop`, then gives in-flight requests a moment to finish.
 pub(crate) async fn serve(
@@ -50,16 +50,22 @@ pub(crate) async fn serve(
     stop: CancellationToken,
 ) {
     let connections = TaskTracker::new();
-    let mut room = Room::new(connections_max());
+    let mut limiter = Limiter::new(connections_max());
     loop {
         let accepted = tokio::select! {
-            accepted = accept(&listener, &mut room) => accepted,
+            accepted = accept(&listener, &mut limiter) => accepted,
             () = stop.cancelled() => break,
         };
         match accepted {
-            Ok((stream, from, place)) => {
-                let connection =
-                    enter(stream, from, Arc::clone(&security), router.clone(), place, stop.clone());
+            Ok((stream, from, slot)) => {
+                let connection = handle_connection(
+                    stream,
+                    from,
+                    Arc::clone(&security),
+                    router.clone(),
+                    slot,
+                    stop.clone(),
+                );
                 connections.spawn(connection);
             }
             Err(error) => {
@@ -82,45 +88,45 @@ fn connections_max() -> usize {
     files.map_or(CONNECTIONS_MAX, |files| CONNECTIONS_MAX.min(files / 2))
 }
 
-async fn accept(listener: &TcpListener, room: &mut Room) -> io::Result<(TcpStream, IpAddr, Place)> {
+async fn accept(listener: &TcpListener, limiter: &mut Limiter) -> io::Result<(TcpStream, IpAddr, Slot)> {
     let (stream, from) = listener.accept().await?;
     stream.set_nodelay(true)?;
-    let place = room.place().await;
-    place.connection.rest();
-    Ok((stream, from.ip(), place))
+    let slot = limiter.acquire().await;
+    slot.connection.mark_idle();
+    Ok((stream, from.ip(), slot))
 }
 
 /// Serves an accepted connection until it closes.
-async fn enter(
+async fn handle_connection(
     stream: TcpStream,
     from: IpAddr,
     security: Arc<Security>,
     router: Router,
-    place: Place,
+    slot: Slot,
     stop: CancellationToken,
 ) {
     let connected = security.limits.connected(from, Instant::now());
-    let entry = tokio::select! {
-        entry = accept::open(stream, from, security.certificates.as_deref()) => entry,
+    let accepted = tokio::select! {
+        accepted = accept::open(stream, from, security.certificates.as_deref()) => accepted,
         () = stop.cancelled() => Err(io::ErrorKind::Interrupted.into()),
-        () = async { place.connection.end.cancelled().await; place.connection.stalled().await } => {
+        () = async { slot.connection.evicted.cancelled().await; slot.connection.stalled().await } => {
             Err(io::ErrorKind::TimedOut.into())
         }
     };
-    match entry {
-        Ok(Entry::Welcome(stream, visitor)) => {
+    match accepted {
+        Ok(Accepted::Ready(stream, remote)) => {
             let refuse = |request: &mut Request<Incoming>| {
-                request.extensions_mut().insert(visitor);
+                request.extensions_mut().insert(remote);
                 // A rate-limited probe would take a healthy server out of service.
-                if !connected.crowds && ["/livez", "/readyz"].contains(&request.uri().path()) {
+                if !connected.is_over_limit && ["/livez", "/readyz"].contains(&request.uri().path()) {
                     return None;
                 }
-                access::count(&security, visitor, request.headers(), connected.crowds)
+                access::rate_limit(&security, remote, request.headers(), connected.is_over_limit)
             };
-            serve_connection(stream, router, refuse, place, stop).await;
+            serve_connection(stream, router, refuse, slot, stop).await;
         }
-        Ok(Entry::Plain(stream)) => {
-            serve_connection(stream, router, |_| Some(speaks_https()), place, stop).await;
+        Ok(Accepted::TlsRequired(stream)) => {
+            serve_connection(stream, router, |_| Some(https_required_response()), slot, stop).await;
         }
         Err(error) => tracing::debug!(%from, %error, "HTTP connection"),
     }
@@ -131,7 +137,7 @@ async fn serve_connection(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     router: Router,
     refuse: impl Fn(&mut Request<Incoming>) -> Option<Reply>,
-    place: Place,
+    slot: Slot,
     stop: CancellationToken,
 ) {
     let mut builder = http1::Builder::new();
@@ -141,82 +147,87 @@ async fn serve_connection(
         .header_read_timeout(None)
         .max_buf_size(HEADER_BYTES_MAX)
         .title_case_headers(true);
-    let stream = TokioIo::new(Unstuck { stream, stuck: None, connection: Arc::clone(&place.connection) });
+    let stream =
+        TokioIo::new(WriteTimeout { stream, deadline: None, connection: Arc::clone(&slot.connection) });
     let router = TowerToHyperService::new(router);
-    let (place, router) = (&place, &router);
+    let (slot, router) = (&slot, &router);
     let service = service_fn(|mut request: Request<Incoming>| {
-        place.connection.work();
-        let helps = connection_limit::is_helper(&request);
+        slot.connection.mark_busy();
+        let is_privileged = connection_limit::is_privileged(&request);
         let refusal = refuse(&mut request);
         async move {
-            let served = refusal.is_some() || place.serves(helps).await;
-            let mut answer = match refusal {
+            let served = refusal.is_some() || slot.admits(is_privileged).await;
+            let mut response = match refusal {
                 Some(refusal) => Ok(refusal.into_response()),
                 None if served => router.call(request).await,
-                None => Ok(full_house()),
+                None => Ok(connection_limit_response()),
             };
-            if let Ok(answer) = &mut answer
-                && (!served || place.is_scarce())
+            if let Ok(response) = &mut response
+                && (!served || slot.is_near_limit())
             {
-                answer.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+                response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
             }
-            place.connection.rest();
-            answer
+            slot.connection.mark_idle();
+            response
         }
     });
     let mut connection = pin!(builder.serve_connection(stream, service));
-    let ended = tokio::select! {
-        ended = connection.as_mut() => ended,
+    let result = tokio::select! {
+        result = connection.as_mut() => result,
         () = stop.cancelled() => {
             connection.as_mut().graceful_shutdown();
             connection.await
         }
-        () = place.connection.end.cancelled() => {
+        () = slot.connection.evicted.cancelled() => {
             connection.as_mut().graceful_shutdown();
             tokio::select! {
-                ended = connection => ended,
-                () = place.connection.stalled() => return,
+                result = connection => result,
+                () = slot.connection.stalled() => return,
             }
         }
     };
-    if let Err(error) = ended {
+    if let Err(error) = result {
         tracing::debug!(%error, "HTTP connection");
     }
 }
 
 /// The response to plain HTTP on a TLS port, as in Go's servers.
-fn speaks_https() -> Reply {
+fn https_required_response() -> Reply {
     let text = "this server requires HTTPS; use an https:// address and specify its CA certificate";
     Reply::new(StatusCode::BAD_REQUEST, "text/plain; charset=utf-8", text).with_header("connection", "close")
 }
 
 /// The response at the connection limit. Nothing was changed.
-fn full_house() -> Response {
+fn connection_limit_response() -> Response {
     let text = "this server has reached its connection limit; retry later or use another server";
     let reply = Reply::new(StatusCode::SERVICE_UNAVAILABLE, "text/plain; charset=utf-8", text);
     reply.with_header(NOT_APPLIED, 1).with_header("retry-after", 1).into_response()
 }
 
-/// A connection that fails when a write stalls for [`STUCK_TIMEOUT`], so that its response is not held forever.
-struct Unstuck<S> {
+/// A connection that fails when a write stalls for [`WRITE_TIMEOUT`], so that its response is not held forever.
+struct WriteTimeout<S> {
     stream: S,
     /// Runs while a write is blocked.
-    stuck: Option<Pin<Box<Sleep>>>,
+    deadline: Option<Pin<Box<Sleep>>>,
     connection: Arc<Connection>,
 }
 
-impl<S> Unstuck<S> {
-    fn judge<T>(&mut self, context: &mut Context<'_>, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+impl<S> WriteTimeout<S> {
+    fn check_deadline<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        written: Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
         if written.is_ready() {
-            self.stuck = None;
+            self.deadline = None;
             return written;
         }
-        let stuck = self.stuck.get_or_insert_with(|| Box::pin(tokio::time::sleep(STUCK_TIMEOUT)));
-        stuck.as_mut().poll(context).map(|()| Err(io::ErrorKind::TimedOut.into()))
+        let deadline = self.deadline.get_or_insert_with(|| Box::pin(tokio::time::sleep(WRITE_TIMEOUT)));
+        deadline.as_mut().poll(context).map(|()| Err(io::ErrorKind::TimedOut.into()))
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Unstuck<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for WriteTimeout<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -226,7 +237,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Unstuck<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Unstuck<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -234,9 +245,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Unstuck<S> {
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(context, bytes);
         if written.is_ready() {
-            self.connection.took();
+            self.connection.record_write();
         }
-        self.judge(context, written)
+        self.check_deadline(context, written)
     }
 
     fn poll_write_vectored(
@@ -246,9 +257,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Unstuck<S> {
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write_vectored(context, parts);
         if written.is_ready() {
-            self.connection.took();
+            self.connection.record_write();
         }
-        self.judge(context, written)
+        self.check_deadline(context, written)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -257,7 +268,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Unstuck<S> {
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let flushed = Pin::new(&mut self.stream).poll_flush(context);
-        self.judge(context, flushed)
+        self.check_deadline(context, flushed)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -273,131 +284,128 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_never_reads_is_dropped_and_a_slow_one_is_not() {
+    async fn stalled_client_is_dropped_but_slow_client_is_not() {
         let (client, stream) = tokio::io::duplex(16);
-        let mut server = Unstuck { stream, stuck: None, connection: Connection::new() };
-        let dropped = server.write_all(&[7; 100]).await.expect_err("it does not read");
-        assert_eq!(dropped.kind(), io::ErrorKind::TimedOut);
+        let mut server = WriteTimeout { stream, deadline: None, connection: Connection::new() };
+        let error = server.write_all(&[7; 100]).await.expect_err("the client does not read");
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
         drop(client);
 
         let (mut client, stream) = tokio::io::duplex(16);
-        let mut server = Unstuck { stream, stuck: None, connection: Connection::new() };
+        let mut server = WriteTimeout { stream, deadline: None, connection: Connection::new() };
         let slow = async {
             for _ in 0..10 {
-                tokio::time::sleep(STUCK_TIMEOUT * 2 / 3).await;
-                client.read_exact(&mut [0; 10]).await.expect("there is more");
+                tokio::time::sleep(WRITE_TIMEOUT * 2 / 3).await;
+                client.read_exact(&mut [0; 10]).await.expect("more data");
             }
         };
         let (written, ()) = tokio::join!(server.write_all(&[7; 100]), slow);
-        written.expect("it reads");
+        written.expect("a slow client keeps its connection");
     }
 
-    async fn asked(stream: &mut TcpStream) -> String {
-        asked_for("/", stream).await
+    async fn get_root(stream: &mut TcpStream) -> String {
+        get("/", stream).await
     }
 
-    async fn asked_for(path: &str, stream: &mut TcpStream) -> String {
+    async fn get(path: &str, stream: &mut TcpStream) -> String {
         let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n");
-        stream.write_all(request.as_bytes()).await.expect("it is open");
-        let mut answer = vec![0; 1024];
-        let length = stream.read(&mut answer).await.expect("an answer");
-        String::from_utf8_lossy(&answer[..length]).into_owned()
+        stream.write_all(request.as_bytes()).await.expect("the connection is open");
+        let mut response = vec![0; 1024];
+        let length = stream.read(&mut response).await.expect("a response");
+        String::from_utf8_lossy(&response[..length]).into_owned()
     }
 
-    async fn is_over(stream: &mut TcpStream) {
-        assert_eq!(stream.read(&mut [0; 16]).await.expect("an end"), 0);
+    async fn assert_closed(stream: &mut TcpStream) {
+        assert_eq!(stream.read(&mut [0; 16]).await.expect("end of stream"), 0);
     }
 
     /// Starts a server with this connection limit that accepts every request.
-    async fn small(size: usize) -> std::net::SocketAddr {
-        serving(size, Router::new().fallback(async || "here")).await
+    async fn start_server(size: usize) -> std::net::SocketAddr {
+        start_server_with(size, Router::new().fallback(async || "here")).await
     }
 
-    async fn serving(size: usize, router: Router) -> std::net::SocketAddr {
+    async fn start_server_with(size: usize, router: Router) -> std::net::SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("an address");
-        let mut room = Room::new(size);
+        let mut limiter = Limiter::new(size);
         tokio::spawn(async move {
             loop {
-                let (stream, _, place) = accept(&listener, &mut room).await.expect("a connection");
+                let (stream, _, slot) = accept(&listener, &mut limiter).await.expect("a connection");
                 let (router, never) = (router.clone(), CancellationToken::new());
-                tokio::spawn(serve_connection(
-                    stream,
-                    router,
-                    |_: &mut Request<Incoming>| None,
-                    place,
-                    never,
-                ));
+                tokio::spawn(serve_connection(stream, router, |_: &mut Request<Incoming>| None, slot, never));
             }
         });
         address
     }
 
     #[tokio::test]
-    async fn connections_are_kept_while_there_is_room_and_their_end_is_announced() {
-        let address = small(8).await;
+    async fn connections_stay_open_until_near_the_limit() {
+        let address = start_server(8).await;
         let mut clients = Vec::new();
         for _ in 0..5 {
-            let mut client = TcpStream::connect(address).await.expect("there is room");
-            assert!(!asked(&mut client).await.contains("Connection: close"));
+            let mut client = TcpStream::connect(address).await.expect("a free slot");
+            assert!(!get_root(&mut client).await.contains("Connection: close"));
             clients.push(client);
         }
         tokio::time::pause();
         tokio::time::advance(Duration::from_secs(3600)).await;
-        assert!(asked(&mut clients[0]).await.starts_with("HTTP/1.1 200"), "nothing ends it");
-        let mut client = TcpStream::connect(address).await.expect("there is room");
-        assert!(asked(&mut client).await.contains("Connection: close"), "room gets short");
-        is_over(&mut client).await;
+        assert!(get_root(&mut clients[0]).await.starts_with("HTTP/1.1 200"), "an idle connection stays open");
+        let mut client = TcpStream::connect(address).await.expect("a free slot");
+        assert!(get_root(&mut client).await.contains("Connection: close"), "the server is near its limit");
+        assert_closed(&mut client).await;
     }
 
     #[tokio::test]
-    async fn those_that_have_been_idle_for_longest_make_room() {
-        let address = small(3).await;
-        let mut silent = Vec::new();
+    async fn longest_idle_connection_is_evicted() {
+        let address = start_server(3).await;
+        let mut idle = Vec::new();
         for _ in 0..3 {
-            silent.push(TcpStream::connect(address).await.expect("there is room"));
+            idle.push(TcpStream::connect(address).await.expect("a free slot"));
         }
-        let mut client = TcpStream::connect(address).await.expect("it waits in the backlog");
-        assert!(asked(&mut client).await.starts_with("HTTP/1.1 200"));
-        is_over(&mut silent[0]).await;
+        let mut client = TcpStream::connect(address).await.expect("the connection waits in the backlog");
+        assert!(get_root(&mut client).await.starts_with("HTTP/1.1 200"));
+        assert_closed(&mut idle[0]).await;
     }
 
     #[tokio::test]
-    async fn where_all_are_busy_others_are_refused_at_once_and_operators_are_not() {
+    async fn full_server_rejects_clients_but_serves_operators() {
         let waiting = Arc::new(tokio::sync::Semaphore::new(0));
-        let counted = Arc::clone(&waiting);
+        let started = Arc::clone(&waiting);
         // Simulates a blocking query.
         let wait = async move || {
-            counted.add_permits(1);
+            started.add_permits(1);
             std::future::pending::<String>().await
         };
         let router = Router::new().route("/wait", axum::routing::get(wait)).fallback(async || "here");
-        let address = serving(8, router).await;
+        let address = start_server_with(8, router).await;
         let mut busy = Vec::new();
         for _ in 0..7 {
-            let mut client = TcpStream::connect(address).await.expect("there is room");
-            client.write_all(b"GET /wait HTTP/1.1\r\nHost: x\r\n\r\n").await.expect("it is open");
+            let mut client = TcpStream::connect(address).await.expect("a free slot");
+            client.write_all(b"GET /wait HTTP/1.1\r\nHost: x\r\n\r\n").await.expect("the connection is open");
             busy.push(client);
         }
         let _all = waiting.acquire_many(7).await.expect("never closed");
         for _ in 0..20 {
-            let mut client = TcpStream::connect(address).await.expect("it listens");
-            let answer = asked(&mut client).await;
-            assert!(answer.starts_with("HTTP/1.1 503") && answer.contains("Connection: close"), "{answer}");
-            is_over(&mut client).await;
+            let mut client = TcpStream::connect(address).await.expect("the server listens");
+            let response = get_root(&mut client).await;
+            assert!(
+                response.starts_with("HTTP/1.1 503") && response.contains("Connection: close"),
+                "{response}"
+            );
+            assert_closed(&mut client).await;
         }
-        let mut operator = TcpStream::connect(address).await.expect("it listens");
-        assert!(asked_for("/v1/operator/autopilot/health", &mut operator).await.starts_with("HTTP/1.1 200"));
+        let mut operator = TcpStream::connect(address).await.expect("the server listens");
+        assert!(get("/v1/operator/autopilot/health", &mut operator).await.starts_with("HTTP/1.1 200"));
         drop((operator, busy.pop()));
-        let mut client = TcpStream::connect(address).await.expect("it listens");
-        assert!(asked(&mut client).await.starts_with("HTTP/1.1 200"), "somebody went");
+        let mut client = TcpStream::connect(address).await.expect("the server listens");
+        assert!(get_root(&mut client).await.starts_with("HTTP/1.1 200"), "a slot was freed");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_request_that_never_ends_holds_no_place() {
-        let address = small(1).await;
-        let mut endless = TcpStream::connect(address).await.expect("there is room");
-        endless.write_all(b"GET / HTTP/1.1\r\n").await.expect("it is open");
+    async fn endless_request_loses_its_slot() {
+        let address = start_server(1).await;
+        let mut endless = TcpStream::connect(address).await.expect("a free slot");
+        endless.write_all(b"GET / HTTP/1.1\r\n").await.expect("the connection is open");
         tokio::spawn(async move {
             while endless.write_all(b"A: b\r\n").await.is_ok() {
                 tokio::time::sleep(HEADER_TIMEOUT / 2).await;
@@ -405,12 +413,12 @@ mod tests {
         });
         // Others are refused until it times out.
         for _ in 0..1000 {
-            let mut client = TcpStream::connect(address).await.expect("it listens");
-            if asked(&mut client).await.starts_with("HTTP/1.1 200") {
+            let mut client = TcpStream::connect(address).await.expect("the server listens");
+            if get_root(&mut client).await.starts_with("HTTP/1.1 200") {
                 return;
             }
             tokio::time::sleep(HEADER_TIMEOUT / 50).await;
         }
-        panic!("nobody else is served");
+        panic!("the endless request never released its slot");
     }
 }

@@ -48,13 +48,13 @@ impl ApiServer {
     /// # Errors
     /// A file is invalid, or the change needs a restart because it weakens security or enables TLS. Nothing was changed.
     pub fn reload(&self) -> Result<(), ConfigError> {
-        let (wanted, security) = (self.args.load()?, &self.security);
+        let (config, security) = (self.args.load()?, &self.security);
         let needs_restart =
             |key| Err(ConfigError::Value { key, message: "this change needs a restart".to_owned() });
-        if security.tokens().is_enabled() && !wanted.tokens.is_enabled() {
+        if security.tokens().is_enabled() && !config.tokens.is_enabled() {
             return needs_restart("token");
         }
-        match (&security.certificates, wanted.tls) {
+        match (&security.certificates, config.tls) {
             (None, None) => {}
             (Some(running), Some(tls)) if tls.verify_clients || !running.current().config.verify_clients => {
                 if let Some(loaded) = running.prepare(tls, false)? {
@@ -63,8 +63,8 @@ impl ApiServer {
             }
             _ => return needs_restart("tls"),
         }
-        security.renew_tokens(wanted.tokens);
-        security.limits.renew(wanted.limits);
+        security.renew_tokens(config.tokens);
+        security.limits.renew(config.limits);
         Ok(())
     }
 

@@ -39,8 +39,8 @@ pub(super) fn refuse(call: &Call) -> Result<(), ApiError> {
     let wan =
         || (call.params.flag("wan") && !call.is_read()).then(|| ("parameter wan".to_owned(), "WAN gossip"));
     match parameters.or_else(headers).or_else(wan) {
-        Some((given, feature)) => Err(ApiError::BadRequest(format!(
-            "Unsupported {given}: there is no support for {feature}; nothing was read or changed"
+        Some((input, feature)) => Err(ApiError::BadRequest(format!(
+            "Unsupported {input}: there is no support for {feature}; nothing was read or changed"
         ))),
         None => Ok(()),
     }

@@ -71,11 +71,11 @@ impl Envelope {
     fn apply_commands(&mut self, commands: &[Entry]) -> io::Result<Vec<Bytes>> {
         catch_unwind(AssertUnwindSafe(|| self.inner.try_apply(commands))).unwrap_or_else(|panic| {
             let (first, last) = (commands[0].id.index, commands[commands.len() - 1].id.index);
-            let place = match first == last {
+            let location = match first == last {
                 true => format!("the command at log index {first}"),
                 false => format!("one of the commands at log indexes {first} to {last}"),
             };
-            Err(self.progress.panicked(&place, &*panic))
+            Err(self.progress.panicked(&location, &*panic))
         })
     }
 
@@ -176,7 +176,7 @@ impl ControlStore for EnvelopeStore {
     fn stage_backup(&self, snapshot: &mut dyn Read, out: &mut dyn Write) -> Result<StagedBackup, StateError> {
         let control = read_prefix(snapshot)?;
         let mut tee = Tee { from: snapshot, to: out, failure: None };
-        let checked = SessionStateMachine::new(Checking(Arc::clone(&self.check))).restore(&mut tee);
+        let checked = SessionStateMachine::new(SnapshotChecker(Arc::clone(&self.check))).restore(&mut tee);
         let copied = checked.and_then(|()| io::copy(&mut tee, &mut io::sink()));
         tee.failure.map_or(Ok(()), |error| Err(StateError::Write(error)))?;
         copied?;
@@ -219,9 +219,9 @@ fn read_prefix(snapshot: &mut dyn Read) -> io::Result<ControlState> {
 }
 
 /// Stands in for the application while a backup is checked.
-struct Checking(SnapshotCheck);
+struct SnapshotChecker(SnapshotCheck);
 
-impl StateMachine for Checking {
+impl StateMachine for SnapshotChecker {
     fn apply(&mut self, _: &[Entry]) -> Vec<Bytes> {
         unreachable!("it is only restored")
     }

@@ -1,4 +1,4 @@
-//! What a typed command carries at the end of its extensions. Release 17c2dac ignores it.
+//! The metadata that a typed command carries at the end of its extensions. Release 17c2dac ignores it.
 //!
 //! ```text
 //! build:u32le unix_ms:u64le "APt1"
@@ -10,15 +10,15 @@ const MAGIC: &[u8; 4] = b"APt1";
 const BYTES: usize = 16;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Stamp {
+pub(crate) struct CommandMeta {
     /// The build that encoded the command; 0 if it is unknown.
     pub(crate) build: u32,
     /// The leader's clock.
     pub(crate) unix_ms: u64,
 }
 
-impl Stamp {
-    /// Returns the extensions without their stamp, and the stamp.
+impl CommandMeta {
+    /// Returns the extensions without the metadata, and the metadata.
     pub(crate) fn split(extensions: &[u8]) -> (&[u8], Option<Self>) {
         let split = || {
             let (rest, unix_ms) = extensions.strip_suffix(MAGIC)?.split_last_chunk()?;

@@ -1,9 +1,9 @@
 //! A state machine for serde types.
 //!
 //! ```text
-//! command         the value; the extensions end with a stamp
+//! command         the value; the extensions end with the command's metadata
 //! initial state   0xc1, the value; the extensions are "APi1"
-//! response        the value, then index:u64le if the command has a stamp; or 0xc1 and the text of an error
+//! response        the value, then index:u64le if the command has metadata; or 0xc1 and the text of an error
 //! snapshot        the value, "APt1" unix_ms:u64le initialized:u8
 //! ```
 //! No `MessagePack` value starts with 0xc1. Release 17c2dac ignores what follows a value, and does not write it.
@@ -22,7 +22,7 @@ use serde::de::DeserializeOwned;
 
 use super::progress::{Progress, Recording};
 use super::replicated::{CommandIndex, Context, Replicated};
-use super::stamp::Stamp;
+use super::stamp::CommandMeta;
 use crate::codec::{self, Encoder, Order, Unverified};
 
 /// The extensions of the entry that holds the initial state.
@@ -89,19 +89,20 @@ impl<S: Replicated> Typed<S> {
     }
 
     fn apply_command(&mut self, state: &mut S, entry: &Entry) -> io::Result<Bytes> {
-        let (index, stamp) = (self.index, Stamp::split(&entry.extensions).1);
-        let is_own = stamp.is_some_and(|stamp| stamp.build == self.build);
-        let command = if is_own { codec::decode(&entry.data) } else { codec::decode_lossless(&entry.data) };
+        let (index, meta) = (self.index, CommandMeta::split(&entry.extensions).1);
+        let is_same_build = meta.is_some_and(|meta| meta.build == self.build);
+        let command =
+            if is_same_build { codec::decode(&entry.data) } else { codec::decode_lossless(&entry.data) };
         // Skipping it would make this replica differ from the others for ever.
         let command = command.map_err(|error| {
             self.progress.fail(format!(
                 "this version cannot decode the command at log index {} ({error}); the data is intact: upgrade this server", entry.id.index
             ))
         })?;
-        self.unix_ms = self.unix_ms.max(stamp.map_or(0, |stamp| stamp.unix_ms));
+        self.unix_ms = self.unix_ms.max(meta.map_or(0, |meta| meta.unix_ms));
         let time = SystemTime::UNIX_EPOCH + Duration::from_millis(self.unix_ms);
         let context = Context { index, term: entry.id.term, format: self.progress.format(), time };
-        let response = encode_response(&state.apply_with(command, &context), stamp.map(|_| index));
+        let response = encode_response(&state.apply_with(command, &context), meta.map(|_| index));
         if let Some(recording) = &self.progress.recording {
             recording
                 .lock()
@@ -159,8 +160,8 @@ impl<S: Replicated> StateMachine for Typed<S> {
                 true => self.initialize(&mut state, entry).map(|()| Bytes::new()),
                 false => self.apply_command(&mut state, entry),
             }));
-            let place = || format!("command {} at log index {}", self.index, entry.id.index);
-            responses.push(response.map_err(|panic| self.progress.panicked(&place(), &*panic))??);
+            let location = || format!("command {} at log index {}", self.index, entry.id.index);
+            responses.push(response.map_err(|panic| self.progress.panicked(&location(), &*panic))??);
             self.progress.is_initialized.store(true, Ordering::Release);
         }
         Ok(responses)
@@ -173,7 +174,7 @@ impl<S: Replicated> StateMachine for Typed<S> {
         let (state, encoder) = (Arc::clone(&self.state), Arc::clone(&self.encoder));
         Box::new(move |out| {
             // The current state most likely has the same flaw as the encoded one.
-            out.write_all(&encoder.verify(encoded?, || codec::changed(&*state.read()))?)?;
+            out.write_all(&encoder.verify(encoded?, || codec::round_trip_error(&*state.read()))?)?;
             out.write_all(&trailer)
         })
     }

@@ -37,9 +37,9 @@ impl GossipAddresses {
     /// cluster's dead member, and that cluster's leader would then send it its data.
     pub(crate) fn accepts(&self, from: &Peer) -> bool {
         let is_in_gossip = || {
-            let seen = self.members.get()?.member(from.id.as_str())?.profile.raft?;
+            let advertised = self.members.get()?.member(from.id.as_str())?.profile.raft?;
             let claimed: SocketAddr = from.address.as_str().parse().ok()?;
-            Some(seen.ip() == claimed.ip() && [0, seen.port()].contains(&claimed.port()))
+            Some(advertised.ip() == claimed.ip() && [0, advertised.port()].contains(&claimed.port()))
         };
         self.has_state.load(Ordering::Relaxed) || is_in_gossip() == Some(true)
     }
@@ -54,14 +54,14 @@ impl ServerAddressProvider for GossipAddresses {
     fn address(&self, id: &ServerId) -> Option<ServerAddress> {
         let (members, mut dialled) = (self.members.get()?, self.dialled.lock());
         dialled.retain(|other, _| other != id && members.member(other.as_str()).is_some());
-        let address = seen_at(&members.member(id.as_str())?)?;
+        let address = live_raft_address(&members.member(id.as_str())?)?;
         dialled.insert(id.clone(), address.clone());
         Some(address)
     }
 }
 
 /// Returns a live member's Raft address. For a failed member, gossip is no more current than the configuration.
-pub(crate) fn seen_at(member: &MemberView) -> Option<ServerAddress> {
+pub(crate) fn live_raft_address(member: &MemberView) -> Option<ServerAddress> {
     let raft = member.profile.raft.filter(|_| member.liveness == Liveness::Alive)?;
     Some(ServerAddress::from(raft.to_string()))
 }

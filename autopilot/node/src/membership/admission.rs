@@ -12,168 +12,177 @@ use autopilot::{Autopilot, Reason};
 use autopilot_operator::api::autopilot::LockedOut;
 use raft::{ServerAddress, ServerId};
 
-use super::addresses::seen_at;
+use super::addresses::live_raft_address;
 use super::{Membership, earlier_version, format, survey};
 use crate::gossip::MemberView;
 
 /// The initial backoff after a failure to add a server. It doubles while the error stays the same.
-const PAUSE_AFTER_ERROR: Duration = Duration::from_secs(2);
+const BACKOFF_INITIAL: Duration = Duration::from_secs(2);
 /// The maximum backoff: an operator may have fixed the cause.
-const PAUSE_MAX: Duration = Duration::from_secs(10);
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// The time gossip needs to deliver a server's latest generation, if it delivers any.
-const NEWS_SETTLE: Duration = Duration::from_secs(10);
+const GOSSIP_SETTLE_TIME: Duration = Duration::from_secs(10);
 
 /// The actor for the leader's automatic membership changes.
 pub(super) const ACTOR: &str = "agent";
 
 /// Returns whether an operator or the server itself requested a removal.
-pub(super) fn is_ordered(code: &str, by: &str) -> bool {
+pub(super) fn is_requested(code: &str, by: &str) -> bool {
     code == Reason::Requested.code() && by != ACTOR
 }
 
 /// The leader's state for joining servers.
 #[derive(Debug, Default)]
-pub(crate) struct Newcomers {
+pub(crate) struct Admission {
     failures: BTreeMap<String, Failure>,
     /// Each server's latest generation, and when it was first seen.
-    lives: BTreeMap<String, (u64, Instant)>,
+    generations: BTreeMap<String, (u64, Instant)>,
     /// The generation for which each exclusion was reported.
-    told: BTreeMap<String, u64>,
+    reported: BTreeMap<String, u64>,
 }
 
 /// Why a server could not be added, and when to retry.
 #[derive(Debug)]
 struct Failure {
-    why: String,
-    life: u64,
-    pause: Duration,
-    until: Instant,
+    reason: String,
+    generation: u64,
+    backoff: Duration,
+    retry_at: Instant,
 }
 
 /// The outcome of an admission.
-enum Entry {
+enum Outcome {
     Member,
     /// The server is excluded for this reason.
-    KeptOut(String),
+    Excluded(String),
 }
 
-impl Newcomers {
+impl Admission {
     /// Adds eligible servers and reports the others.
-    pub(crate) async fn look(&mut self, membership: &Membership, autopilot: &Autopilot) {
+    pub(crate) async fn poll(&mut self, membership: &Membership, autopilot: &Autopilot) {
         let list = membership.members.list();
         self.failures.retain(|id, _| list.iter().any(|member| member.profile.id == *id));
-        self.lives.retain(|id, _| list.iter().any(|member| member.profile.id == *id));
-        self.told.retain(|id, _| self.lives.contains_key(id));
-        let mut outside = Vec::new();
+        self.generations.retain(|id, _| list.iter().any(|member| member.profile.id == *id));
+        self.reported.retain(|id, _| self.generations.contains_key(id));
+        let mut excluded = Vec::new();
         for member in list.iter() {
             let (id, name) = (&member.profile.id, &member.profile.name);
-            let Some(address) = seen_at(member) else { continue };
-            let shown = self.shown(member);
+            let Some(address) = live_raft_address(member) else { continue };
+            let observed = self.observe(member);
             let server = ServerId::from(id.as_str());
             if membership.raft.configuration().configuration.server(&server).is_some() {
                 continue;
             }
-            let why = if let Some(failure) = self.pausing(id, member.life) {
-                failure.why.clone()
+            let reason = if let Some(failure) = self.active_backoff(id, member.life) {
+                failure.reason.clone()
             } else {
-                match enter(membership, autopilot, server, address, shown).await {
-                    Ok(Entry::Member) => {
+                match admit(membership, autopilot, server, address, observed).await {
+                    Ok(Outcome::Member) => {
                         self.failures.remove(id);
                         continue;
                     }
-                    Ok(Entry::KeptOut(why)) => {
-                        if self.told.insert(id.clone(), member.life) != Some(member.life) {
-                            tracing::warn!(%id, %name, "{why}");
+                    Ok(Outcome::Excluded(reason)) => {
+                        if self.reported.insert(id.clone(), member.life) != Some(member.life) {
+                            tracing::warn!(%id, %name, "{reason}");
                         }
-                        why
+                        reason
                     }
                     Err(error) => {
-                        let why = format!("cannot be added yet: {error}");
-                        if self.failed(id, member.life, &why) {
+                        let reason = format!("cannot be added yet: {error}");
+                        if self.record_failure(id, member.life, &reason) {
                             tracing::warn!(%id, %name, %error, "cannot add a server; will retry");
                         }
-                        why
+                        reason
                     }
                 }
             };
-            let mut refused = LockedOut::default();
-            (refused.id, refused.name, refused.reason) = (id.clone(), name.clone(), why);
-            outside.push(refused);
+            let mut locked_out = LockedOut::default();
+            (locked_out.id, locked_out.name, locked_out.reason) = (id.clone(), name.clone(), reason);
+            excluded.push(locked_out);
         }
-        *membership.found.outside.lock() = outside;
+        *membership.findings.locked_out.lock() = excluded;
     }
 
     /// Returns the last failure if its backoff is still running. A restart resets the backoff.
-    fn pausing(&self, id: &str, life: u64) -> Option<&Failure> {
-        self.failures.get(id).filter(|failure| failure.life == life && failure.until > Instant::now())
+    fn active_backoff(&self, id: &str, generation: u64) -> Option<&Failure> {
+        self.failures
+            .get(id)
+            .filter(|failure| failure.generation == generation && failure.retry_at > Instant::now())
     }
 
     /// Records a failure to add a server, and returns whether it is new.
-    fn failed(&mut self, id: &str, life: u64, why: &str) -> bool {
-        let before = self.failures.get(id).filter(|failure| failure.life == life && failure.why == why);
-        let pause = before.map_or(PAUSE_AFTER_ERROR, |failure| (failure.pause * 2).min(PAUSE_MAX));
-        let is_news = before.is_none();
-        let failure = Failure { why: why.to_owned(), life, pause, until: Instant::now() + pause };
+    fn record_failure(&mut self, id: &str, generation: u64, reason: &str) -> bool {
+        let before = self
+            .failures
+            .get(id)
+            .filter(|failure| failure.generation == generation && failure.reason == reason);
+        let backoff = before.map_or(BACKOFF_INITIAL, |failure| (failure.backoff * 2).min(BACKOFF_MAX));
+        let is_new = before.is_none();
+        let failure =
+            Failure { reason: reason.to_owned(), generation, backoff, retry_at: Instant::now() + backoff };
         self.failures.insert(id.to_owned(), failure);
-        is_news
+        is_new
     }
 
     /// Returns a server's generation and how long it has been seen.
-    fn shown(&mut self, member: &MemberView) -> Shown {
+    fn observe(&mut self, member: &MemberView) -> ObservedGeneration {
         let now = Instant::now();
-        let seen = self.lives.entry(member.profile.id.clone()).or_insert((member.life, now));
-        if seen.0 != member.life {
-            *seen = (member.life, now);
+        let entry = self.generations.entry(member.profile.id.clone()).or_insert((member.life, now));
+        if entry.0 != member.life {
+            *entry = (member.life, now);
         }
-        Shown { life: member.life, lasts: now - seen.1 }
+        ObservedGeneration { generation: member.life, age: now - entry.1 }
     }
 }
 
 /// A server's generation according to gossip.
 #[derive(Clone, Copy, Debug)]
-struct Shown {
-    life: u64,
-    lasts: Duration,
+struct ObservedGeneration {
+    generation: u64,
+    age: Duration,
 }
 
-impl Shown {
+impl ObservedGeneration {
     /// Returns whether this may be the removed generation.
     ///
     /// A higher one is not. A lower one counts as stale gossip at first; if it persists, the server has restarted with
     /// a new disk and a different clock.
     fn may_be(self, removed: u64) -> bool {
-        self.life == removed || (self.life < removed && self.lasts < NEWS_SETTLE)
+        self.generation == removed || (self.generation < removed && self.age < GOSSIP_SETTLE_TIME)
     }
 
     /// Returns whether a tombstone still excludes the server. Automatic removals were for unreachability or an address
     /// conflict, and neither applies any more.
-    fn is_held_by(self, stone: &Tombstone) -> bool {
-        is_ordered(stone.why.code(), stone.by.as_str())
-            && stone.incarnation.is_none_or(|removed| self.may_be(removed))
+    fn is_excluded_by(self, tombstone: &Tombstone) -> bool {
+        is_requested(tombstone.why.code(), tombstone.by.as_str())
+            && tombstone.incarnation.is_none_or(|removed| self.may_be(removed))
     }
 }
 
-async fn enter(
+async fn admit(
     membership: &Membership,
     autopilot: &Autopilot,
     id: ServerId,
     address: ServerAddress,
-    shown: Shown,
-) -> Result<Entry, String> {
+    observed: ObservedGeneration,
+) -> Result<Outcome, String> {
     if let Some(refusal) =
         earlier_version::refusal(membership, &id).or(format::refusal(membership, &id).await)
     {
-        return Ok(Entry::KeptOut(refusal.to_owned()));
+        return Ok(Outcome::Excluded(refusal.to_owned()));
     }
-    let note = membership.control.state().kept_out.get(id.as_str()).copied();
-    if note.is_some_and(|removed| shown.may_be(removed)) {
-        let stones = autopilot.tombstones().await.unwrap_or_default();
-        return Ok(Entry::KeptOut(kept_out(&id, stones.iter().find(|stone| stone.id == id))));
+    let removed_generation = membership.control.state().kept_out.get(id.as_str()).copied();
+    if removed_generation.is_some_and(|removed| observed.may_be(removed)) {
+        let tombstones = autopilot.tombstones().await.unwrap_or_default();
+        return Ok(Outcome::Excluded(exclusion_reason(
+            &id,
+            tombstones.iter().find(|tombstone| tombstone.id == id),
+        )));
     }
     format::prepare_for(membership, &id).await;
-    let added = match autopilot.admit(id.clone(), address.clone(), Some(shown.life)).await {
-        Err(AddServerError::Removed { tombstone }) if shown.is_held_by(&tombstone) => {
-            return Ok(Entry::KeptOut(kept_out(&id, Some(&tombstone))));
+    let added = match autopilot.admit(id.clone(), address.clone(), Some(observed.generation)).await {
+        Err(AddServerError::Removed { tombstone }) if observed.is_excluded_by(&tombstone) => {
+            return Ok(Outcome::Excluded(exclusion_reason(&id, Some(&tombstone))));
         }
         Err(AddServerError::Removed { tombstone }) => {
             // The current holder of the address takes precedence.
@@ -185,20 +194,20 @@ async fn enter(
         }
         added => added,
     };
-    survey::reconsider(membership);
+    survey::update_uniformity(membership);
     if added.map_err(|error| error.to_string())? != AddServerOutcome::Unchanged {
         tracing::info!(%id, %address, "added a server");
     }
-    if note.is_some_and(|removed| removed > shown.life) {
+    if removed_generation.is_some_and(|removed| removed > observed.generation) {
         // Clear the record, so that later generations need not wait.
         membership.control.keep_out(id.as_str(), 0).await.map_err(|error| error.to_string())?;
     }
-    Ok(Entry::Member)
+    Ok(Outcome::Member)
 }
 
 /// Explains why a server that an operator removed is excluded, and how to readmit it.
-fn kept_out(id: &ServerId, stone: Option<&Tombstone>) -> String {
-    let by = stone.map_or_else(String::new, |stone| format!(" by {}", stone.by));
+fn exclusion_reason(id: &ServerId, tombstone: Option<&Tombstone>) -> String {
+    let by = tombstone.map_or_else(String::new, |tombstone| format!(" by {}", tombstone.by));
     format!(
         "it was removed{by} on request; to let it rejoin, restart it or run: autopilot operator autopilot readmit {id}"
     )
@@ -211,56 +220,71 @@ mod tests {
 
     use super::*;
 
-    fn stone(by: &'static str, why: Reason, incarnation: Option<u64>) -> Tombstone {
+    fn tombstone(by: &'static str, why: Reason, incarnation: Option<u64>) -> Tombstone {
         let (id, by) = (ServerId::from("n3"), Actor::named(by));
         Tombstone { id, incarnation, by, why, at: Time::ZERO, term: Term(1), index: None }
     }
 
-    fn shown(life: u64, seconds: u64) -> Shown {
-        Shown { life, lasts: Duration::from_secs(seconds) }
+    fn observed(generation: u64, seconds: u64) -> ObservedGeneration {
+        ObservedGeneration { generation, age: Duration::from_secs(seconds) }
     }
 
     #[test]
-    fn who_cannot_be_added_is_told_of_once_and_tried_ever_less_often() {
-        let mut newcomers = Newcomers::default();
+    fn repeated_failure_is_reported_once_and_backs_off() {
+        let mut admission = Admission::default();
         let other_cluster = "it belongs to another cluster";
-        assert!(newcomers.failed("n4", 1, other_cluster));
+        assert!(admission.record_failure("n4", 1, other_cluster));
         for seconds in [4, 8, 10, 10] {
-            assert!(!newcomers.failed("n4", 1, other_cluster), "told again");
-            let failure = newcomers.pausing("n4", 1).expect("it waits");
-            assert_eq!((failure.pause, failure.why.as_str()), (Duration::from_secs(seconds), other_cluster));
+            assert!(
+                !admission.record_failure("n4", 1, other_cluster),
+                "the same failure is not reported again"
+            );
+            let failure = admission.active_backoff("n4", 1).expect("a running backoff");
+            assert_eq!(
+                (failure.backoff, failure.reason.as_str()),
+                (Duration::from_secs(seconds), other_cluster)
+            );
         }
-        assert!(newcomers.pausing("n4", 2).is_none(), "it has started again, with another disk perhaps");
-        assert!(newcomers.failed("n4", 1, "the leader is not ready"), "another reason");
-        assert_eq!(newcomers.failures["n4"].pause, PAUSE_AFTER_ERROR);
+        assert!(admission.active_backoff("n4", 2).is_none(), "a restart resets the backoff");
+        assert!(
+            admission.record_failure("n4", 1, "the leader is not ready"),
+            "a different failure is reported"
+        );
+        assert_eq!(admission.failures["n4"].backoff, BACKOFF_INITIAL);
     }
 
     #[test]
-    fn who_was_removed_for_silence_is_let_in_once_it_is_heard() {
-        let silent = Reason::Failed { status: NodeStatus::Failed };
-        for stone in [
-            stone("autopilot", silent.clone(), Some(7)),
-            stone("autopilot", Reason::Stale, None),
-            stone("night shift", silent, Some(7)),
-            stone(ACTOR, Reason::Requested, Some(7)),
+    fn automatically_removed_server_is_readmitted() {
+        let failed = Reason::Failed { status: NodeStatus::Failed };
+        for tombstone in [
+            tombstone("autopilot", failed.clone(), Some(7)),
+            tombstone("autopilot", Reason::Stale, None),
+            tombstone("night shift", failed, Some(7)),
+            tombstone(ACTOR, Reason::Requested, Some(7)),
         ] {
-            assert!(!shown(7, 0).is_held_by(&stone), "{stone:?}");
+            assert!(!observed(7, 0).is_excluded_by(&tombstone), "{tombstone:?}");
         }
     }
 
     #[test]
-    fn whom_a_person_removed_stays_out_until_it_starts_again() {
-        let stone = stone("night shift", Reason::Requested, Some(7));
-        assert!(shown(7, 999).is_held_by(&stone));
-        assert!(!shown(8, 0).is_held_by(&stone), "a later life");
-        let unnumbered = Tombstone { incarnation: None, ..stone };
-        assert!(shown(8, 999).is_held_by(&unnumbered), "nobody can tell");
+    fn operator_removal_lasts_until_restart() {
+        let tombstone = tombstone("night shift", Reason::Requested, Some(7));
+        assert!(observed(7, 999).is_excluded_by(&tombstone));
+        assert!(!observed(8, 0).is_excluded_by(&tombstone), "a later generation is admitted");
+        let without_generation = Tombstone { incarnation: None, ..tombstone };
+        assert!(
+            observed(8, 999).is_excluded_by(&without_generation),
+            "without a generation, a restart cannot be detected"
+        );
     }
 
     #[test]
-    fn a_new_start_by_an_earlier_clock_is_told_from_old_news() {
-        let stone = stone("night shift", Reason::Requested, Some(7));
-        assert!(shown(6, 0).is_held_by(&stone), "the news of the removed life may not be here yet");
-        assert!(!shown(6, 999).is_held_by(&stone));
+    fn lower_generation_is_admitted_once_gossip_settles() {
+        let tombstone = tombstone("night shift", Reason::Requested, Some(7));
+        assert!(
+            observed(6, 0).is_excluded_by(&tombstone),
+            "gossip may not have delivered the removed generation yet"
+        );
+        assert!(!observed(6, 999).is_excluded_by(&tombstone));
     }
 }

@@ -1,8 +1,8 @@
 //! Bootstraps a cluster once the expected number of servers see each other.
 //!
-//! The candidate with the smallest id writes the first configuration once all agree (see `founding`). It lists the
-//! expected number of servers, by smallest id. They receive it through the log, and any others join as new servers. A
-//! server that has Raft state, or sees a member of a cluster, never bootstraps.
+//! The candidate with the smallest id writes the first configuration once all agree (see `founding`). It
+//! lists the expected number of servers, by smallest id. They receive it through the log, and any others join as new
+//! servers. A server that has Raft state, or sees a member of a cluster, never bootstraps.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,64 +13,73 @@ use raft::{Configuration, Server};
 use tokio::task::JoinSet;
 
 use super::Membership;
-use super::founding::{Question, candidates};
-use super::founding_rpc::{Opinion, agree, ask_about_founding};
+use super::founding::{BootstrapRequest, candidates};
+use super::founding_rpc::{Verdict, agree, send_to_candidates};
 use crate::gossip::{JoinError, Liveness, MemberView};
 
 /// How long the same candidates must be seen, so that a late one is not left out.
-const SETTLE: Duration = Duration::from_secs(1);
+const SETTLE_TIME: Duration = Duration::from_secs(1);
 /// The settle time while some join addresses have not responded: servers starting now may know only those, and form a
 /// separate cluster. It also applies to a server that would bootstrap alone. It may have lost its disk while its old
 /// cluster lives on, whose members probe it every two seconds and need time to reach it. If it has join addresses, one
 /// of them must respond first, however long that takes.
-const SETTLE_IN_DOUBT: Duration = Duration::from_secs(5);
+const LONG_SETTLE_TIME: Duration = Duration::from_secs(5);
 /// The poll interval.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause after a candidate objects.
-const ASK_PAUSE: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The timeout and interval for contacting the join addresses.
-const GREET_INTERVAL: Duration = Duration::from_millis(500);
+const CONTACT_INTERVAL: Duration = Duration::from_millis(500);
 /// How often to log what is missing.
-const SAY_INTERVAL: Duration = Duration::from_secs(5);
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Whether the known members allow a bootstrap.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Outlook {
+pub(crate) enum BootstrapStatus {
     /// This member already belongs to a cluster.
     ClusterExists { name: String },
     /// Enough candidates are present. The first of these sorted ids form the cluster.
     Ready(Vec<String>),
     /// Too few candidates: their names, and those of servers without an expected cluster size.
-    Waiting { here: Vec<String>, untold: Vec<String> },
+    Waiting { present: Vec<String>, without_expect: Vec<String> },
     /// This server would be alone, and no join address has responded yet.
-    Unanswered,
+    AwaitingJoin,
     /// A member expects a different size.
-    Disagree { name: String, expect: u32 },
+    ExpectMismatch { name: String, expect: u32 },
 }
 
-pub(crate) fn outlook(members: &[MemberView], own_id: &str, expect: u32, joined: bool) -> Outlook {
+pub(crate) fn bootstrap_status(
+    members: &[MemberView],
+    own_id: &str,
+    expect: u32,
+    joined: bool,
+) -> BootstrapStatus {
     let others = || members.iter().filter(|m| m.liveness == Liveness::Alive && m.profile.id != own_id);
     if let Some(member) = others().find(|member| member.profile.bootstrapped) {
-        return Outlook::ClusterExists { name: member.profile.name.clone() };
+        return BootstrapStatus::ClusterExists { name: member.profile.name.clone() };
     }
     if let Some(other) = candidates(members).find(|member| member.profile.expect != expect) {
-        return Outlook::Disagree { name: other.profile.name.clone(), expect: other.profile.expect };
+        return BootstrapStatus::ExpectMismatch {
+            name: other.profile.name.clone(),
+            expect: other.profile.expect,
+        };
     }
     let mut ids: Vec<String> = candidates(members).map(|member| member.profile.id.clone()).collect();
     ids.sort();
     if ids.len() < expect as usize {
         let name = |member: &MemberView| member.profile.name.clone();
         let alive = members.iter().filter(|member| member.liveness == Liveness::Alive);
-        let untold = alive.filter(|member| member.profile.expect == 0 && !member.profile.read_replica);
-        return Outlook::Waiting {
-            here: candidates(members).map(name).collect(),
-            untold: untold.map(name).collect(),
+        let without_expect =
+            alive.filter(|member| member.profile.expect == 0 && !member.profile.read_replica);
+        return BootstrapStatus::Waiting {
+            present: candidates(members).map(name).collect(),
+            without_expect: without_expect.map(name).collect(),
         };
     }
-    if ids.len() == 1 && !joined { Outlook::Unanswered } else { Outlook::Ready(ids) }
+    if ids.len() == 1 && !joined { BootstrapStatus::AwaitingJoin } else { BootstrapStatus::Ready(ids) }
 }
 
-impl Outlook {
+impl BootstrapStatus {
     /// Describes what is missing and how to fix it.
     pub(crate) fn text(&self, expect: u32) -> String {
         match self {
@@ -80,36 +89,36 @@ impl Outlook {
             Self::Ready(ids) => {
                 format!("{} servers are ready to bootstrap a cluster: {}", ids.len(), ids.join(", "))
             }
-            Self::Waiting { here, untold } => {
-                let so_far = format!(
+            Self::Waiting { present, without_expect } => {
+                let summary = format!(
                     "bootstrap needs {expect} servers started with --bootstrap-expect {expect}, and only {} present",
-                    several(here, "is", "are")
+                    names_with_verb(present, "is", "are")
                 );
-                let missing = (expect as usize).saturating_sub(here.len());
-                let again = missing.min(untold.len());
-                let more = match missing - again {
+                let missing = (expect as usize).saturating_sub(present.len());
+                let to_restart = missing.min(without_expect.len());
+                let to_start = match missing - to_restart {
                     0 => String::new(),
-                    more if again == 0 => format!(
-                        "; start {more} more with --bootstrap-expect {expect}, and --join with the \
+                    to_start if to_restart == 0 => format!(
+                        "; start {to_start} more with --bootstrap-expect {expect}, and --join with the \
                          gossip address of one of them"
                     ),
-                    more => format!(", and {more} more"),
+                    to_start => format!(", and {to_start} more"),
                 };
-                match again {
-                    0 => format!("{so_far}{more}"),
+                match to_restart {
+                    0 => format!("{summary}{to_start}"),
                     _ => format!(
-                        "{so_far}; {} started without it: restart {again} of them with --bootstrap-expect \
-                         {expect}{more}",
-                        several(untold, "was", "were")
+                        "{summary}; {} started without it: restart {to_restart} of them with --bootstrap-expect \
+                         {expect}{to_start}",
+                        names_with_verb(without_expect, "was", "were")
                     ),
                 }
             }
-            Self::Unanswered => {
+            Self::AwaitingJoin => {
                 "bootstrap is waiting for a response from a join address, because those servers may \
                  already be in a cluster; to bootstrap alone, start without --join"
                     .to_owned()
             }
-            Self::Disagree { name, expect: other } => format!(
+            Self::ExpectMismatch { name, expect: other } => format!(
                 "this server was started with --bootstrap-expect {expect} and {name} with {other}; bootstrap requires \
                  the same value on all servers"
             ),
@@ -118,19 +127,19 @@ impl Outlook {
 }
 
 /// `n1 is`, or `n1, n2 are`.
-fn several(names: &[String], one: &str, more: &str) -> String {
-    format!("{} {}", names.join(", "), if names.len() == 1 { one } else { more })
+fn names_with_verb(names: &[String], singular: &str, plural: &str) -> String {
+    format!("{} {}", names.join(", "), if names.len() == 1 { singular } else { plural })
 }
 
 /// Explains why a server without an expected cluster size is in no cluster.
-pub(crate) fn why_alone(members: &[MemberView], own_id: &str) -> String {
+pub(crate) fn explain_no_cluster(members: &[MemberView], own_id: &str) -> String {
     const ONLY_JOINS: &str = "this server was started without --bootstrap-expect, so it only joins";
     let waiting = candidates(members).find(|member| member.profile.id != own_id);
-    match (outlook(members, own_id, 0, true), waiting) {
-        (exists @ Outlook::ClusterExists { .. }, _) => exists.text(0),
+    match (bootstrap_status(members, own_id, 0, true), waiting) {
+        (exists @ BootstrapStatus::ClusterExists { .. }, _) => exists.text(0),
         (_, Some(member)) => {
             let expect = member.profile.expect;
-            format!("{ONLY_JOINS}; {}", outlook(members, own_id, expect, true).text(expect))
+            format!("{ONLY_JOINS}; {}", bootstrap_status(members, own_id, expect, true).text(expect))
         }
         _ => format!(
             "{ONLY_JOINS}, and it sees no cluster member; join a cluster with: autopilot join ADDRESS; to bootstrap a \
@@ -139,46 +148,51 @@ pub(crate) fn why_alone(members: &[MemberView], own_id: &str) -> String {
     }
 }
 
-/// Contacts every join address, and sets `greeted` once all have responded.
+/// Contacts every join address, and sets `all_contacted` once all have responded.
 ///
 /// Gossip alone stops at the first contact. Servers that start together with different join addresses could then split
 /// into groups that never meet.
-async fn greet(membership: &Membership, greeted: &AtomicBool) {
+async fn contact_join_addresses(membership: &Membership, all_contacted: &AtomicBool) {
     loop {
-        let mut answers = JoinSet::new();
+        let mut responses = JoinSet::new();
         let mut resolved = true;
         for name in &membership.config.join {
-            let found = tokio::net::lookup_host(name).await;
-            resolved &= found.is_ok();
-            for address in
-                found.into_iter().flatten().filter(|at| at.is_ipv4() == membership.addresses.gossip.is_ipv4())
+            let addresses = tokio::net::lookup_host(name).await;
+            resolved &= addresses.is_ok();
+            for address in addresses
+                .into_iter()
+                .flatten()
+                .filter(|address| address.is_ipv4() == membership.addresses.gossip.is_ipv4())
             {
                 let members = membership.members.clone();
-                answers.spawn(async move {
+                responses.spawn(async move {
                     let address = address.to_string();
                     let joined = members.join(&address);
                     matches!(
-                        tokio::time::timeout(GREET_INTERVAL, joined).await,
+                        tokio::time::timeout(CONTACT_INTERVAL, joined).await,
                         Ok(Ok(_) | Err(JoinError::Own { .. }))
                     )
                 });
             }
         }
-        let all = answers.join_all().await.into_iter().all(|answered| answered);
-        greeted.store(resolved && all, Ordering::Relaxed);
-        tokio::time::sleep(GREET_INTERVAL).await;
+        let all = responses.join_all().await.into_iter().all(|responded| responded);
+        all_contacted.store(resolved && all, Ordering::Relaxed);
+        tokio::time::sleep(CONTACT_INTERVAL).await;
     }
 }
 
 /// Logs what is missing until a cluster exists.
-async fn wait_for_a_cluster(membership: &Membership) {
-    let mut said: Option<(String, Instant)> = None;
+async fn log_while_waiting(membership: &Membership) {
+    let mut last_logged: Option<(String, Instant)> = None;
     loop {
-        tokio::time::sleep(SETTLE).await;
-        let now = why_alone(&membership.members.list(), membership.id.as_str());
-        if said.as_ref().is_none_or(|(before, at)| *before != now || at.elapsed() >= SAY_INTERVAL) {
-            tracing::info!("{now}");
-            said = Some((now, Instant::now()));
+        tokio::time::sleep(SETTLE_TIME).await;
+        let message = explain_no_cluster(&membership.members.list(), membership.id.as_str());
+        if last_logged
+            .as_ref()
+            .is_none_or(|(previous, logged_at)| *previous != message || logged_at.elapsed() >= LOG_INTERVAL)
+        {
+            tracing::info!("{message}");
+            last_logged = Some((message, Instant::now()));
         }
     }
 }
@@ -187,20 +201,20 @@ async fn wait_for_a_cluster(membership: &Membership) {
 pub(crate) async fn run(membership: Arc<Membership>) {
     let expect = membership.config.bootstrap_expect;
     if !membership.raft.has_state() {
-        let greeted = AtomicBool::new(membership.config.join.is_empty());
-        let founders = tokio::select! {
-            founders = founders(&membership, expect, &greeted), if expect > 0 => founders,
-            () = greet(&membership, &greeted), if !membership.config.join.is_empty() => None,
-            () = wait_for_a_cluster(&membership), if expect == 0 => None,
-            () = member_of_a_cluster(&membership) => None,
+        let all_contacted = AtomicBool::new(membership.config.join.is_empty());
+        let initial_voters = tokio::select! {
+            ids = wait_for_candidates(&membership, expect, &all_contacted), if expect > 0 => ids,
+            () = contact_join_addresses(&membership, &all_contacted), if !membership.config.join.is_empty() => None,
+            () = log_while_waiting(&membership), if expect == 0 => None,
+            () = wait_for_membership(&membership) => None,
             () = membership.stopping.cancelled() => return,
         };
-        if let Some(ids) = founders {
+        if let Some(ids) = initial_voters {
             write_first_configuration(&membership, &ids).await;
         }
     }
     tokio::select! {
-        () = member_of_a_cluster(&membership) => {}
+        () = wait_for_membership(&membership) => {}
         () = membership.stopping.cancelled() => return,
     }
     // Gossip may drop the flag under load, so set it until it is visible.
@@ -208,11 +222,11 @@ pub(crate) async fn run(membership: Arc<Membership>) {
         && membership.members.member(membership.id.as_str()).is_some_and(|own| !own.profile.bootstrapped)
     {
         membership.members.set_bootstrapped();
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn member_of_a_cluster(membership: &Membership) {
+async fn wait_for_membership(membership: &Membership) {
     let mut metrics = membership.raft.metrics();
     // An error means that Raft has stopped; the caller finds out shortly.
     if metrics.wait_for(|metrics| !metrics.configuration.is_empty()).await.is_err() {
@@ -221,35 +235,42 @@ async fn member_of_a_cluster(membership: &Membership) {
 }
 
 /// Waits until this server must bootstrap with the returned ids, or a cluster exists.
-async fn founders(membership: &Membership, expect: u32, greeted: &AtomicBool) -> Option<Vec<String>> {
-    let mut seen: Option<(Outlook, Instant)> = None;
-    let mut said: Option<(Outlook, Instant)> = None;
+async fn wait_for_candidates(
+    membership: &Membership,
+    expect: u32,
+    all_contacted: &AtomicBool,
+) -> Option<Vec<String>> {
+    let mut observed: Option<(BootstrapStatus, Instant)> = None;
+    let mut last_logged: Option<(BootstrapStatus, Instant)> = None;
     loop {
-        let now = outlook(
+        let status = bootstrap_status(
             &membership.members.list(),
             membership.id.as_str(),
             expect,
             membership.members.is_joined(),
         );
-        let since = match &seen {
-            Some((before, since)) if *before == now => *since,
+        let since = match &observed {
+            Some((previous, since)) if *previous == status => *since,
             _ => Instant::now(),
         };
-        seen = Some((now.clone(), since));
-        if said.as_ref().is_none_or(|(before, at)| *before != now || at.elapsed() >= SAY_INTERVAL) {
-            match now {
-                Outlook::Disagree { .. } => tracing::error!("{}", now.text(expect)),
-                Outlook::Unanswered => tracing::warn!("{}", now.text(expect)),
-                _ => tracing::info!("{}", now.text(expect)),
+        observed = Some((status.clone(), since));
+        if last_logged
+            .as_ref()
+            .is_none_or(|(previous, logged_at)| *previous != status || logged_at.elapsed() >= LOG_INTERVAL)
+        {
+            match status {
+                BootstrapStatus::ExpectMismatch { .. } => tracing::error!("{}", status.text(expect)),
+                BootstrapStatus::AwaitingJoin => tracing::warn!("{}", status.text(expect)),
+                _ => tracing::info!("{}", status.text(expect)),
             }
-            said = Some((now.clone(), Instant::now()));
+            last_logged = Some((status.clone(), Instant::now()));
         }
-        let in_doubt = expect == 1 || !greeted.load(Ordering::Relaxed);
-        let settle = if in_doubt { SETTLE_IN_DOUBT } else { SETTLE };
+        let may_be_incomplete = expect == 1 || !all_contacted.load(Ordering::Relaxed);
+        let settle = if may_be_incomplete { LONG_SETTLE_TIME } else { SETTLE_TIME };
         let is_first = |ids: &[String]| ids.first().is_some_and(|id| id == membership.id.as_str());
-        match now {
-            Outlook::ClusterExists { .. } => return None,
-            Outlook::Ready(mut ids) if since.elapsed() >= settle && is_first(&ids) => {
+        match status {
+            BootstrapStatus::ClusterExists { .. } => return None,
+            BootstrapStatus::Ready(mut ids) if since.elapsed() >= settle && is_first(&ids) => {
                 let agreed = all_agree(membership, expect, &ids).await;
                 ids.truncate(expect as usize);
                 if agreed {
@@ -258,53 +279,57 @@ async fn founders(membership: &Membership, expect: u32, greeted: &AtomicBool) ->
             }
             _ => {}
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Asks all candidates whether this server may bootstrap, and withdraws the request unless all agree.
-async fn all_agree(membership: &Membership, expect: u32, seen: &[String]) -> bool {
+async fn all_agree(membership: &Membership, expect: u32, candidate_ids: &[String]) -> bool {
     let list = membership.members.list();
     let Some(own) = list.iter().find(|member| member.profile.id == membership.id.as_str()) else {
         return false;
     };
-    let question =
-        Question { founder: membership.id.to_string(), life: own.life, expect, seen: seen.to_vec() };
-    if let Err(objection) = agree(membership, &question) {
+    let request = BootstrapRequest {
+        initiator: membership.id.to_string(),
+        generation: own.life,
+        expect,
+        candidates: candidate_ids.to_vec(),
+    };
+    if let Err(objection) = agree(membership, &request) {
         tracing::warn!("this server cannot bootstrap a cluster: {objection}");
         return false;
     }
     let others: Vec<MemberView> =
         candidates(&list).filter(|member| member.profile.id != own.profile.id).cloned().collect();
     let mut agreed = true;
-    let opinions = ask_about_founding(&membership.peers, Method::PUT, &question, &others).await;
+    let verdicts = send_to_candidates(&membership.peers, Method::PUT, &request, &others).await;
     for other in &others {
-        let objection = match opinions.get(&other.profile.id).cloned() {
-            Some(Opinion::Agrees) => continue,
+        let objection = match verdicts.get(&other.profile.id).cloned() {
+            Some(Verdict::Agrees) => continue,
             // Earlier versions bootstrap with exactly the expected servers, without asking.
-            Some(Opinion::Unasked) if seen.len() == expect as usize => continue,
-            Some(Opinion::Unasked) => {
+            Some(Verdict::Unsupported) if candidate_ids.len() == expect as usize => continue,
+            Some(Verdict::Unsupported) => {
                 "its version bootstraps only with exactly the expected number of servers".to_owned()
             }
-            Some(Opinion::Objects(why)) => why,
+            Some(Verdict::Objects(why)) => why,
             None => "it does not respond over HTTP".to_owned(),
         };
         tracing::warn!("cannot bootstrap yet because {} does not agree: {objection}", other.profile.name);
         agreed = false;
     }
     // A server that misses the withdrawal stays bound, so retry until all have received it.
-    let mut bound = if agreed { Vec::new() } else { others };
-    while !bound.is_empty() {
-        let told = ask_about_founding(&membership.peers, Method::DELETE, &question, &bound).await;
-        bound.retain(|other| {
+    let mut pending = if agreed { Vec::new() } else { others };
+    while !pending.is_empty() {
+        let acknowledged = send_to_candidates(&membership.peers, Method::DELETE, &request, &pending).await;
+        pending.retain(|other| {
             let alive =
                 membership.members.member(&other.profile.id).is_some_and(|m| m.liveness == Liveness::Alive);
-            alive && !told.contains_key(&other.profile.id)
+            alive && !acknowledged.contains_key(&other.profile.id)
         });
-        tokio::time::sleep(ASK_PAUSE).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
     if !agreed {
-        membership.found.promise.lock().release(&question.founder, question.life);
+        membership.findings.promise.lock().release(&request.initiator, request.generation);
     }
     agreed
 }
@@ -344,54 +369,58 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_is_formed_once_enough_servers_are_there() {
+    fn bootstrap_is_ready_with_enough_candidates() {
         let (a, b, c) = (member("a", 3), member("b", 3), member("c", 3));
-        let look = |members: &[MemberView]| outlook(members, "a", 3, true);
-        let ready = |ids: &[&str]| Outlook::Ready(ids.iter().map(|id| (*id).to_owned()).collect());
-        let waiting = Outlook::Waiting { here: vec!["a".into(), "b".into()], untold: vec![] };
-        assert_eq!(look(&[a.clone(), b.clone()]), waiting);
+        let status_of = |members: &[MemberView]| bootstrap_status(members, "a", 3, true);
+        let ready = |ids: &[&str]| BootstrapStatus::Ready(ids.iter().map(|id| (*id).to_owned()).collect());
+        let waiting =
+            BootstrapStatus::Waiting { present: vec!["a".into(), "b".into()], without_expect: vec![] };
+        assert_eq!(status_of(&[a.clone(), b.clone()]), waiting);
         let three = [c.clone(), a.clone(), b.clone()];
-        assert_eq!(look(&three), ready(&["a", "b", "c"]));
+        assert_eq!(status_of(&three), ready(&["a", "b", "c"]));
         let more = [three.as_slice(), &[member("d", 3)]].concat();
-        assert_eq!(look(&more), ready(&["a", "b", "c", "d"]), "all of them have to agree");
+        assert_eq!(status_of(&more), ready(&["a", "b", "c", "d"]), "all candidates must agree");
         let joiner = [three.as_slice(), &[member("d", 0)]].concat();
-        assert_eq!(look(&joiner), ready(&["a", "b", "c"]), "a joiner does not count");
-        let other = Outlook::Disagree { name: "d".into(), expect: 5 };
-        assert_eq!(look(&[three.as_slice(), &[member("d", 5)]].concat()), other);
+        assert_eq!(status_of(&joiner), ready(&["a", "b", "c"]), "a joiner does not count");
+        let other = BootstrapStatus::ExpectMismatch { name: "d".into(), expect: 5 };
+        assert_eq!(status_of(&[three.as_slice(), &[member("d", 5)]].concat()), other);
         let mut failed = c;
         failed.liveness = Liveness::Failed;
-        assert_eq!(look(&[a, b, failed]), waiting);
+        assert_eq!(status_of(&[a, b, failed]), waiting);
     }
 
     #[test]
-    fn everybody_says_what_is_missing_and_where() {
+    fn status_text_names_what_is_missing() {
         let members = [member("a", 3), member("b", 0), member("c", 0)];
         let missing = "b, c were started without it: restart 2 of them with --bootstrap-expect 3";
-        let founder = outlook(&members, "a", 3, true).text(3);
-        assert!(founder.contains("and only a is present; ") && founder.ends_with(missing), "{founder}");
-        let joiner = why_alone(&members, "b");
+        let candidate = bootstrap_status(&members, "a", 3, true).text(3);
+        assert!(candidate.contains("and only a is present; ") && candidate.ends_with(missing), "{candidate}");
+        let joiner = explain_no_cluster(&members, "b");
         assert!(
             joiner.starts_with("this server was started without") && joiner.ends_with(missing),
             "{joiner}"
         );
-        let alone = why_alone(&members[1..2], "b");
+        let alone = explain_no_cluster(&members[1..2], "b");
         assert!(alone.contains("autopilot join ADDRESS"), "{alone}");
-        let few = outlook(&members[..1], "a", 3, true).text(3);
+        let few = bootstrap_status(&members[..1], "a", 3, true).text(3);
         assert!(few.contains("start 2 more with --bootstrap-expect 3"), "{few}");
     }
 
     #[test]
-    fn no_second_cluster_is_formed_beside_one_that_exists() {
+    fn existing_cluster_prevents_bootstrap() {
         let mut old = member("z", 0);
         old.profile.bootstrapped = true;
         let members = [member("a", 1), old];
-        assert_eq!(outlook(&members, "a", 1, true), Outlook::ClusterExists { name: "z".into() });
+        assert_eq!(
+            bootstrap_status(&members, "a", 1, true),
+            BootstrapStatus::ClusterExists { name: "z".into() }
+        );
     }
 
     #[test]
-    fn nobody_forms_a_cluster_alone_before_those_to_join_were_heard() {
+    fn single_server_waits_for_join_response() {
         let alone = [member("a", 1)];
-        assert_eq!(outlook(&alone, "a", 1, false), Outlook::Unanswered);
-        assert_eq!(outlook(&alone, "a", 1, true), Outlook::Ready(vec!["a".into()]));
+        assert_eq!(bootstrap_status(&alone, "a", 1, false), BootstrapStatus::AwaitingJoin);
+        assert_eq!(bootstrap_status(&alone, "a", 1, true), BootstrapStatus::Ready(vec!["a".into()]));
     }
 }

@@ -9,9 +9,9 @@ use tokio_util::sync::CancellationToken;
 pub(crate) enum Stage {
     /// The server is not leaving.
     #[default]
-    Stays,
+    Staying,
     /// The server is asking to leave.
-    Leaves,
+    Leaving,
     /// The server is out of the configuration, and its peers were notified.
     Left,
 }
@@ -21,7 +21,7 @@ pub(crate) enum Stage {
 pub(crate) struct Departure {
     pub(super) stage: watch::Sender<Stage>,
     /// Serializes attempts. A concurrent caller gets the outcome, or retries.
-    pub(super) turn: Mutex<()>,
+    pub(super) attempt_lock: Mutex<()>,
     /// Cancelled by a forced leave, which ends all waiting.
     pub(super) forced: CancellationToken,
 }
@@ -35,7 +35,7 @@ pub(crate) enum LeaveError {
         /// The reasons as one line.
         reasons: String,
         /// The leader's JSON response.
-        answer: String,
+        response: String,
     },
     /// It is unknown whether the cluster needs this server.
     #[error("cannot determine whether it is safe to leave: {why}")]

@@ -11,30 +11,32 @@ use crate::peer_client::{Peer, cluster_of};
 
 /// The timeout and retry interval for probing the other server. After an address change, peers briefly still list this
 /// server at the old address.
-const ANSWER_WAIT: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Resolves with advice for the operator once an older duplicate is found. Cancel safe.
-pub(crate) async fn found(membership: &Membership) -> String {
-    let mut twins = membership.members.twin();
+pub(crate) async fn detect(membership: &Membership) -> String {
+    let mut duplicates = membership.members.duplicate();
     loop {
-        let Ok(twin) = twins.wait_for(Option::is_some).await.map(|twin| twin.clone()) else {
+        let Ok(duplicate) = duplicates.wait_for(Option::is_some).await.map(|duplicate| duplicate.clone())
+        else {
             // Gossip has ended.
             return std::future::pending().await;
         };
-        let own = membership.members.member(membership.id.as_str()).map_or(0, |own| own.life);
-        let first = twin.filter(|twin| twin.life < own);
-        if let Some((twin, address)) = first.and_then(|twin| twin.profile.http.map(|http| (twin, http)))
-            && gossip_address_of(membership, address, ANSWER_WAIT).await == Some(twin.gossip)
+        let own_generation = membership.members.member(membership.id.as_str()).map_or(0, |own| own.life);
+        let older = duplicate.filter(|duplicate| duplicate.life < own_generation);
+        if let Some((duplicate, address)) =
+            older.and_then(|duplicate| duplicate.profile.http.map(|http| (duplicate, http)))
+            && gossip_address_of(membership, address, PROBE_TIMEOUT).await == Some(duplicate.gossip)
         {
             return format!(
                 "{} at {address} has the same id, {}, and started first; if {} is a copy of its data directory, clear \
                  it and restart this server; if both have the same --node-id, choose another",
-                twin.profile.name,
+                duplicate.profile.name,
                 membership.id,
                 membership.config.data_dir.display()
             );
         }
-        tokio::time::sleep(ANSWER_WAIT).await;
+        tokio::time::sleep(PROBE_TIMEOUT).await;
     }
 }
 
@@ -42,10 +44,11 @@ pub(crate) async fn found(membership: &Membership) -> String {
 async fn gossip_address_of(
     membership: &Membership,
     http: SocketAddr,
-    within: Duration,
+    timeout: Duration,
 ) -> Option<SocketAddr> {
     let peer = Peer { id: None, http };
-    let answer = membership.peers.ask(cluster_of(&membership.raft), &peer, "/v1/agent/self", within).await?;
-    let answer: Value = serde_json::from_slice(&answer).ok()?;
-    answer["DebugConfig"]["GossipAddr"].as_str()?.parse().ok()
+    let response =
+        membership.peers.get_ok(cluster_of(&membership.raft), &peer, "/v1/agent/self", timeout).await?;
+    let response: Value = serde_json::from_slice(&response).ok()?;
+    response["DebugConfig"]["GossipAddr"].as_str()?.parse().ok()
 }

@@ -10,26 +10,26 @@ use super::Membership;
 /// Runs until the server stops.
 pub(crate) async fn run(membership: Arc<Membership>) {
     let mut metrics = membership.raft.metrics();
-    let mut told = Configuration::default();
+    let mut current = Configuration::default();
     loop {
         let changed = metrics.wait_for(|metrics| {
-            metrics.configuration != told || metrics.configuration.cluster() != told.cluster()
+            metrics.configuration != current || metrics.configuration.cluster() != current.cluster()
         });
         tokio::select! {
             changed = changed => match changed {
-                Ok(metrics) => told = metrics.configuration.clone(),
+                Ok(metrics) => current = metrics.configuration.clone(),
                 // Raft has stopped.
                 Err(_) => return,
             },
             () = membership.stopping.cancelled() => return,
         }
-        if !told.servers().is_empty() {
+        if !current.servers().is_empty() {
             membership.resolver.set_has_state();
         }
-        let servers = told.servers().iter().filter_map(|server| {
+        let servers = current.servers().iter().filter_map(|server| {
             let address: SocketAddr = server.address.as_str().parse().ok()?;
             Some((server.id.to_string(), address))
         });
-        membership.members.follow_raft(told.cluster(), servers.collect()).await;
+        membership.members.follow_raft(current.cluster(), servers.collect()).await;
     }
 }

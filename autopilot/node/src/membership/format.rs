@@ -16,9 +16,9 @@ use super::{Membership, survey};
 use crate::control::ControlCommand;
 use crate::machine::typed::INITIAL_STATE;
 
-/// How long the first commands of a cluster wait for a founder that does not respond.
-const FOUNDERS_TIMEOUT: Duration = Duration::from_secs(5);
-const FOUNDERS_PAUSE: Duration = Duration::from_millis(200);
+/// How long the first commands of a cluster wait for an initial voter that does not respond.
+const INITIAL_VOTERS_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The other members by name, each with its report if it responds.
 type Reports = Vec<(String, Option<Status>)>;
@@ -29,13 +29,14 @@ fn others(membership: &Membership) -> Vec<(String, ServerId)> {
     ids.map(|id| (membership.name(&id), id)).collect()
 }
 
-async fn ask(membership: &Membership, members: Vec<(String, ServerId)>) -> Reports {
-    let ask = |(name, id): (String, ServerId)| async move { (name, survey::ask(membership, &id).await) };
-    join_all(members.into_iter().map(ask)).await
+async fn fetch_reports(membership: &Membership, members: Vec<(String, ServerId)>) -> Reports {
+    let fetch =
+        |(name, id): (String, ServerId)| async move { (name, survey::fetch_status(membership, &id).await) };
+    join_all(members.into_iter().map(fetch)).await
 }
 
-async fn ask_all(membership: &Membership) -> Reports {
-    ask(membership, others(membership)).await
+async fn fetch_all_reports(membership: &Membership) -> Reports {
+    fetch_reports(membership, others(membership)).await
 }
 
 fn last_reports(membership: &Membership) -> Reports {
@@ -61,12 +62,12 @@ pub(crate) async fn obstacle(membership: &Membership, format: u32) -> Option<Str
         return None;
     }
     let unconfirmed = others(membership).into_iter().filter(|(_, id)| advertised(membership, id) < format);
-    remedy(&ask(membership, unconfirmed.collect()).await, |status| status.format >= format)
+    remedy(&fetch_reports(membership, unconfirmed.collect()).await, |status| status.format >= format)
 }
 
 /// The format that a member advertised when gossip last saw it, even in an earlier run of this server; 0 if unknown.
 fn advertised(membership: &Membership, id: &ServerId) -> u32 {
-    membership.members.place(id.as_str()).and_then(|place| place.format).unwrap_or(0)
+    membership.members.known_peer(id.as_str()).and_then(|peer| peer.format).unwrap_or(0)
 }
 
 /// The highest format that every member is known to support, without asking any.
@@ -82,7 +83,7 @@ pub(crate) async fn obstacle_to_restore(membership: &Membership, format: u32) ->
     if format > membership.application.format {
         return Some(format!("upgrade every server to a version with format {format}"));
     }
-    remedy(&ask_all(membership).await, |status| status.build.is_some() && status.format >= format)
+    remedy(&fetch_all_reports(membership).await, |status| status.build.is_some() && status.format >= format)
 }
 
 /// Returns why a server cannot join, if it is not known to read this cluster's data.
@@ -92,7 +93,7 @@ pub(crate) async fn refusal(membership: &Membership, id: &ServerId) -> Option<&'
     if format == 0 && !is_stored {
         return None;
     }
-    match survey::ask(membership, id).await {
+    match survey::fetch_status(membership, id).await {
         Some(status) if status.format >= format && (status.build.is_some() || !is_stored) => None,
         Some(_) => Some("its version cannot read this cluster's data; upgrade it"),
         None => Some("its version is unknown, because its HTTP port does not respond"),
@@ -105,12 +106,12 @@ pub(super) async fn prepare_for(membership: &Membership, id: &ServerId) {
     let Some(member) = members.member(id.as_str()).filter(|_| application.is_typed()) else { return };
     // A server that cannot be added must not cause a snapshot at each attempt.
     let is_first_attempt = {
-        let mut newcomers = statuses.newcomers.lock();
-        newcomers.retain(|id, _| members.member(id.as_str()).is_some());
-        newcomers.insert(id.clone(), member.life) != Some(member.life)
+        let mut prepared_servers = statuses.prepared_servers.lock();
+        prepared_servers.retain(|id, _| members.member(id.as_str()).is_some());
+        prepared_servers.insert(id.clone(), member.life) != Some(member.life)
     };
     if is_first_attempt
-        && survey::ask(membership, id).await.and_then(|it| it.build) != Some(application.build)
+        && survey::fetch_status(membership, id).await.and_then(|it| it.build) != Some(application.build)
     {
         replace_log(membership).await;
     }
@@ -146,7 +147,8 @@ pub(super) async fn advance(membership: &Membership) {
     let known = last_reports(membership);
     // A member may have been rolled back since its last report.
     if common_format(membership, &known).is_some_and(|format| is_higher(&format))
-        && let Some(format) = common_format(membership, &ask_all(membership).await).filter(is_higher)
+        && let Some(format) =
+            common_format(membership, &fetch_all_reports(membership).await).filter(is_higher)
         && membership.control.propose(&ControlCommand::RaiseFormat(format)).await.is_ok()
     {
         tracing::info!("format {format} is in force");
@@ -166,10 +168,11 @@ async fn initialize(membership: &Membership) -> Result<(), String> {
         membership.raft.barrier().await.map_err(|error| error.to_string())?;
     }
     let Some(initial) = membership.initial_state.clone().filter(|_| !is_initialized()) else { return Ok(()) };
-    let (deadline, mut reports) = (Instant::now() + FOUNDERS_TIMEOUT, ask_all(membership).await);
+    let (deadline, mut reports) =
+        (Instant::now() + INITIAL_VOTERS_TIMEOUT, fetch_all_reports(membership).await);
     while reports.iter().any(|(_, status)| status.is_none()) && Instant::now() < deadline {
-        tokio::time::sleep(FOUNDERS_PAUSE).await;
-        reports = ask_all(membership).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
+        reports = fetch_all_reports(membership).await;
     }
     let Some(format) = common_format(membership, &reports) else { return Ok(()) };
     membership

@@ -12,15 +12,15 @@ use autopilot::overrides::Actor;
 use autopilot_operator::settings::Policy;
 use raft::{ServerAddress, ServerId};
 
-use super::addresses::seen_at;
-use super::admission::{ACTOR, Newcomers};
+use super::addresses::live_raft_address;
+use super::admission::{ACTOR, Admission};
 use super::departure::Stage;
 use super::many_voters::ManyVoters;
 use super::moves::{self, Move};
 use super::{Membership, earlier_version, format, shrunk, survey};
 
 /// How often members are compared with the configuration when gossip reports no change.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the server stops; active only on the leader.
 pub(crate) async fn run(membership: Arc<Membership>) {
@@ -35,8 +35,8 @@ pub(crate) async fn run(membership: Arc<Membership>) {
                     tokio::join!(survey::run(&membership), lead(&membership, autopilot));
                 }
                 None => {
-                    membership.found.outside.lock().clear();
-                    *membership.found.shrunk.lock() = None;
+                    membership.findings.locked_out.lock().clear();
+                    *membership.findings.missing_voters.lock() = None;
                     std::future::pending::<()>().await;
                 }
             }
@@ -51,9 +51,9 @@ pub(crate) async fn run(membership: Arc<Membership>) {
 
 async fn lead(membership: &Membership, autopilot: &Autopilot) {
     let mut list = membership.members.watch();
-    let mut newcomers = Newcomers::default();
+    let mut admission = Admission::default();
     let mut voters = ManyVoters::default();
-    let mut shrunk = shrunk::Watch::default();
+    let mut missing = shrunk::Tracker::default();
     let autopilot = &autopilot.acting_as(Actor::named(ACTOR));
     loop {
         if membership.departure.stage() == Stage::Left {
@@ -63,40 +63,41 @@ async fn lead(membership: &Membership, autopilot: &Autopilot) {
         format::advance(membership).await;
         seed_configuration(membership).await;
         list.borrow_and_update();
-        follow_moves(membership, autopilot).await;
-        newcomers.look(membership, autopilot).await;
-        voters.look(membership.raft.configuration().configuration.voters_count());
-        shrunk.look(membership, autopilot).await;
-        let _ = tokio::time::timeout(LOOK_INTERVAL, list.changed()).await;
+        update_addresses(membership, autopilot).await;
+        admission.poll(membership, autopilot).await;
+        voters.poll(membership.raft.configuration().configuration.voters_count());
+        missing.poll(membership, autopilot).await;
+        let _ = tokio::time::timeout(POLL_INTERVAL, list.changed()).await;
     }
 }
 
 /// Updates the addresses in the configuration, as far as possible now.
-async fn follow_moves(membership: &Membership, autopilot: &Autopilot) {
-    let seen = membership.members.list();
-    let seen =
-        seen.iter().filter_map(|member| Some((ServerId::from(member.profile.id.as_str()), seen_at(member)?)));
-    let seen: BTreeMap<ServerId, ServerAddress> = seen.collect();
+async fn update_addresses(membership: &Membership, autopilot: &Autopilot) {
+    let advertised = membership.members.list();
+    let advertised = advertised
+        .iter()
+        .filter_map(|member| Some((ServerId::from(member.profile.id.as_str()), live_raft_address(member)?)));
+    let advertised: BTreeMap<ServerId, ServerAddress> = advertised.collect();
     loop {
         let state = membership.raft.configuration();
-        let moves = moves::next(&state.configuration, &seen);
-        let made = match moves.as_slice() {
+        let moves = moves::next(&state.configuration, &advertised);
+        let result = match moves.as_slice() {
             [] => return,
             [one] => {
                 // If Raft has followed the server already, its responses come from the new address.
-                let followed = membership.resolver.was_dialled(&one.id, &one.to);
-                let autopilot = if followed { autopilot.force() } else { autopilot.clone() };
-                let made = autopilot.admit(one.id.clone(), one.to.clone(), None).await;
-                made.map(drop).map_err(|error| error.to_string())
+                let was_dialled = membership.resolver.was_dialled(&one.id, &one.to);
+                let autopilot = if was_dialled { autopilot.force() } else { autopilot.clone() };
+                let result = autopilot.admit(one.id.clone(), one.to.clone(), None).await;
+                result.map(drop).map_err(|error| error.to_string())
             }
-            ring => {
-                let changes = ring.iter().map(Move::change).collect();
-                let made = membership.raft.change_membership(changes, Some(state.index)).await;
-                made.map(drop).map_err(|error| error.to_string())
+            cycle => {
+                let changes = cycle.iter().map(Move::change).collect();
+                let result = membership.raft.change_membership(changes, Some(state.index)).await;
+                result.map(drop).map_err(|error| error.to_string())
             }
         };
         for Move { id, from, to, .. } in &moves {
-            match &made {
+            match &result {
                 Ok(()) => tracing::info!(%id, %from, %to, "a member's address changed"),
                 Err(error) => {
                     tracing::warn!(%id, %from, %to, %error, "cannot record a member's new address yet");
@@ -104,12 +105,12 @@ async fn follow_moves(membership: &Membership, autopilot: &Autopilot) {
             }
         }
         // The members stay reachable, so the next poll can retry.
-        if made.is_err() {
+        if result.is_err() {
             return;
         }
         let mut metrics = membership.raft.metrics();
-        let shown = metrics.wait_for(|metrics| metrics.configuration_index > state.index);
-        let _ = tokio::time::timeout(LOOK_INTERVAL, shown).await;
+        let applied = metrics.wait_for(|metrics| metrics.configuration_index > state.index);
+        let _ = tokio::time::timeout(POLL_INTERVAL, applied).await;
     }
 }
 
@@ -118,7 +119,9 @@ async fn seed_configuration(membership: &Membership) {
     if membership.control.state().autopilot.is_some() {
         return;
     }
-    let policy = match earlier_version::in_the_way(membership).filter(|_| !membership.policy.is_default()) {
+    let policy = match earlier_version::policy_obstacle(membership)
+        .filter(|_| !membership.policy.is_default())
+    {
         Some(obstacle) => {
             tracing::warn!("the cluster starts without the policy from the configuration file: {obstacle}");
             Policy::default()

@@ -18,28 +18,28 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Leaves the cluster. On `Ok` the server is out of the configuration and gossip was notified. With `force` it leaves
 /// even if the cluster needs it.
 pub(crate) async fn leave(membership: &Arc<Membership>, force: bool) -> Result<(), LeaveError> {
-    let Departure { stage, turn, forced } = &membership.departure;
+    let Departure { stage, attempt_lock, forced } = &membership.departure;
     if force {
         forced.cancel();
     }
-    let _turn = turn.lock().await;
+    let _attempt = attempt_lock.lock().await;
     if membership.departure.stage() == Stage::Left {
         return Ok(());
     }
-    stage.send_replace(Stage::Leaves);
-    let gone = match force {
+    stage.send_replace(Stage::Leaving);
+    let result = match force {
         true => {
-            go_by_force(membership).await;
+            leave_by_force(membership).await;
             Ok(())
         }
         false => {
-            let forced_now = || Err(LeaveError::Unknown { why: "a forced leave took over".to_owned() });
-            forced.run_until_cancelled(go(membership)).await.unwrap_or_else(forced_now)
+            let superseded = || Err(LeaveError::Unknown { why: "a forced leave took over".to_owned() });
+            forced.run_until_cancelled(leave_safely(membership)).await.unwrap_or_else(superseded)
         }
     };
-    if let Err(error) = gone {
+    if let Err(error) = result {
         tracing::warn!("this server cannot leave: {error}");
-        stage.send_replace(Stage::Stays);
+        stage.send_replace(Stage::Staying);
         return Err(error);
     }
     membership.members.leave().await;
@@ -49,46 +49,46 @@ pub(crate) async fn leave(membership: &Arc<Membership>, force: bool) -> Result<(
 }
 
 /// Asks the leader for removal until it succeeds or is refused.
-async fn go(membership: &Arc<Membership>) -> Result<(), LeaveError> {
+async fn leave_safely(membership: &Arc<Membership>) -> Result<(), LeaveError> {
     let configuration = membership.raft.configuration().configuration;
     if configuration.is_empty() {
         // The server has not joined a cluster yet.
         return Ok(());
     }
-    let begun = Instant::now();
-    let until_answered = async {
+    let started = Instant::now();
+    let retry = async {
         loop {
-            let wait = LEAVE_WAIT.saturating_sub(begun.elapsed());
-            match requests::to_let_go(membership, wait).await {
+            let wait = LEAVE_WAIT.saturating_sub(started.elapsed());
+            match requests::leave(membership, wait).await {
                 Err(LeaveError::Unknown { why }) if !wait.is_zero() => {
                     tracing::debug!(%why, "the leader did not accept the leave request; retrying");
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
-                answer => return answer,
+                response => return response,
             }
         }
     };
-    let answer = tokio::time::timeout(LEAVE_TIMEOUT, until_answered).await;
-    let answer = answer.unwrap_or_else(|_| Err(LeaveError::Unknown { why: "timed out".to_owned() }));
-    match answer {
+    let response = tokio::time::timeout(LEAVE_TIMEOUT, retry).await;
+    let response = response.unwrap_or_else(|_| Err(LeaveError::Unknown { why: "timed out".to_owned() }));
+    match response {
         // It is not in its own configuration, and no leader contradicts that.
         Err(LeaveError::Unknown { .. } | LeaveError::NoLeader { .. })
             if configuration.server(&membership.id).is_none() =>
         {
             Ok(())
         }
-        answer => answer,
+        response => response,
     }
 }
 
 /// Leaves even if that is unsafe. The cluster removes it now, or on seeing that it left.
-async fn go_by_force(membership: &Arc<Membership>) {
+async fn leave_by_force(membership: &Arc<Membership>) {
     let state = membership.raft.configuration().configuration;
-    let others_vote = state.voters().any(|voter| voter.id != membership.id);
-    if state.server(&membership.id).is_none() || !others_vote {
+    let has_other_voters = state.voters().any(|voter| voter.id != membership.id);
+    if state.server(&membership.id).is_none() || !has_other_voters {
         return;
     }
-    match tokio::time::timeout(FORCED_TIMEOUT, requests::to_remove(membership)).await {
+    match tokio::time::timeout(FORCED_TIMEOUT, requests::force_remove(membership)).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => {
             tracing::warn!(%error, "the leader did not remove this server; it will once gossip reports it as left");

@@ -18,20 +18,20 @@ pub(crate) fn note(voters: usize) -> Option<String> {
 /// Logs the warning on the leader, once while it applies.
 #[derive(Debug, Default)]
 pub(crate) struct ManyVoters {
-    told: bool,
+    warned: bool,
 }
 
 impl ManyVoters {
-    pub(crate) fn look(&mut self, voters: usize) {
-        if let Some(note) = self.news(voters) {
+    pub(crate) fn poll(&mut self, voters: usize) {
+        if let Some(note) = self.new_warning(voters) {
             tracing::warn!("{note}");
         }
     }
 
-    fn news(&mut self, voters: usize) -> Option<String> {
+    fn new_warning(&mut self, voters: usize) -> Option<String> {
         let note = note(voters);
-        let told = std::mem::replace(&mut self.told, note.is_some());
-        note.filter(|_| !told)
+        let warned = std::mem::replace(&mut self.warned, note.is_some());
+        note.filter(|_| !warned)
     }
 }
 
@@ -40,15 +40,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn more_than_seven_voters_are_told_of_once() {
+    fn too_many_voters_warns_once() {
         let mut voters = ManyVoters::default();
-        assert_eq!([1, 7].map(|count| voters.news(count)), [None, None]);
-        let first = voters.news(8).expect("one more than helps");
+        assert_eq!([1, 7].map(|count| voters.new_warning(count)), [None, None]);
+        let first = voters.new_warning(8).expect("eight voters exceed the limit");
         assert!(
             first.starts_with("the cluster has 8 voters") && first.contains("waits for 5 of them"),
             "{first}"
         );
-        assert_eq!([9, 100].map(|count| voters.news(count)), [None, None]);
-        assert_eq!((voters.news(7), voters.news(8)), (None, Some(first)), "it was in order in between");
+        assert_eq!([9, 100].map(|count| voters.new_warning(count)), [None, None]);
+        assert_eq!(
+            (voters.new_warning(7), voters.new_warning(8)),
+            (None, Some(first)),
+            "the warning returns after it has cleared"
+        );
     }
 }

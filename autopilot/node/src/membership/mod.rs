@@ -2,7 +2,7 @@
 //!
 //! `founding` and `bootstrap` form a cluster. `leader` is the leader's work for the members, with `admission` for new
 //! servers and `moves` for changed addresses. `leave` is how a server leaves, and `removed` how it learns of its removal.
-//! `survey` tells the leader which programs the members run, `format` acts on that, and `watchdog` notices a stalled one.
+//! `survey` finds out which programs the members run, `format` acts on that, and `watchdog` notices a stalled one.
 
 pub(crate) mod addresses;
 pub(crate) mod bootstrap;

@@ -4,30 +4,31 @@ use autopilot_operator::http::ApiError;
 use raft::{Configuration, ServerId};
 
 use super::Membership;
-use super::bootstrap::{outlook, why_alone};
+use super::bootstrap::{bootstrap_status, explain_no_cluster};
 use crate::gossip::{Liveness, MemberView};
 
 impl Membership {
     /// Returns the error for a missing leader, with the cause and the remedy if they are known.
     pub(crate) fn no_leader(&self) -> ApiError {
         let bare = ApiError::NoLeader;
-        ApiError::Unavailable(why(self).map_or_else(|| bare.to_string(), |why| format!("{bare}: {why}")))
+        ApiError::Unavailable(
+            cause(self).map_or_else(|| bare.to_string(), |cause| format!("{bare}: {cause}")),
+        )
     }
 }
 
 /// Returns the cause and the remedy; `None` if the client can only wait.
-pub(crate) fn why(membership: &Membership) -> Option<String> {
+pub(crate) fn cause(membership: &Membership) -> Option<String> {
     let (members, expect) = (membership.members.list(), membership.config.bootstrap_expect);
     let configuration = membership.raft.configuration().configuration;
     if configuration.is_empty() {
         return Some(match expect {
-            0 => why_alone(&members, membership.id.as_str()),
-            _ => {
-                outlook(&members, membership.id.as_str(), expect, membership.members.is_joined()).text(expect)
-            }
+            0 => explain_no_cluster(&members, membership.id.as_str()),
+            _ => bootstrap_status(&members, membership.id.as_str(), expect, membership.members.is_joined())
+                .text(expect),
         });
     }
-    let removed = membership.found.removed.lock().clone();
+    let removed = membership.findings.removed.lock().clone();
     match removed {
         Some(text) => Some(format!("this server is no longer a cluster member: {text}")),
         None => voters_lost(&configuration, &members, &membership.id),
@@ -37,9 +38,9 @@ pub(crate) fn why(membership: &Membership) -> Option<String> {
 /// If the live voters are not a quorum, names the failed ones and explains how to recover.
 fn voters_lost(configuration: &Configuration, members: &[MemberView], own: &ServerId) -> Option<String> {
     let member = |id: &ServerId| members.iter().find(|member| member.profile.id == id.as_str());
-    let lives =
+    let is_alive =
         |id: &ServerId| id == own || member(id).is_some_and(|member| member.liveness == Liveness::Alive);
-    let down: Vec<_> = configuration.voters().filter(|voter| !lives(&voter.id)).collect();
+    let down: Vec<_> = configuration.voters().filter(|voter| !is_alive(&voter.id)).collect();
     let (voters, quorum) = (configuration.voters_count(), configuration.quorum());
     if voters - down.len() >= quorum {
         return None;
@@ -62,10 +63,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_quorum_that_is_lost_is_named_with_the_way_back() {
+    fn lost_quorum_names_voters_and_remedy() {
         let servers = ["n1", "n2", "n3"].map(|id| Server::voter(id, format!("{id}:8300")));
         let three = Configuration::new(servers.to_vec());
-        let lost = voters_lost(&three, &[], &"n1".into()).expect("one of three lives");
+        let lost = voters_lost(&three, &[], &"n1".into()).expect("only one of three voters is alive");
         assert!(lost.starts_with("2 of the 3 voters are needed, and n2 (n2:8300), n3 (n3:8300)"), "{lost}");
         assert!(lost.ends_with("autopilot operator raft recover"), "{lost}");
         let one = Configuration::new(servers[..1].to_vec());

@@ -25,7 +25,10 @@ pub(crate) fn not_ready(membership: &Membership) -> Option<&'static str> {
         (membership.progress.failure.get().is_some(), "the state machine has failed"),
         (metrics.storage_failed, "storage has failed"),
         (metrics.quarantined, QUARANTINED),
-        (membership.stopping.is_cancelled() || membership.departure.stage() != Stage::Stays, "shutting down"),
+        (
+            membership.stopping.is_cancelled() || membership.departure.stage() != Stage::Staying,
+            "shutting down",
+        ),
         (metrics.configuration.server(&membership.id).is_none(), "not a cluster member"),
         (metrics.leader.is_none() || (metrics.role == Role::Leader && !metrics.ready), "no leader"),
         (staleness(raft) > limit, "not caught up with the leader"),
@@ -33,7 +36,7 @@ pub(crate) fn not_ready(membership: &Membership) -> Option<&'static str> {
     problems
         .into_iter()
         .find_map(|(holds, problem)| holds.then_some(problem))
-        .or(*membership.found.stall.lock())
+        .or(*membership.findings.stall.lock())
 }
 
 pub(super) async fn livez(_: Arc<Membership>, _: Arc<Call>) -> Result<Reply, ApiError> {

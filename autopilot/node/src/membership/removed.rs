@@ -3,36 +3,38 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::admission::is_ordered;
+use super::admission::is_requested;
 use super::{Membership, requests};
 
 /// How often a server without a leader, or outside its own configuration, asks whether it was removed.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the server stops.
 pub(crate) async fn watch(membership: Arc<Membership>) {
-    while membership.stopping.run_until_cancelled(tokio::time::sleep(LOOK_INTERVAL)).await.is_some() {
+    while membership.stopping.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
         let metrics = membership.raft.current_metrics();
-        let member = metrics.configuration.server(&membership.id).is_some();
-        if member && metrics.leader.is_some() {
-            *membership.found.removed.lock() = None;
+        let is_member = metrics.configuration.server(&membership.id).is_some();
+        if is_member && metrics.leader.is_some() {
+            *membership.findings.removed.lock() = None;
             continue;
         }
-        let Some(Ok(found)) =
-            membership.stopping.run_until_cancelled(requests::about_removal(&membership)).await
+        let Some(Ok(removal)) =
+            membership.stopping.run_until_cancelled(requests::tombstone(&membership)).await
         else {
             continue;
         };
-        let own = membership.members.member(membership.id.as_str()).map(|member| member.life);
+        let own_generation = membership.members.member(membership.id.as_str()).map(|member| member.life);
         // Any generation but the removed one is admitted.
-        let found = found.filter(|removal| removal.incarnation.is_none() || own == removal.incarnation);
-        let ordered = found.as_ref().is_some_and(|removal| is_ordered(&removal.reason.code, &removal.by));
-        let text = found.map(|removal| {
+        let removal =
+            removal.filter(|removal| removal.incarnation.is_none() || own_generation == removal.incarnation);
+        let was_requested =
+            removal.as_ref().is_some_and(|removal| is_requested(&removal.reason.code, &removal.by));
+        let text = removal.map(|removal| {
             format!("removed by {} at {}: {}", removal.by, removal.since, removal.reason.text)
         });
-        let mut known = membership.found.removed.lock();
+        let mut known = membership.findings.removed.lock();
         if let Some(text) = text.as_ref().filter(|text| known.as_ref() != Some(text)) {
-            if ordered {
+            if was_requested {
                 tracing::error!(
                     "this server is no longer a cluster member: {text}; to rejoin, restart it or run: autopilot \
                      operator autopilot readmit {}",

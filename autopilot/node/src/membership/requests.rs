@@ -13,44 +13,48 @@ use super::{Membership, no_leader};
 const PEER: &str = "/v1/operator/raft/peer";
 
 /// The query that names this server as both target and actor.
-fn me(membership: &Membership) -> String {
+fn self_query(membership: &Membership) -> String {
     format!("id={}&by={}", encode(membership.id.as_str(), ""), encode(&membership.config.node_name, ""))
 }
 
 /// Asks for this server's removal, even if the quorum needs it.
-pub(super) async fn to_remove(membership: &Membership) -> Result<(), ApiError> {
-    membership.leader.expect(Method::DELETE, PEER, &format!("{}&force", me(membership))).await.map(drop)
+pub(super) async fn force_remove(membership: &Membership) -> Result<(), ApiError> {
+    membership
+        .leader
+        .call_ok(Method::DELETE, PEER, &format!("{}&force", self_query(membership)))
+        .await
+        .map(drop)
 }
 
 /// Asks for this server's removal as soon as that is safe, within `wait`.
-pub(super) async fn to_let_go(membership: &Membership, wait: Duration) -> Result<(), LeaveError> {
-    let_go(membership, &format!("wait={}ms", wait.as_millis())).await
+pub(super) async fn leave(membership: &Membership, wait: Duration) -> Result<(), LeaveError> {
+    request_leave(membership, &format!("wait={}ms", wait.as_millis())).await
 }
 
-/// Like [`to_let_go`], without waiting. `urgent` says that this server will soon stop in any case.
-pub(super) async fn to_let_go_now(membership: &Membership, urgent: bool) -> Result<(), LeaveError> {
-    let_go(membership, &format!("urgent={urgent}")).await
+/// Like [`leave`], without waiting. `urgent` says that this server will soon stop in any case.
+pub(super) async fn leave_now(membership: &Membership, urgent: bool) -> Result<(), LeaveError> {
+    request_leave(membership, &format!("urgent={urgent}")).await
 }
 
-async fn let_go(membership: &Membership, options: &str) -> Result<(), LeaveError> {
+async fn request_leave(membership: &Membership, options: &str) -> Result<(), LeaveError> {
     // A leader of the first release ignores `leave` and removes the server at once.
-    let query = format!("{}&leave&{options}", me(membership));
+    let query = format!("{}&leave&{options}", self_query(membership));
     let reply = membership.leader.call(Method::DELETE, PEER, &query).await.map_err(|error| match error {
         ApiError::NoLeader => LeaveError::NoLeader {
-            why: no_leader::why(membership).map_or_else(String::new, |why| format!(": {why}")),
+            why: no_leader::cause(membership).map_or_else(String::new, |cause| format!(": {cause}")),
         },
         error => LeaveError::Unknown { why: error.to_string() },
     })?;
     let text = String::from_utf8_lossy(&reply.body).into_owned();
     match reply.status {
         StatusCode::OK => Ok(()),
-        StatusCode::CONFLICT => Err(LeaveError::Needed { reasons: reasons(&text), answer: text }),
+        StatusCode::CONFLICT => Err(LeaveError::Needed { reasons: reasons(&text), response: text }),
         _ => Err(LeaveError::Unknown { why: text }),
     }
 }
 
 /// Asks for approval to stop this server.
-pub(super) async fn to_stop(membership: &Membership) -> Result<Stop, ApiError> {
+pub(super) async fn approve_stop(membership: &Membership) -> Result<Stop, ApiError> {
     let query = format!(
         "server={}&by={}",
         encode(membership.id.as_str(), ""),
@@ -70,9 +74,9 @@ fn reasons(response: &str) -> String {
 }
 
 /// Asks whether this server was removed.
-pub(super) async fn about_removal(membership: &Membership) -> Result<Option<Removed>, ApiError> {
+pub(super) async fn tombstone(membership: &Membership) -> Result<Option<Removed>, ApiError> {
     let query = format!("server={}", encode(membership.id.as_str(), ""));
-    let body = membership.leader.expect(Method::GET, "/v1/operator/autopilot/tombstones", &query).await?;
+    let body = membership.leader.call_ok(Method::GET, "/v1/operator/autopilot/tombstones", &query).await?;
     let removals: Vec<Removed> =
         serde_json::from_slice(&body).map_err(|error| ApiError::Failed(error.to_string()))?;
     Ok(removals.into_iter().next())

@@ -9,7 +9,7 @@ use super::Membership;
 
 /// An unintended loss of voters.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Shrunk {
+struct MissingVoters {
     /// The current number of voters.
     voters: usize,
     /// The number when last healthy.
@@ -18,9 +18,9 @@ struct Shrunk {
     text: String,
 }
 
-impl Shrunk {
+impl MissingVoters {
     /// `name` maps a server id to its display name.
-    fn of(state: &State, mut removed: Vec<Tombstone>, name: impl Fn(&str) -> String) -> Option<Self> {
+    fn detect(state: &State, mut removed: Vec<Tombstone>, name: impl Fn(&str) -> String) -> Option<Self> {
         let (voters, before) = (state.voters.len(), state.stable_size?);
         if voters == 0 || voters >= before {
             return None;
@@ -30,12 +30,12 @@ impl Shrunk {
             waiting.filter(|server| !server.is_voter() && server.node_type != NodeType::READ_REPLICA);
         let waiting: Vec<String> = waiting.map(|server| name(server.id.as_str())).collect();
         removed.retain(Tombstone::is_for_unresponsive);
-        removed.sort_by_key(|stone| std::cmp::Reverse(stone.at));
+        removed.sort_by_key(|tombstone| std::cmp::Reverse(tombstone.at));
         let missing = removed.iter().take((before - voters).saturating_sub(waiting.len()));
-        let missing: Vec<String> = missing.map(|stone| name(stone.id.as_str())).collect();
+        let missing: Vec<String> = missing.map(|tombstone| name(tombstone.id.as_str())).collect();
 
-        let vote = if voters == 1 { "1 voter".to_owned() } else { format!("{voters} voters") };
-        let mut text = format!("the cluster has {vote}, down from {before}");
+        let voter_count = if voters == 1 { "1 voter".to_owned() } else { format!("{voters} voters") };
+        let mut text = format!("the cluster has {voter_count}, down from {before}");
         if !waiting.is_empty() {
             text += &format!("; {} will be promoted once stable", waiting.join(", "));
         }
@@ -50,33 +50,33 @@ impl Shrunk {
 
 /// What the leader has observed and logged.
 #[derive(Debug, Default)]
-pub(crate) struct Watch {
-    seen: Option<(LogIndex, Option<usize>)>,
-    told: Option<(usize, usize)>,
+pub(crate) struct Tracker {
+    observed: Option<(LogIndex, Option<usize>)>,
+    logged: Option<(usize, usize)>,
 }
 
-impl Watch {
+impl Tracker {
     /// Updates the note, and logs it once per voter count.
-    pub(crate) async fn look(&mut self, membership: &Membership, autopilot: &Autopilot) {
+    pub(crate) async fn poll(&mut self, membership: &Membership, autopilot: &Autopilot) {
         let state = autopilot.state();
-        let seen = Some((state.configuration_index, state.stable_size));
-        if state.is_empty() || seen == self.seen {
+        let observed = Some((state.configuration_index, state.stable_size));
+        if state.is_empty() || observed == self.observed {
             return;
         }
-        let short = state.stable_size.is_some_and(|size| state.voters.len() < size);
-        let removed = if short { autopilot.tombstones().await.unwrap_or_default() } else { Vec::new() };
+        let is_short = state.stable_size.is_some_and(|size| state.voters.len() < size);
+        let removed = if is_short { autopilot.tombstones().await.unwrap_or_default() } else { Vec::new() };
         let name = |id: &str| membership.members.name(id).unwrap_or_else(|| id.to_owned());
-        let shrunk = Shrunk::of(&state, removed, name);
-        let numbers = shrunk.as_ref().map(|shrunk| (shrunk.voters, shrunk.before));
-        match &shrunk {
-            Some(shrunk) if numbers != self.told => tracing::warn!("{}", shrunk.text),
-            None if self.told.is_some() => {
+        let finding = MissingVoters::detect(&state, removed, name);
+        let counts = finding.as_ref().map(|finding| (finding.voters, finding.before));
+        match &finding {
+            Some(finding) if counts != self.logged => tracing::warn!("{}", finding.text),
+            None if self.logged.is_some() => {
                 tracing::info!("the cluster is back to its previous number of voters");
             }
             _ => {}
         }
-        (self.seen, self.told) = (seen, numbers);
-        *membership.found.shrunk.lock() = shrunk.map(|shrunk| shrunk.text);
+        (self.observed, self.logged) = (observed, counts);
+        *membership.findings.missing_voters.lock() = finding.map(|finding| finding.text);
     }
 }
 
@@ -94,34 +94,34 @@ mod tests {
         Tombstone { id, incarnation: None, by, why, at, term: Term(1), index: None }
     }
 
-    fn told(cluster: &Situation, removed: Vec<Tombstone>) -> Option<String> {
+    fn message(cluster: &Situation, removed: Vec<Tombstone>) -> Option<String> {
         let mut state = cluster.state(&StablePromoter);
         state.stable_size = Some(5);
-        Shrunk::of(&state, removed, str::to_uppercase).map(|shrunk| shrunk.text)
+        MissingVoters::detect(&state, removed, str::to_uppercase).map(|finding| finding.text)
     }
 
     #[test]
-    fn a_cluster_that_shrank_says_by_how_much_and_what_brings_it_back() {
+    fn message_names_missing_voters_and_remedy() {
         let three = Situation::new("n1").voter("n2").voter("n3");
-        let stones = || {
-            let by_hand = Actor::named("night shift");
+        let tombstones = || {
+            let operator = Actor::named("night shift");
             vec![
                 removed("old", 1, Actor::AUTOPILOT),
                 removed("n4", 2, Actor::AUTOPILOT),
                 removed("n5", 3, Actor::AUTOPILOT),
-                removed("n9", 4, by_hand),
+                removed("n9", 4, operator),
             ]
         };
         let text = "the cluster has 3 voters, down from 5; restart N5, N4, or add a server";
-        assert_eq!(told(&three, stones()).as_deref(), Some(text));
+        assert_eq!(message(&three, tombstones()).as_deref(), Some(text));
         let text = "the cluster has 3 voters, down from 5; N4 will be promoted once stable; \
                     restart N5, or add a server";
         assert_eq!(
-            told(&three.clone().nonvoter("n4"), vec![removed("n5", 3, Actor::AUTOPILOT)]).as_deref(),
+            message(&three.clone().nonvoter("n4"), vec![removed("n5", 3, Actor::AUTOPILOT)]).as_deref(),
             Some(text)
         );
         let text = "the cluster has 1 voter, down from 5; add a server";
-        assert_eq!(told(&Situation::new("n1"), Vec::new()).as_deref(), Some(text));
-        assert_eq!(told(&three.voter("n4").voter("n5"), stones()), None);
+        assert_eq!(message(&Situation::new("n1"), Vec::new()).as_deref(), Some(text));
+        assert_eq!(message(&three.voter("n4").voter("n5"), tombstones()), None);
     }
 }

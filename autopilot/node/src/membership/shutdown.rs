@@ -6,20 +6,23 @@ use super::{Membership, requests, transfer};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// How long other voters have to return from a restart.
-const PATIENCE_MAX: Duration = Duration::from_secs(30);
+const RESTART_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Returns once the leader has approved the stop or removed this server, or after `limit`.
 pub(crate) async fn wait_until_safe(membership: &Membership, limit: Duration) {
-    if tokio::time::timeout(limit, until_safe(membership, Instant::now() + PATIENCE_MAX.min(limit / 2)))
-        .await
-        .is_err()
+    if tokio::time::timeout(
+        limit,
+        request_approval(membership, Instant::now() + RESTART_WAIT_MAX.min(limit / 2)),
+    )
+    .await
+    .is_err()
     {
         tracing::warn!("stopping without approval after {limit:?}; the cluster may lose its quorum");
     }
 }
 
 /// From `urgent_at`, the stopped voters that only `min_quorum` keeps are no longer waited for.
-async fn until_safe(membership: &Membership, urgent_at: Instant) {
+async fn request_approval(membership: &Membership, urgent_at: Instant) {
     let mut logged = false;
     loop {
         let configuration = membership.raft.configuration().configuration;
@@ -27,10 +30,10 @@ async fn until_safe(membership: &Membership, urgent_at: Instant) {
         if configuration.voters_count() < 3 || configuration.server(&membership.id).is_none() {
             return;
         }
-        let blocked = match requests::to_stop(membership).await {
+        let blocked = match requests::approve_stop(membership).await {
             Ok(stop) if stop.safe => return,
             Ok(stop) if stop.reasons.iter().all(|reason| reason.code == "is-leader") => {
-                match transfer::to_the_fittest(&membership.raft, membership.supervisor.current().as_ref())
+                match transfer::to_best_candidate(&membership.raft, membership.supervisor.current().as_ref())
                     .await
                 {
                     Ok(()) => continue,
@@ -39,7 +42,7 @@ async fn until_safe(membership: &Membership, urgent_at: Instant) {
             }
             // Too many voters are stopping at once. A smaller configuration needs a smaller quorum.
             Ok(stop) if stop.reasons.iter().any(|reason| reason.code == "quorum-after") => {
-                match requests::to_let_go_now(membership, Instant::now() >= urgent_at).await {
+                match requests::leave_now(membership, Instant::now() >= urgent_at).await {
                     Ok(()) => {
                         return tracing::info!(
                             "left the cluster, so that the remaining voters keep their quorum"

@@ -42,7 +42,7 @@ pub(crate) struct Membership {
     pub(crate) supervisor: Supervisor,
     pub(crate) peers: PeerClient,
     pub(crate) leader: LeaderClient,
-    pub(crate) found: Findings,
+    pub(crate) findings: Findings,
     pub(crate) departure: Departure,
     pub(crate) stopping: CancellationToken,
     /// Cancelled once the server stops or has failed. It ends every waiting call.
@@ -55,14 +55,14 @@ pub(crate) struct Findings {
     /// Who removed this server and why, if it knows of a removal.
     pub(crate) removed: Mutex<Option<String>>,
     /// On the leader, the running servers that are not members.
-    pub(crate) outside: Mutex<Vec<LockedOut>>,
+    pub(crate) locked_out: Mutex<Vec<LockedOut>>,
     /// On the leader, the note that the cluster has lost voters.
-    pub(crate) shrunk: Mutex<Option<String>>,
+    pub(crate) missing_voters: Mutex<Option<String>>,
     /// Why this server cannot serve proposals.
     pub(crate) stall: Mutex<Option<&'static str>>,
     /// The term whose leader this server cannot reach over HTTP, or 0.
     pub(crate) unreachable_term: AtomicU64,
-    /// The founder that this server allows to bootstrap.
+    /// The server that this one allows to bootstrap.
     pub(super) promise: Mutex<Promise>,
 }
 
@@ -78,7 +78,7 @@ impl Membership {
     ) -> Self {
         let raft = control.raft.clone();
         let leader = LeaderClient::new(raft.clone(), members.clone(), peers.clone(), addresses.http);
-        let (id, found, departure, stopping) =
+        let (id, findings, departure, stopping) =
             (raft.id().clone(), Findings::default(), Departure::default(), CancellationToken::new());
         Self {
             application,
@@ -97,7 +97,7 @@ impl Membership {
             supervisor,
             peers,
             leader,
-            found,
+            findings,
             departure,
             stopping,
         }

@@ -38,14 +38,14 @@ impl Status {
 
 #[derive(Debug, Default)]
 pub(crate) struct Statuses {
-    /// For each member, the gossip generation that was asked, and its report if it responded.
+    /// For each member, the gossip generation that was queried, and its report if it responded.
     pub(crate) members: Mutex<BTreeMap<ServerId, (u64, Option<Status>)>>,
     /// Whether no responding member runs another build, so that commands need no check.
     pub(crate) is_uniform: AtomicBool,
     /// Whether this leader has tried to store the initial state.
     pub(crate) is_prepared: AtomicBool,
-    /// The newcomers for which this leader has replaced its log, each with its gossip generation.
-    pub(crate) newcomers: Mutex<BTreeMap<ServerId, u64>>,
+    /// The new servers for which this leader has replaced its log, each with its gossip generation.
+    pub(crate) prepared_servers: Mutex<BTreeMap<ServerId, u64>>,
     /// What keeps this program's format out of force.
     pub(crate) format_obstacle: Mutex<Option<String>>,
 }

@@ -16,9 +16,10 @@ const INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns `None` if the server does not respond.
-pub(super) async fn ask(membership: &Membership, id: &ServerId) -> Option<Status> {
+pub(super) async fn fetch_status(membership: &Membership, id: &ServerId) -> Option<Status> {
     let peer = membership.leader.http_of(&membership.members.member(id.as_str())?)?;
-    let body = membership.peers.ask(cluster_of(&membership.raft), &peer, "/v1/agent/self", TIMEOUT).await?;
+    let body =
+        membership.peers.get_ok(cluster_of(&membership.raft), &peer, "/v1/agent/self", TIMEOUT).await?;
     let description: Value = serde_json::from_slice(&body).ok()?;
     (description["Config"]["NodeID"] == id.as_str()).then(|| Status::parse(&description))
 }
@@ -35,7 +36,7 @@ pub(crate) fn other_builds(membership: &Membership) -> Vec<(ServerId, MemberView
     let (mut members, own) = (live_members(membership), membership.application.build);
     let statuses = membership.statuses.members.lock();
     members.retain(|(id, member)| match statuses.get(id) {
-        Some((life, status)) if *life == member.life => {
+        Some((generation, status)) if *generation == member.life => {
             status.as_ref().and_then(|status| status.build).is_some_and(|build| build != own)
         }
         _ => true,
@@ -44,18 +45,18 @@ pub(crate) fn other_builds(membership: &Membership) -> Vec<(ServerId, MemberView
 }
 
 /// Call it after the members have changed.
-pub(super) fn reconsider(membership: &Membership) {
+pub(super) fn update_uniformity(membership: &Membership) {
     membership.statuses.is_uniform.store(other_builds(membership).is_empty(), Ordering::Release);
 }
 
 async fn refresh(membership: &Membership) {
-    let asked = live_members(membership).into_iter().map(async |(id, member)| {
-        let status = ask(membership, &id).await;
+    let requests = live_members(membership).into_iter().map(async |(id, member)| {
+        let status = fetch_status(membership, &id).await;
         (id, (member.life, status))
     });
-    let statuses = join_all(asked).await.into_iter().collect();
+    let statuses = join_all(requests).await.into_iter().collect();
     *membership.statuses.members.lock() = statuses;
-    reconsider(membership);
+    update_uniformity(membership);
 }
 
 /// Runs while this server leads.
@@ -69,7 +70,7 @@ pub(super) async fn run(membership: &Membership) {
     let follow_gossip = async {
         let mut list = membership.members.watch();
         while list.changed().await.is_ok() {
-            reconsider(membership);
+            update_uniformity(membership);
         }
     };
     tokio::join!(poll, follow_gossip);
@@ -81,6 +82,6 @@ pub(super) fn clear(membership: &Membership) {
     statuses.is_uniform.store(false, Ordering::Release);
     statuses.is_prepared.store(false, Ordering::Release);
     statuses.members.lock().clear();
-    statuses.newcomers.lock().clear();
+    statuses.prepared_servers.lock().clear();
     *statuses.format_obstacle.lock() = None;
 }

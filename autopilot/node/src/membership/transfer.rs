@@ -8,7 +8,10 @@ use raft::{Raft, TransferError};
 ///
 /// # Errors
 /// See [`TransferError`].
-pub(crate) async fn to_the_fittest(raft: &Raft, autopilot: Option<&Autopilot>) -> Result<(), TransferError> {
+pub(crate) async fn to_best_candidate(
+    raft: &Raft,
+    autopilot: Option<&Autopilot>,
+) -> Result<(), TransferError> {
     if let Some(autopilot) = autopilot {
         match autopilot.transfer_leadership(None).await {
             Ok(_) => return Ok(()),

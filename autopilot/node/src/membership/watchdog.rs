@@ -24,17 +24,21 @@ const TRANSFER_PAUSE: Duration = Duration::from_secs(2);
 
 /// `runtime` is the application's.
 pub(crate) async fn run(membership: Arc<Membership>, runtime: Handle) {
-    tokio::join!(detect_stalls(&membership, &runtime), ping_leader(&membership), give_way(&membership));
+    tokio::join!(
+        detect_stalls(&membership, &runtime),
+        ping_leader(&membership),
+        step_down_when_stalled(&membership)
+    );
 }
 
 async fn detect_stalls(membership: &Membership, runtime: &Handle) {
-    let (mut pulse, mut applied) = (runtime.spawn(async {}), LogIndex::ZERO);
+    let (mut heartbeat, mut applied) = (runtime.spawn(async {}), LogIndex::ZERO);
     let (mut blocked_ticks, mut stalled_ticks) = (0_u32, 0_u32);
     loop {
         tokio::time::sleep(TICK).await;
         blocked_ticks = blocked_ticks.saturating_add(1);
-        if pulse.is_finished() {
-            (pulse, blocked_ticks) = (runtime.spawn(async {}), 0);
+        if heartbeat.is_finished() {
+            (heartbeat, blocked_ticks) = (runtime.spawn(async {}), 0);
         }
         let metrics = membership.raft.current_metrics();
         let is_restoring = metrics.snapshot_index > metrics.applied_index;
@@ -48,7 +52,7 @@ async fn detect_stalls(membership: &Membership, runtime: &Handle) {
             (is_unreachable(membership), "the other voters cannot reach its HTTP port"),
         ];
         let stall = problems.into_iter().find_map(|(holds, problem)| holds.then_some(problem));
-        let before = std::mem::replace(&mut *membership.found.stall.lock(), stall);
+        let before = std::mem::replace(&mut *membership.findings.stall.lock(), stall);
         match stall {
             _ if stall == before => {}
             Some(problem) => tracing::warn!("this server cannot serve proposals: {problem}"),
@@ -73,30 +77,31 @@ async fn ping_leader(membership: &Membership) {
     let mut failing_since = None;
     loop {
         tokio::time::sleep(PING_INTERVAL).await;
-        let (metrics, began) = (membership.raft.current_metrics(), Instant::now());
+        let (metrics, started) = (membership.raft.current_metrics(), Instant::now());
         let leader = metrics.leader.as_ref().filter(|leader| leader.id != membership.id);
         let has_failed = match leader {
             Some(leader) => !responds(membership, &leader.id, "/livez").await,
             None => false,
         };
-        let since = failing_since.filter(|(term, _)| *term == metrics.term).map_or(began, |(_, since)| since);
+        let since =
+            failing_since.filter(|(term, _)| *term == metrics.term).map_or(started, |(_, since)| since);
         failing_since = has_failed.then_some((metrics.term, since));
         let term = if has_failed && since.elapsed() >= UNREACHABLE_AFTER { metrics.term.0 } else { 0 };
-        membership.found.unreachable_term.store(term, Ordering::Release);
+        membership.findings.unreachable_term.store(term, Ordering::Release);
     }
 }
 
 async fn responds(membership: &Membership, id: &ServerId, path: &str) -> bool {
     let peer = membership.members.member(id.as_str()).and_then(|member| membership.leader.http_of(&member));
     let Some(peer) = peer else { return false };
-    membership.peers.ask(cluster_of(&membership.raft), &peer, path, survey::TIMEOUT).await.is_some()
+    membership.peers.get_ok(cluster_of(&membership.raft), &peer, path, survey::TIMEOUT).await.is_some()
 }
 
 /// Leadership stays if no other voter is ready, as when one slow command occupies all servers.
-async fn give_way(membership: &Membership) {
+async fn step_down_when_stalled(membership: &Membership) {
     loop {
         tokio::time::sleep(TICK).await;
-        let (metrics, stall) = (membership.raft.current_metrics(), *membership.found.stall.lock());
+        let (metrics, stall) = (membership.raft.current_metrics(), *membership.findings.stall.lock());
         let Some(problem) = stall.filter(|_| metrics.role == Role::Leader) else { continue };
         let mut voters: Vec<_> =
             metrics.configuration.voters().filter(|voter| voter.id != membership.id).collect();

@@ -20,14 +20,14 @@ const PATH: &str = "/v1/agent/self";
 pub(crate) async fn run(monitor: Arc<SecurityMonitor>) {
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let leads = monitor.raft.current_metrics().role == Role::Leader;
-        let notes = if leads { notes(&monitor).await } else { Vec::new() };
+        let is_leader = monitor.raft.current_metrics().role == Role::Leader;
+        let notes = if is_leader { notes(&monitor).await } else { Vec::new() };
         *monitor.weaker.lock() = notes;
     }
 }
 
 async fn notes(monitor: &Arc<SecurityMonitor>) -> Vec<String> {
-    let mut asked = JoinSet::new();
+    let mut requests = JoinSet::new();
     for server in monitor
         .raft
         .configuration()
@@ -39,9 +39,9 @@ async fn notes(monitor: &Arc<SecurityMonitor>) -> Vec<String> {
         let Some(member) = monitor.members.member(server.id.as_str()) else { continue };
         let Some(http) = member.profile.http else { continue };
         let (monitor, peer) = (Arc::clone(monitor), Peer { id: Some(member.profile.id), http });
-        asked.spawn(async move { Some((member.profile.name, posture_of(&monitor, &peer).await?)) });
+        requests.spawn(async move { Some((member.profile.name, posture_of(&monitor, &peer).await?)) });
     }
-    let mut servers: Vec<_> = asked.join_all().await.into_iter().flatten().collect();
+    let mut servers: Vec<_> = requests.join_all().await.into_iter().flatten().collect();
     servers.push((monitor.node_name.clone(), monitor.posture()));
     servers.sort_by(|one, other| one.0.cmp(&other.0));
     let mut strongest = Posture::default();

@@ -88,10 +88,10 @@ impl<R: Clone> Node<Controlled<R>> {
 /// The cluster.
 impl<S> Node<S> {
     pub(super) async fn propose_bytes(&self, command: Bytes) -> Result<Bytes, ApiError> {
-        self.proposer.propose(command, self.term).await.map_err(|error| self.explained(error))
+        self.proposer.propose(command, self.term).await.map_err(|error| self.explain_error(error))
     }
 
-    pub(super) fn explained(&self, error: ApiError) -> ApiError {
+    pub(super) fn explain_error(&self, error: ApiError) -> ApiError {
         if error != ApiError::NoLeader {
             return error;
         }
@@ -99,7 +99,7 @@ impl<S> Node<S> {
             ApiError::Unavailable(text) if text == error.to_string() => ApiError::Unavailable(format!(
                 "{text} responded to this server, although most voters are alive; check its network and disk, or ask another server"
             )),
-            explained => explained,
+            other => other,
         }
     }
 
@@ -108,7 +108,7 @@ impl<S> Node<S> {
     /// # Errors
     /// No leader responded. A retry is safe.
     pub async fn health(&self) -> Result<Health, ApiError> {
-        self.ask(Method::GET, "/v1/operator/autopilot/health", "").await
+        self.request_json(Method::GET, "/v1/operator/autopilot/health", "").await
     }
 
     /// Has the leader remove the dead servers that it may remove, and returns the reason for each that stays. It works on any
@@ -118,7 +118,7 @@ impl<S> Node<S> {
     /// No leader responded, or a removal failed. A retry is safe.
     pub async fn remove_dead_servers(&self) -> Result<Pruned, ApiError> {
         let query = format!("by={}", encode(&self.config().node_name, ""));
-        self.ask(Method::PUT, "/v1/operator/autopilot/prune", &query).await
+        self.request_json(Method::PUT, "/v1/operator/autopilot/prune", &query).await
     }
 
     /// Has the leader compare the states of all members now, as it does every five minutes. A server that differs from a
@@ -127,17 +127,22 @@ impl<S> Node<S> {
     /// # Errors
     /// No leader responded, or the state machine has no digest. A retry is safe.
     pub async fn verify(&self) -> Result<Verification, ApiError> {
-        self.ask(Method::POST, crate::repair::verify::PATH, "").await
+        self.request_json(Method::POST, crate::repair::verify::PATH, "").await
     }
 
-    async fn ask<T: DeserializeOwned>(&self, method: Method, path: &str, query: &str) -> Result<T, ApiError> {
+    async fn request_json<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        query: &str,
+    ) -> Result<T, ApiError> {
         let reply = self
             .server
             .membership
             .leader
             .call(method, path, query)
             .await
-            .map_err(|error| self.explained(error))?;
+            .map_err(|error| self.explain_error(error))?;
         // Health is 429 while a server is unhealthy.
         let body = [StatusCode::OK, StatusCode::TOO_MANY_REQUESTS]
             .contains(&reply.status)
@@ -252,15 +257,15 @@ impl<S> Node<S> {
         self.leave_until(std::future::pending()).await;
     }
 
-    /// Like [`Node::leave`], but stops waiting for the removal once `hurry` resolves.
-    pub async fn leave_until(&self, hurry: impl Future<Output = ()>) {
-        self.server.leave(hurry).await;
+    /// Like [`Node::leave`], but stops waiting for the removal once `cancel_wait` resolves.
+    pub async fn leave_until(&self, cancel_wait: impl Future<Output = ()>) {
+        self.server.leave(cancel_wait).await;
     }
 
     /// Returns whether the server is leaving or has left.
     #[must_use]
     pub fn is_leaving(&self) -> bool {
-        self.server.membership.departure.stage() != Stage::Stays
+        self.server.membership.departure.stage() != Stage::Staying
     }
 
     /// Resolves once the server begins to stop. Cancel safe.
@@ -282,7 +287,7 @@ impl<S> Node<S> {
 
     /// Resolves with advice once an older running server turns out to have the same id. Call [`Node::stop`] then. Cancel safe.
     pub async fn duplicate_id(&self) -> String {
-        duplicate_id::found(&self.server.membership).await
+        duplicate_id::detect(&self.server.membership).await
     }
 
     /// Checks that every member supports the [format](crate::Builder::format) of this program. Call it on the leader of a

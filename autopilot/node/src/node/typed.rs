@@ -69,18 +69,18 @@ impl<S: Replicated> Node<S> {
     }
 
     /// Reads the state once it includes every command that was acknowledged before this call, on any server. No command is
-    /// applied while `look` runs.
+    /// applied while `query` runs.
     ///
     /// # Errors
     /// As [`Node::linearizable_read`].
-    pub async fn read<T>(&self, look: impl FnOnce(&S) -> T) -> Result<T, ApiError> {
+    pub async fn read<T>(&self, query: impl FnOnce(&S) -> T) -> Result<T, ApiError> {
         self.linearizable_read().await?;
-        Ok(self.read_stale(look))
+        Ok(self.read_stale(query))
     }
 
     /// Reads the state as this server has it, which may be out of date.
-    pub fn read_stale<T>(&self, look: impl FnOnce(&S) -> T) -> T {
-        look(&self.state.read())
+    pub fn read_stale<T>(&self, query: impl FnOnce(&S) -> T) -> T {
+        query(&self.state.read())
     }
 
     /// Waits until this server has applied a command. It needs no leader if that has happened already. For a time limit, use
@@ -95,14 +95,15 @@ impl<S: Replicated> Node<S> {
         self.wait(|| (applied() >= index.log_index().0).then_some(())).await
     }
 
-    /// Waits until `look` returns a value, on any server. It first sees the state as [`Node::read`] does, and then after
-    /// each batch of commands, so it may miss a short-lived condition. For a time limit, use `tokio::time::timeout`.
+    /// Waits until `query` returns a value, on any server. It first sees the state as [`Node::read`] does, and then
+    /// after each batch of commands, so it may miss a short-lived condition. For a time limit, use
+    /// `tokio::time::timeout`.
     ///
     /// # Errors
     /// The server has stopped or failed, or has had no contact with a leader for 15 s. A retry is safe.
-    pub async fn wait_for<T>(&self, mut look: impl FnMut(&S) -> Option<T>) -> Result<T, ApiError> {
+    pub async fn wait_for<T>(&self, mut query: impl FnMut(&S) -> Option<T>) -> Result<T, ApiError> {
         self.linearizable_read().await?;
-        self.wait(|| self.read_stale(&mut look)).await
+        self.wait(|| self.read_stale(&mut query)).await
     }
 }
 

@@ -48,7 +48,7 @@ impl<S> Node<S> {
     pub(super) async fn catch_up(&self) -> Result<(), ApiError> {
         tokio::time::timeout(DEADLINE, self.ready())
             .await
-            .unwrap_or_else(|_| Err(self.explained(ApiError::NoLeader)))
+            .unwrap_or_else(|_| Err(self.explain_error(ApiError::NoLeader)))
     }
 
     pub(crate) async fn read_index(&self) -> Result<LogIndex, ApiError> {
@@ -62,7 +62,7 @@ impl<S> Node<S> {
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
         });
-        self.unless_halted(async { Ok(wait.await) }).await?.map_err(|_| self.explained(last_error))
+        self.unless_halted(async { Ok(wait.await) }).await?.map_err(|_| self.explain_error(last_error))
     }
 
     /// Calls `check` after each change of the state until it returns a value.
@@ -75,7 +75,7 @@ impl<S> Node<S> {
                 if let Some(value) = check() {
                     return Ok(value);
                 }
-                // Without this, a server that is cut off would wait as if nothing had changed.
+                // Without this, a partitioned server would wait as if nothing had changed.
                 if tokio::time::timeout(CONTACT_INTERVAL, changed).await.is_err()
                     && readiness::not_ready(membership).is_some()
                 {

@@ -16,14 +16,14 @@ use serde::de::DeserializeOwned;
 use tokio::runtime::Handle;
 use tokio_util::context::TokioContext;
 
-use super::connector::{Connector, Peer, address_of};
+use super::connector::{Connector, Peer, base_url};
 use crate::headers::{CLUSTER, OWN, SERVER_TOKEN};
 use crate::partition::Partition;
 use crate::security::Security;
 
 /// The idle timeout of a pooled connection. It is shorter than that of the peer, which closes idle connections at its
 /// limit and could race with the next request.
-const IDLE_MAX: Duration = Duration::from_secs(5);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The size limit of a small response.
 const SMALL_BYTES_MAX: usize = 16 * 1024;
 const JSON_BYTES_MAX: usize = 1 << 20;
@@ -45,19 +45,19 @@ impl PeerClient {
     pub(crate) fn new(security: Arc<Security>, partition: Arc<Partition>) -> Self {
         let client = Client::builder(TokioExecutor::new())
             .pool_max_idle_per_host(16)
-            .pool_idle_timeout(IDLE_MAX)
+            .pool_idle_timeout(IDLE_TIMEOUT)
             .build(Connector::new(security.certificates.clone()));
         Self { client, security, runtime: Handle::current(), partition }
     }
 
-    pub(super) fn is_cut(&self, peer: &Peer) -> bool {
+    pub(super) fn is_partitioned(&self, peer: &Peer) -> bool {
         peer.id.as_ref().is_some_and(|id| self.partition.blocks(id))
     }
 
     /// Starts a request to a server for a path and query.
     pub(crate) fn request(&self, method: Method, to: &Peer, path: &str) -> request::Builder {
         let request = Request::builder().method(method);
-        let request = request.uri(format!("{}{path}", address_of(to, self.security.certificates.is_some())));
+        let request = request.uri(format!("{}{path}", base_url(to, self.security.certificates.is_some())));
         match &self.security.tokens().own {
             Some(token) => request.header(SERVER_TOKEN, token.reveal()),
             None => request,
@@ -69,29 +69,33 @@ impl PeerClient {
     }
 
     /// Returns the body of a small, timely 200 response, unless the server is in a cluster other than `cluster`.
-    pub(crate) async fn ask(
+    pub(crate) async fn get_ok(
         &self,
         cluster: Option<ClusterId>,
         to: &Peer,
         path: &str,
-        within: Duration,
+        timeout: Duration,
     ) -> Option<Bytes> {
-        let (status, body) = self.get(cluster, to, path, within).await?;
+        let (status, body) = self.get(cluster, to, path, timeout).await?;
         (status == StatusCode::OK).then_some(body)
     }
 
-    /// Like [`PeerClient::ask`], but returns a response of any status.
+    /// Like [`PeerClient::get_ok`], but returns a response of any status.
     pub(crate) async fn get(
         &self,
         cluster: Option<ClusterId>,
         to: &Peer,
         path: &str,
-        within: Duration,
+        timeout: Duration,
     ) -> Option<(StatusCode, Bytes)> {
-        if self.is_cut(to) {
+        if self.is_partitioned(to) {
             return None;
         }
-        self.exchange(of_cluster(self.request(Method::GET, to, path).header(OWN, 1), cluster), within).await
+        self.exchange(
+            with_cluster_header(self.request(Method::GET, to, path).header(OWN, 1), cluster),
+            timeout,
+        )
+        .await
     }
 
     /// Sends a request on this server's own behalf whose response may take minutes, and waits for as long as the server
@@ -104,17 +108,18 @@ impl PeerClient {
         path: &str,
         body: Vec<u8>,
     ) -> Result<Incoming, String> {
-        let silent = || format!("{} does not respond", to.http);
-        let request =
-            of_cluster(self.request(method, to, path).header(OWN, 1), cluster).body(Body::from(body));
+        let no_response = || format!("{} does not respond", to.http);
+        let request = with_cluster_header(self.request(method, to, path).header(OWN, 1), cluster)
+            .body(Body::from(body));
         let exchange = async {
             let response =
-                self.send(request.map_err(|error| error.to_string())?).await.map_err(|_| silent())?;
+                self.send(request.map_err(|error| error.to_string())?).await.map_err(|_| no_response())?;
             let (parts, body) = response.into_parts();
             if parts.status == StatusCode::OK {
                 return Ok(body);
             }
-            let text = Limited::new(body, SMALL_BYTES_MAX).collect().await.map_err(|_| silent())?.to_bytes();
+            let text =
+                Limited::new(body, SMALL_BYTES_MAX).collect().await.map_err(|_| no_response())?.to_bytes();
             Err(match parts.status {
                 StatusCode::NOT_FOUND => format!("{} runs an earlier version", to.http),
                 _ => format!("{} responds: {}", to.http, String::from_utf8_lossy(&text)),
@@ -126,8 +131,8 @@ impl PeerClient {
             }
         };
         tokio::select! {
-            response = exchange, if !self.is_cut(to) => response,
-            () = probes => Err(silent()),
+            response = exchange, if !self.is_partitioned(to) => response,
+            () = probes => Err(no_response()),
         }
     }
 
@@ -157,22 +162,22 @@ impl PeerClient {
         &self,
         to: &Peer,
         path: &str,
-        within: Duration,
+        timeout: Duration,
     ) -> Option<(StatusCode, Bytes)> {
-        self.exchange(Request::get(format!("{}{path}", address_of(to, false))), within).await
+        self.exchange(Request::get(format!("{}{path}", base_url(to, false))), timeout).await
     }
 
-    async fn exchange(&self, request: request::Builder, within: Duration) -> Option<(StatusCode, Bytes)> {
+    async fn exchange(&self, request: request::Builder, timeout: Duration) -> Option<(StatusCode, Bytes)> {
         let exchange = async {
             let (parts, body) = self.send(request.body(Body::empty()).ok()?).await.ok()?.into_parts();
             Some((parts.status, Limited::new(body, SMALL_BYTES_MAX).collect().await.ok()?.to_bytes()))
         };
-        tokio::time::timeout(within, exchange).await.ok().flatten()
+        tokio::time::timeout(timeout, exchange).await.ok().flatten()
     }
 }
 
 /// Adds the sender's cluster id to a request.
-pub(crate) fn of_cluster(request: request::Builder, cluster: Option<ClusterId>) -> request::Builder {
+pub(crate) fn with_cluster_header(request: request::Builder, cluster: Option<ClusterId>) -> request::Builder {
     match cluster {
         Some(cluster) => request.header(CLUSTER, cluster.to_string()),
         None => request,

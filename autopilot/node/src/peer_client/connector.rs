@@ -24,7 +24,7 @@ use tower_service::Service;
 use crate::security::certificates::Certificates;
 
 /// The idle time before TCP keepalive starts, and how long it probes.
-const SILENT_MAX: Duration = Duration::from_secs(5);
+const KEEPALIVE: Duration = Duration::from_secs(5);
 /// The timeout for connecting to the leader.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -37,7 +37,7 @@ pub(crate) struct Peer {
 }
 
 /// Returns a peer's base URL. Its user part holds the server id in hex, and is never sent.
-pub(super) fn address_of(peer: &Peer, tls: bool) -> String {
+pub(super) fn base_url(peer: &Peer, tls: bool) -> String {
     match &peer.id {
         _ if !tls => format!("http://{}", peer.http),
         Some(id) => format!("https://{}@{}", hex::encode(id), peer.http),
@@ -46,7 +46,7 @@ pub(super) fn address_of(peer: &Peer, tls: bool) -> String {
 }
 
 /// Returns the expected server id in a URL.
-fn meant(url: &Uri) -> Option<String> {
+fn server_id_in(url: &Uri) -> Option<String> {
     let digits = url.authority()?.as_str().split_once('@')?.0;
     String::from_utf8(hex::decode(digits).ok()?).ok()
 }
@@ -66,8 +66,8 @@ impl Connector {
         tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
         tcp.set_nodelay(true);
         // A machine that loses power closes no connections, so a blocking query would miss changes.
-        tcp.set_keepalive(Some(SILENT_MAX));
-        tcp.set_keepalive_interval(Some(SILENT_MAX / 5));
+        tcp.set_keepalive(Some(KEEPALIVE));
+        tcp.set_keepalive_interval(Some(KEEPALIVE / 5));
         tcp.set_keepalive_retries(Some(5));
         Self { tcp, certificates }
     }
@@ -76,8 +76,8 @@ impl Connector {
         let plain = self.tcp.call(url.clone()).await.map_err(io::Error::other)?.into_inner();
         let certificates = self.certificates.as_ref().filter(|_| url.scheme_str() == Some("https"));
         let Some(certificates) = certificates else { return Ok(Stream::plain(plain)) };
-        let secured = tokio::time::timeout(CONNECT_TIMEOUT, secure(plain, certificates, meant(&url)));
-        match secured.await.unwrap_or_else(|late| Err(late.into())) {
+        let secured = tokio::time::timeout(CONNECT_TIMEOUT, secure(plain, certificates, server_id_in(&url)));
+        match secured.await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             Ok(stream) => Ok(stream),
             Err(_) if certificates.current().config.optional => {
                 Ok(Stream::plain(self.tcp.call(url).await.map_err(io::Error::other)?.into_inner()))
@@ -91,16 +91,20 @@ impl Connector {
     }
 }
 
-async fn secure(plain: TcpStream, certificates: &Certificates, meant: Option<String>) -> io::Result<Stream> {
+async fn secure(
+    plain: TcpStream,
+    certificates: &Certificates,
+    expected_id: Option<String>,
+) -> io::Result<Stream> {
     let current = certificates.current();
     let connector = TlsConnector::from(Arc::clone(&current.mutual.client));
     let stream = connector.connect(current.config.name.clone(), plain).await?;
-    if let Some(meant) = meant {
+    if let Some(expected_id) = expected_id {
         let ids = server_ids(stream.get_ref().1.peer_certificates())?;
-        if !ids.iter().any(|id| id.as_str() == meant) {
+        if !ids.iter().any(|id| id.as_str() == expected_id) {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                format!("expected server {meant}, but the certificate belongs to another server"),
+                format!("expected server {expected_id}, but the certificate belongs to another server"),
             ));
         }
     }
@@ -172,16 +176,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_url_says_who_is_meant() {
+    fn url_carries_the_expected_server_id() {
         let http = "10.0.0.1:8500".parse().expect("an address");
         for id in [Some("N1/ü @:%"), Some("n1"), None] {
             let peer = Peer { id: id.map(str::to_owned), http };
-            let url: Uri = address_of(&peer, true).parse().expect("a URL");
+            let url: Uri = base_url(&peer, true).parse().expect("a URL");
             assert_eq!(
-                (meant(&url).as_deref(), url.host(), url.port_u16()),
+                (server_id_in(&url).as_deref(), url.host(), url.port_u16()),
                 (id, Some("10.0.0.1"), Some(8500))
             );
-            assert_eq!(address_of(&peer, false), "http://10.0.0.1:8500");
+            assert_eq!(base_url(&peer, false), "http://10.0.0.1:8500");
         }
     }
 }

@@ -10,15 +10,15 @@ use crate::gossip::places;
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the servers known from the previous run. They may have moved, so it adds the hosts of the join addresses and of
-/// `more`, without ids and at this server's HTTP port.
-pub(crate) async fn peers(config: &AgentConfig, more: &[String]) -> Vec<Peer> {
+/// `extra_hosts`, without ids and at this server's HTTP port.
+pub(crate) async fn peers(config: &AgentConfig, extra_hosts: &[String]) -> Vec<Peer> {
     let known = places::load(&config.data_dir.join(places::FILE));
     let mut peers: Vec<Peer> =
-        known.into_iter().filter_map(|place| Some(Peer { http: place.http?, id: Some(place.id) })).collect();
+        known.into_iter().filter_map(|peer| Some(Peer { http: peer.http?, id: Some(peer.id) })).collect();
     let port = config.http_addr.port();
-    for name in config.join.iter().chain(more).filter(|_| port != 0) {
-        let found = tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(name)).await;
-        for ip in found.into_iter().flatten().flatten().map(|address| address.ip()) {
+    for name in config.join.iter().chain(extra_hosts).filter(|_| port != 0) {
+        let addresses = tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(name)).await;
+        for ip in addresses.into_iter().flatten().flatten().map(|address| address.ip()) {
             let http = SocketAddr::new(ip, port);
             if ip != config.advertise.unwrap_or(config.http_addr.ip())
                 && !peers.contains(&Peer { id: None, http })

@@ -16,9 +16,9 @@ use hyper::body::{Body as _, Incoming};
 use parking_lot::RwLock;
 use raft::{ClusterId, Raft, Role};
 
-use super::client::{PeerClient, cluster_of, of_cluster};
+use super::client::{PeerClient, cluster_of, with_cluster_header};
 use super::connector::Peer;
-use crate::gossip::{Apart, Liveness, MemberView, Members};
+use crate::gossip::{ClusterMismatch, Liveness, MemberView, Members};
 use crate::headers::{CLUSTER, HOPS, OWN, TOKEN, VIA};
 use crate::read::{EFFECTIVE_CONSISTENCY, READ_BY};
 use crate::security::caller::Caller;
@@ -32,16 +32,16 @@ const SUPERSEDED_WAIT: Duration = Duration::from_secs(1);
 /// How long a forwarded read waits after this server has lost its leader.
 const ABANDON_AFTER: Duration = Duration::from_secs(3);
 /// Attempts without a leader before another server is asked: this one may be removed or not added yet.
-const LOOKS_ALONE: usize = 10;
+const ATTEMPTS_PER_FALLBACK: usize = 10;
 /// A request passes at most this many servers after the first.
 const HOPS_MAX: u32 = 2;
 /// The leader's response timeout, in addition to a blocking query's wait.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How much of a response is buffered before it is relayed. Until then the request can be retried.
-const BEGINNING_BYTES: usize = 64 << 10;
+const BUFFERED_BYTES: usize = 64 << 10;
 
 /// The response headers that are forwarded, spelled as in the handlers.
-const HANDED_ON: [&str; 8] = [
+const FORWARDED_HEADERS: [&str; 8] = [
     "x-consul-index",
     "x-consul-knownleader",
     "x-consul-lastcontact",
@@ -53,7 +53,7 @@ const HANDED_ON: [&str; 8] = [
 ];
 
 /// How a leader of an earlier release, which sends no [`OUTCOME`] header, describes an unknown outcome.
-const EARLIER_UNKNOWN: [&str; 6] = [
+const LEGACY_UNKNOWN_OUTCOME: [&str; 6] = [
     "the change may have been made",
     "it may be applied yet",
     "was restored while the command waited",
@@ -64,8 +64,8 @@ const EARLIER_UNKNOWN: [&str; 6] = [
 
 /// Where the leader is, as this server sees it.
 enum Leader {
-    Here,
-    At(Peer),
+    Local,
+    Remote(Peer),
     Unknown,
 }
 
@@ -103,14 +103,14 @@ impl LeaderClient {
     }
 
     /// Like [`LeaderClient::call`], and any status but 200 is an error.
-    pub(crate) async fn expect(&self, method: Method, path: &str, query: &str) -> Result<Bytes, ApiError> {
+    pub(crate) async fn call_ok(&self, method: Method, path: &str, query: &str) -> Result<Bytes, ApiError> {
         body_of(self.call(method, path, query).await?)
     }
 
     /// Sends a body to another server that leads, once, on this server's own behalf.
     pub(crate) async fn post(&self, path: &str, body: Bytes) -> Result<Bytes, ApiError> {
-        let Leader::At(peer) = self.leader() else { return Err(ApiError::NoLeader) };
-        self.post_to(&peer, path, body, ANSWER_TIMEOUT).await
+        let Leader::Remote(peer) = self.leader() else { return Err(ApiError::NoLeader) };
+        self.post_to(&peer, path, body, RESPONSE_TIMEOUT).await
     }
 
     /// Like [`LeaderClient::post`], to any server.
@@ -119,9 +119,9 @@ impl LeaderClient {
         peer: &Peer,
         path: &str,
         body: Bytes,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Bytes, ApiError> {
-        body_of(self.forward(peer, &own_call(Method::POST, path, "")?, body.into(), within).await?)
+        body_of(self.forward(peer, &own_call(Method::POST, path, "")?, body.into(), timeout).await?)
     }
 
     /// Returns a member's HTTP endpoint; `None` if another server claims this server's address.
@@ -134,20 +134,20 @@ impl LeaderClient {
     fn leader(&self) -> Leader {
         let metrics = self.raft.current_metrics();
         if metrics.role == Role::Leader {
-            return Leader::Here;
+            return Leader::Local;
         }
         let Some(peer) = &metrics.leader else { return Leader::Unknown };
-        let shown = self.members.member(peer.id.as_str()).and_then(|member| self.http_of(&member));
+        let from_gossip = self.members.member(peer.id.as_str()).and_then(|member| self.http_of(&member));
         // Raft follows it, whatever gossip shows.
-        let once = || {
-            let http = self.members.http_once_of(peer.id.as_str(), peer.address.as_str())?;
+        let last_known = || {
+            let http = self.members.last_known_http(peer.id.as_str(), peer.address.as_str())?;
             Some(Peer { id: Some(peer.id.to_string()), http }).filter(|_| http != self.own_http)
         };
-        let known = shown.or_else(once);
+        let known = from_gossip.or_else(last_known);
         if known.is_none() {
             self.members.find(peer.id.as_str());
         }
-        known.map_or(Leader::Unknown, Leader::At)
+        known.map_or(Leader::Unknown, Leader::Remote)
     }
 
     /// Rejects a request forwarded from another cluster: it was meant for a previous holder of this address.
@@ -155,9 +155,12 @@ impl LeaderClient {
     /// # Errors
     /// The request is from another cluster. Nothing was changed.
     pub(crate) fn refuse_other_clusters(&self, call: &Call) -> Result<(), ApiError> {
-        match Apart::between(cluster_of(&self.raft), call.header(CLUSTER).and_then(ClusterId::parse)) {
-            Some(apart) => Err(ApiError::Unavailable(format!(
-                "the server at {} rejected a request forwarded from another cluster: {apart}",
+        match ClusterMismatch::between(
+            cluster_of(&self.raft),
+            call.header(CLUSTER).and_then(ClusterId::parse),
+        ) {
+            Some(mismatch) => Err(ApiError::Unavailable(format!(
+                "the server at {} rejected a request forwarded from another cluster: {mismatch}",
                 self.own_http
             ))),
             None => Ok(()),
@@ -169,8 +172,8 @@ impl LeaderClient {
         let started = Instant::now();
         loop {
             match self.leader() {
-                Leader::Here => return Ok(None),
-                Leader::At(peer) => return Ok(Some(peer)),
+                Leader::Local => return Ok(None),
+                Leader::Remote(peer) => return Ok(Some(peer)),
                 Leader::Unknown if started.elapsed() >= LEADER_WAIT => return Err(ApiError::NoLeader),
                 Leader::Unknown => tokio::time::sleep(RETRY_PAUSE).await,
             }
@@ -180,44 +183,46 @@ impl LeaderClient {
     /// Serves `call` on the leader, local or remote.
     pub(crate) async fn at_leader(&self, call: &Arc<Call>, endpoint: &Endpoint) -> Result<Reply, ApiError> {
         let started = Instant::now();
-        let mut search = Search::new(started, call.wait()?);
+        let mut budget = RetryBudget::new(started, call.wait()?);
         let mut call = Arc::clone(call);
-        let mut look = 0_usize;
+        let mut attempt = 0_usize;
         loop {
-            look += 1;
-            let asked = Instant::now();
-            let found = match self.leader() {
-                Leader::Unknown if look.is_multiple_of(LOOKS_ALONE) => self.another(look / LOOKS_ALONE),
-                found => found,
+            attempt += 1;
+            let attempt_started = Instant::now();
+            let target = match self.leader() {
+                Leader::Unknown if attempt.is_multiple_of(ATTEMPTS_PER_FALLBACK) => {
+                    self.other_server(attempt / ATTEMPTS_PER_FALLBACK)
+                }
+                target => target,
             };
-            let failed = match found {
-                Leader::Here => match self.handle_as_leader(&call, endpoint).await {
+            let failure = match target {
+                Leader::Local => match self.handle_as_leader(&call, endpoint).await {
                     Err(error) if error.may_be_retried() => error,
-                    answer => return answer,
+                    result => return result,
                 },
-                Leader::At(peer) if hops(&call) < HOPS_MAX => {
+                Leader::Remote(peer) if hops(&call) < HOPS_MAX => {
                     let wait = call.wait()?;
-                    let within = wait + wait / 16 + ANSWER_TIMEOUT;
+                    let timeout = wait + wait / 16 + RESPONSE_TIMEOUT;
                     let response = tokio::select! {
-                        response = self.forward(&peer, &call, Body::from(call.body.clone()), within) => response,
-                        () = self.superseded(&peer) => Err(lost(&call, peer.http, "another server leads now")),
+                        response = self.forward(&peer, &call, Body::from(call.body.clone()), timeout) => response,
+                        () = self.superseded(&peer) => Err(interrupted(&call, peer.http, "another server leads now")),
                         () = self.abandoned(&peer), if call.method == Method::GET => Err(ApiError::NoLeader),
                     };
                     match response {
                         Err(error) if error.may_be_retried() => error,
-                        answer => return answer,
+                        result => return result,
                     }
                 }
-                Leader::At(_) | Leader::Unknown => ApiError::NoLeader,
+                Leader::Remote(_) | Leader::Unknown => ApiError::NoLeader,
             };
             // Only the first server waits, so that waits do not add up.
-            if hops(&call) > 0 || search.is_over(asked, Instant::now()) {
-                return Err(failed);
+            if hops(&call) > 0 || budget.is_exhausted(attempt_started, Instant::now()) {
+                return Err(failure);
             }
             tokio::time::sleep(RETRY_PAUSE).await;
             // Some endpoints do not block without `wait`.
             if call.params.wait()?.is_some() {
-                call = Arc::new(call.waiting(search.wait.saturating_sub(started.elapsed()))?);
+                call = Arc::new(call.waiting(budget.wait.saturating_sub(started.elapsed()))?);
             }
         }
     }
@@ -229,7 +234,7 @@ impl LeaderClient {
             return response.await;
         }
         let mut metrics = self.raft.metrics();
-        let deposed = async { drop(metrics.wait_for(|now| now.role != Role::Leader).await) };
+        let deposed = async { drop(metrics.wait_for(|current| current.role != Role::Leader).await) };
         tokio::select! {
             biased;
             response = response => response,
@@ -237,12 +242,13 @@ impl LeaderClient {
         }
     }
 
-    /// Resolves once this server has not followed `peer` for [`ABANDON_AFTER`]. If it is cut off, no response arrives.
+    /// Resolves once this server has not followed `peer` for [`ABANDON_AFTER`]. In a partition, no response arrives.
     async fn abandoned(&self, peer: &Peer) {
-        let follows =
-            |now: &Arc<raft::Metrics>| now.leader.as_ref().map(|it| it.id.as_str()) == peer.id.as_deref();
+        let follows = |current: &Arc<raft::Metrics>| {
+            current.leader.as_ref().map(|it| it.id.as_str()) == peer.id.as_deref()
+        };
         let mut metrics = self.raft.metrics();
-        while metrics.wait_for(|now| !follows(now)).await.is_ok()
+        while metrics.wait_for(|current| !follows(current)).await.is_ok()
             && tokio::time::timeout(ABANDON_AFTER, metrics.wait_for(follows)).await.is_ok()
         {}
     }
@@ -252,7 +258,10 @@ impl LeaderClient {
         let mut metrics = self.raft.metrics();
         let term = metrics.borrow().term;
         let is_other = |leader: &raft::core::Peer| Some(leader.id.as_str()) != peer.id.as_deref();
-        if metrics.wait_for(|now| now.term > term && now.leader.as_ref().is_some_and(is_other)).await.is_err()
+        if metrics
+            .wait_for(|current| current.term > term && current.leader.as_ref().is_some_and(is_other))
+            .await
+            .is_err()
         {
             return std::future::pending().await;
         }
@@ -260,7 +269,7 @@ impl LeaderClient {
     }
 
     /// Any other live server, a different one each time: it may know the leader.
-    fn another(&self, turn: usize) -> Leader {
+    fn other_server(&self, turn: usize) -> Leader {
         let list = self.members.list();
         let others: Vec<Peer> = list
             .iter()
@@ -269,7 +278,7 @@ impl LeaderClient {
             })
             .filter_map(|member| self.http_of(member))
             .collect();
-        others.get(turn % others.len().max(1)).map_or(Leader::Unknown, |peer| Leader::At(peer.clone()))
+        others.get(turn % others.len().max(1)).map_or(Leader::Unknown, |peer| Leader::Remote(peer.clone()))
     }
 
     /// Forwards a call to another server, whose response must start in time.
@@ -278,11 +287,11 @@ impl LeaderClient {
         peer: &Peer,
         call: &Call,
         body: Body,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Reply, ApiError> {
         let to = peer.http;
         let unreachable = || ApiError::Unavailable(format!("the leader at {to} cannot be reached"));
-        if self.peers.is_cut(peer) {
+        if self.peers.is_partitioned(peer) {
             return Err(unreachable());
         }
         let query = if call.query.is_empty() { String::new() } else { format!("?{}", call.query) };
@@ -298,21 +307,22 @@ impl LeaderClient {
         };
         // A server without a cluster must not pass on a request from one cluster to another.
         let cluster = cluster_of(&self.raft).or_else(|| call.header(CLUSTER).and_then(ClusterId::parse));
-        let request = of_cluster(request, cluster).body(body).map_err(|error| {
+        let request = with_cluster_header(request, cluster).body(body).map_err(|error| {
             ApiError::BadRequest(format!("cannot forward the request to the leader: {error}"))
         })?;
         let exchange = async {
             let response = self.peers.send(request).await.map_err(|error| {
-                if error.is_connect() { unreachable() } else { lost(call, to, &error.to_string()) }
+                if error.is_connect() { unreachable() } else { interrupted(call, to, &error.to_string()) }
             })?;
             let (parts, body) = response.into_parts();
-            let (beginning, rest) = begin(body, if own { usize::MAX } else { BEGINNING_BYTES })
+            let (prefix, rest) = read_prefix(body, if own { usize::MAX } else { BUFFERED_BYTES })
                 .await
-                .map_err(|error| lost(call, to, &error.to_string()))?;
-            Ok::<_, ApiError>((parts, beginning, rest))
+                .map_err(|error| interrupted(call, to, &error.to_string()))?;
+            Ok::<_, ApiError>((parts, prefix, rest))
         };
-        let (parts, body, rest) =
-            tokio::time::timeout(within, exchange).await.map_err(|_| lost(call, to, "timed out"))??;
+        let (parts, body, rest) = tokio::time::timeout(timeout, exchange)
+            .await
+            .map_err(|_| interrupted(call, to, "timed out"))??;
         if parts.headers.contains_key(NOT_APPLIED) {
             let text = String::from_utf8_lossy(&body).into_owned();
             return Err(
@@ -326,20 +336,20 @@ impl LeaderClient {
         if parts.status == StatusCode::INTERNAL_SERVER_ERROR && call.method != Method::GET {
             let text = String::from_utf8_lossy(&body);
             if parts.headers.contains_key(OUTCOME)
-                || EARLIER_UNKNOWN.iter().any(|phrase| text.contains(phrase))
+                || LEGACY_UNKNOWN_OUTCOME.iter().any(|phrase| text.contains(phrase))
             {
                 return Err(ApiError::OutcomeUnknown(text.into_owned()));
             }
         }
         let mut reply = Reply::empty().with_status(parts.status);
-        for name in HANDED_ON {
+        for name in FORWARDED_HEADERS {
             if let Some(value) = parts.headers.get(name).and_then(|value| value.to_str().ok()) {
                 reply = reply.with_header(name, value);
             }
         }
         (reply.content_type, reply.body) = (parts.headers.get(header::CONTENT_TYPE).cloned(), body);
         Ok(match rest {
-            Some(rest) => reply.followed_by(rest, ANSWER_TIMEOUT),
+            Some(rest) => reply.followed_by(rest, RESPONSE_TIMEOUT),
             None => reply,
         })
     }
@@ -361,7 +371,7 @@ fn body_of(reply: Reply) -> Result<Bytes, ApiError> {
 }
 
 /// The time budget for finding a responsive leader.
-struct Search {
+struct RetryBudget {
     started: Instant,
     /// How long the request may wait at a leader.
     wait: Duration,
@@ -369,15 +379,15 @@ struct Search {
     since: Option<Instant>,
 }
 
-impl Search {
+impl RetryBudget {
     fn new(started: Instant, wait: Duration) -> Self {
         Self { started, wait, since: wait.is_zero().then_some(started) }
     }
 
-    /// Returns whether to give up after a failed attempt from `asked` to `now`.
-    fn is_over(&mut self, asked: Instant, now: Instant) -> bool {
+    /// Returns whether to give up after a failed attempt from `attempt_started` to `now`.
+    fn is_exhausted(&mut self, attempt_started: Instant, now: Instant) -> bool {
         // The time was spent blocking on a leader that failed.
-        if now - asked >= LEADER_WAIT && now - self.started < self.wait {
+        if now - attempt_started >= LEADER_WAIT && now - self.started < self.wait {
             self.since = None;
         }
         now - *self.since.get_or_insert(now) >= LEADER_WAIT
@@ -385,22 +395,22 @@ impl Search {
 }
 
 /// Reads all of a short response, or a prefix of a long one.
-async fn begin(mut body: Incoming, enough: usize) -> Result<(Bytes, Option<Incoming>), hyper::Error> {
-    let mut beginning = BytesMut::new();
+async fn read_prefix(mut body: Incoming, limit: usize) -> Result<(Bytes, Option<Incoming>), hyper::Error> {
+    let mut prefix = BytesMut::new();
     while let Some(frame) = body.frame().await {
         if let Ok(data) = frame?.into_data() {
-            beginning.extend_from_slice(&data);
+            prefix.extend_from_slice(&data);
         }
-        if beginning.len() >= enough {
+        if prefix.len() >= limit {
             let rest = (!body.is_end_stream()).then_some(body);
-            return Ok((beginning.freeze(), rest));
+            return Ok((prefix.freeze(), rest));
         }
     }
-    Ok((beginning.freeze(), None))
+    Ok((prefix.freeze(), None))
 }
 
 /// The error for an interrupted request: a read may be retried, and a write's outcome is unknown.
-fn lost(call: &Call, to: SocketAddr, reason: &str) -> ApiError {
+fn interrupted(call: &Call, to: SocketAddr, reason: &str) -> ApiError {
     if call.method == Method::GET {
         ApiError::Unavailable(format!("the leader at {to} did not respond: {reason}"))
     } else {
@@ -413,19 +423,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leader_that_dies_while_a_query_waits_there_leaves_time_to_find_the_next() {
+    fn blocking_query_outlasts_leader_failures() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        let mut search = Search::new(start, Duration::from_secs(300));
-        assert!(!search.is_over(at(0), at(10)), "the first one died after 10 s");
-        assert!(!search.is_over(at(11), at(11)));
-        assert!(!search.is_over(at(12), at(60)), "and the next one later");
-        assert!(!search.is_over(at(64), at(64)));
-        assert!(search.is_over(at(65), at(65)), "then there was none for 5 s");
-        assert!(search.is_over(at(66), at(301)), "its wait is over");
+        let mut budget = RetryBudget::new(start, Duration::from_secs(300));
+        assert!(!budget.is_exhausted(at(0), at(10)), "the first leader failed after 10 s");
+        assert!(!budget.is_exhausted(at(11), at(11)));
+        assert!(!budget.is_exhausted(at(12), at(60)), "the second leader failed later");
+        assert!(!budget.is_exhausted(at(64), at(64)));
+        assert!(budget.is_exhausted(at(65), at(65)), "no leader for 5 s");
+        assert!(budget.is_exhausted(at(66), at(301)), "the query's wait has elapsed");
 
-        let mut search = Search::new(start, Duration::ZERO);
-        assert!(!search.is_over(at(0), at(4)));
-        assert!(search.is_over(at(4), at(6)), "a request that does not wait is answered in time");
+        let mut budget = RetryBudget::new(start, Duration::ZERO);
+        assert!(!budget.is_exhausted(at(0), at(4)));
+        assert!(budget.is_exhausted(at(4), at(6)), "a non-blocking request gives up on time");
     }
 }

@@ -25,7 +25,7 @@ use crate::monitor::{self, SecurityMonitor};
 use crate::read;
 use crate::repair::conditions::Conditions;
 use crate::repair::verify::Verifier;
-use crate::security::certificates::left;
+use crate::security::certificates::time_until;
 
 pub(crate) struct NodeHost {
     pub(crate) membership: Arc<Membership>,
@@ -65,7 +65,7 @@ impl Host for NodeHost {
         let control = &self.membership.control;
         if !policy.is_default()
             && control.state().policy.is_none()
-            && let Some(obstacle) = earlier_version::in_the_way(&self.membership)
+            && let Some(obstacle) = earlier_version::policy_obstacle(&self.membership)
         {
             return Err(ApiError::Conflict(obstacle));
         }
@@ -113,7 +113,7 @@ impl Host for NodeHost {
             distant_voter(state, self.membership.raft.reloadable_config().election_timeout),
         );
         note("many-voters", many_voters::note(state.voters.len()));
-        note("fewer-voters", self.membership.found.shrunk.lock().clone());
+        note("fewer-voters", self.membership.findings.missing_voters.lock().clone());
         let mut rules = self.membership.control.rules();
         let own = self.own_promoter.clone().unwrap_or_else(|| Arc::new(StablePromoter));
         for error in configured(&own, &std::mem::take(&mut rules.policy.promoter)).1 {
@@ -163,7 +163,7 @@ impl Host for NodeHost {
     }
 
     fn locked_out(&self) -> Vec<LockedOut> {
-        self.membership.found.outside.lock().clone()
+        self.membership.findings.locked_out.lock().clone()
     }
 
     fn progress(&self) -> LogProgress {
@@ -198,7 +198,7 @@ impl Host for NodeHost {
         set(
             "autopilot_short_of_room",
             "1 if this server is low on disk space, else 0",
-            self.disk.own().is_some().into(),
+            self.disk.local_shortage().is_some().into(),
         );
         set(
             "autopilot_snapshot_failing",
@@ -210,7 +210,7 @@ impl Host for NodeHost {
         set("autopilot_replicas_differ", help, self.verifier.replicas_differ().into());
         if let Some(expiry) = self.monitor.security.expires() {
             let help = "seconds until the first certificate in this server's chain expires";
-            set("consul_agent_tls_cert_expiry", help, left(expiry).as_secs_f64());
+            set("consul_agent_tls_cert_expiry", help, time_until(expiry).as_secs_f64());
         }
         let dropped = self.logger.as_ref().map_or(0, |logger| logger.dropped_lines());
         metrics::describe_counter!(
@@ -224,7 +224,7 @@ impl Host for NodeHost {
 /// Returns the problems of the application on this server and on the members that have reported.
 fn application_notes(membership: &Membership) -> Vec<(&'static str, String)> {
     let own = (
-        membership.found.stall.lock().map(str::to_owned),
+        membership.findings.stall.lock().map(str::to_owned),
         membership.raft.current_metrics().snapshot_failure.clone(),
     );
     let mut problems = vec![(membership.config.node_name.clone(), own)];

@@ -33,7 +33,7 @@ use crate::repair::conditions::Quarantined;
 
 /// For this long after startup, a member that gossip has never shown counts as unknown, which autopilot leaves alone,
 /// and not as gone: gossip may not have converged yet.
-const GOSSIP_SETTLES: Duration = Duration::from_secs(30);
+const GOSSIP_SETTLE_TIME: Duration = Duration::from_secs(30);
 
 /// The key with which read replicas declare themselves.
 const META_READ_REPLICA: &str = <ReadReplicas>::META_KEY;
@@ -52,7 +52,7 @@ pub(crate) struct Integration {
     pub(crate) ledgers: AtomicU64,
     pub(crate) peers: PeerClient,
     /// How long witnesses have to report whether they reach a silent server.
-    pub(crate) witness_within: Duration,
+    pub(crate) witness_timeout: Duration,
     pub(crate) reachability: Arc<Reachability>,
     pub(crate) links: LinkSurvey,
     pub(crate) quarantined: Quarantined,
@@ -73,21 +73,21 @@ pub(super) fn config_for(settings: &AutopilotSettings, voters: usize) -> Config 
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(1);
 
 /// Converts a ledger from the replicated state.
-fn stored(kept: &KeptLedger, now_unix_ms: u64) -> StoredLedger {
-    let future = Duration::from_millis(kept.unix_ms.saturating_sub(now_unix_ms));
-    let past = Duration::from_millis(now_unix_ms.saturating_sub(kept.unix_ms));
+fn to_stored_ledger(replicated: &KeptLedger, now_unix_ms: u64) -> StoredLedger {
+    let future = Duration::from_millis(replicated.unix_ms.saturating_sub(now_unix_ms));
+    let past = Duration::from_millis(now_unix_ms.saturating_sub(replicated.unix_ms));
     // A future timestamp comes from a skewed clock, so the age is unknown.
     let age = match future > CLOCK_SKEW_MAX {
         true => Ledger::AGE_MAX + CLOCK_SKEW_MAX,
         false => past,
     };
     // A fast local clock, within the assumed skew, must not expire an override early.
-    StoredLedger { ledger: kept.ledger.to_vec(), age, age_min: past.saturating_sub(CLOCK_SKEW_MAX) }
+    StoredLedger { ledger: replicated.ledger.to_vec(), age, age_min: past.saturating_sub(CLOCK_SKEW_MAX) }
 }
 
 /// Why a ledger was not stored. The next one supersedes it, so a retry is safe and rarely needed.
 #[derive(Debug, Error)]
-enum KeepError {
+enum StoreError {
     /// There are too many servers or overrides. A retry fails again.
     #[error("the autopilot ledger has {bytes} bytes, the limit is {LEDGER_BYTES_MAX}")]
     TooLarge {
@@ -99,28 +99,35 @@ enum KeepError {
     Propose(#[from] ProposeError),
     /// A newer ledger is stored, from a later leader or a concurrent write. A retry fails again.
     #[error("a newer ledger is already stored")]
-    Overtaken,
+    Superseded,
 }
 
 /// Stores the ledger in the replicated state for the next leader.
-async fn keep_ledger(control: &Control, ledger: &Ledger, made: LedgerVersion) -> Result<(), KeepError> {
+async fn replicate_ledger(
+    control: &Control,
+    ledger: &Ledger,
+    version: LedgerVersion,
+) -> Result<(), StoreError> {
     let ledger = ledger.encode();
     if ledger.len() > LEDGER_BYTES_MAX {
-        return Err(KeepError::TooLarge { bytes: ledger.len() });
+        return Err(StoreError::TooLarge { bytes: ledger.len() });
     }
-    let command =
-        ControlCommand::KeepLedger(KeptLedger { ledger: Bytes::from(ledger), unix_ms: unix_ms(), made });
+    let command = ControlCommand::KeepLedger(KeptLedger {
+        ledger: Bytes::from(ledger),
+        unix_ms: unix_ms(),
+        made: version,
+    });
     match control.propose(&command).await? {
         Outcome::Applied => Ok(()),
-        Outcome::Refused | Outcome::Unknown => Err(KeepError::Overtaken),
+        Outcome::Refused | Outcome::Unknown => Err(StoreError::Superseded),
     }
 }
 
 /// Copies an unreadable ledger to its own file in the data directory.
-fn copy_unreadable(directory: &Path, kept: &KeptLedger) -> io::Result<PathBuf> {
-    let LedgerVersion { term, sequence } = kept.made;
+fn copy_unreadable(directory: &Path, replicated: &KeptLedger) -> io::Result<PathBuf> {
+    let LedgerVersion { term, sequence } = replicated.made;
     let path = directory.join(format!("unreadable-ledger-{term}-{sequence}"));
-    std::fs::write(&path, &kept.ledger)?;
+    std::fs::write(&path, &replicated.ledger)?;
     Ok(path)
 }
 
@@ -148,27 +155,27 @@ impl ApplicationIntegration for Integration {
             // Autopilot neither relies on such a server nor removes it.
             server.node_status = NodeStatus::Unknown;
         }
-        let settled = self.started.elapsed() >= GOSSIP_SETTLES;
+        let settled = self.started.elapsed() >= GOSSIP_SETTLE_TIME;
         for server in self.raft.configuration().configuration.servers() {
             if known.iter().any(|k| k.id == server.id) {
                 continue;
             }
-            let place = self.members.place(server.id.as_str());
-            let node_status = match (&place, settled) {
+            let peer = self.members.known_peer(server.id.as_str());
+            let node_status = match (&peer, settled) {
                 (_, false) => NodeStatus::Unknown,
                 // It predates this server's start, and has been silent since.
                 (Some(_), true) => NodeStatus::Failed,
                 (None, true) => continue,
             };
-            let name = place.map_or_else(String::new, |place| place.name).into();
+            let name = peer.map_or_else(String::new, |peer| peer.name).into();
             let alive = KnownServer::alive(server.id.clone(), server.address.clone());
             known.push(KnownServer { name, node_status, ..alive });
         }
         Ok(known)
     }
 
-    async fn witnesses(&self, silent: &[ServerId]) -> BTreeMap<ServerId, Witnesses> {
-        witnesses(&self.peers, &self.members, silent, self.witness_within).await
+    async fn witnesses(&self, unresponsive: &[ServerId]) -> BTreeMap<ServerId, Witnesses> {
+        witnesses(&self.peers, &self.members, unresponsive, self.witness_timeout).await
     }
 
     async fn leader_reachability(&self) -> Option<Witnesses> {
@@ -181,18 +188,18 @@ impl ApplicationIntegration for Integration {
 
     async fn load_ledger(&self) -> Result<Option<StoredLedger>, ApplicationError> {
         // Autopilot learns of leadership only after all earlier entries are applied here.
-        let Some(kept) = self.control.state().ledger else { return Ok(None) };
-        if let Err(error) = Ledger::decode(&kept.ledger) {
+        let Some(replicated) = self.control.state().ledger else { return Ok(None) };
+        if let Err(error) = Ledger::decode(&replicated.ledger) {
             // Autopilot reports this and pauses. The next ledger overwrites this one, so keep a copy for operators.
-            let copy = copy_unreadable(&self.data_dir, &kept);
+            let copy = copy_unreadable(&self.data_dir, &replicated);
             tracing::error!(%error, ?copy, "failed to decode the autopilot ledger");
         }
-        Ok(Some(stored(&kept, unix_ms())))
+        Ok(Some(to_stored_ledger(&replicated, unix_ms())))
     }
 
     async fn store_ledger(&self, ledger: &Arc<Ledger>) -> Result<(), ApplicationError> {
         let sequence = self.ledgers.fetch_add(1, Ordering::Relaxed);
-        Ok(keep_ledger(&self.control, ledger, LedgerVersion { term: ledger.term().0, sequence }).await?)
+        Ok(replicate_ledger(&self.control, ledger, LedgerVersion { term: ledger.term().0, sequence }).await?)
     }
 
     async fn remove_failed_server(&self, server: &KnownServer) {
@@ -238,52 +245,59 @@ mod tests {
     fn ledger() -> Ledger {
         let inputs = Situation::new("n1").voter("n2").voter("n3").inputs;
         let state = Round::run(&inputs, &StablePromoter).state;
-        let mut hand = Overrides::default();
+        let mut overrides = Overrides::default();
         let cordon = OverrideRequest::Cordon { server: "n2".into(), why: "noisy disk".to_owned() };
-        hand.apply(cordon, &autopilot::overrides::Actor::REQUESTER, inputs.now).expect("a good order");
-        Ledger::export(&state, &History::default(), &hand, &Config::default(), inputs.now)
+        overrides
+            .apply(cordon, &autopilot::overrides::Actor::REQUESTER, inputs.now)
+            .expect("a valid override");
+        Ledger::export(&state, &History::default(), &overrides, &Config::default(), inputs.now)
     }
 
     #[test]
-    fn a_ledger_survives_the_replicated_state_with_its_age() {
+    fn replicated_ledger_keeps_its_age() {
         let ledger = ledger();
-        let kept =
+        let replicated =
             KeptLedger { ledger: ledger.encode().into(), unix_ms: 1_000_000, made: LedgerVersion::default() };
-        let read = stored(&kept, 1_003_000);
+        let read = to_stored_ledger(&replicated, 1_003_000);
         assert_eq!(Ledger::decode(&read.ledger), Ok(ledger));
         assert_eq!(read.age, Duration::from_secs(3));
-        assert_eq!(read.age_min, Duration::from_secs(2), "this clock may be ahead");
-        let little = stored(&kept, 999_500);
-        assert_eq!((little.age, little.age_min), (Duration::ZERO, Duration::ZERO), "clocks differ a little");
-        let wrong = stored(&kept, 900_000);
-        assert!(wrong.age > Ledger::AGE_MAX, "one of two clocks is wrong");
-        assert_eq!(wrong.age_min, Duration::ZERO, "and that ends no order");
+        assert_eq!(read.age_min, Duration::from_secs(2), "the local clock may be ahead");
+        let small_skew = to_stored_ledger(&replicated, 999_500);
+        assert_eq!(
+            (small_skew.age, small_skew.age_min),
+            (Duration::ZERO, Duration::ZERO),
+            "a small skew is tolerated"
+        );
+        let large_skew = to_stored_ledger(&replicated, 900_000);
+        assert!(large_skew.age > Ledger::AGE_MAX, "a large skew makes the age unknown");
+        assert_eq!(large_skew.age_min, Duration::ZERO, "a large skew expires no override");
     }
 
     #[test]
-    fn a_dead_voter_goes_as_long_as_three_others_vote() {
+    fn dead_voter_is_removed_if_three_voters_remain() {
         let verdict = |voters: &[&str], min_quorum| {
             let settings = AutopilotSettings { min_quorum, ..AutopilotSettings::default() };
             let cluster = voters.iter().fold(Situation::new("n1"), |cluster, id| cluster.voter(id));
             let config = config_for(&settings, voters.len() + 1);
-            let step = cluster.failed("n2").config(|given| *given = config).round(&StablePromoter).plan.step;
+            let step =
+                cluster.failed("n2").config(|current| *current = config).round(&StablePromoter).plan.step;
             step.map(|planned| planned.step.to_string())
         };
-        let goes = Some("remove failed voter n2".to_owned());
-        assert_eq!(verdict(&["n2", "n3", "n4", "n5"], 0), goes);
-        assert_eq!(verdict(&["n2", "n3", "n4"], 0), goes);
-        assert_eq!(verdict(&["n2", "n3"], 0), None, "nothing would be gained");
-        assert_eq!(verdict(&["n2", "n3"], 1), goes, "somebody wants it");
+        let removed = Some("remove failed voter n2".to_owned());
+        assert_eq!(verdict(&["n2", "n3", "n4", "n5"], 0), removed);
+        assert_eq!(verdict(&["n2", "n3", "n4"], 0), removed);
+        assert_eq!(verdict(&["n2", "n3"], 0), None, "removal would not improve failure tolerance");
+        assert_eq!(verdict(&["n2", "n3"], 1), removed, "an explicit min_quorum allows the removal");
         assert_eq!(verdict(&["n2", "n3", "n4"], 4), None);
     }
 
     #[test]
-    fn a_ledger_that_cannot_be_read_is_copied_before_another_takes_its_place() {
+    fn unreadable_ledger_is_copied_to_a_file() {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let made = LedgerVersion { term: 7, sequence: 3 };
-        let kept = KeptLedger { ledger: "of another version".into(), unix_ms: 0, made };
-        let copy = copy_unreadable(directory.path(), &kept).expect("written");
-        assert_eq!(std::fs::read(copy).expect("there"), b"of another version");
-        assert!(copy_unreadable(&directory.path().join("none"), &kept).is_err());
+        let version = LedgerVersion { term: 7, sequence: 3 };
+        let replicated = KeptLedger { ledger: "of another version".into(), unix_ms: 0, made: version };
+        let copy = copy_unreadable(directory.path(), &replicated).expect("written");
+        assert_eq!(std::fs::read(copy).expect("there"), b"the copy exists");
+        assert!(copy_unreadable(&directory.path().join("none"), &replicated).is_err());
     }
 }

@@ -67,7 +67,7 @@ async fn survey(raft: Raft, peers: PeerClient, members: Members) -> Links {
     {
         let peers = peers.clone();
         rows.spawn(async move {
-            let body = peers.ask(cluster, &peer, PATH, TIMEOUT * 3).await?;
+            let body = peers.get_ok(cluster, &peer, PATH, TIMEOUT * 3).await?;
             let row: BTreeMap<ServerId, Option<GoDuration>> = serde_json::from_slice(&body).ok()?;
             Some((id, row.into_iter().map(|(id, time)| (id, time.map(|time| time.0))).collect()))
         });
@@ -93,8 +93,8 @@ async fn measure(raft: &Raft, peers: &PeerClient, members: &Members) -> Row {
         let peers = peers.clone();
         probes.spawn(async move {
             let time = async || {
-                let began = Instant::now();
-                peers.ask(cluster, &peer, "/v1/status/leader", TIMEOUT).await.map(|_| began.elapsed())
+                let started = Instant::now();
+                peers.get_ok(cluster, &peer, "/v1/status/leader", TIMEOUT).await.map(|_| started.elapsed())
             };
             // The first request may include the handshakes.
             match time().await {

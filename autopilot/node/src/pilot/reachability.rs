@@ -73,9 +73,13 @@ impl Reachability {
             let (peers, members, leader) = (peers.clone(), members.clone(), [raft.id().clone()]);
             checks.running.spawn(async move {
                 // Gossip does not reach an unreachable leader either, so its view of liveness is no guide.
-                let votes =
+                let is_voter =
                     |it: &MemberView| metrics.configuration.is_voter(&ServerId::from(it.profile.id.as_str()));
-                poll(&peers, &members, votes, &leader, TIMEOUT).await.into_values().next().unwrap_or_default()
+                poll(&peers, &members, is_voter, &leader, TIMEOUT)
+                    .await
+                    .into_values()
+                    .next()
+                    .unwrap_or_default()
             });
         }
         (checks.failures >= FAILURES).then_some(checks.latest)

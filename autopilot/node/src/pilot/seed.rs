@@ -23,9 +23,11 @@ pub(crate) async fn warn_if_ignored(membership: Arc<Membership>) {
         tokio::time::sleep(POLL_INTERVAL).await;
     };
     let own = AutopilotConfiguration::new(membership.config.autopilot.clone(), membership.policy.clone());
-    let given = AutopilotConfiguration::default().changes_to(&own);
-    let ignored =
-        own.changes_to(&cluster).into_iter().filter(|change| given.iter().any(|it| it.key == change.key));
+    let non_default = AutopilotConfiguration::default().changes_to(&own);
+    let ignored = own
+        .changes_to(&cluster)
+        .into_iter()
+        .filter(|change| non_default.iter().any(|it| it.key == change.key));
     let ignored: Vec<_> = ignored
         .map(|it| format!("{} is {} here and {} in the cluster", it.key, it.before, it.after))
         .collect();

@@ -48,7 +48,7 @@ fn command_of<'a>(args: &[OsString], program: &'a Command) -> &'a Command {
     let is_flag = |arg: &&OsString| arg.as_encoded_bytes().starts_with(b"-");
     for word in args.iter().skip(1).filter(|arg| !is_flag(arg)) {
         match command.find_subcommand(word) {
-            Some(below) => command = below,
+            Some(subcommand) => command = subcommand,
             None => break,
         }
     }
@@ -64,12 +64,12 @@ fn go_flag(arg: OsString, command: &Command) -> Option<OsString> {
         return Some(arg);
     };
     // A switch, or a flag whose value may be left out.
-    let may_be_alone = known.get_num_args().is_some_and(|count| count.min_values() == 0);
+    let is_value_optional = known.get_num_args().is_some_and(|count| count.min_values() == 0);
     match value.and_then(go_bool) {
         Some(value) if known.get_action().takes_values() && is_bool(known) => {
             Some(format!("--{name}={value}").into())
         }
-        Some(value) if may_be_alone => value.then(|| format!("--{name}").into()),
+        Some(value) if is_value_optional => value.then(|| format!("--{name}").into()),
         _ => Some(format!("--{flag}").into()),
     }
 }
@@ -93,7 +93,7 @@ mod tests {
 
     use super::*;
 
-    fn check(given: &[&str], expected: &[&str]) {
+    fn check(input: &[&str], expected: &[&str]) {
         let switch = |name: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue);
         let get = Command::new("get")
             .arg(Arg::new("id").long("id"))
@@ -102,9 +102,9 @@ mod tests {
             .arg(Arg::new("swap").long("swap").num_args(0..=1).value_parser(clap::value_parser!(bool)));
         let put = Command::new("put").arg(Arg::new("value"));
         let kv = Command::new("kv").subcommand(get).subcommand(put);
-        let given = given.iter().map(OsString::from);
+        let input = input.iter().map(OsString::from);
         let expected: Vec<OsString> = expected.iter().map(OsString::from).collect();
-        assert_eq!(go_flags(given, &mut Command::new("autopilot").subcommand(kv)), expected);
+        assert_eq!(go_flags(input, &mut Command::new("autopilot").subcommand(kv)), expected);
     }
 
     #[test]
@@ -119,9 +119,9 @@ mod tests {
 
     #[test]
     fn switches_may_have_a_value() {
-        let given =
+        let input =
             ["autopilot", "kv", "get", "-recurse=true", "--recurse=F", "-recurse=1", "-recurse=maybe"];
-        check(&given, &["autopilot", "kv", "get", "--recurse", "--recurse", "--recurse=maybe"]);
+        check(&input, &["autopilot", "kv", "get", "--recurse", "--recurse", "--recurse=maybe"]);
         check(
             &["autopilot", "kv", "get", "-swap=0", "-swap"],
             &["autopilot", "kv", "get", "--swap=false", "--swap"],
@@ -129,19 +129,19 @@ mod tests {
     }
 
     #[test]
-    fn flags_that_may_stand_alone_are_switches_too() {
-        let given = ["autopilot", "kv", "get", "-story=true", "-story=false", "-story=zones", "--story"];
-        check(&given, &["autopilot", "kv", "get", "--story", "--story=zones", "--story"]);
+    fn flags_with_optional_values_act_as_switches() {
+        let input = ["autopilot", "kv", "get", "-story=true", "-story=false", "-story=zones", "--story"];
+        check(&input, &["autopilot", "kv", "get", "--story", "--story=zones", "--story"]);
     }
 
     #[test]
-    fn other_arguments_stay() {
-        for same in [
+    fn other_arguments_are_unchanged() {
+        for args in [
             &["-id", "kv", "get", "-", "-x", "-idle", "-=", "-5", "--"][..],
             &["autopilot", "kv", "put", "key", "-id=1", "-recurse=true"],
             &["autopilot", "kv", "get", "--", "-id=1", "-recurse=true"],
         ] {
-            check(same, same);
+            check(args, args);
         }
     }
 }

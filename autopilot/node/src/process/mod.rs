@@ -23,10 +23,10 @@ use crate::node::Node;
 use crate::server::reload;
 
 /// How long work that cannot be cancelled may go on after the server has stopped.
-const LINGER: Duration = Duration::from_secs(5);
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 
 /// The exit code when a second signal interrupts a graceful shutdown.
-const IMPATIENT: i32 = 130;
+const FORCED_EXIT_CODE: i32 = 130;
 
 /// The flags of `autopilot agent`. Flatten them into the program's own with `#[command(flatten)]`.
 #[derive(Debug, Clone, clap::Args)]
@@ -152,12 +152,12 @@ impl<S: Send + Sync + 'static> Builder<S> {
         );
         let closed = args.exit_on_stdin_close.then(stdin_closed);
         let result = application.block_on(self.start()).map_err(Box::from).and_then(|node| {
-            signals.spawn(reload_at(hangups, node.clone()));
+            signals.spawn(reload_on_sighup(hangups, node.clone()));
             signals.block_on(announce(&node));
             Ok(signals.block_on(node.run_until(shutdown(interrupts, terminations, closed)))?)
         });
         signals.shutdown_background();
-        application.shutdown_timeout(LINGER);
+        application.shutdown_timeout(SHUTDOWN_GRACE);
         result
     }
 }
@@ -205,13 +205,13 @@ async fn shutdown(mut interrupts: Signal, mut terminations: Signal, closed: Opti
             _ = interrupts.recv() => {}
             _ = terminations.recv() => {}
         }
-        std::process::exit(IMPATIENT);
+        std::process::exit(FORCED_EXIT_CODE);
     });
 }
 
 /// Reloads the configuration at each SIGHUP, as sent by `systemctl reload`, logrotate or a closing terminal. An
 /// invalid configuration changes nothing.
-async fn reload_at<S>(mut hangups: Signal, node: Node<S>) {
+async fn reload_on_sighup<S>(mut hangups: Signal, node: Node<S>) {
     while hangups.recv().await.is_some() {
         if let Err(error) = node.server.reloader.reread().await {
             reload::log_refusal(&error);

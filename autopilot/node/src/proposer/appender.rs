@@ -14,7 +14,7 @@ use super::batch::{self, Outbox, Outcome};
 use crate::disk::DiskGuard;
 use crate::machine::CommandCheck;
 use crate::machine::packed::{self, PACKED};
-use crate::machine::stamp::Stamp;
+use crate::machine::stamp::CommandMeta;
 use crate::membership::{Membership, survey};
 use crate::server::Server;
 
@@ -61,7 +61,7 @@ impl Appender {
             Outbox::new(ENTRIES_IN_FLIGHT_MAX, move |body, length| append_packed(raft.clone(), body, length))
         };
         let ((own_to_pack, own), (forwarded_to_pack, forwarded)) = (packer(), packer());
-        // Each runs beside its callers, so that they fill its batch while it yields. Both outlast a stop, so that
+        // Each runs on its callers' runtime, so that they fill its batch while it yields. Both outlast a stop, so that
         // the commands in flight get their responses.
         server.runtimes.application.spawn(own);
         server.runtimes.node.handle.spawn(forwarded);
@@ -84,8 +84,8 @@ impl Appender {
         if [crate::control::MARK, crate::machine::typed::INITIAL_STATE, PACKED].contains(&&*extensions) {
             return Err(ApiError::BadRequest("only commands of the application are forwarded".to_owned()));
         }
-        let (session, stamp) = Stamp::split(&extensions);
-        let build = stamp.map_or(0, |stamp| stamp.build);
+        let (session, meta) = CommandMeta::split(&extensions);
+        let build = meta.map_or(0, |meta| meta.build);
         if build != 0 && build == self.membership.application.build {
             check_size(&data)?;
         } else if !Session::is_opening(session) {
@@ -116,7 +116,7 @@ impl Appender {
             Origin::Own | Origin::LeaderTask(_) => (application.build, &self.own_to_pack),
         };
         let extensions = match application.is_typed() {
-            true => Stamp { build, unix_ms: unix_ms() }.append_to(session),
+            true => CommandMeta { build, unix_ms: unix_ms() }.append_to(session),
             false => Bytes::copy_from_slice(session),
         };
         let may_pack = application.is_typed()

@@ -22,7 +22,7 @@ pub use self::appender::COMMAND_BYTES_MAX;
 use self::appender::{Appender, Origin};
 use self::batch::{Outbox, Outcome};
 use crate::machine::CommandCheck;
-use crate::machine::stamp::Stamp;
+use crate::machine::stamp::CommandMeta;
 use crate::membership::Membership;
 use crate::peer_client::LeaderClient;
 use crate::server::Server;
@@ -176,11 +176,11 @@ impl Proposer {
     }
 
     async fn open(&self, attempts: &mut Attempts) -> Result<Session, ApiError> {
-        let drawn = rand::random();
+        let nonce = rand::random();
         // Opening a second session does no harm.
         let response =
-            self.retry(&Bytes::new(), &Session::opening(drawn), &mut false, &mut attempts.last_error).await?;
-        Session::opened(drawn, &response).map_err(|error| ApiError::Failed(error.to_string()))
+            self.retry(&Bytes::new(), &Session::opening(nonce), &mut false, &mut attempts.last_error).await?;
+        Session::opened(nonce, &response).map_err(|error| ApiError::Failed(error.to_string()))
     }
 
     /// Sends an entry until it is applied or finally refused. On success `uncertain` describes the earlier attempts.
@@ -212,7 +212,7 @@ impl Proposer {
             return self.appender.append(data, session, Origin::Own).await;
         }
         let extensions = match application.is_typed() {
-            true => Stamp { build: application.build, unix_ms: 0 }.append_to(session),
+            true => CommandMeta { build: application.build, unix_ms: 0 }.append_to(session),
             false => session.clone(),
         };
         let outcome = self.to_forward.send(data, extensions).await;
@@ -230,7 +230,7 @@ async fn forward(
     let response = tokio::select! {
         biased;
         response = leader.post("/v1/agent/propose", body) => response,
-        // A leader that was cut off neither responds nor closes the connection.
+        // A partitioned leader neither responds nor closes the connection.
         _ = metrics.wait_for(|metrics| metrics.leader != before || metrics.storage_failed) => {
             Err(ApiError::OutcomeUnknown("the leader changed".to_owned()))
         }

@@ -18,14 +18,14 @@ use crate::peer_client::Peer;
 use crate::repair::events::{Events, Repair};
 use crate::repair::evidence;
 use crate::repair::rebuild::Rebuilder;
-use crate::repair::transfer::{self, Wanted};
+use crate::repair::transfer::{self, SnapshotKind};
 
 const PATH: &str = "/v1/operator/raft/recover";
 /// How long a step waits for a busy server, and the recovery for the first leader.
 const TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// An order to one survivor, which holds only while its log ends at `expected`.
+/// An instruction to one survivor, which is valid only while its log ends at `expected`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Step {
@@ -37,8 +37,14 @@ struct Step {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 enum Action {
-    Found(Configuration),
-    Join { source: ServerId, address: ServerAddress, is_founder: bool },
+    #[serde(rename = "Found")]
+    Bootstrap(Configuration),
+    Join {
+        source: ServerId,
+        address: ServerAddress,
+        #[serde(rename = "is_founder")]
+        is_initial_member: bool,
+    },
 }
 
 pub(crate) struct Recoverer {
@@ -54,7 +60,7 @@ pub(crate) fn all(membership: Arc<Membership>, rebuilder: Arc<Rebuilder>, events
     let recoverer =
         Recoverer { membership, rebuilder, events, running: Mutex::default(), stepping: Mutex::default() };
     let show =
-        async |it: Arc<Recoverer>, call: Arc<Call>| Ok(Reply::json(&call, &it.plan(&call).await?.shown));
+        async |it: Arc<Recoverer>, call: Arc<Call>| Ok(Reply::json(&call, &it.plan(&call).await?.summary));
     let report =
         async |it: Arc<Recoverer>, call: Arc<Call>| Ok(Reply::json(&call, &report::own(&it.membership)));
     Routes::new(Arc::new(recoverer))
@@ -82,8 +88,8 @@ fn refused(reason: &str) -> ApiError {
 
 impl Recoverer {
     async fn plan(&self, call: &Call) -> Result<Plan, ApiError> {
-        let named: Vec<&str> = call.params.all("lost").collect();
-        plan::decide(&self.membership.id, &report::collect(&self.membership).await, &named)
+        let declared_lost: Vec<&str> = call.params.all("lost").collect();
+        plan::decide(&self.membership.id, &report::collect(&self.membership).await, &declared_lost)
             .map_err(|reason| refused(&reason))
     }
 
@@ -97,32 +103,32 @@ impl Recoverer {
             .try_lock()
             .map_err(|_| ApiError::Busy("a recovery is running; nothing was changed".to_owned()))?;
         let plan = self.plan(&call).await?;
-        if plan.shown.id != confirmed {
+        if plan.summary.id != confirmed {
             return Err(refused("the plan is no longer the confirmed one; review it again"));
         }
-        let ran = self.membership.stopping.run_until_cancelled(self.run(&plan, &by)).await;
-        ran.unwrap_or_else(|| Err("this server is stopping".to_owned())).map_err(|error| {
+        let result = self.membership.stopping.run_until_cancelled(self.run(&plan, &by)).await;
+        result.unwrap_or_else(|| Err("this server is stopping".to_owned())).map_err(|error| {
             ApiError::OutcomeUnknown(format!("the recovery is incomplete, and changes may have been made: {error}; repeat it, which is safe"))
         })?;
-        Ok(Reply::json(&call, &plan.shown))
+        Ok(Reply::json(&call, &plan.summary))
     }
 
     async fn run(&self, Plan { source, forced, joining, .. }: &Plan, by: &str) -> Result<(), String> {
         if let Some(configuration) = forced {
-            self.order(source, by, Action::Found(configuration.clone())).await?;
+            self.send_step(source, by, Action::Bootstrap(configuration.clone())).await?;
         }
         let join = Action::Join {
             source: source.id.clone(),
             address: source.address.clone(),
-            is_founder: forced.is_some(),
+            is_initial_member: forced.is_some(),
         };
-        join_all(joining.iter().map(|survivor| self.order(survivor, by, join.clone())))
+        join_all(joining.iter().map(|survivor| self.send_step(survivor, by, join.clone())))
             .await
             .into_iter()
             .collect::<Result<(), _>>()?;
         let deadline = Instant::now() + TIMEOUT;
         while Instant::now() < deadline {
-            let response = report::ask(&self.membership, &source.id, Some(&source.address)).await;
+            let response = report::fetch(&self.membership, &source.id, Some(&source.address)).await;
             if response.report().is_some_and(|report| report.leader.is_some()) {
                 return Ok(());
             }
@@ -136,7 +142,7 @@ impl Recoverer {
             .ok_or_else(|| format!("the HTTP address of {id} is unknown"))
     }
 
-    async fn order(&self, survivor: &Report, by: &str, action: Action) -> Result<(), String> {
+    async fn send_step(&self, survivor: &Report, by: &str, action: Action) -> Result<(), String> {
         let step = Step { id: survivor.id.clone(), expected: survivor.last, by: by.to_owned(), action };
         let result = if survivor.id == self.membership.id {
             self.take_step(step).await
@@ -161,11 +167,11 @@ impl Recoverer {
             return Err("it is not the leaderless server of the plan".to_owned());
         }
         // The snapshot also lets a durable state machine return to this state after a crash.
-        let kept = evidence::keep_state(&self.membership).await;
+        let saved_state = evidence::save_state(&self.membership).await;
         let deadline = Instant::now() + TIMEOUT;
         let text = loop {
             let (result, text) = match &action {
-                Action::Found(members) => {
+                Action::Bootstrap(members) => {
                     let names: Vec<_> =
                         members.servers().iter().map(|server| self.membership.name(&server.id)).collect();
                     let text = format!(
@@ -175,13 +181,13 @@ impl Recoverer {
                     );
                     (raft.recover(expected, members.clone()).await, text)
                 }
-                Action::Join { source, address, is_founder } => {
-                    let wanted = if *is_founder { Wanted::Stored } else { Wanted::Current };
+                Action::Join { source, address, is_initial_member } => {
+                    let kind = if *is_initial_member { SnapshotKind::Stored } else { SnapshotKind::Current };
                     let (meta, state) =
-                        transfer::fetch(peers, None, &self.peer(source, address)?, wanted, &config.data_dir)
+                        transfer::fetch(peers, None, &self.peer(source, address)?, kind, &config.data_dir)
                             .await?;
                     let text = format!("it took the recovered state of {}", self.membership.name(source));
-                    (raft.join_recovered(expected, meta, state, *is_founder).await, text)
+                    (raft.join_recovered(expected, meta, state, *is_initial_member).await, text)
                 }
             };
             match result {
@@ -190,7 +196,7 @@ impl Recoverer {
             }
         };
         self.rebuilder.forget().await;
-        self.events.report_as(Repair::Recovered, &by, &format!("{text}; {kept}"));
+        self.events.report_as(Repair::Recovered, &by, &format!("{text}; {saved_state}"));
         Ok(())
     }
 }

@@ -1,7 +1,7 @@
 //! Recovery from quorum loss.
 //!
 //! The server that gets the operator's request collects a `report` from each survivor, and `plan` decides from them.
-//! `endpoints` runs the plan: the survivor with the most complete log founds a new cluster, and the others copy its
+//! `endpoints` runs the plan: the survivor with the most complete log bootstraps a new cluster, and the others copy its
 //! snapshot. No step stores its progress. A repeated request finds in the reports what remains to be done.
 
 pub(crate) mod endpoints;

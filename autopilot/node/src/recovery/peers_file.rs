@@ -27,9 +27,9 @@ pub(crate) async fn survivor_ahead(
 ) -> Option<(String, EntryId)> {
     let addresses: Vec<String> =
         configuration.all_servers().map(|server| server.address.to_string()).collect();
-    let asked = former::peers(config, &addresses).await.into_iter().map(async |peer| {
+    let requests = former::peers(config, &addresses).await.into_iter().map(async |peer| {
         // Every release serves this, and a server of another cluster refuses it.
-        let body = peers.ask(configuration.cluster(), &peer, "/v1/agent/self", TIMEOUT).await?;
+        let body = peers.get_ok(configuration.cluster(), &peer, "/v1/agent/self", TIMEOUT).await?;
         let description: Value = serde_json::from_slice(&body).ok()?;
         let number = |key: &str| description["Stats"]["raft"][key].as_str()?.parse().ok();
         Some((
@@ -37,7 +37,7 @@ pub(crate) async fn survivor_ahead(
             EntryId::new(number("last_log_term")?, number("last_log_index")?),
         ))
     });
-    join_all(asked)
+    join_all(requests)
         .await
         .into_iter()
         .flatten()

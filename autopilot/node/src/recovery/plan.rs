@@ -16,7 +16,7 @@ pub(super) struct Plan {
     pub(super) forced: Option<Configuration>,
     /// The survivors that copy the source's state.
     pub(super) joining: Vec<Report>,
-    pub(super) shown: RecoveryPlan,
+    pub(super) summary: RecoveryPlan,
 }
 
 impl Report {
@@ -24,7 +24,7 @@ impl Report {
         !self.configuration.is_empty()
     }
 
-    fn is_with(&self, other: &Self) -> bool {
+    fn is_same_cluster(&self, other: &Self) -> bool {
         self.configuration.cluster() == other.configuration.cluster()
     }
 
@@ -35,7 +35,7 @@ impl Report {
     /// Whether this server has been through a recovery that the other has not.
     fn is_recovered_from(&self, other: &Self) -> bool {
         let is_later = self.last.term.0 >= other.last.term.0.saturating_add(RECOVERY_TERMS / 2);
-        !self.is_with(other) && is_later && other.lists(&self.id)
+        !self.is_same_cluster(other) && is_later && other.lists(&self.id)
     }
 }
 
@@ -45,20 +45,20 @@ struct Survey<'a> {
     related: Vec<&'a Report>,
 }
 
-/// `own` is the server that was asked, and `named` are the ids or names that the operator has declared lost.
+/// `own` is the server that received the request, and `declared_lost` holds ids or names from the operator.
 ///
 /// # Errors
 /// The reason for a refusal.
 pub(super) fn decide(
     own: &ServerId,
     responses: &BTreeMap<ServerId, Response>,
-    named: &[&str],
+    declared_lost: &[&str],
 ) -> Result<Plan, String> {
     let own = responses.get(own).and_then(Response::report).filter(|own| own.has_data());
     let own = own.ok_or("this server has no data to recover from; ask a survivor that has")?;
     let is_related = |other: &&Report| {
         other.has_data()
-            && (other.is_with(own) || other.is_recovered_from(own) || own.is_recovered_from(other))
+            && (other.is_same_cluster(own) || other.is_recovered_from(own) || own.is_recovered_from(other))
     };
     let survey = Survey {
         responses,
@@ -73,7 +73,7 @@ pub(super) fn decide(
         )
     };
     let source = survey.related.iter().copied().max_by_key(rank).unwrap_or(own);
-    if !source.is_with(own) && !source.lists(&own.id) {
+    if !source.is_same_cluster(own) && !source.lists(&own.id) {
         let name = survey.name(&source.id);
         return Err(format!(
             "the cluster was recovered on {name} without this server; to rejoin, clear this server's data directory"
@@ -82,7 +82,7 @@ pub(super) fn decide(
     let survivors: Vec<&Report> =
         survey.related.iter().copied().filter(|it| it.id == source.id || source.lists(&it.id)).collect();
     let resumes = survey.check_quorum(source, &survivors)?;
-    let lost = survey.lost(source, &survivors, named, resumes)?;
+    let lost = survey.lost(source, &survivors, declared_lost, resumes)?;
 
     let member = |report: &&Report| {
         let votes = (report.id == source.id && !resumes) || source.configuration.is_voter(&report.id);
@@ -91,11 +91,11 @@ pub(super) fn decide(
     };
     let members = Configuration::new(survivors.iter().map(member).collect());
     let joining =
-        survivors.iter().filter(|it| if resumes { !it.is_with(source) } else { it.id != source.id });
+        survivors.iter().filter(|it| if resumes { !it.is_same_cluster(source) } else { it.id != source.id });
     Ok(Plan {
         source: source.clone(),
         joining: joining.map(|report| (*report).clone()).collect(),
-        shown: survey.show(source, &survivors, &members, &lost, resumes),
+        summary: survey.summarize(source, &survivors, &members, &lost, resumes),
         forced: (!resumes).then_some(members),
     })
 }
@@ -108,29 +108,29 @@ impl Survey<'_> {
 
     /// Refuses while the cluster can help itself. Returns whether an earlier recovery only lacks some survivors.
     fn check_quorum(&self, source: &Report, survivors: &[&Report]) -> Result<bool, String> {
-        let led: Vec<_> =
+        let with_leader: Vec<_> =
             self.related.iter().filter_map(|report| Some((*report, report.leader.as_ref()?))).collect();
-        let is_unfinished = survivors.iter().any(|survivor| !survivor.is_with(source));
+        let is_unfinished = survivors.iter().any(|survivor| !survivor.is_same_cluster(source));
         if let Some((report, leader)) =
-            led.iter().find(|(report, _)| !is_unfinished || !report.is_with(source))
+            with_leader.iter().find(|(report, _)| !is_unfinished || !report.is_same_cluster(source))
         {
             let (name, leader) = (self.name(&report.id), self.name(leader));
             return Err(format!("the cluster has a quorum: {name} reports {leader} as the leader"));
         }
-        let counts = |voter: &&Server| {
-            survivors
-                .iter()
-                .any(|it| it.id == voter.id && it.is_with(source) && it.incarnation == voter.incarnation)
+        let is_available = |voter: &&Server| {
+            survivors.iter().any(|it| {
+                it.id == voter.id && it.is_same_cluster(source) && it.incarnation == voter.incarnation
+            })
         };
         let has_quorum = |set: &[Server]| {
             let voters: Vec<&Server> =
                 set.iter().filter(|server| server.suffrage == Suffrage::Voter).collect();
-            2 * voters.iter().copied().filter(counts).count() > voters.len()
+            2 * voters.iter().copied().filter(is_available).count() > voters.len()
         };
-        if led.is_empty() && source.configuration.quorum_sets().all(has_quorum) {
+        if with_leader.is_empty() && source.configuration.quorum_sets().all(has_quorum) {
             return Err("a quorum of the voters responds, so they can elect a leader; if they do not, check the network between them".to_owned());
         }
-        Ok(!led.is_empty())
+        Ok(!with_leader.is_empty())
     }
 
     /// Returns the members that are lost, after checking them against the operator's list.
@@ -138,17 +138,17 @@ impl Survey<'_> {
         &self,
         source: &'a Report,
         survivors: &[&Report],
-        named: &[&str],
+        declared_lost: &[&str],
         resumes: bool,
     ) -> Result<Vec<&'a Server>, String> {
-        let is_named = |id: &ServerId, text: &str| id.as_str() == text || self.name(id) == text;
+        let matches_name = |id: &ServerId, text: &str| id.as_str() == text || self.name(id) == text;
         let report = |id: &ServerId| self.responses.get(id).and_then(Response::report);
         // A server of another cluster is not the lost one, whatever its id.
         let responds = |id: &ServerId| {
             report(id).is_some_and(|it| !it.has_data()) || self.related.iter().any(|it| it.id == *id)
         };
-        for text in named {
-            let ids: Vec<_> = self.responses.keys().filter(|id| is_named(id, text)).collect();
+        for text in declared_lost {
+            let ids: Vec<_> = self.responses.keys().filter(|id| matches_name(id, text)).collect();
             if ids.is_empty() {
                 return Err(format!("no survivor knows a server {text:?}"));
             }
@@ -166,7 +166,7 @@ impl Survey<'_> {
             if let Some(Response::Running(why)) = self.responses.get(&server.id) {
                 return Err(format!("{name} is still running: {why}"));
             }
-            if !named.is_empty() && !named.iter().any(|text| is_named(&server.id, text)) {
+            if !declared_lost.is_empty() && !declared_lost.iter().any(|text| matches_name(&server.id, text)) {
                 return Err(format!(
                     "{name} does not respond, and is not named as lost; start it, or name it too"
                 ));
@@ -175,7 +175,7 @@ impl Survey<'_> {
         Ok(lost)
     }
 
-    fn show(
+    fn summarize(
         &self,
         source: &Report,
         survivors: &[&Report],
@@ -186,28 +186,31 @@ impl Survey<'_> {
         let mut plan = RecoveryPlan::default();
         (plan.source, plan.resumes) = (source.id.to_string(), resumes);
         for report in survivors {
-            let mut shown = Survivor::default();
-            (shown.id, shown.node, shown.address) =
+            let mut entry = Survivor::default();
+            (entry.id, entry.node, entry.address) =
                 (report.id.to_string(), self.name(&report.id), report.address.to_string());
-            shown.voter = members.is_voter(&report.id);
+            entry.voter = members.is_voter(&report.id);
             // The log of a cluster with a leader grows, which must not change the plan.
-            if !(resumes && report.is_with(source)) {
-                (shown.last_term, shown.last_index) = (report.last.term.0, report.last.index.0);
+            if !(resumes && report.is_same_cluster(source)) {
+                (entry.last_term, entry.last_index) = (report.last.term.0, report.last.index.0);
             }
-            plan.survivors.push(shown);
+            plan.survivors.push(entry);
         }
         for server in lost {
-            let mut shown = LostServer::default();
-            (shown.id, shown.node, shown.address) =
+            let mut entry = LostServer::default();
+            (entry.id, entry.node, entry.address) =
                 (server.id.to_string(), self.name(&server.id), server.address.to_string());
-            shown.voter = source.configuration.is_voter(&server.id);
-            plan.lost.push(shown);
+            entry.voter = source.configuration.is_voter(&server.id);
+            plan.lost.push(entry);
         }
         let (name, index) = (self.name(&source.id), source.last.index);
         if resumes {
             // Any member of the recovered cluster can be the source, and the one with the longest log changes.
-            plan.source =
-                survivors.iter().find(|it| it.is_with(source)).map_or(&source.id, |it| &it.id).to_string();
+            plan.source = survivors
+                .iter()
+                .find(|it| it.is_same_cluster(source))
+                .map_or(&source.id, |it| &it.id)
+                .to_string();
             plan.warnings
                 .push("The survivors that an earlier recovery did not reach discard their logs.".to_owned());
         } else {

@@ -30,20 +30,20 @@ pub(super) struct Report {
     pub(super) names: BTreeMap<ServerId, String>,
 }
 
-/// What a server did when it was asked.
+/// A server's response to the request for its report.
 #[derive(Clone, Debug)]
 pub(super) enum Response {
     Report(Box<Report>),
     /// It runs but sent no report, for this reason.
     Running(&'static str),
-    Silent,
+    Unreachable,
 }
 
 impl Response {
     pub(super) fn report(&self) -> Option<&Report> {
         match self {
             Self::Report(report) => Some(report),
-            Self::Running(_) | Self::Silent => None,
+            Self::Running(_) | Self::Unreachable => None,
         }
     }
 }
@@ -75,12 +75,12 @@ pub(super) fn peer(membership: &Membership, id: &ServerId, raft: Option<&ServerA
     let known = members
         .member(id.as_str())
         .and_then(|member| member.profile.http)
-        .or_else(|| members.place(id.as_str())?.http);
+        .or_else(|| members.known_peer(id.as_str())?.http);
     Some(Peer { id: Some(id.to_string()), http: known.or_else(guess)? })
 }
 
 /// The request names no cluster, because a survivor may be in the recovered one already.
-pub(super) async fn ask(membership: &Membership, id: &ServerId, raft: Option<&ServerAddress>) -> Response {
+pub(super) async fn fetch(membership: &Membership, id: &ServerId, raft: Option<&ServerAddress>) -> Response {
     if *id == membership.id {
         return Response::Report(own(membership).into());
     }
@@ -103,13 +103,13 @@ pub(super) async fn ask(membership: &Membership, id: &ServerId, raft: Option<&Se
     };
     // A replacement may have its addresses.
     let Some(raft) = raft.filter(|raft| other.is_none_or(|other| other.address != **raft)) else {
-        return Response::Silent;
+        return Response::Unreachable;
     };
     match tokio::time::timeout(TIMEOUT, TcpStream::connect(raft.as_str())).await {
         Ok(Ok(_)) => Response::Running(
             "its Raft port accepts connections, but its HTTP port does not respond; stop or restart it",
         ),
-        _ => Response::Silent,
+        _ => Response::Unreachable,
     }
 }
 
@@ -130,8 +130,8 @@ pub(super) async fn collect(membership: &Membership) -> BTreeMap<ServerId, Respo
         if next.is_empty() {
             return responses;
         }
-        let asked =
-            next.iter().map(async |(id, raft)| (id.clone(), ask(membership, id, raft.as_ref()).await));
-        responses.extend(join_all(asked).await);
+        let requests =
+            next.iter().map(async |(id, raft)| (id.clone(), fetch(membership, id, raft.as_ref()).await));
+        responses.extend(join_all(requests).await);
     }
 }

@@ -26,15 +26,15 @@ fn report(id: char, members: &str, cluster: u64, last: (u64, u64)) -> Report {
 
 fn responses(reports: &[Report]) -> BTreeMap<ServerId, Response> {
     let listed = reports.iter().flat_map(|report| report.configuration.all_servers());
-    let silent = listed.map(|server| (server.id.clone(), Response::Silent));
-    silent
+    let unreachable = listed.map(|server| (server.id.clone(), Response::Unreachable));
+    unreachable
         .chain(reports.iter().map(|report| (report.id.clone(), Response::Report(report.clone().into()))))
         .collect()
 }
 
-/// The first report is that of the server that is asked.
-fn plan(reports: &[Report], named: &[&str]) -> Result<Plan, String> {
-    decide(&reports[0].id, &responses(reports), named)
+/// The first report is from the server that receives the request.
+fn plan(reports: &[Report], declared_lost: &[&str]) -> Result<Plan, String> {
+    decide(&reports[0].id, &responses(reports), declared_lost)
 }
 
 fn summary(plan: &Plan) -> String {
@@ -50,12 +50,12 @@ fn summary(plan: &Plan) -> String {
     format!("source {}, members {members}, joining {joining}", plan.source.id)
 }
 
-fn refusal(reports: &[Report], named: &[&str]) -> String {
-    plan(reports, named).unwrap_err()
+fn refusal(reports: &[Report], declared_lost: &[&str]) -> String {
+    plan(reports, declared_lost).unwrap_err()
 }
 
 #[test]
-fn the_most_complete_log_wins_even_on_a_non_voter() {
+fn most_complete_log_wins_even_on_non_voter() {
     let reports = [
         report('a', "ABCde", 1, (2, 90)),
         report('d', "ABCde", 1, (3, 80)),
@@ -63,11 +63,11 @@ fn the_most_complete_log_wins_even_on_a_non_voter() {
     ];
     let plan = plan(&reports, &[]).unwrap();
     assert_eq!(summary(&plan), "source d, members ADe, joining ae");
-    assert_eq!(plan.shown.lost.iter().map(|lost| &*lost.id).collect::<Vec<_>>(), ["b", "c"]);
+    assert_eq!(plan.summary.lost.iter().map(|lost| &*lost.id).collect::<Vec<_>>(), ["b", "c"]);
 }
 
 #[test]
-fn a_quorum_refuses_unless_its_disks_were_replaced() {
+fn quorum_prevents_recovery_unless_disks_were_replaced() {
     let mut reports = [report('a', "ABC", 1, (2, 9)), report('b', "ABC", 1, (2, 8))];
     assert!(refusal(&reports, &[]).contains("a quorum of the voters responds"));
     reports[1].incarnation = Incarnation(7);
@@ -77,7 +77,7 @@ fn a_quorum_refuses_unless_its_disks_were_replaced() {
 }
 
 #[test]
-fn the_named_servers_must_be_exactly_the_silent_ones() {
+fn declared_lost_servers_must_match_unreachable_ones() {
     let reports = [report('a', "ABCDE", 1, (2, 9)), report('b', "ABCDE", 1, (2, 9))];
     plan(&reports, &["c", "d", "e"]).unwrap();
     assert!(refusal(&reports, &["b", "c", "d", "e"]).contains("b is named as lost, but it responds"));
@@ -89,7 +89,7 @@ fn the_named_servers_must_be_exactly_the_silent_ones() {
 }
 
 #[test]
-fn a_repetition_continues_from_any_survivor() {
+fn repeated_recovery_resumes_from_any_survivor() {
     let (mut recovered, straggler) =
         (report('a', "AB", 2, (2 + RECOVERY_TERMS, 10)), report('b', "ABCDE", 1, (2, 9)));
     for reports in [[recovered.clone(), straggler.clone()], [straggler.clone(), recovered.clone()]] {
@@ -100,13 +100,13 @@ fn a_repetition_continues_from_any_survivor() {
 }
 
 #[test]
-fn a_lost_server_that_returns_cannot_recover_again() {
+fn returning_lost_server_cannot_recover_again() {
     let reports = [report('c', "ABC", 1, (2, 12)), report('a', "A", 2, (2 + RECOVERY_TERMS, 10))];
     assert!(refusal(&reports, &[]).contains("recovered on a without this server"));
 }
 
 #[test]
-fn another_cluster_with_the_same_ids_is_left_alone() {
+fn other_cluster_with_same_ids_is_ignored() {
     let reports = [report('a', "ABC", 1, (2, 9)), report('b', "ABC", 5, (9, 900))];
     assert_eq!(summary(&plan(&reports, &[]).unwrap()), "source a, members A, joining ");
 }

@@ -72,29 +72,30 @@ impl Conditions {
         self.quarantined.lock().contains(id)
     }
 
-    async fn ask_others(&self) -> BTreeMap<ServerId, Condition> {
+    async fn query_others(&self) -> BTreeMap<ServerId, Condition> {
         let Membership { raft, peers, id: own, .. } = &*self.membership;
         let configuration = raft.configuration().configuration;
-        let asked = configuration.all_servers().filter(|server| server.id != *own).map(async |server| {
-            let body =
-                peers.ask(cluster_of(raft), &self.membership.live_peer(&server.id)?, PATH, TIMEOUT).await?;
+        let requests = configuration.all_servers().filter(|server| server.id != *own).map(async |server| {
+            let body = peers
+                .get_ok(cluster_of(raft), &self.membership.live_peer(&server.id)?, PATH, TIMEOUT)
+                .await?;
             Some((server.id.clone(), serde_json::from_slice(&body).ok()?))
         });
-        join_all(asked).await.into_iter().flatten().collect()
+        join_all(requests).await.into_iter().flatten().collect()
     }
 
     pub(crate) async fn backups_of_others(self: Arc<Self>) -> Vec<BackupStatus> {
-        self.ask_others().await.into_values().map(|condition| condition.backup).collect()
+        self.query_others().await.into_values().map(|condition| condition.backup).collect()
     }
 
     /// Runs until the server stops.
     pub(crate) async fn run(self: Arc<Self>) {
         let mut leadership = self.membership.raft.leadership();
         loop {
-            let leads = self.membership.raft.current_metrics().role == Role::Leader;
-            let others = if leads { self.ask_others().await } else { BTreeMap::new() };
+            let is_leader = self.membership.raft.current_metrics().role == Role::Leader;
+            let others = if is_leader { self.query_others().await } else { BTreeMap::new() };
             for condition in others.values() {
-                self.schedule.learn(condition.backup.last.clone()).await;
+                self.schedule.record_backup(condition.backup.last.clone()).await;
             }
             let quarantined = others.iter().filter(|(_, condition)| condition.quarantine.is_some());
             let quarantined: BTreeSet<_> = quarantined.map(|(id, _)| id.clone()).collect();

@@ -87,7 +87,7 @@ pub(crate) async fn deliver(membership: Arc<Membership>, mut events: mpsc::Recei
         let query = format!("kind={kind}&code={code}&id={id}&by={by}&text={text}");
         // Other errors come from a leader of an earlier version.
         while let Err(ApiError::NoLeader | ApiError::Unavailable(_) | ApiError::OutcomeUnknown(_)) =
-            membership.leader.expect(Method::PUT, PATH, &query).await
+            membership.leader.call_ok(Method::PUT, PATH, &query).await
         {
             tokio::time::sleep(RETRY_PAUSE).await;
         }
@@ -100,17 +100,17 @@ pub(crate) fn endpoints(operator: &Arc<Operator>) -> Vec<Endpoint> {
         .finish()
 }
 
-#[allow(clippy::unused_async, reason = "a handler")]
+#[allow(clippy::unused_async, reason = "handlers must be async")]
 async fn record(operator: Arc<Operator>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let named = |name: &str| {
+    let required_param = |name: &str| {
         let value = call.params.get(name).filter(|value| value.chars().count() <= TEXT_CHARS_MAX);
         value.ok_or_else(|| ApiError::BadRequest(format!("Missing or too long: {name}")))
     };
-    let reason = Reason::new(named("code")?, &named("text")?);
+    let reason = Reason::new(required_param("code")?, &required_param("text")?);
     operator.audit_server(
-        named("kind")?,
-        &named("id")?.into(),
-        &Actor::named(named("by")?.to_owned()),
+        required_param("kind")?,
+        &required_param("id")?.into(),
+        &Actor::named(required_param("by")?.to_owned()),
         reason,
     )?;
     Ok(Reply::empty())

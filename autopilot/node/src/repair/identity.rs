@@ -55,18 +55,20 @@ impl IdentityCopy {
         let mut repairs = Vec::new();
         for (name, text) in &self.files {
             let path = data_dir.join(name);
-            let Some(found) = fs::read(&path).ok().filter(|found| found != text.as_bytes()) else { continue };
-            if !is_running && format(&found) > format(text.as_bytes()) {
+            let Some(actual) = fs::read(&path).ok().filter(|actual| actual != text.as_bytes()) else {
+                continue;
+            };
+            if !is_running && format(&actual) > format(text.as_bytes()) {
                 continue;
             }
-            let kept = path.with_extension(evidence::damaged_suffix());
-            fs::write(&kept, found)?;
+            let evidence_path = path.with_extension(evidence::damaged_suffix());
+            fs::write(&evidence_path, actual)?;
             files::replace(&path, text.as_bytes())?;
             evidence::prune(data_dir);
             repairs.push(format!(
                 "{} was damaged, and is restored from a copy; the old file is {}",
                 path.display(),
-                kept.display()
+                evidence_path.display()
             ));
         }
         Ok(repairs)

@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 
 use super::events::{Events, Repair};
 use super::evidence;
-use super::transfer::{self, Wanted};
+use super::transfer::{self, SnapshotKind};
 use crate::files;
 use crate::membership::Membership;
 use crate::peer_client::cluster_of;
@@ -145,17 +145,17 @@ impl Rebuilder {
 
     /// Runs until the server stops.
     pub(crate) async fn run(self: Arc<Self>) {
-        let (mut kept, mut pause) = (None, RETRY_PAUSE);
+        let (mut saved_state, mut pause) = (None, RETRY_PAUSE);
         loop {
             let Some(verdict) = self.verdict() else {
-                (kept, pause) = (None, RETRY_PAUSE);
+                (saved_state, pause) = (None, RETRY_PAUSE);
                 self.wake.notified().await;
                 continue;
             };
             // The watchdog transfers leadership.
             if self.membership.raft.current_metrics().role == Role::Leader {
                 tokio::time::sleep(RETRY_PAUSE).await;
-            } else if let Err(obstacle) = self.attempt(&verdict, &mut kept).await {
+            } else if let Err(obstacle) = self.attempt(&verdict, &mut saved_state).await {
                 if self.obstacle.lock().replace(obstacle.clone()).as_ref() != Some(&obstacle) {
                     tracing::error!("this server is quarantined: {obstacle}");
                 }
@@ -165,24 +165,25 @@ impl Rebuilder {
         }
     }
 
-    async fn attempt(&self, verdict: &Verdict, kept: &mut Option<String>) -> Result<(), String> {
+    async fn attempt(&self, verdict: &Verdict, saved_state: &mut Option<String>) -> Result<(), String> {
         let Membership { raft, application, config, leader, peers, .. } = &*self.membership;
         let failed = |error: &dyn std::fmt::Display| format!("its rebuild failed, and is retried: {error}");
         let application = application.clone();
         let build =
             files::unblock(move || Ok(application.compute_build())).await.map_err(|error| failed(&error))?;
         self.check_limit(build)?;
-        if kept.is_none() {
-            *kept = Some(evidence::keep_state(&self.membership).await);
+        if saved_state.is_none() {
+            *saved_state = Some(evidence::save_state(&self.membership).await);
         }
         let rebuild = raft.begin_rebuild().await.map_err(|error| failed(&error))?;
         // The source's snapshot must be newer than this server's own.
-        leader.expect(Method::PUT, BARRIER_PATH, "").await.map_err(|error| failed(&error))?;
+        leader.call_ok(Method::PUT, BARRIER_PATH, "").await.map_err(|error| failed(&error))?;
         let mut fetched = Err("no server of the majority is alive".to_owned());
         for (id, peer) in verdict.sources.iter().filter_map(|id| Some((id, self.membership.live_peer(id)?))) {
-            fetched = transfer::fetch(peers, cluster_of(raft), &peer, Wanted::Current, &config.data_dir)
-                .await
-                .map(|it| (id, it));
+            fetched =
+                transfer::fetch(peers, cluster_of(raft), &peer, SnapshotKind::Current, &config.data_dir)
+                    .await
+                    .map(|it| (id, it));
             if fetched.is_ok() {
                 break;
             }
@@ -193,17 +194,18 @@ impl Rebuilder {
         finished.map_err(|error| failed(&error))?.map_err(|error| failed(&error))?;
         self.record.lock().rebuilds.push((build, unix_ms()));
         self.set(None).await;
-        let (source, kept) = (self.membership.name(source), kept.take().unwrap_or_default());
+        let (source, saved_state) = (self.membership.name(source), saved_state.take().unwrap_or_default());
         self.events.report(
             Repair::Rebuilt,
-            &format!("it took the state of {source} at index {}; {kept}", meta.last.index),
+            &format!("it took the state of {source} at index {}; {saved_state}", meta.last.index),
         );
         Ok(())
     }
 
     fn check_limit(&self, build: u32) -> Result<(), String> {
         let rebuilds = &mut self.record.lock().rebuilds;
-        rebuilds.retain(|(of, time)| *of == build && unix_ms().abs_diff(*time) < DAY_MS);
+        rebuilds
+            .retain(|(rebuilt_build, time)| *rebuilt_build == build && unix_ms().abs_diff(*time) < DAY_MS);
         if rebuilds.len() < REBUILDS_MAX {
             return Ok(());
         }

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::evidence;
 use super::identity::IdentityCopy;
-use super::transfer::{self, Wanted};
+use super::transfer::{self, SnapshotKind};
 use crate::config::AgentConfig;
 use crate::files;
 use crate::peer_client::{Peer, PeerClient, former};
@@ -34,7 +34,7 @@ pub(crate) async fn run(
         }
         let mut errors = Vec::new();
         for peer in &known {
-            match transfer::fetch(peers, cluster, peer, Wanted::Current, &config.data_dir).await {
+            match transfer::fetch(peers, cluster, peer, SnapshotKind::Current, &config.data_dir).await {
                 Ok(snapshot) if is_own_cluster(&snapshot.0, cluster, id, &known) => break 'found snapshot,
                 Ok(_) => errors.push(format!("{} belongs to another cluster", peer.http)),
                 Err(error) if !errors.contains(&error) => errors.push(error),
@@ -72,7 +72,7 @@ fn is_own_cluster(meta: &SnapshotMeta, cluster: Option<ClusterId>, id: &ServerId
     }
 }
 
-/// Describes damage without the advice to repair it by hand.
+/// Describes damage without the advice to repair it manually.
 pub(crate) fn describe(damage: &StorageError) -> String {
     match damage {
         StorageError::Corrupt { path, offset, detail } => {

@@ -54,12 +54,12 @@ pub(crate) async fn run(
         loop {
             tokio::time::sleep(pause).await;
             let (scrubber, stopping) = (scrubber.clone(), membership.stopping.clone());
-            let found =
+            let damaged =
                 files::unblock(move || Ok(find_damage(&scrubber, &stopping))).await.unwrap_or_default();
-            for (file, damage) in found {
+            for (file, damage) in damaged {
                 let damage = describe(&damage);
                 match repair(&membership, file).await {
-                    Ok(done) => events.report(Repair::Rewritten, &format!("{damage}; {done}")),
+                    Ok(action) => events.report(Repair::Rewritten, &format!("{damage}; {action}")),
                     Err(error) => {
                         tracing::error!("{damage}; the repair failed, and will be retried: {error}");
                     }
@@ -78,9 +78,9 @@ fn find_damage(scrubber: &Scrubber, stopping: &CancellationToken) -> Vec<(Option
         ));
         if stopping.is_cancelled() { Err(io::Error::other("the server is stopping")) } else { Ok(()) }
     };
-    let (mut found, mut is_log_damaged) = (Vec::new(), false);
+    let (mut damaged, mut is_log_damaged) = (Vec::new(), false);
     let files = scrubber.files().unwrap_or_else(|error| {
-        found.push((None, error));
+        damaged.push((None, error));
         Vec::new()
     });
     for file in files.into_iter().take_while(|_| !stopping.is_cancelled()) {
@@ -91,11 +91,11 @@ fn find_damage(scrubber: &Scrubber, stopping: &CancellationToken) -> Vec<(Option
         evict(&file);
         if let Err(error) = scrubber.check(&file, pace) {
             is_log_damaged |= is_log && error.is_damage();
-            found.push((Some(file), error));
+            damaged.push((Some(file), error));
         }
     }
-    found.retain(|(_, error)| error.is_damage());
-    found
+    damaged.retain(|(_, error)| error.is_damage());
+    damaged
 }
 
 /// Drops a file from the page cache, so that the check reads the disk. The active segment stays, because appends would
@@ -120,13 +120,13 @@ async fn repair(membership: &Membership, file: Option<StoredFile>) -> io::Result
         Some(StoredKind::Checkpoint) => ("checkpoint", "checkpoint"),
         _ => ("segment", "log"),
     };
-    let kept = data_dir.join(format!("{name}.{}", evidence::damaged_suffix()));
+    let evidence_path = data_dir.join(format!("{name}.{}", evidence::damaged_suffix()));
     let link = move || {
-        let linked = file.as_ref().map(|file| link_all(&file.path, &kept).map(|()| kept));
+        let linked = file.as_ref().map(|file| link_all(&file.path, &evidence_path).map(|()| evidence_path));
         evidence::prune(&data_dir);
         Ok((file, linked.and_then(Result::ok)))
     };
-    let (file, kept) = files::unblock(link).await?;
+    let (file, evidence_path) = files::unblock(link).await?;
     match file.map(|file| (file.kind, file.path)) {
         Some((StoredKind::Snapshot, path)) => {
             raft.retake_snapshot().await.map_err(io::Error::other)?;
@@ -142,8 +142,9 @@ async fn repair(membership: &Membership, file: Option<StoredFile>) -> io::Result
         },
         _ => raft.rewrite_log().await.map_err(io::Error::other)?,
     }
-    let kept = kept.map_or_else(String::new, |kept| format!("; the old {name} is {}", kept.display()));
-    Ok(format!("the server wrote its {what} again from its state{kept}"))
+    let evidence_path = evidence_path
+        .map_or_else(String::new, |evidence_path| format!("; the old {name} is {}", evidence_path.display()));
+    Ok(format!("the server wrote its {what} again from its state{evidence_path}"))
 }
 
 /// Hard links keep the evidence without reading it.
@@ -159,10 +160,10 @@ fn link_all(from: &Path, to: &Path) -> io::Result<()> {
 
 /// The store ignores a directory that ends in `.tmp`, and deletes it at the next start.
 fn remove_snapshot(path: &Path) -> io::Result<()> {
-    let doomed = path.with_extension("tmp");
-    match files::rename(path, &doomed) {
+    let temporary = path.with_extension("tmp");
+    match files::rename(path, &temporary) {
         // Retention has deleted it.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        renamed => renamed.and_then(|()| fs::remove_dir_all(doomed)),
+        renamed => renamed.and_then(|()| fs::remove_dir_all(temporary)),
     }
 }

@@ -32,8 +32,8 @@ const SYNC_BYTES: usize = 4 << 20;
 const RESIDUE: u32 = 0x2144_df1c;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Wanted {
-    /// A state with every acknowledged write. Only a sound server whose leader has a quorum sends it.
+pub(crate) enum SnapshotKind {
+    /// A state with every acknowledged write. Only a healthy server whose leader has a quorum sends it.
     Current,
     /// The newest stored snapshot, which needs no leader.
     Stored,
@@ -58,12 +58,12 @@ impl Source for Outgoing {
     fn write(&mut self, out: &mut Vec<u8>) -> io::Result<bool> {
         let start = out.len();
         out.append(&mut self.header);
-        let more = self.state.by_ref().take(CHUNK_BYTES as u64).read_to_end(out)? > 0;
+        let has_more = self.state.by_ref().take(CHUNK_BYTES as u64).read_to_end(out)? > 0;
         self.checksum.update(&out[start..]);
-        if !more {
+        if !has_more {
             out.extend(self.checksum.clone().finalize().to_le_bytes());
         }
-        Ok(more)
+        Ok(has_more)
     }
 }
 
@@ -99,10 +99,10 @@ pub(crate) async fn fetch(
     peers: &PeerClient,
     cluster: Option<ClusterId>,
     from: &Peer,
-    wanted: Wanted,
+    kind: SnapshotKind,
     directory: &Path,
 ) -> Result<(SnapshotMeta, Take<File>), String> {
-    let path = if wanted == Wanted::Stored { format!("{PATH}?stored") } else { PATH.to_owned() };
+    let path = if kind == SnapshotKind::Stored { format!("{PATH}?stored") } else { PATH.to_owned() };
     let mut body = peers.send_slow(cluster, from, Method::GET, &path, Vec::new()).await?;
     let directory = directory.to_owned();
     let download = async {

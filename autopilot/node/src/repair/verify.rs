@@ -1,4 +1,4 @@
-//! The leader compares the members' states, and tells those that differ from a majority to rebuild.
+//! The leader compares the members' states, and instructs those that differ from a majority to rebuild.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::peer_client::cluster_of;
 
 pub(crate) const PATH: &str = "/v1/operator/raft/verify";
 const DIGEST_PATH: &str = "/v1/agent/digest";
-/// How long a member may take for its digest. A request must be answered before a server that forwarded it gives up.
+/// How long a member may take for its digest. A request must finish before a server that forwarded it gives up.
 const TIMEOUT: Duration = Duration::from_secs(120);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -70,13 +70,13 @@ impl Verifier {
     pub(crate) async fn run(self: Arc<Self>) {
         let Membership { raft, members, config, .. } = &*self.membership;
         let (long, short) = (interval::long(config), interval::short(config));
-        let (mut due, mut seen) = (Instant::now() + long, None);
+        let (mut due, mut last_processes) = (Instant::now() + long, None);
         loop {
             tokio::time::sleep(short / 12).await;
             let metrics = raft.current_metrics();
             if metrics.role != Role::Leader {
                 (*self.finding.lock(), *self.failures.lock()) = Default::default();
-                (due, seen) = (Instant::now() + long, None);
+                (due, last_processes) = (Instant::now() + long, None);
                 continue;
             }
             let process = |id: &ServerId| {
@@ -85,7 +85,7 @@ impl Verifier {
             let processes: BTreeSet<_> =
                 metrics.configuration.all_servers().map(|server| process(&server.id)).collect();
             // A restart may have been an upgrade, and a rebuild needs confirmation.
-            if seen.replace(processes.clone()) != Some(processes) {
+            if last_processes.replace(processes.clone()) != Some(processes) {
                 due = due.min(Instant::now() + short);
             }
             if Instant::now() >= due && self.requested.try_lock().is_ok() {
@@ -98,9 +98,9 @@ impl Verifier {
         }
     }
 
-    async fn verify(&self, limit: Duration) -> Result<Verification, ApiError> {
+    async fn verify(&self, timeout: Duration) -> Result<Verification, ApiError> {
         let raft = &self.membership.raft;
-        let deadline = Instant::now() + limit;
+        let deadline = Instant::now() + timeout;
         let requested = tokio::time::timeout_at(deadline, raft.request_digests()).await;
         // The entry changes nothing, so a retry is safe whatever became of it.
         let index = requested.ok().and_then(Result::ok).ok_or(ApiError::NoLeader)?.index;
@@ -111,14 +111,14 @@ impl Verifier {
             ));
         }
         let configuration = raft.configuration().configuration;
-        let asked = configuration.all_servers().map(async |server| {
+        let requests = configuration.all_servers().map(async |server| {
             let digest = tokio::time::timeout_at(deadline, self.digest_of(&server.id, index)).await;
             (
                 server.id.clone(),
-                digest.unwrap_or_else(|_| Err(format!("no digest within {} s", limit.as_secs()))),
+                digest.unwrap_or_else(|_| Err(format!("no digest within {} s", timeout.as_secs()))),
             )
         });
-        let digests: Digests = join_all(asked).await.into_iter().collect();
+        let digests: Digests = join_all(requests).await.into_iter().collect();
         let known =
             digests.iter().filter_map(|(id, digest)| Some((id.clone(), *digest.as_ref().ok()?))).collect();
         let verdict = digest::compare(&configuration, &known);
@@ -257,9 +257,9 @@ impl Verifier {
 
     pub(crate) fn endpoints(self: &Arc<Self>) -> Vec<Endpoint> {
         let verify = async |verifier: Arc<Self>, call: Arc<Call>| {
-            let limit = call.params.wait()?.map_or(REQUEST_TIMEOUT, |wait| wait.min(TIMEOUT));
+            let timeout = call.params.wait()?.map_or(REQUEST_TIMEOUT, |wait| wait.min(TIMEOUT));
             let _requested = verifier.requested.lock().await;
-            Ok(Reply::json(&call, &verifier.verify(limit).await?))
+            Ok(Reply::json(&call, &verifier.verify(timeout).await?))
         };
         let digest = async |verifier: Arc<Self>, call: Arc<Call>| {
             let index =

@@ -22,11 +22,11 @@ use super::chain::{self, Usage};
 pub use crate::deprecated::ca::*;
 
 /// File names of the CA certificate and key.
-const AUTHORITY: [&str; 2] = ["ca.pem", "ca-key.pem"];
+const CA_FILES: [&str; 2] = ["ca.pem", "ca-key.pem"];
 /// CA validity: longer than any certificate it signs.
-const AUTHORITY_DAYS: u32 = 10 * 365;
+const CA_VALIDITY_DAYS: u32 = 10 * 365;
 /// Backdating for clock skew, since a certificate is used as soon as it is issued.
-const SLACK: Duration = Duration::from_secs(24 * 3600);
+const BACKDATING: Duration = Duration::from_secs(24 * 3600);
 
 /// The subject of a certificate, parsed from `ID` or `ID=ADDRESS,ADDRESS`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,45 +93,46 @@ pub struct IssuedFiles {
     pub files: Vec<[PathBuf; 2]>,
 }
 
-/// Writes a certificate for each server and client, and a CA unless `folder` has one.
+/// Writes a certificate for each server and client, and a CA unless `dir` has one.
 ///
 /// # Errors
 /// See [`MakeError`].
 pub fn make(
-    folder: &Path,
+    dir: &Path,
     servers: &[Subject],
     clients: &[Subject],
     days: u32,
 ) -> Result<IssuedFiles, MakeError> {
-    let names = |bearer: &Subject| ["", "-key"].map(|what| folder.join(format!("{}{what}.pem", bearer.id)));
+    let names = |subject: &Subject| ["", "-key"].map(|what| dir.join(format!("{}{what}.pem", subject.id)));
     let files: Vec<_> = servers.iter().chain(clients).map(names).collect();
-    if let Some(there) = files.iter().flatten().find(|path| path.exists()) {
-        return Err(MakeError::Exists(there.clone()));
+    if let Some(existing) = files.iter().flatten().find(|path| path.exists()) {
+        return Err(MakeError::Exists(existing.clone()));
     }
-    std::fs::create_dir_all(folder).map_err(|cause| MakeError::File { path: folder.to_owned(), cause })?;
-    let [authority, authority_key] = AUTHORITY.map(|name| folder.join(name));
+    std::fs::create_dir_all(dir).map_err(|cause| MakeError::File { path: dir.to_owned(), cause })?;
+    let [authority, authority_key] = CA_FILES.map(|name| dir.join(name));
     let known = authority.exists();
     let issuer = if known || authority_key.exists() {
-        known_authority(&authority, &authority_key)?
+        load_ca(&authority, &authority_key)?
     } else {
-        new_authority(&authority, &authority_key)?
+        create_ca(&authority, &authority_key)?
     };
-    let servers = servers.iter().map(|server| (server, of_server(server)));
-    let clients = clients.iter().map(|client| (client, Ok(of_client(client))));
+    let servers = servers.iter().map(|server| (server, server_params(server)));
+    let clients = clients.iter().map(|client| (client, Ok(client_params(client))));
     let unusable = |problem: String| MakeError::UnusableCa { path: authority.clone(), problem };
     let roots = Arc::new(read_ca_certificates(&authority).map_err(|error| unusable(error.to_string()))?);
     let mut issued = Vec::new();
-    for (bearer, params) in servers.chain(clients) {
-        let wrong = |cause| MakeError::Certificate { what: bearer.id.clone(), cause };
-        let (mut params, key) = (params.map_err(wrong)?, KeyPair::generate().map_err(wrong)?);
+    for (subject, params) in servers.chain(clients) {
+        let certificate_error = |cause| MakeError::Certificate { what: subject.id.clone(), cause };
+        let (mut params, key) =
+            (params.map_err(certificate_error)?, KeyPair::generate().map_err(certificate_error)?);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.use_authority_key_identifier_extension = true;
-        lasting(&mut params, days);
-        let signed = params.signed_by(&key, &issuer).map_err(wrong)?;
+        set_validity(&mut params, days);
+        let signed = params.signed_by(&key, &issuer).map_err(certificate_error)?;
         chain::verify(std::slice::from_ref(signed.der()), &roots, Usage::Client).map_err(|error| {
             unusable(format!(
                 "its certificate for {} would be rejected ({error}); use the CA's own tool",
-                bearer.id
+                subject.id
             ))
         })?;
         issued.push((signed, key));
@@ -143,17 +144,17 @@ pub fn make(
     Ok(IssuedFiles { authority, authority_key, known, files })
 }
 
-fn new_authority(certificate: &Path, key_file: &Path) -> Result<Issuer<'static, KeyPair>, MakeError> {
-    let wrong = |cause| MakeError::Certificate { what: certificate.display().to_string(), cause };
-    let key = KeyPair::generate().map_err(wrong)?;
-    let params = of_authority(&key);
-    let own = params.self_signed(&key).map_err(wrong)?;
+fn create_ca(certificate: &Path, key_file: &Path) -> Result<Issuer<'static, KeyPair>, MakeError> {
+    let certificate_error = |cause| MakeError::Certificate { what: certificate.display().to_string(), cause };
+    let key = KeyPair::generate().map_err(certificate_error)?;
+    let params = ca_params(&key);
+    let self_signed = params.self_signed(&key).map_err(certificate_error)?;
     write(key_file, &key.serialize_pem())?;
-    write(certificate, &own.pem())?;
+    write(certificate, &self_signed.pem())?;
     Ok(Issuer::new(params, key))
 }
 
-fn known_authority(certificate: &Path, key_file: &Path) -> Result<Issuer<'static, KeyPair>, MakeError> {
+fn load_ca(certificate: &Path, key_file: &Path) -> Result<Issuer<'static, KeyPair>, MakeError> {
     for (there, missing) in [(certificate, key_file), (key_file, certificate)] {
         if !missing.exists() {
             return Err(MakeError::HalfAnAuthority { there: there.to_owned(), missing: missing.to_owned() });
@@ -189,32 +190,32 @@ fn known_authority(certificate: &Path, key_file: &Path) -> Result<Issuer<'static
     usable.map_err(unusable)
 }
 
-fn named(name: &str) -> CertificateParams {
+fn params_with_name(name: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, name);
     params
 }
 
 /// Different keys get different names, so that two CAs can share a file during a rotation.
-fn of_authority(key: &KeyPair) -> CertificateParams {
-    let mark = digest(&SHA256, key.der_bytes());
-    let mark = hex::encode(&mark.as_ref()[..4]);
-    let mut params = named(&format!("autopilot authority {mark}"));
+fn ca_params(key: &KeyPair) -> CertificateParams {
+    let key_id = digest(&SHA256, key.der_bytes());
+    let key_id = hex::encode(&key_id.as_ref()[..4]);
+    let mut params = params_with_name(&format!("autopilot authority {key_id}"));
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params.use_authority_key_identifier_extension = true;
-    lasting(&mut params, AUTHORITY_DAYS);
+    set_validity(&mut params, CA_VALIDITY_DAYS);
     params
 }
 
-fn of_client(client: &Subject) -> CertificateParams {
-    let mut params = named(&client.id);
+fn client_params(client: &Subject) -> CertificateParams {
+    let mut params = params_with_name(&client.id);
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     params
 }
 
-fn of_server(server: &Subject) -> Result<CertificateParams, rcgen::Error> {
-    let mut params = named(&server.id);
+fn server_params(server: &Subject) -> Result<CertificateParams, rcgen::Error> {
+    let mut params = params_with_name(&server.id);
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     params.subject_alt_names = vec![
@@ -233,10 +234,10 @@ fn of_server(server: &Subject) -> Result<CertificateParams, rcgen::Error> {
     Ok(params)
 }
 
-fn lasting(params: &mut CertificateParams, days: u32) {
+fn set_validity(params: &mut CertificateParams, days: u32) {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let start = date_time_ymd(1970, 1, 1) + now;
-    params.not_before = start - SLACK;
+    params.not_before = start - BACKDATING;
     params.not_after = start + Duration::from_secs(u64::from(days) * 24 * 3600);
 }
 

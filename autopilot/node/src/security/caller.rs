@@ -6,12 +6,12 @@ use autopilot_operator::http::Call;
 use axum::http::header;
 
 use super::Security;
-use super::tokens::{Rights, Secret, Who};
+use super::tokens::{Authentication, Rights, Secret};
 use crate::headers::{OWN, SERVER_TOKEN, TOKEN};
 
 /// The remote end of a connection.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Visitor {
+pub(crate) struct Remote {
     pub(crate) from: IpAddr,
     /// Whether it presented a server certificate.
     pub(crate) server: bool,
@@ -23,7 +23,7 @@ pub(crate) struct Caller {
     pub(crate) token: Option<Secret>,
     /// Whether a server claims to act on its own behalf. Verified once the request is admitted.
     pub(crate) own: bool,
-    certified: bool,
+    has_server_certificate: bool,
     server_token: Option<Secret>,
 }
 
@@ -35,28 +35,33 @@ impl Caller {
 
     /// Takes the token from the query, then Consul's header, then the bearer header, as Consul does.
     pub(crate) fn read(call: &Call) -> Self {
-        let (params, visitor) = (&call.params, call.extensions.get::<Visitor>());
+        let (params, remote) = (&call.params, call.extensions.get::<Remote>());
         let text = |name: &str| call.header(name);
         let bearer = || {
             let (scheme, token) = text(header::AUTHORIZATION.as_str())?.split_once(' ')?;
             scheme.eq_ignore_ascii_case("bearer").then_some(token.trim())
         };
-        let given = |token: &&str| !token.is_empty();
-        let token = params.get("token").filter(given).or_else(|| text(TOKEN).filter(given)).or_else(bearer);
+        let is_present = |token: &&str| !token.is_empty();
+        let token =
+            params.get("token").filter(is_present).or_else(|| text(TOKEN).filter(is_present)).or_else(bearer);
         Self {
-            token: token.filter(given).map(Secret::new),
+            token: token.filter(is_present).map(Secret::new),
             own: text(OWN).is_some(),
-            certified: visitor.is_some_and(|visitor| visitor.server),
+            has_server_certificate: remote.is_some_and(|remote| remote.server),
             server_token: text(SERVER_TOKEN).map(Secret::new),
         }
     }
 
     pub(crate) fn is_server(&self, security: &Security) -> bool {
-        self.certified || self.server_token.as_ref().is_some_and(|token| knows_server(security, token))
+        self.has_server_certificate
+            || self.server_token.as_ref().is_some_and(|token| is_server_token(security, token))
     }
 }
 
 /// Returns whether this is the servers' shared token.
-pub(crate) fn knows_server(security: &Security, token: &Secret) -> bool {
-    matches!(security.tokens().who(Some(token)), Who::Known { rights: Rights { server: true, .. }, .. })
+pub(crate) fn is_server_token(security: &Security, token: &Secret) -> bool {
+    matches!(
+        security.tokens().authenticate(Some(token)),
+        Authentication::Known { rights: Rights { server: true, .. }, .. }
+    )
 }

@@ -26,7 +26,7 @@ pub(crate) const SERVER_NAME: &str = "autopilot.internal";
 /// The name in server certificates for local clients.
 pub(crate) const LOCALHOST: &str = "localhost";
 /// How long before its expiry a certificate causes a warning.
-pub(crate) const WARNED_BEFORE: Duration = Duration::from_secs(30 * 24 * 3600);
+pub(crate) const EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// The section of the configuration file that names the certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,7 +81,7 @@ impl TlsConfig {
 /// Why certificates cannot be used. The current ones stay active.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{key}: {message}")]
-pub(crate) struct Unfit {
+pub(crate) struct SettingError {
     /// The setting's name.
     pub(crate) key: &'static str,
     /// The cause and the remedy.
@@ -124,7 +124,10 @@ pub(crate) struct Certificates {
 }
 
 impl Certificates {
-    pub(crate) fn load(config: TlsConfig, id: impl Into<Option<ServerId>>) -> Result<Arc<Self>, Unfit> {
+    pub(crate) fn load(
+        config: TlsConfig,
+        id: impl Into<Option<ServerId>>,
+    ) -> Result<Arc<Self>, SettingError> {
         let id = id.into();
         let current = watch::Sender::new(Arc::new(read(config, id.as_ref())?));
         Ok(Arc::new(Self { id, current }))
@@ -137,10 +140,14 @@ impl Certificates {
     /// Reads and checks a replacement without using it; `None` if nothing changed. Blocks.
     ///
     /// `name` and `optional` change only at a restart.
-    pub(crate) fn prepare(&self, wanted: TlsConfig, has_peers: bool) -> Result<Option<Loaded>, Unfit> {
+    pub(crate) fn prepare(
+        &self,
+        requested: TlsConfig,
+        has_peers: bool,
+    ) -> Result<Option<Loaded>, SettingError> {
         let current = self.current();
         let TlsConfig { section, name, optional, .. } = current.config.clone();
-        let config = TlsConfig { section, name, optional, ..wanted };
+        let config = TlsConfig { section, name, optional, ..requested };
         if config == current.config && config.fingerprint() == current.fingerprint {
             return Ok(None);
         }
@@ -151,7 +158,7 @@ impl Certificates {
                  first add the new CA to the CA file of every server, or restart this server",
                 loaded.config.cert.display()
             );
-            return Err(Unfit { key: section.keys()[0], message });
+            return Err(SettingError { key: section.keys()[0], message });
         }
         Ok(Some(loaded))
     }
@@ -176,55 +183,57 @@ impl Certificates {
 }
 
 /// Reads and checks the files. They are checked against the server's id only if that is known.
-pub(crate) fn read(config: TlsConfig, id: Option<&ServerId>) -> Result<Loaded, Unfit> {
+pub(crate) fn read(config: TlsConfig, id: Option<&ServerId>) -> Result<Loaded, SettingError> {
     let fingerprint = config.fingerprint();
     let TlsConfig { section, cert, key, ca, verify_clients, .. } = &config;
-    let [of_cert, of_key, of_ca] = section.keys();
+    let [cert_setting, key_setting, ca_setting] = section.keys();
     if *section == Section::Tls {
-        refuse_public(of_key, key)?;
+        reject_world_accessible(key_setting, key)?;
     }
-    let chain = read_certificates(cert).map_err(|error| unfit(of_cert, &error))?;
-    let secret = read_key(key).map_err(|error| unfit(of_key, &error))?;
-    let bundle = read_certificates(ca).map_err(|error| unfit(of_ca, &error))?;
-    let roots = Arc::new(read_ca_certificates(ca).map_err(|error| unfit(of_ca, &error))?);
+    let chain = read_certificates(cert).map_err(|error| setting_error(cert_setting, &error))?;
+    let private_key = read_key(key).map_err(|error| setting_error(key_setting, &error))?;
+    let bundle = read_certificates(ca).map_err(|error| setting_error(ca_setting, &error))?;
+    let roots = Arc::new(read_ca_certificates(ca).map_err(|error| setting_error(ca_setting, &error))?);
     chain::check(&chain, &roots, &ca.display().to_string())
         .and_then(|()| check_names(&config, id, &chain))
-        .map_err(|problem| unfit(of_cert, &format!("the certificate in {} {problem}", cert.display())))?;
-    let mutual = MutualTls::new(chain.clone(), secret, (*roots).clone()).map_err(|error| match error {
+        .map_err(|problem| {
+        setting_error(cert_setting, &format!("the certificate in {} {problem}", cert.display()))
+    })?;
+    let mutual = MutualTls::new(chain.clone(), private_key, (*roots).clone()).map_err(|error| match error {
         TlsError::Unusable(rustls::Error::InconsistentKeys(_)) => {
             let (key, cert) = (key.display(), cert.display());
-            unfit(
-                of_key,
+            setting_error(
+                key_setting,
                 &format!(
                     "the key in {key} does not match the certificate in {cert}; use the key and certificate of the \
                      same server"
                 ),
             )
         }
-        error => unfit(of_cert, &error),
+        error => setting_error(cert_setting, &error),
     })?;
     let clients = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), crypto_provider());
     let clients = if *verify_clients { clients } else { clients.allow_unauthenticated() };
-    let clients = clients.build().map_err(|error| unfit(of_ca, &error))?;
+    let clients = clients.build().map_err(|error| setting_error(ca_setting, &error))?;
     // TLS 1.2 too, which is all that many proxies offer to an upstream server.
     let https = ServerConfig::builder_with_provider(crypto_provider())
         .with_safe_default_protocol_versions()
-        .map_err(|error| unfit(of_cert, &error))?
+        .map_err(|error| setting_error(cert_setting, &error))?
         .with_client_cert_verifier(clients)
         .with_cert_resolver(Arc::clone(&mutual.server.cert_resolver));
     let expires = chain::expiry(&chain, &bundle);
     Ok(Loaded { config, fingerprint, mutual, https: Arc::new(https), expires, chain, roots })
 }
 
-fn unfit(key: &'static str, error: &dyn std::fmt::Display) -> Unfit {
-    Unfit { key, message: error.to_string() }
+fn setting_error(key: &'static str, error: &dyn std::fmt::Display) -> SettingError {
+    SettingError { key, message: error.to_string() }
 }
 
 /// Rejects a secret file that is accessible to all local users.
-pub(crate) fn refuse_public(key: &'static str, path: &Path) -> Result<(), Unfit> {
+pub(crate) fn reject_world_accessible(key: &'static str, path: &Path) -> Result<(), SettingError> {
     match std::fs::metadata(path) {
         Ok(file) if file.permissions().mode() & 0o007 == 0o004 && is_mounted_secret(path) => Ok(()),
-        Ok(file) if file.permissions().mode() & 0o007 != 0 => Err(Unfit {
+        Ok(file) if file.permissions().mode() & 0o007 != 0 => Err(SettingError {
             key,
             message: format!(
                 "{0} is accessible to other users; restrict it with: chmod 600 {0}",
@@ -275,7 +284,7 @@ fn check_names(
 }
 
 /// Returns the time until an expiry in seconds since 1970.
-pub(crate) fn left(expires: u64) -> Duration {
+pub(crate) fn time_until(expires: u64) -> Duration {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Duration::from_secs(expires).saturating_sub(now)
 }

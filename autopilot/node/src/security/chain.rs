@@ -94,11 +94,11 @@ pub(crate) fn check(
 /// certificate of each issuer and ignores unrelated CAs in the bundle.
 pub(crate) fn expiry(chain: &[CertificateDer<'_>], bundle: &[CertificateDer<'_>]) -> u64 {
     // Names alone are ambiguous while a CA is replaced by one of the same name.
-    let vouches = |ca: &&CertificateDer<'_>| {
+    let is_trust_anchor = |ca: &&CertificateDer<'_>| {
         let mut roots = RootCertStore::empty();
         roots.add((*ca).clone()).is_ok() && verify(chain, &Arc::new(roots), Usage::Server).is_ok()
     };
-    let cas: Vec<_> = bundle.iter().filter(vouches).cloned().collect();
+    let cas: Vec<_> = bundle.iter().filter(is_trust_anchor).cloned().collect();
     let (chain, cas) = (parse(chain), parse(&cas));
     let not_after =
         |it: &X509Certificate<'_>| u64::try_from(it.validity().not_after.timestamp()).unwrap_or(0);

@@ -37,19 +37,19 @@ pub(crate) struct Limits {
 struct Client {
     /// Requests left in the bucket.
     budget: f64,
-    counted: Instant,
+    updated: Instant,
     connections: u32,
 }
 
 impl Client {
-    fn at(&self, now: Instant, rate: f64) -> f64 {
-        let since = now.saturating_duration_since(self.counted);
+    fn budget_at(&self, now: Instant, rate: f64) -> f64 {
+        let since = now.saturating_duration_since(self.updated);
         since.as_secs_f64().mul_add(rate, self.budget).min(rate)
     }
 }
 
 /// Maps an IPv6 address to its /64 prefix, since one machine usually controls all of it.
-fn machine(address: IpAddr) -> IpAddr {
+fn client_key(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() >> 64 << 64)),
         address @ IpAddr::V4(_) => address,
@@ -76,10 +76,10 @@ impl Limits {
             rate => f64::from(rate),
         };
         let mut clients = self.clients.lock();
-        let client = entry(&mut clients, machine(from), now, rate);
-        let budget = client.at(now, rate);
+        let client = entry(&mut clients, client_key(from), now, rate);
+        let budget = client.budget_at(now, rate);
         let served = budget >= 1.0;
-        *client = Client { budget: if served { budget - 1.0 } else { budget }, counted: now, ..*client };
+        *client = Client { budget: if served { budget - 1.0 } else { budget }, updated: now, ..*client };
         if served { Ok(()) } else { Err(Duration::from_secs_f64((1.0 - budget) / rate)) }
     }
 
@@ -87,9 +87,9 @@ impl Limits {
     pub(crate) fn connected(&self, from: IpAddr, now: Instant) -> Connected<'_> {
         let LimitsConfig { requests_per_second, connections } = *self.config.lock();
         let mut clients = self.clients.lock();
-        let client = entry(&mut clients, machine(from), now, f64::from(requests_per_second));
+        let client = entry(&mut clients, client_key(from), now, f64::from(requests_per_second));
         client.connections += 1;
-        Connected { limits: self, from, crowds: connections > 0 && client.connections > connections }
+        Connected { limits: self, from, is_over_limit: connections > 0 && client.connections > connections }
     }
 }
 
@@ -99,12 +99,12 @@ pub(crate) struct Connected<'a> {
     limits: &'a Limits,
     from: IpAddr,
     /// Whether it exceeds the limit.
-    pub(crate) crowds: bool,
+    pub(crate) is_over_limit: bool,
 }
 
 impl Drop for Connected<'_> {
     fn drop(&mut self) {
-        if let Some(client) = self.limits.clients.lock().get_mut(&machine(self.from)) {
+        if let Some(client) = self.limits.clients.lock().get_mut(&client_key(self.from)) {
             client.connections = client.connections.saturating_sub(1);
         }
     }
@@ -114,7 +114,7 @@ fn entry(clients: &mut BTreeMap<IpAddr, Client>, from: IpAddr, now: Instant, rat
     if clients.len() >= ADDRESSES_MAX && !clients.contains_key(&from) {
         clients.retain(|_, client| client.connections > 0);
     }
-    clients.entry(from).or_insert(Client { budget: rate, counted: now, connections: 0 })
+    clients.entry(from).or_insert(Client { budget: rate, updated: now, connections: 0 })
 }
 
 #[cfg(test)]
@@ -130,49 +130,49 @@ mod tests {
     }
 
     #[test]
-    fn a_client_gets_its_share_of_each_second_and_hears_when_to_come_back() {
+    fn rate_limit_refills_and_reports_retry_time() {
         let (limits, start) = (limits(10, 0), Instant::now());
         let served =
             |at: Duration| (0..100).filter(|_| limits.request(ip("10.0.0.1"), start + at).is_ok()).count();
         assert_eq!(served(Duration::ZERO), 10);
-        let later = limits.request(ip("10.0.0.1"), start).expect_err("too many");
-        assert!(later > Duration::ZERO && later <= Duration::from_millis(100), "{later:?}");
-        assert!(limits.request(ip("10.0.0.2"), start).is_ok(), "others are not concerned");
+        let retry_after = limits.request(ip("10.0.0.1"), start).expect_err("the limit is exceeded");
+        assert!(retry_after > Duration::ZERO && retry_after <= Duration::from_millis(100), "{retry_after:?}");
+        assert!(limits.request(ip("10.0.0.2"), start).is_ok(), "other addresses are unaffected");
         assert_eq!(served(Duration::from_millis(501)), 5);
-        assert_eq!(served(Duration::from_secs(3600)), 10, "nothing is saved up");
+        assert_eq!(served(Duration::from_secs(3600)), 10, "the bucket holds at most one second");
     }
 
     #[test]
-    fn by_default_no_request_rate_is_refused() {
+    fn default_has_no_rate_limit() {
         let (limits, now) = (Limits::default(), Instant::now());
         assert!((0..200_000).all(|_| limits.request(ip("10.0.0.1"), now).is_ok()));
     }
 
     #[test]
-    fn connections_count_until_they_end() {
+    fn connections_count_until_dropped() {
         let (limits, now) = (limits(0, 2), Instant::now());
         let from = ip("10.0.0.1");
         let connect = || limits.connected(from, now);
         let (first, second, third) = (connect(), connect(), connect());
-        assert_eq!([first.crowds, second.crowds, third.crowds], [false, false, true]);
+        assert_eq!([first.is_over_limit, second.is_over_limit, third.is_over_limit], [false, false, true]);
         drop(first);
-        assert!(connect().crowds, "two are open");
+        assert!(connect().is_over_limit, "two connections are still open");
         drop((second, third));
-        assert!(!connect().crowds);
+        assert!(!connect().is_over_limit);
         assert!((0..1000).all(|_| limits.request(from, now).is_ok()), "0 is no limit");
     }
 
     #[test]
-    fn one_machine_is_one_client_whichever_of_its_addresses_it_uses() {
-        assert_eq!(machine(ip("2001:db8::1")), machine(ip("2001:db8::ffff:1")));
-        assert_ne!(machine(ip("2001:db8:0:1::1")), machine(ip("2001:db8::1")));
-        assert_eq!(machine(ip("::ffff:10.0.0.1")), ip("10.0.0.1"));
+    fn ipv6_prefix_counts_as_one_client() {
+        assert_eq!(client_key(ip("2001:db8::1")), client_key(ip("2001:db8::ffff:1")));
+        assert_ne!(client_key(ip("2001:db8:0:1::1")), client_key(ip("2001:db8::1")));
+        assert_eq!(client_key(ip("::ffff:10.0.0.1")), ip("10.0.0.1"));
     }
 
     #[test]
-    fn those_who_have_gone_are_forgotten() {
+    fn idle_clients_are_evicted() {
         let (limits, start) = (limits(10, 0), Instant::now());
-        for address in 0..u32::try_from(2 * ADDRESSES_MAX).expect("few") {
+        for address in 0..u32::try_from(2 * ADDRESSES_MAX).expect("the count fits") {
             let _ = limits.request(IpAddr::V4(address.into()), start + Duration::from_secs(address.into()));
         }
         assert!(limits.clients.lock().len() <= ADDRESSES_MAX);

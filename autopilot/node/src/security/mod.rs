@@ -24,7 +24,7 @@ pub(crate) struct Security {
     /// Used for HTTP, and for Raft unless it has its own certificates.
     pub(crate) certificates: Option<Arc<Certificates>>,
     /// The Raft-only certificates from `[raft]`.
-    pub(crate) of_raft: Option<Arc<Certificates>>,
+    pub(crate) raft_certificates: Option<Arc<Certificates>>,
     tokens: Sender<Arc<Tokens>>,
     pub(crate) limits: Limits,
     /// Held during a reload, so that two never interleave.
@@ -34,16 +34,22 @@ pub(crate) struct Security {
 impl Security {
     pub(crate) fn new(
         certificates: Option<Arc<Certificates>>,
-        of_raft: Option<Arc<Certificates>>,
+        raft_certificates: Option<Arc<Certificates>>,
         tokens: Tokens,
         limits: LimitsConfig,
     ) -> Self {
         let limits = Limits::new(limits);
-        Self { certificates, of_raft, tokens: Sender::new(Arc::new(tokens)), limits, ..Self::default() }
+        Self {
+            certificates,
+            raft_certificates,
+            tokens: Sender::new(Arc::new(tokens)),
+            limits,
+            ..Self::default()
+        }
     }
 
     pub(crate) fn all_certificates(&self) -> impl Iterator<Item = &Arc<Certificates>> {
-        self.certificates.iter().chain(&self.of_raft)
+        self.certificates.iter().chain(&self.raft_certificates)
     }
 
     /// Returns the earliest expiry of this server's certificates, in seconds since 1970.

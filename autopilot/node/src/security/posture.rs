@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::Security;
 use super::certificates::TlsConfig;
 use super::tokens::Tokens;
-use crate::gossip::{Keyring, Plain};
+use crate::gossip::{Keyring, PlaintextMode};
 
 /// The file in the data directory that holds the posture of the previous run.
 const FILE: &str = "security.json";
@@ -42,17 +42,17 @@ impl Posture {
             (true, true) => Level::Optional,
             (true, false) => Level::Required,
         };
-        let of_tls = level(tls.is_some(), tls.is_some_and(|tls| tls.optional));
+        let tls_level = level(tls.is_some(), tls.is_some_and(|tls| tls.optional));
         let all_keys = autopilot_operator::http::Access::new(true, String::new());
         let open = tokens.anonymous.as_ref().is_some_and(|rights| rights.operate && rights.allow(&all_keys));
         let levels = [
-            of_tls,
-            of_tls.max(level(raft_tls, false)),
+            tls_level,
+            tls_level.max(level(raft_tls, false)),
             level(tls.is_some_and(|tls| tls.verify_clients), false),
             level(tokens.is_enabled(), open),
             level(
-                gossip.plain().is_some_and(|plain| plain != Plain::Send),
-                gossip.plain() == Some(Plain::Accept),
+                gossip.plain().is_some_and(|plain| plain != PlaintextMode::Send),
+                gossip.plain() == Some(PlaintextMode::Accept),
             ),
         ];
         Self::of(FEATURES.map(|(key, _)| key).into_iter().zip(levels))
@@ -65,7 +65,12 @@ impl Posture {
     /// Returns the posture of a running server.
     pub(crate) fn running(security: &Security, gossip: &Keyring) -> Self {
         let tls = security.certificates.as_ref().map(|certificates| certificates.current());
-        Self::new(tls.as_ref().map(|tls| &tls.config), security.of_raft.is_some(), &security.tokens(), gossip)
+        Self::new(
+            tls.as_ref().map(|tls| &tls.config),
+            security.raft_certificates.is_some(),
+            &security.tokens(),
+            gossip,
+        )
     }
 
     /// Returns the levels as `/v1/agent/self` shows them.

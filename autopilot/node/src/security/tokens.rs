@@ -88,9 +88,10 @@ pub(crate) struct Rights {
 
 impl Rights {
     /// Returns whether the key is under an allowed prefix. For a prefix request, this covers every key under it.
-    pub(crate) fn allow(&self, touch: &Access) -> bool {
-        let begins = |allowed: &[String]| allowed.iter().any(|prefix| touch.key.starts_with(prefix.as_str()));
-        begins(&self.write) || (!touch.writes && begins(&self.read))
+    pub(crate) fn allow(&self, access: &Access) -> bool {
+        let has_prefix =
+            |allowed: &[String]| allowed.iter().any(|prefix| access.key.starts_with(prefix.as_str()));
+        has_prefix(&self.write) || (!access.writes && has_prefix(&self.read))
     }
 }
 
@@ -115,15 +116,15 @@ pub(crate) struct Tokens {
 
 /// The result of authentication.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Who {
+pub(crate) enum Authentication {
     /// Authentication is disabled.
-    Anybody,
+    Disabled,
     /// The caller matches this entry and has its permissions.
     Known { name: String, rights: Rights },
     /// The token is not recognized.
     Unknown,
     /// There is no token and no anonymous entry.
-    Nobody,
+    MissingToken,
 }
 
 impl Tokens {
@@ -132,23 +133,28 @@ impl Tokens {
     }
 
     /// Authenticates a token in constant time, by comparing its hash in full with every known hash.
-    pub(crate) fn who(&self, sent: Option<&Secret>) -> Who {
+    pub(crate) fn authenticate(&self, presented: Option<&Secret>) -> Authentication {
         if !self.is_enabled() {
-            return Who::Anybody;
+            return Authentication::Disabled;
         }
-        let known =
-            |name: &str, rights: &Rights| Who::Known { name: name.to_owned(), rights: rights.clone() };
-        let Some(sent) = sent else {
-            return self.anonymous.as_ref().map_or(Who::Nobody, |rights| known(ANONYMOUS, rights));
+        let known = |name: &str, rights: &Rights| Authentication::Known {
+            name: name.to_owned(),
+            rights: rights.clone(),
         };
-        let hash = sent.hash();
+        let Some(presented) = presented else {
+            return self
+                .anonymous
+                .as_ref()
+                .map_or(Authentication::MissingToken, |rights| known(ANONYMOUS, rights));
+        };
+        let hash = presented.hash();
         let mut found = None;
         for token in &self.known {
             if bool::from(token.hash.0.ct_eq(&hash.0)) {
                 found = Some(token);
             }
         }
-        found.map_or(Who::Unknown, |token| known(&token.name, &token.rights))
+        found.map_or(Authentication::Unknown, |token| known(&token.name, &token.rights))
     }
 }
 
@@ -163,33 +169,39 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_known_by_its_hash() {
+    fn token_is_authenticated_by_its_hash() {
         let (one, other) = (Secret::from_random([1; 32]), Secret::from_random([2; 32]));
         let known = vec![token("one", &one, &[], &[]), token("other", &other, &["a/"], &[])];
         let mut tokens = Tokens { known, ..Tokens::default() };
-        let name = |who| if let Who::Known { name, .. } = who { name } else { format!("{who:?}") };
-        assert_eq!(name(tokens.who(Some(&one))), "one");
-        assert_eq!(name(tokens.who(Some(&other))), "other");
-        assert_eq!(tokens.who(Some(&Secret::new("guessed"))), Who::Unknown);
-        assert_eq!(tokens.who(None), Who::Nobody);
+        let name = |result| {
+            if let Authentication::Known { name, .. } = result { name } else { format!("{result:?}") }
+        };
+        assert_eq!(name(tokens.authenticate(Some(&one))), "one");
+        assert_eq!(name(tokens.authenticate(Some(&other))), "other");
+        assert_eq!(tokens.authenticate(Some(&Secret::new("guessed"))), Authentication::Unknown);
+        assert_eq!(tokens.authenticate(None), Authentication::MissingToken);
         tokens.anonymous = Some(Rights::default());
-        assert_eq!(name(tokens.who(None)), ANONYMOUS);
-        assert_eq!(tokens.who(Some(&Secret::new(""))), Who::Unknown, "what is wrong is not nothing");
-        assert_eq!(Tokens::default().who(Some(&one)), Who::Anybody);
+        assert_eq!(name(tokens.authenticate(None)), ANONYMOUS);
+        assert_eq!(
+            tokens.authenticate(Some(&Secret::new(""))),
+            Authentication::Unknown,
+            "an empty token is not anonymous"
+        );
+        assert_eq!(Tokens::default().authenticate(Some(&one)), Authentication::Disabled);
     }
 
     #[test]
-    fn hashes_are_those_of_others_and_survive_being_written() {
+    fn hash_is_sha256_and_round_trips() {
         let hash = Secret::new("abc").hash();
         let known = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
         assert_eq!((hash.to_string().as_str(), Hash::parse(known)), (known, Some(hash)));
-        for wrong in ["", "ba78", &known[1..], &known.replace('b', "g"), "abc"] {
-            assert_eq!(Hash::parse(wrong), None, "{wrong:?}");
+        for invalid in ["", "ba78", &known[1..], &known.replace('b', "g"), "abc"] {
+            assert_eq!(Hash::parse(invalid), None, "{invalid:?}");
         }
     }
 
     #[test]
-    fn keys_are_allowed_below_a_beginning_and_whoever_writes_may_read() {
+    fn rights_match_prefixes_and_write_implies_read() {
         let Token { rights, .. } = token("t", &Secret::new("s"), &["a/"], &["b/", "c"]);
         let may = |writes, key: &str| rights.allow(&Access::new(writes, key.to_owned()));
         assert!(may(false, "a/") && may(false, "a/1") && !may(true, "a/1"));
@@ -202,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn no_secret_is_shown() {
+    fn debug_output_redacts_secrets() {
         let secret = Secret::new("hidden");
         assert!(!format!("{:?}", Tokens { own: Some(secret), ..Tokens::default() }).contains("hidden"));
     }

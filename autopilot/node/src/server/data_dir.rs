@@ -20,7 +20,7 @@ pub(super) fn open(
     security: SecurityConfig,
 ) -> Result<(DataDirectory, ServerId, Arc<Security>), StartError> {
     let failed = |cause| StartError::DataDir { path: config.data_dir.clone(), cause };
-    usage::make_room_to_start(&config.data_dir);
+    usage::release_reserve_if_full(&config.data_dir);
     let mut directory = DataDirectory::open(&config.data_dir).map_err(failed)?;
     let unusable = |cause| StartError::State { path: config.data_dir.clone(), cause };
     let owner = Application::owner(&config.data_dir, directory.server_id().is_some()).map_err(unusable)?;
@@ -32,8 +32,8 @@ pub(super) fn open(
         });
     }
     let id = match (&config.node_id, directory.server_id()) {
-        (Some(wanted), _) => ServerId::from(wanted.as_str()),
-        (None, Some(known)) => known,
+        (Some(configured), _) => ServerId::from(configured.as_str()),
+        (None, Some(stored)) => stored,
         (None, None) => {
             ServerId::from(uuid::Builder::from_random_bytes(rand::random()).into_uuid().to_string())
         }
@@ -46,11 +46,16 @@ pub(super) fn open(
     if let Some([cert, key, ca]) = config.raft_tls.files() {
         MutualTls::from_pem_files(cert, key, ca).map_err(StartError::Tls)?;
     }
-    let of_raft = config.raft_tls_config()?.map(|tls| Certificates::load(tls, id.clone())).transpose()?;
+    let raft_certificates =
+        config.raft_tls_config()?.map(|tls| Certificates::load(tls, id.clone())).transpose()?;
     let certificates = security.tls.map(|tls| Certificates::load(tls, id.clone())).transpose()?;
     if owner.is_none() {
         application.claim(&config.data_dir).map_err(unusable)?;
     }
     directory.bind_id(&id).map_err(failed)?;
-    Ok((directory, id, Arc::new(Security::new(certificates, of_raft, security.tokens, security.limits))))
+    Ok((
+        directory,
+        id,
+        Arc::new(Security::new(certificates, raft_certificates, security.tokens, security.limits)),
+    ))
 }

@@ -14,7 +14,7 @@ use tokio::sync::Semaphore;
 use super::reload::log_refusal;
 use super::running::Server;
 use crate::backup::endpoints::Backups;
-use crate::membership::endpoints::agent::wire;
+use crate::membership::endpoints::agent::to_api_member;
 use crate::membership::{self, Membership};
 use crate::monitor::certificates;
 use crate::peer_client::cluster_of;
@@ -44,7 +44,7 @@ impl Server {
             certificates::endpoints(&self.monitor),
             self.disk.endpoints(),
             backups.endpoints(),
-            self.upkeep.endpoints(&self.operator),
+            self.maintenance.endpoints(&self.operator),
         ]
         .concat()
     }
@@ -90,7 +90,7 @@ async fn describe(server: Arc<Server>, call: Arc<Call>) -> Result<Reply, ApiErro
     (body.config.node_id, body.config.server, body.config.version) =
         (id.to_string(), true, application.version.clone());
     body.config.extra.clone_from(&application.description);
-    body.member = members.member(id.as_str()).map(|member| wire(&server.membership, &member));
+    body.member = members.member(id.as_str()).map(|member| to_api_member(&server.membership, &member));
     (body.stats, body.meta) = (stats(&server), config.meta.clone());
     Ok(Reply::json(&call, &body))
 }
@@ -99,9 +99,9 @@ async fn describe(server: Arc<Server>, call: Arc<Call>) -> Result<Reply, ApiErro
 fn stats(server: &Server) -> BTreeMap<&'static str, BTreeMap<&'static str, String>> {
     let membership = &server.membership;
     let metrics = membership.raft.current_metrics();
-    let leads = metrics.role == raft::core::Role::Leader;
+    let is_leader = metrics.role == raft::core::Role::Leader;
     let contact = match metrics.last_leader_contact {
-        _ if leads => "0".to_owned(),
+        _ if is_leader => "0".to_owned(),
         None => "never".to_owned(),
         Some(at) => duration::format(membership.raft.now().since(at)),
     };
@@ -122,19 +122,19 @@ fn stats(server: &Server) -> BTreeMap<&'static str, BTreeMap<&'static str, Strin
     ]);
     let leader = metrics.leader.as_ref().map_or_else(String::new, |peer| peer.address.to_string());
     let consul = BTreeMap::from([
-        ("leader", leads.to_string()),
+        ("leader", is_leader.to_string()),
         ("leader_addr", leader),
         ("bootstrap", (membership.config.bootstrap_expect == 1).to_string()),
         ("cluster", cluster_of(&membership.raft).map_or_else(String::new, |cluster| cluster.to_string())),
-        ("removed", membership.found.removed.lock().clone().unwrap_or_default()),
+        ("removed", membership.findings.removed.lock().clone().unwrap_or_default()),
         ("uptime", duration::format(Duration::from_secs(server.started.elapsed().as_secs()))),
     ]);
-    let disk = BTreeMap::from([("short_of_room", server.disk.own().unwrap_or_default())]);
+    let disk = BTreeMap::from([("short_of_room", server.disk.local_shortage().unwrap_or_default())]);
     let unreachable =
-        Some(membership.found.unreachable_term.load(Ordering::Acquire)).filter(|term| *term > 0);
+        Some(membership.findings.unreachable_term.load(Ordering::Acquire)).filter(|term| *term > 0);
     let application = BTreeMap::from([
         ("format_in_force", membership.progress.format().to_string()),
-        ("stalled", membership.found.stall.lock().unwrap_or_default().to_owned()),
+        ("stalled", membership.findings.stall.lock().unwrap_or_default().to_owned()),
         ("leader_unreachable_in_term", unreachable.map_or_else(String::new, |term| term.to_string())),
     ]);
     let groups =

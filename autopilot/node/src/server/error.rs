@@ -13,7 +13,7 @@ use crate::address::bind_advice;
 use crate::config::ConfigError;
 use crate::gossip::GossipError;
 use crate::recovery::peers_file::FORCE_FILE;
-use crate::security::certificates::Unfit;
+use crate::security::certificates::SettingError;
 
 /// Why a server did not start. All resources are released, and no data was changed.
 #[derive(Debug, Error)]
@@ -113,7 +113,7 @@ pub enum StartError {
 }
 
 /// The error for a port that cannot be opened.
-pub(super) fn closed(
+pub(super) fn port_error(
     what: &'static str,
     key: &'static str,
     address: SocketAddr,
@@ -130,8 +130,8 @@ fn advice(error: &StorageError) -> &'static str {
     }
 }
 
-impl From<Unfit> for StartError {
-    fn from(unfit: Unfit) -> Self {
-        Self::Config(unfit.into())
+impl From<SettingError> for StartError {
+    fn from(error: SettingError) -> Self {
+        Self::Config(error.into())
     }
 }

@@ -20,7 +20,7 @@ pub(super) async fn bind_raft(config: AgentConfig, security: Arc<Security>) -> i
         .map(|ip| ServerAddress::from(SocketAddr::new(ip, config.raft_addr.port()).to_string()));
     let options = TcpOptions { advertise, ..TcpOptions::default() };
     let layer = TcpLayer::bind(config.raft_addr).await?;
-    if let Some(certificates) = security.of_raft.clone() {
+    if let Some(certificates) = security.raft_certificates.clone() {
         let layer = secured(layer, certificates);
         let layer = match config.raft_tls.server_name().map_err(io::Error::other)? {
             Some(name) => layer.with_name(name),
@@ -57,17 +57,17 @@ impl SharedTransport {
         Self { inner, partition, inbox: OnceLock::new() }
     }
 
-    /// Fails a request to a server that a test has cut off, and returns whether it did.
-    fn is_cut(&self, to: &ServerId, sequence: raft::core::Sequence) -> bool {
-        let is_cut = self.partition.blocks(to.as_str());
-        if is_cut && let Some(inbox) = self.inbox.get().and_then(WeakSender::upgrade) {
+    /// Fails a request to a server that a test has partitioned, and returns whether it did.
+    fn is_partitioned(&self, to: &ServerId, sequence: raft::core::Sequence) -> bool {
+        let is_partitioned = self.partition.blocks(to.as_str());
+        if is_partitioned && let Some(inbox) = self.inbox.get().and_then(WeakSender::upgrade) {
             let _ = inbox.try_send(Incoming::SendFailed {
                 to: to.clone(),
                 sequence,
                 reason: SendError::TimedOut,
             });
         }
-        is_cut
+        is_partitioned
     }
 }
 
@@ -86,10 +86,10 @@ impl Transport for SharedTransport {
         to: &raft::core::Peer,
         sequence: raft::core::Sequence,
         request: raft::core::Request,
-        regard: raft::core::ExpectedPeer,
+        expected_peer: raft::core::ExpectedPeer,
     ) {
-        if !self.is_cut(&to.id, sequence) {
-            self.inner.send(to, sequence, request, regard);
+        if !self.is_partitioned(&to.id, sequence) {
+            self.inner.send(to, sequence, request, expected_peer);
         }
     }
 
@@ -98,12 +98,12 @@ impl Transport for SharedTransport {
         to: &raft::core::Peer,
         sequence: raft::core::Sequence,
         request: raft::core::Request,
-        regard: raft::core::ExpectedPeer,
+        expected_peer: raft::core::ExpectedPeer,
         state: raft::transport::SnapshotState,
         checksum: Option<u64>,
     ) {
-        if !self.is_cut(&to.id, sequence) {
-            self.inner.send_snapshot(to, sequence, request, regard, state, checksum);
+        if !self.is_partitioned(&to.id, sequence) {
+            self.inner.send_snapshot(to, sequence, request, expected_peer, state, checksum);
         }
     }
 

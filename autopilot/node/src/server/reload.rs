@@ -56,31 +56,31 @@ impl Reloader {
     ) -> Result<(), ReloadError> {
         let monitor = &self.monitor;
         let _reloading = monitor.security.reloading.lock().await;
-        let mut waits = wait_for_restart(&self.config, config);
+        let mut needs_restart = restart_required_for(&self.config, config);
         let mut certificates = Vec::new();
         if let Some(extra) = &extra {
             let identity = |tls: &TlsConfig| (tls.name.clone(), tls.optional);
             let running =
                 monitor.security.certificates.as_ref().map(|running| identity(&running.current().config));
             if running != extra.security.tls.as_ref().map(identity) {
-                waits.push("tls");
+                needs_restart.push("tls");
             }
-            waits.extend((extra.cluster_name != self.cluster_name).then_some("cluster_name"));
+            needs_restart.extend((extra.cluster_name != self.cluster_name).then_some("cluster_name"));
             let (monitor, config, extra) = (Arc::clone(monitor), config.clone(), extra.clone());
             let checked = tokio::task::spawn_blocking(move || check_security(&monitor, &config, &extra));
             certificates = checked.await.map_err(refused)??;
         }
         let before = monitor.raft.reloadable_config();
-        let mut wanted = ReloadableConfig::from(&config.raft);
-        if self.config.raft.lease_reads && wanted.election_timeout != before.election_timeout {
+        let mut requested = ReloadableConfig::from(&config.raft);
+        if self.config.raft.lease_reads && requested.election_timeout != before.election_timeout {
             // Leases require the same election timeout on all servers.
-            wanted.election_timeout = before.election_timeout;
-            waits.push("raft.election_timeout, on all servers at once");
+            requested.election_timeout = before.election_timeout;
+            needs_restart.push("raft.election_timeout, on all servers at once");
         }
-        let mut changed = changes(&before, &wanted);
+        let mut changed = changes(&before, &requested);
         if !changed.is_empty() {
             // The last step that can fail.
-            monitor.raft.reload_config(wanted).await?;
+            monitor.raft.reload_config(requested).await?;
         }
         for (running, loaded) in certificates {
             changed.push(format!("the certificate expires on {}", date(loaded.expires)));
@@ -106,15 +106,17 @@ impl Reloader {
         if self.logger.as_ref().is_some_and(|logger| logger.set_level(config.log_level)) {
             changed.push(format!("log_level is {:?}", config.log_level).to_lowercase());
         }
-        let (changed, waits) = (changed.join(", "), waits.join(", "));
-        match (changed.is_empty(), waits.is_empty()) {
+        let (changed, needs_restart) = (changed.join(", "), needs_restart.join(", "));
+        match (changed.is_empty(), needs_restart.is_empty()) {
             (true, true) => tracing::info!("reloaded the configuration: no changes"),
             (false, true) => tracing::info!("reloaded the configuration: {changed}"),
             (true, false) => {
-                tracing::warn!("reloaded the configuration; restart required for: {waits}");
+                tracing::warn!("reloaded the configuration; restart required for: {needs_restart}");
             }
             (false, false) => {
-                tracing::warn!("reloaded the configuration: {changed}; restart required for: {waits}");
+                tracing::warn!(
+                    "reloaded the configuration: {changed}; restart required for: {needs_restart}"
+                );
             }
         }
         Ok(())
@@ -128,8 +130,8 @@ fn check_security(
     ExtraConfig { security, gossip, .. }: &ExtraConfig,
 ) -> Result<Vec<(Arc<Certificates>, Loaded)>, ReloadError> {
     let raft_tls = config.raft_tls_config().map_err(refused)?;
-    let wanted = Posture::new(security.tls.as_ref(), raft_tls.is_some(), &security.tokens, gossip);
-    if let Some(weaker) = wanted.weaker_than(&monitor.posture()) {
+    let requested = Posture::new(security.tls.as_ref(), raft_tls.is_some(), &security.tokens, gossip);
+    if let Some(weaker) = requested.weaker_than(&monitor.posture()) {
         return Err(refused(format!(
             "a reload never weakens security, and in the new settings {weaker}; restart the server if that is intended. To revoke the last token, replace it with a new one"
         )));
@@ -142,16 +144,17 @@ fn check_security(
         effective.check_server_identity(monitor.has_peers() || config.expects_peers()).map_err(refused)?;
     }
     let mut changed = Vec::new();
-    for (running, wanted) in
-        [(&monitor.security.certificates, security.tls.clone()), (&monitor.security.of_raft, raft_tls)]
-    {
-        match (running, wanted) {
-            (Some(running), Some(wanted)) => {
-                let loaded = running.prepare(wanted, monitor.has_peers()).map_err(refused)?;
+    for (running, requested) in [
+        (&monitor.security.certificates, security.tls.clone()),
+        (&monitor.security.raft_certificates, raft_tls),
+    ] {
+        match (running, requested) {
+            (Some(running), Some(requested)) => {
+                let loaded = running.prepare(requested, monitor.has_peers()).map_err(refused)?;
                 changed.extend(loaded.map(|loaded| (Arc::clone(running), loaded)));
             }
-            (None, Some(wanted)) => {
-                drop(Certificates::load(wanted, monitor.raft.id().clone()).map_err(refused)?);
+            (None, Some(requested)) => {
+                drop(Certificates::load(requested, monitor.raft.id().clone()).map_err(refused)?);
             }
             (_, None) => {}
         }
@@ -159,12 +162,12 @@ fn check_security(
     Ok(changed)
 }
 
-fn changes(before: &ReloadableConfig, now: &ReloadableConfig) -> Vec<String> {
+fn changes(before: &ReloadableConfig, new: &ReloadableConfig) -> Vec<String> {
     let mut changed = Vec::new();
-    let mut compare = |name: &str, before: &dyn Debug, now: &dyn Debug| {
-        let (before, now) = (format!("{before:?}"), format!("{now:?}"));
-        if before != now {
-            changed.push(format!("raft.{name} is {now} and was {before}"));
+    let mut compare = |name: &str, before: &dyn Debug, new: &dyn Debug| {
+        let (before, new) = (format!("{before:?}"), format!("{new:?}"));
+        if before != new {
+            changed.push(format!("raft.{name} is {new} and was {before}"));
         }
     };
     let ReloadableConfig {
@@ -175,17 +178,17 @@ fn changes(before: &ReloadableConfig, now: &ReloadableConfig) -> Vec<String> {
         snapshot_threshold_bytes,
         trailing_logs,
     } = before;
-    compare("heartbeat_interval", heartbeat_interval, &now.heartbeat_interval);
-    compare("election_timeout", election_timeout, &now.election_timeout);
-    compare("snapshot_threshold", snapshot_threshold, &now.snapshot_threshold);
-    compare("snapshot_interval", snapshot_interval, &now.snapshot_interval);
-    compare("snapshot_threshold_bytes", snapshot_threshold_bytes, &now.snapshot_threshold_bytes);
-    compare("trailing_logs", trailing_logs, &now.trailing_logs);
+    compare("heartbeat_interval", heartbeat_interval, &new.heartbeat_interval);
+    compare("election_timeout", election_timeout, &new.election_timeout);
+    compare("snapshot_threshold", snapshot_threshold, &new.snapshot_threshold);
+    compare("snapshot_interval", snapshot_interval, &new.snapshot_interval);
+    compare("snapshot_threshold_bytes", snapshot_threshold_bytes, &new.snapshot_threshold_bytes);
+    compare("trailing_logs", trailing_logs, &new.trailing_logs);
     changed
 }
 
 /// Returns the changed settings that take effect only after a restart.
-fn wait_for_restart(started: &AgentConfig, now: &AgentConfig) -> Vec<&'static str> {
+fn restart_required_for(started: &AgentConfig, new: &AgentConfig) -> Vec<&'static str> {
     // Destructure exhaustively, so that a new field must be classified.
     let AgentConfig {
         node_name,
@@ -210,30 +213,30 @@ fn wait_for_restart(started: &AgentConfig, now: &AgentConfig) -> Vec<&'static st
         raft_tls,
     } = started;
     // What can be reloaded is left out of the comparison.
-    let raft_now = ReloadableConfig::from(raft).applied_to(&now.raft);
-    let different = |before: &dyn Debug, now: &dyn Debug| format!("{before:?}") != format!("{now:?}");
+    let new_raft = ReloadableConfig::from(raft).applied_to(&new.raft);
+    let different = |before: &dyn Debug, new: &dyn Debug| format!("{before:?}") != format!("{new:?}");
     let raft_identity = |tls: &RaftTls| (tls.files().is_some(), tls.name.clone(), tls.ids);
     let all = [
-        ("node_name", different(node_name, &now.node_name)),
-        ("node_id", different(node_id, &now.node_id)),
-        ("data_dir", different(data_dir, &now.data_dir)),
-        ("advertise", different(advertise, &now.advertise)),
-        ("raft_addr", different(raft_addr, &now.raft_addr)),
-        ("http_addr", different(http_addr, &now.http_addr)),
-        ("gossip_addr", different(gossip_addr, &now.gossip_addr)),
-        ("bootstrap_expect", different(bootstrap_expect, &now.bootstrap_expect)),
-        ("join", different(join, &now.join)),
-        ("zone", different(zone, &now.zone)),
-        ("read_replica", different(read_replica, &now.read_replica)),
-        ("meta", different(meta, &now.meta)),
-        ("datacenter", different(datacenter, &now.datacenter)),
-        ("promoter", different(promoter, &now.promoter)),
-        ("autopilot.update_interval", different(update_interval, &now.update_interval)),
-        ("autopilot.reconcile_interval", different(reconcile_interval, &now.reconcile_interval)),
-        ("raft.lease_reads", different(raft, &raft_now)),
-        ("raft.tls", different(&raft_identity(raft_tls), &raft_identity(&now.raft_tls))),
+        ("node_name", different(node_name, &new.node_name)),
+        ("node_id", different(node_id, &new.node_id)),
+        ("data_dir", different(data_dir, &new.data_dir)),
+        ("advertise", different(advertise, &new.advertise)),
+        ("raft_addr", different(raft_addr, &new.raft_addr)),
+        ("http_addr", different(http_addr, &new.http_addr)),
+        ("gossip_addr", different(gossip_addr, &new.gossip_addr)),
+        ("bootstrap_expect", different(bootstrap_expect, &new.bootstrap_expect)),
+        ("join", different(join, &new.join)),
+        ("zone", different(zone, &new.zone)),
+        ("read_replica", different(read_replica, &new.read_replica)),
+        ("meta", different(meta, &new.meta)),
+        ("datacenter", different(datacenter, &new.datacenter)),
+        ("promoter", different(promoter, &new.promoter)),
+        ("autopilot.update_interval", different(update_interval, &new.update_interval)),
+        ("autopilot.reconcile_interval", different(reconcile_interval, &new.reconcile_interval)),
+        ("raft.lease_reads", different(raft, &new_raft)),
+        ("raft.tls", different(&raft_identity(raft_tls), &raft_identity(&new.raft_tls))),
     ];
-    if different(autopilot, &now.autopilot) {
+    if different(autopilot, &new.autopilot) {
         tracing::warn!(
             "the cluster-wide settings in [autopilot] apply only at bootstrap; change them with: autopilot operator \
              autopilot set-config"

@@ -16,7 +16,7 @@ use tokio_util::task::TaskTracker;
 use super::reload::Reloader;
 use super::routes;
 use super::runtime::Runtimes;
-use super::upkeep::Upkeep;
+use super::upkeep::Maintenance;
 use crate::config::ConfigError;
 use crate::disk::{self, DiskGuard};
 use crate::http::{self, NodeGateway};
@@ -37,7 +37,7 @@ impl Drop for StopOnDrop {
     fn drop(&mut self) {
         let server = Arc::clone(&self.0);
         if !server.membership.stopping.is_cancelled() {
-            self.0.runtimes.node.handle.spawn(async move { server.stop_at_once().await });
+            self.0.runtimes.node.handle.spawn(async move { server.stop_immediately().await });
         }
     }
 }
@@ -48,7 +48,7 @@ pub(crate) struct Server {
     pub(crate) metrics: Metrics,
     pub(crate) disk: Arc<DiskGuard>,
     pub(crate) reloader: Arc<Reloader>,
-    pub(super) upkeep: Upkeep,
+    pub(super) maintenance: Maintenance,
     pub(super) monitor: Arc<SecurityMonitor>,
     pub(super) started: Instant,
     pub(super) transport: Arc<TcpTransport>,
@@ -66,10 +66,10 @@ impl Server {
     ) -> Result<(), ConfigError> {
         endpoints.extend(self.endpoints(routes.is_none()));
         if let Err(error) = routes::check(&endpoints, routes.as_ref()).await {
-            self.stop_at_once().await;
+            self.stop_immediately().await;
             return Err(error);
         }
-        self.upkeep.conditions.rebuilder.resume().await;
+        self.maintenance.conditions.rebuilder.resume().await;
         let Self { membership, monitor, tasks, runtimes, .. } = &**self;
         // The server ends with the application's runtime, as a task of that runtime would.
         let guard = StopOnDrop(Arc::clone(self));
@@ -102,7 +102,7 @@ impl Server {
         self.spawn(disk::guard::run(Arc::clone(&self.disk)));
         self.spawn(certificates::run(Arc::clone(monitor)));
         self.spawn(posture::run(Arc::clone(monitor)));
-        self.upkeep.tasks().into_iter().for_each(|task| self.spawn(task));
+        self.maintenance.tasks().into_iter().for_each(|task| self.spawn(task));
         for files in monitor.security.all_certificates() {
             self.spawn(certificates::reload_changed_files(Arc::clone(monitor), Arc::clone(files)));
         }
@@ -127,7 +127,7 @@ impl Server {
             .is_some_and(|certificates| !certificates.current().config.optional);
         for (what, address, safe) in [
             ("HTTP", addresses.http, tls && security.tokens().is_enabled()),
-            ("Raft", addresses.raft, tls || security.of_raft.is_some()),
+            ("Raft", addresses.raft, tls || security.raft_certificates.is_some()),
             ("gossip", addresses.gossip, self.membership.members.keyring().is_enabled()),
         ] {
             if !address.ip().is_loopback() && !safe {
@@ -138,24 +138,24 @@ impl Server {
 
     pub(crate) async fn stop(&self) {
         self.transfer_leadership().await;
-        self.stop_at_once().await;
+        self.stop_immediately().await;
     }
 
-    async fn stop_at_once(&self) {
+    async fn stop_immediately(&self) {
         self.membership.members.stop().await;
-        self.end().await;
+        self.shut_down().await;
     }
 
-    pub(crate) async fn leave(&self, hurry: impl Future<Output = ()>) {
+    pub(crate) async fn leave(&self, cancel_wait: impl Future<Output = ()>) {
         tokio::select! {
             // A failure has been logged.
             _ = leave::leave(&self.membership, false) => {}
-            () = hurry => tracing::warn!("stopping now; the leader removes this server once gossip reports it as left"),
+            () = cancel_wait => tracing::warn!("stopping now; the leader removes this server once gossip reports it as left"),
         }
         // It still leads if it is the last server, or was not allowed to leave.
         self.transfer_leadership().await;
         self.membership.members.leave().await;
-        self.end().await;
+        self.shut_down().await;
     }
 
     async fn transfer_leadership(&self) {
@@ -167,7 +167,8 @@ impl Server {
         }
         let autopilot =
             supervisor.current().map(|autopilot| autopilot.acting_as(Actor::named(config.node_name.clone())));
-        match tokio::time::timeout(TRANSFER_TIMEOUT, transfer::to_the_fittest(raft, autopilot.as_ref())).await
+        match tokio::time::timeout(TRANSFER_TIMEOUT, transfer::to_best_candidate(raft, autopilot.as_ref()))
+            .await
         {
             Ok(Ok(())) => tracing::info!("transferred leadership"),
             Ok(Err(error)) => tracing::warn!(%error, "leadership transfer failed"),
@@ -177,19 +178,19 @@ impl Server {
 
     /// Leaves no command for the next start to replay, because the next version may apply it differently.
     async fn take_last_snapshot(&self) {
-        let Membership { application, raft, found, .. } = &*self.membership;
+        let Membership { application, raft, findings, .. } = &*self.membership;
         if !application.is_typed() || raft.current_metrics().storage_failed {
             return;
         }
         let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, raft.linearizable_read()).await;
-        let limit = if found.stall.lock().is_some() { CATCH_UP_TIMEOUT } else { SNAPSHOT_TIMEOUT };
+        let limit = if findings.stall.lock().is_some() { CATCH_UP_TIMEOUT } else { SNAPSHOT_TIMEOUT };
         // Raft logs a failed snapshot.
         if tokio::time::timeout(limit, raft.snapshot()).await.is_err() {
             tracing::warn!("stopping without a snapshot after {limit:?}; the next start replays the log");
         }
     }
 
-    async fn end(&self) {
+    async fn shut_down(&self) {
         let Membership { raft, supervisor, stopping, leader, .. } = &*self.membership;
         stopping.cancel();
         supervisor.stop().await;

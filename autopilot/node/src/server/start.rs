@@ -19,19 +19,19 @@ use tokio::net::TcpListener;
 use tokio_util::task::TaskTracker;
 
 use super::data_dir;
-use super::error::{StartError, closed};
+use super::error::{StartError, port_error};
 use super::raft_port::bind_raft;
 use super::reload::Reloader;
 use super::running::Server;
 use super::runtime::{OwnRuntime, Runtimes};
 use super::start_raft::RaftStart;
-use super::upkeep::{FromStart, Upkeep};
+use super::upkeep::{Maintenance, StartupParts};
 use crate::address::Addresses;
 use crate::application::Application;
 use crate::config::{AgentConfig, ExtraConfig, Setup};
 use crate::control::{Control, ControlStore};
 use crate::disk::DiskGuard;
-use crate::gossip::{GossipSocket, Members, Past, Profile, labels, places};
+use crate::gossip::{GossipSocket, Members, PersistedState, Profile, labels, places};
 use crate::log::Logger;
 use crate::machine::progress::Progress;
 use crate::membership::Membership;
@@ -90,7 +90,7 @@ struct Replica {
     members: Members,
     provider: GossipAddresses,
     peers: PeerClient,
-    from_start: FromStart,
+    startup_parts: StartupParts,
 }
 
 /// Starts everything but the tasks of [`Server::launch`]. `open` runs once the data directory is locked, and may block.
@@ -110,12 +110,12 @@ pub(crate) async fn start<T: Send + 'static>(
     plan.application = identify.await.expect("reading a file does not panic");
     let (path, application, progress) =
         (plan.setup.config.data_dir.clone(), plan.application.clone(), Arc::clone(&plan.progress));
-    let opening = async {
+    let open_machine = async {
         let opened = runtimes.application.spawn_blocking(move || open(&path, &application, progress)).await;
         opened.unwrap_or_else(|panic| Err(panic.into()))
     };
     let (replica, http, state) =
-        runtimes.node.enter(start_replica(&plan, &metrics, &runtimes.raft, opening)).await?;
+        runtimes.node.enter(start_replica(&plan, &metrics, &runtimes.raft, open_machine)).await?;
     let node_runtime = runtimes.node.handle.clone();
     let _entered = node_runtime.enter();
     Ok((assemble(plan, replica, metrics, runtimes), http, state))
@@ -132,7 +132,7 @@ fn assemble(plan: Plan, replica: Replica, metrics: Metrics, runtimes: Runtimes) 
         members,
         provider,
         peers,
-        from_start,
+        startup_parts,
     } = replica;
     let (layers, config) = (setup.layers(), Arc::new(setup.config));
     let quarantined = Quarantined::default();
@@ -146,9 +146,9 @@ fn assemble(plan: Plan, replica: Replica, metrics: Metrics, runtimes: Runtimes) 
     let Membership { config, raft, leader, .. } = &*membership;
     let disk = Arc::new(DiskGuard::new(Arc::clone(config), raft.clone(), leader.clone()));
     let monitor = Arc::new(monitor(&membership, security));
-    let upkeep = Upkeep::new(&membership, from_start, setup.extra.backup, quarantined);
+    let maintenance = Maintenance::new(&membership, startup_parts, setup.extra.backup, quarantined);
     let reloader = Arc::new(Reloader {
-        schedule: Arc::clone(&upkeep.conditions.schedule),
+        schedule: Arc::clone(&maintenance.conditions.schedule),
         config: Arc::clone(config),
         layers,
         cluster_name: setup.extra.cluster_name,
@@ -163,8 +163,8 @@ fn assemble(plan: Plan, replica: Replica, metrics: Metrics, runtimes: Runtimes) 
         reachability,
         logger,
         own_promoter,
-        conditions: Arc::clone(&upkeep.conditions),
-        verifier: Arc::clone(&upkeep.verifier),
+        conditions: Arc::clone(&maintenance.conditions),
+        verifier: Arc::clone(&maintenance.verifier),
     };
     let operator = Arc::new(Operator::with(Arc::new(host), metrics.clone(), Some(config.data_dir.clone())));
     let (started, tasks) = (Instant::now(), TaskTracker::new());
@@ -175,7 +175,7 @@ fn assemble(plan: Plan, replica: Replica, metrics: Metrics, runtimes: Runtimes) 
         disk,
         monitor,
         reloader,
-        upkeep,
+        maintenance,
         started,
         transport,
         tasks,
@@ -187,7 +187,7 @@ async fn start_replica<T>(
     Plan { application, setup: Setup { config, extra, .. }, partition, repair_at_start, .. }: &Plan,
     metrics: &Metrics,
     runtime: &OwnRuntime,
-    opening: impl Future<Output = io::Result<(Machine, T)>>,
+    open_machine: impl Future<Output = io::Result<(Machine, T)>>,
 ) -> Result<(Replica, TcpListener, T), StartError> {
     let may_repair = extra.repair_at_start.or(*repair_at_start).unwrap_or(false);
     let (events, queue) = Events::new();
@@ -203,7 +203,7 @@ async fn start_replica<T>(
     let Ports { raft: transport, http, gossip, addresses } =
         bind(config, &security, extra, runtime, &provider).await?;
     let (Machine { machine, store, extensions, initial_state }, state) =
-        opening.await.map_err(|cause| StartError::State { path: config.data_dir.clone(), cause })?;
+        open_machine.await.map_err(|cause| StartError::State { path: config.data_dir.clone(), cause })?;
     let start = RaftStart {
         config: config.clone(),
         id,
@@ -215,7 +215,8 @@ async fn start_replica<T>(
         may_repair,
     };
     let raft = runtime.run(start.run(directory, machine)).await?;
-    let from_start = FromStart { scrubber, identity: IdentityCopy::take(&config.data_dir), events, queue };
+    let startup_parts =
+        StartupParts { scrubber, identity: IdentityCopy::take(&config.data_dir), events, queue };
     if raft.has_state() {
         provider.set_has_state();
     }
@@ -237,7 +238,7 @@ async fn start_replica<T>(
             members,
             provider,
             peers,
-            from_start,
+            startup_parts,
         },
         http,
         state,
@@ -265,13 +266,14 @@ async fn bind(
     provider: &GossipAddresses,
 ) -> Result<Ports, StartError> {
     let raft = runtime.run(bind_raft(config.clone(), Arc::clone(security))).await;
-    let raft =
-        raft.map_err(closed("Raft", "raft_addr", config.raft_addr))?.with_address_provider(provider.clone());
+    let raft = raft
+        .map_err(port_error("Raft", "raft_addr", config.raft_addr))?
+        .with_address_provider(provider.clone());
     let (provider, is_named) = (provider.clone(), extra.cluster_name.is_some());
     let raft = raft.with_sender_filter(move |from| !is_named || provider.accepts(from));
     let http =
         TcpListener::bind(config.http_addr).await.and_then(|listener| Ok((listener.local_addr()?, listener)));
-    let (http_address, http) = http.map_err(closed("HTTP", "http_addr", config.http_addr))?;
+    let (http_address, http) = http.map_err(port_error("HTTP", "http_addr", config.http_addr))?;
     let gossip =
         GossipSocket::bind(config.gossip_addr, config.advertise).await?.with_keyring(extra.gossip.clone());
     let advertised =
@@ -309,9 +311,14 @@ async fn start_gossip(
     // The leader of a typed application surveys the formats itself.
     let format = if application.is_typed() { 0 } else { application.format };
     labels::add(&mut profile, extra.cluster_name.as_deref(), format);
-    let [life_file, places_file] = [GENERATION_FILE, places::FILE].map(|name| config.data_dir.join(name));
-    let past = Past { cluster: cluster_of(raft), life_file: &life_file, places_file: Some(&places_file) };
-    let started = Members::start_again(socket, profile, &config.join, past).await;
+    let [generation_file, peers_path] =
+        [GENERATION_FILE, places::FILE].map(|name| config.data_dir.join(name));
+    let persisted = PersistedState {
+        cluster: cluster_of(raft),
+        generation_file: &generation_file,
+        peers_path: Some(&peers_path),
+    };
+    let started = Members::start_with_state(socket, profile, &config.join, persisted).await;
     if started.is_err() {
         raft.shutdown().await;
     }
@@ -337,7 +344,7 @@ fn start_autopilot(
         promoter,
         ledgers: AtomicU64::new(0),
         peers: peers.clone(),
-        witness_within: query * 3 / 4,
+        witness_timeout: query * 3 / 4,
         reachability: Arc::clone(&reachability),
         links: LinkSurvey::default(),
         quarantined,

@@ -21,35 +21,35 @@ use crate::repair::verify::Verifier;
 use crate::repair::{scrub, transfer};
 
 /// What the start leaves for these parts.
-pub(super) struct FromStart {
+pub(super) struct StartupParts {
     pub(super) scrubber: Scrubber,
     pub(super) identity: IdentityCopy,
     pub(super) events: Events,
     pub(super) queue: mpsc::Receiver<Event>,
 }
 
-pub(super) struct Upkeep {
+pub(super) struct Maintenance {
     membership: Arc<Membership>,
     pub(super) conditions: Arc<Conditions>,
     pub(super) verifier: Arc<Verifier>,
     events: Events,
     /// Taken at the launch.
-    from_start: Mutex<Option<FromStart>>,
+    startup_parts: Mutex<Option<StartupParts>>,
 }
 
-impl Upkeep {
+impl Maintenance {
     pub(super) fn new(
         membership: &Arc<Membership>,
-        from_start: FromStart,
+        startup_parts: StartupParts,
         backup: Option<BackupConfig>,
         quarantined: Quarantined,
     ) -> Self {
-        let (membership, events) = (Arc::clone(membership), from_start.events.clone());
+        let (membership, events) = (Arc::clone(membership), startup_parts.events.clone());
         let rebuilder = Arc::new(Rebuilder::new(Arc::clone(&membership), events.clone()));
         let schedule = Arc::new(Schedule::new(Arc::clone(&membership), backup));
         let conditions = Arc::new(Conditions::new(Arc::clone(&membership), rebuilder, schedule, quarantined));
         let verifier = Arc::new(Verifier::new(Arc::clone(&membership), Arc::clone(&conditions)));
-        Self { membership, conditions, verifier, events, from_start: Mutex::new(Some(from_start)) }
+        Self { membership, conditions, verifier, events, startup_parts: Mutex::new(Some(startup_parts)) }
     }
 
     pub(super) fn endpoints(&self, operator: &Arc<Operator>) -> Vec<Endpoint> {
@@ -71,7 +71,8 @@ impl Upkeep {
 
     /// Returns the tasks to run until the server stops.
     pub(super) fn tasks(&self) -> Vec<BoxFuture<'static, ()>> {
-        let Some(FromStart { scrubber, identity, events, queue }) = self.from_start.lock().take() else {
+        let Some(StartupParts { scrubber, identity, events, queue }) = self.startup_parts.lock().take()
+        else {
             return Vec::new();
         };
         let (membership, conditions) = (&self.membership, Arc::clone(&self.conditions));

@@ -16,13 +16,13 @@ use crate::machine::progress::Progress;
 use crate::partition::Partition;
 use crate::{Builder, Node, Replicated};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Nodes `n0`, `n1` and so on, with their data in a temporary directory.
 pub struct TestCluster<S> {
     first_version: Version,
     slots: Vec<Slot>,
-    founders: u32,
+    initial_voters: u32,
     directory: TempDir,
     state: std::marker::PhantomData<fn() -> S>,
 }
@@ -34,7 +34,7 @@ struct Slot {
     version: Version,
     running: Option<Running>,
     /// Whether it is on the side that was named in the partition.
-    is_cut_off: bool,
+    is_isolated: bool,
     partition: Arc<Partition>,
 }
 
@@ -101,7 +101,7 @@ impl<S: Send + Sync + 'static> TestCluster<S> {
         let mut cluster = Self {
             first_version: version(builder, |_| None),
             slots: Vec::new(),
-            founders: nodes,
+            initial_voters: nodes,
             directory: tempfile::tempdir().expect("a temporary directory"),
             state: std::marker::PhantomData,
         };
@@ -118,7 +118,7 @@ impl<S: Send + Sync + 'static> TestCluster<S> {
             data_dir: self.directory.path().join(&name),
             name,
             join: self.all().map(|(_, running)| running.node.addresses().gossip).collect(),
-            bootstrap_expect: if index < self.founders as usize { self.founders } else { 0 },
+            bootstrap_expect: if index < self.initial_voters as usize { self.initial_voters } else { 0 },
             partition: Arc::clone(&self.slots[index].partition),
         };
         self.apply_partition();
@@ -154,7 +154,7 @@ impl<S: Send + Sync + 'static> TestCluster<S> {
     /// Waits until every running node is ready.
     pub async fn ready(&self) {
         for (index, Running { node, .. }) in self.all() {
-            let ready = tokio::time::timeout(PATIENCE, node.ready()).await;
+            let ready = tokio::time::timeout(TIMEOUT, node.ready()).await;
             assert!(matches!(ready, Ok(Ok(()))), "n{index} is not ready: {ready:?}");
         }
     }
@@ -171,7 +171,7 @@ impl<S: Send + Sync + 'static> TestCluster<S> {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, find).await.expect("a leader")
+        tokio::time::timeout(TIMEOUT, find).await.expect("a leader")
     }
 
     /// Adds a node of the first version, which joins as a non-voter, and returns its index.
@@ -188,7 +188,7 @@ impl<S: Send + Sync + 'static> TestCluster<S> {
     }
 
     async fn push(&mut self, version: Version) -> usize {
-        self.slots.push(Slot { version, running: None, is_cut_off: false, partition: Arc::default() });
+        self.slots.push(Slot { version, running: None, is_isolated: false, partition: Arc::default() });
         self.launch(self.slots.len() - 1).await;
         self.slots.len() - 1
     }
@@ -226,7 +226,7 @@ impl<S: Send + Sync + 'static> TestCluster<S> {
     /// Cuts Raft, gossip and forwarding between these nodes and the others. It replaces an earlier partition.
     pub fn partition(&mut self, nodes: &[usize]) {
         assert!(nodes.iter().all(|index| *index < self.slots.len()), "not all of {nodes:?} exist");
-        self.slots.iter_mut().enumerate().for_each(|(index, slot)| slot.is_cut_off = nodes.contains(&index));
+        self.slots.iter_mut().enumerate().for_each(|(index, slot)| slot.is_isolated = nodes.contains(&index));
         self.apply_partition();
     }
 
@@ -238,7 +238,7 @@ impl<S: Send + Sync + 'static> TestCluster<S> {
     fn apply_partition(&self) {
         for slot in &self.slots {
             let others =
-                self.slots.iter().enumerate().filter(|(_, other)| other.is_cut_off != slot.is_cut_off);
+                self.slots.iter().enumerate().filter(|(_, other)| other.is_isolated != slot.is_isolated);
             let gossip = |other: &Slot| other.running.as_ref().map(|running| running.node.addresses().gossip);
             *slot.partition.0.write() =
                 others.map(|(index, other)| (format!("n{index}"), gossip(other))).collect();
@@ -265,13 +265,13 @@ impl<S: Replicated> TestCluster<S> {
         };
         let replicas: Vec<_> = self.all().map(|(index, running)| (index, replica(index, running))).collect();
         let states =
-            tokio::time::timeout(PATIENCE, self.states(&replicas)).await.expect("a pause in the writes");
+            tokio::time::timeout(TIMEOUT, self.states(&replicas)).await.expect("a pause in the writes");
         for (position, ((one, replica), state)) in replicas.iter().zip(&states).enumerate() {
             for ((other, other_replica), other_state) in replicas.iter().zip(&states).take(position) {
                 let differences =
                     (replica.difference(state, other_state), other_replica.difference(other_state, state));
-                if let (Some(place), Some(_)) = differences {
-                    panic!("n{other} and n{one} differ in {place}");
+                if let (Some(path), Some(_)) = differences {
+                    panic!("n{other} and n{one} differ in {path}");
                 }
             }
         }

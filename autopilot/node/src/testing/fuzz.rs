@@ -12,20 +12,20 @@ const RANDOM_BYTES_MAX: usize = 256;
 
 /// Runs `body` on the seeds, on mutations of each, and on random inputs. Prints the input that makes it panic.
 pub fn run(seeds: &[Vec<u8>], body: impl Fn(&[u8])) {
-    let mut random = Xoshiro256PlusPlus::seed_from_u64(7);
+    let mut rng = Xoshiro256PlusPlus::seed_from_u64(7);
     for seed in seeds {
         check(seed, &body);
         for _ in 0..ROUNDS {
-            let mut changed = seed.clone();
-            for _ in 0..random.random_range(1..4) {
-                change(&mut changed, seeds, &mut random);
+            let mut mutated = seed.clone();
+            for _ in 0..rng.random_range(1..4) {
+                mutate(&mut mutated, seeds, &mut rng);
             }
-            check(&changed, &body);
+            check(&mutated, &body);
         }
     }
     for _ in 0..ROUNDS {
-        let length = random.random_range(0..RANDOM_BYTES_MAX);
-        let noise: Vec<u8> = (0..length).map(|_| random.random()).collect();
+        let length = rng.random_range(0..RANDOM_BYTES_MAX);
+        let noise: Vec<u8> = (0..length).map(|_| rng.random()).collect();
         check(&noise, &body);
     }
 }
@@ -38,24 +38,24 @@ fn check(input: &[u8], body: &impl Fn(&[u8])) {
 }
 
 /// Flips a bit, writes an extreme number, truncates, or splices in another seed's tail.
-fn change(bytes: &mut Vec<u8>, seeds: &[Vec<u8>], random: &mut Xoshiro256PlusPlus) {
+fn mutate(bytes: &mut Vec<u8>, seeds: &[Vec<u8>], rng: &mut Xoshiro256PlusPlus) {
     if bytes.is_empty() {
-        bytes.push(random.random());
+        bytes.push(rng.random());
         return;
     }
-    let at = random.random_range(0..bytes.len());
-    match random.random_range(0..4) {
-        0 => bytes[at] ^= 1 << random.random_range(0..8),
+    let offset = rng.random_range(0..bytes.len());
+    match rng.random_range(0..4) {
+        0 => bytes[offset] ^= 1 << rng.random_range(0..8),
         1 => {
-            let value = [0x00, 0x7f, 0x80, 0xff][random.random_range(0..4)];
-            let end = bytes.len().min(at + [1, 2, 4, 8][random.random_range(0..4)]);
-            bytes[at..end].fill(value);
+            let value = [0x00, 0x7f, 0x80, 0xff][rng.random_range(0..4)];
+            let end = bytes.len().min(offset + [1, 2, 4, 8][rng.random_range(0..4)]);
+            bytes[offset..end].fill(value);
         }
-        2 => bytes.truncate(at),
+        2 => bytes.truncate(offset),
         _ => {
-            let other = &seeds[random.random_range(0..seeds.len())];
-            let from = random.random_range(0..=other.len());
-            bytes.truncate(at);
+            let other = &seeds[rng.random_range(0..seeds.len())];
+            let from = rng.random_range(0..=other.len());
+            bytes.truncate(offset);
             bytes.extend_from_slice(&other[from..]);
         }
     }

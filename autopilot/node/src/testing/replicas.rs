@@ -63,9 +63,9 @@ fn replay<S: Replicated>(recording: &Recording, after: &S) -> Option<String> {
     let mut state: S = decode(&recording.before);
     for (command, context, response) in &recording.commands {
         let replayed = state.apply_with(decode(command), context);
-        if let Some(place) = decode_response(response).ok().and_then(|first| difference(&first, &replayed)) {
-            return Some(format!("another response to command {}, in {place}", context.index));
+        if let Some(path) = decode_response(response).ok().and_then(|first| difference(&first, &replayed)) {
+            return Some(format!("another response to command {}, in {path}", context.index));
         }
     }
-    difference(after, &state).map(|place| format!("another state, in {place}"))
+    difference(after, &state).map(|path| format!("another state, in {path}"))
 }

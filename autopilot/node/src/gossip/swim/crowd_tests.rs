@@ -13,56 +13,56 @@ const LATENCY: Duration = Duration::from_millis(1);
 /// Source, destination and payload.
 type Datagram = (SocketAddr, SocketAddr, Bytes);
 
-struct Crowd {
+struct Simulation {
     now: Instant,
     servers: BTreeMap<SocketAddr, Server>,
     /// Datagrams in flight, in arrival order.
     network: BTreeMap<(Instant, u64), Datagram>,
     sent: u64,
     /// Datagrams lost per thousand.
-    lost: u32,
+    loss_permille: u32,
     /// A server isolated in both directions.
-    cut_off: Option<SocketAddr>,
+    isolated: Option<SocketAddr>,
     rng: Xoshiro256PlusPlus,
 }
 
 struct Server {
     gossip: Gossip,
-    greets: Instant,
+    next_announcement: Instant,
 }
 
 impl Server {
     fn next(&self) -> Instant {
-        self.gossip.next_timer().map_or(self.greets, |timer| timer.min(self.greets))
+        self.gossip.next_timer().map_or(self.next_announcement, |timer| timer.min(self.next_announcement))
     }
 
     /// Counts the members it sees alive, including itself.
-    fn sees(&self) -> usize {
+    fn alive_count(&self) -> usize {
         let list = self.gossip.publish.borrow();
         list.iter().filter(|member| member.liveness == Liveness::Alive).count()
     }
 }
 
-fn at(number: u16) -> SocketAddr {
+fn address_of(number: u16) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, 1], 1000 + number))
 }
 
-impl Crowd {
-    fn new(lost: u32) -> Self {
+impl Simulation {
+    fn new(loss_permille: u32) -> Self {
         Self {
             now: Instant::now(),
             servers: BTreeMap::new(),
             network: BTreeMap::new(),
             sent: 0,
-            lost,
-            cut_off: None,
+            loss_permille,
+            isolated: None,
             rng: Xoshiro256PlusPlus::seed_from_u64(7),
         }
     }
 
     /// Starts a server that joins the first one.
     fn start(&mut self, number: u16) {
-        let [address, raft, http] = [0, 10_000, 20_000].map(|port| at(port + number));
+        let [address, raft, http] = [0, 10_000, 20_000].map(|port| address_of(port + number));
         let profile = Profile {
             id: format!("5d1c0f4e-8a64-4a32-9bb7-{number:012}"),
             name: format!("server-{number}"),
@@ -72,148 +72,153 @@ impl Crowd {
             http: Some(http),
             ..Profile::default()
         };
-        let life = 1_700_000_000_000 + u64::from(number);
-        let identity = Identity { profile, ..Identity::at(address, life, 0) };
+        let generation = 1_700_000_000_000 + u64::from(number);
+        let identity = Identity { profile, ..Identity::at(address, generation, 0) };
         let mut gossip = Gossip::new(self.now, identity, None, Vec::new());
         if number > 0 {
-            gossip.handle(self.now, Request::Join(vec![at(0)]));
+            gossip.handle(self.now, Request::Join(vec![address_of(0)]));
         }
-        self.servers.insert(address, Server { gossip, greets: self.now });
-        self.carry(address);
+        self.servers.insert(address, Server { gossip, next_announcement: self.now });
+        self.flush(address);
     }
 
     /// Flushes a server's output, as its driver would.
-    fn carry(&mut self, from: SocketAddr) {
-        let gossip = &mut self.servers.get_mut(&from).expect("it runs").gossip;
-        gossip.settle(self.now);
+    fn flush(&mut self, from: SocketAddr) {
+        let gossip = &mut self.servers.get_mut(&from).expect("a running server").gossip;
+        gossip.finish_step(self.now);
         while let Some((to, datagram)) = gossip.next_datagram() {
-            assert!(datagram.len() <= INSIDE_BYTES_MAX);
+            assert!(datagram.len() <= PAYLOAD_BYTES_MAX);
             self.sent += 1;
-            let cut_off = self.cut_off.is_some_and(|cut_off| [from, to].contains(&cut_off));
-            if !cut_off && self.rng.random_range(0..1000) >= self.lost {
+            let isolated = self.isolated.is_some_and(|isolated| [from, to].contains(&isolated));
+            if !isolated && self.rng.random_range(0..1000) >= self.loss_permille {
                 self.network.insert((self.now + LATENCY, self.sent), (from, to, datagram));
             }
         }
     }
 
-    fn run(&mut self, lasts: Duration) {
-        let end = self.now + lasts;
+    fn run(&mut self, duration: Duration) {
+        let end = self.now + duration;
         loop {
-            let arrives = self.network.first_key_value().map_or(end, |((at, _), _)| *at);
+            let next_arrival = self.network.first_key_value().map_or(end, |((time, _), _)| *time);
             let (next, address) = self
                 .servers
                 .iter()
                 .map(|(address, server)| (server.next(), *address))
                 .min()
-                .expect("some run");
-            if arrives.min(next) >= end {
+                .expect("at least one server");
+            if next_arrival.min(next) >= end {
                 self.now = end;
                 return;
             }
-            if arrives <= next {
-                self.now = arrives;
-                let mut reached = BTreeSet::new();
-                while let Some(next) = self.network.first_entry().filter(|next| next.key().0 == arrives) {
+            if next_arrival <= next {
+                self.now = next_arrival;
+                let mut receivers = BTreeSet::new();
+                while let Some(next) = self.network.first_entry().filter(|next| next.key().0 == next_arrival)
+                {
                     let (from, to, datagram) = next.remove();
                     if let Some(server) = self.servers.get_mut(&to) {
                         server.gossip.receive(&datagram, from);
-                        reached.insert(to);
+                        receivers.insert(to);
                     }
                 }
                 // Flush once per instant: building the list dominates this test's run time.
-                reached.into_iter().for_each(|address| self.carry(address));
+                receivers.into_iter().for_each(|address| self.flush(address));
                 continue;
             }
             self.now = self.now.max(next);
-            let server = self.servers.get_mut(&address).expect("it runs");
-            if server.greets <= self.now {
-                server.greets = self.now + GREET_INTERVAL;
-                server.gossip.greet(self.now);
+            let server = self.servers.get_mut(&address).expect("a running server");
+            if server.next_announcement <= self.now {
+                server.next_announcement = self.now + ANNOUNCE_INTERVAL;
+                server.gossip.send_announcements(self.now);
             } else {
                 server.gossip.run_timers(self.now);
             }
-            self.carry(address);
+            self.flush(address);
         }
     }
 
     /// Adds all servers to the Raft configuration.
-    fn all_are_members(&mut self) {
+    fn add_all_to_raft(&mut self) {
         for address in self.servers.keys().copied().collect::<Vec<_>>() {
-            let gossip = &mut self.servers.get_mut(&address).expect("it runs").gossip;
+            let gossip = &mut self.servers.get_mut(&address).expect("a running server").gossip;
             gossip.handle(self.now, Request::FollowRaft { cluster: Some(ClusterId(1)), servers: Vec::new() });
             gossip.handle(self.now, Request::Bootstrapped);
-            self.carry(address);
+            self.flush(address);
         }
     }
 
     /// Returns the time until every server sees all others.
-    fn until_all_see_all(&mut self) -> Duration {
-        let from = self.now;
-        while self.servers.values().any(|server| server.sees() != self.servers.len()) {
-            assert!(self.now - from < Duration::from_secs(120), "{:?}", self.seen());
+    fn run_until_converged(&mut self) -> Duration {
+        let started = self.now;
+        while self.servers.values().any(|server| server.alive_count() != self.servers.len()) {
+            assert!(self.now - started < Duration::from_secs(120), "{:?}", self.alive_counts());
             self.run(Duration::from_millis(100));
         }
-        self.now - from
+        self.now - started
     }
 
     /// Returns each server's count of live members.
-    fn seen(&self) -> Vec<usize> {
-        self.servers.values().map(Server::sees).collect()
+    fn alive_counts(&self) -> Vec<usize> {
+        self.servers.values().map(Server::alive_count).collect()
     }
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_hundred_servers_know_each_other_within_seconds_of_the_last_start_and_so_does_a_newcomer() {
-    let mut crowd = Crowd::new(10);
+fn hundred_servers_and_a_new_one_converge_quickly() {
+    let mut sim = Simulation::new(10);
     for number in 0..99 {
-        crowd.start(number);
+        sim.start(number);
     }
-    assert!(crowd.until_all_see_all() <= Duration::from_secs(5));
-    crowd.all_are_members();
+    assert!(sim.run_until_converged() <= Duration::from_secs(5));
+    sim.add_all_to_raft();
     // Wait until the existing members are no longer gossiped about.
-    crowd.run(Duration::from_secs(10));
-    assert!(crowd.seen().iter().all(|seen| *seen == 99), "{:?}", crowd.seen());
-    crowd.start(99);
-    assert!(crowd.until_all_see_all() <= Duration::from_secs(5));
+    sim.run(Duration::from_secs(10));
+    assert!(sim.alive_counts().iter().all(|count| *count == 99), "{:?}", sim.alive_counts());
+    sim.start(99);
+    assert!(sim.run_until_converged() <= Duration::from_secs(5));
 }
 
 #[test]
-fn a_server_that_answers_a_suspicion_stays_who_it_is() {
-    let mut crowd = Crowd::new(0);
+fn refuted_suspicion_keeps_the_identity() {
+    let mut sim = Simulation::new(0);
     for number in 0..3 {
-        crowd.start(number);
+        sim.start(number);
     }
-    crowd.until_all_see_all();
-    crowd.cut_off = Some(at(2));
-    crowd.run(Duration::from_millis(1200));
-    crowd.cut_off = None;
-    crowd.run(Duration::from_secs(5));
-    let seen =
-        crowd.servers[&at(0)].gossip.foca.iter_membership_state().find(|member| member.id().address == at(2));
-    let seen = seen.map(|member| (member.state(), member.incarnation(), member.id().version));
-    assert_eq!(seen, Some((State::Alive, 1, 0)), "it was suspected once");
+    sim.run_until_converged();
+    sim.isolated = Some(address_of(2));
+    sim.run(Duration::from_millis(1200));
+    sim.isolated = None;
+    sim.run(Duration::from_secs(5));
+    let observed = sim.servers[&address_of(0)]
+        .gossip
+        .foca
+        .iter_membership_state()
+        .find(|member| member.id().address == address_of(2));
+    let observed = observed.map(|member| (member.state(), member.incarnation(), member.id().version));
+    assert_eq!(observed, Some((State::Alive, 1, 0)), "one refuted suspicion and no new identity");
 }
 
-impl Crowd {
+impl Simulation {
     /// Starts a server at a numbered address, in place of any other, with no join addresses.
     fn replace(&mut self, number: u16, (id, name): (&str, &str), cluster_name: Option<&str>) {
         let mut profile =
             Profile { id: id.into(), name: name.into(), datacenter: "dc1".into(), ..Profile::default() };
         labels::add(&mut profile, cluster_name, 0);
-        let identity = Identity { profile, ..Identity::at(at(number), 1_800_000_000_000 + self.sent, 0) };
+        let identity =
+            Identity { profile, ..Identity::at(address_of(number), 1_800_000_000_000 + self.sent, 0) };
         let gossip = Gossip::new(self.now, identity, None, Vec::new());
-        self.servers.insert(at(number), Server { gossip, greets: self.now });
+        self.servers.insert(address_of(number), Server { gossip, next_announcement: self.now });
     }
 
     fn request(&mut self, number: u16, request: Request) {
-        self.servers.get_mut(&at(number)).expect("it runs").gossip.handle(self.now, request);
-        self.carry(at(number));
+        self.servers.get_mut(&address_of(number)).expect("a running server").gossip.handle(self.now, request);
+        self.flush(address_of(number));
     }
 }
 
 #[test]
-fn reconnecting_recruits_only_the_same_server() {
+fn reconnect_admits_only_the_same_server() {
     let (shop, trial) = (Some("shop"), Some("trial"));
     for (cluster_name, successor, successor_cluster, joins, is_member) in [
         (None, ("other", "other"), None, false, false),
@@ -228,26 +233,23 @@ fn reconnecting_recruits_only_the_same_server() {
         (None, ("id2", "n2"), shop, true, true),
     ] {
         // The address is taken before or after the others notice the failure.
-        for vacancy in [Duration::ZERO, Duration::from_secs(10)] {
-            let mut crowd = Crowd::new(0);
+        for downtime in [Duration::ZERO, Duration::from_secs(10)] {
+            let mut sim = Simulation::new(0);
             for number in 0..3 {
-                crowd.replace(number, (&format!("id{number}"), &format!("n{number}")), cluster_name);
-                crowd.request(number, Request::Join((number > 0).then(|| at(0)).into_iter().collect()));
-                crowd.request(
-                    number,
-                    Request::FollowRaft { cluster: Some(ClusterId(7)), servers: Vec::new() },
-                );
+                sim.replace(number, (&format!("id{number}"), &format!("n{number}")), cluster_name);
+                sim.request(number, Request::Join((number > 0).then(|| address_of(0)).into_iter().collect()));
+                sim.request(number, Request::FollowRaft { cluster: Some(ClusterId(7)), servers: Vec::new() });
             }
-            crowd.run(Duration::from_secs(5));
-            assert_eq!(crowd.servers[&at(2)].sees(), 3);
-            crowd.servers.remove(&at(2));
-            crowd.run(vacancy);
-            crowd.replace(2, successor, successor_cluster);
-            crowd.request(2, Request::Join(joins.then(|| at(0)).into_iter().collect()));
-            crowd.run(Duration::from_secs(20));
-            let seen = [0, 2].map(|number| crowd.servers[&at(number)].sees());
-            let case = (cluster_name, successor, successor_cluster, joins, vacancy);
-            assert_eq!(seen, if is_member { [3, 3] } else { [2, 1] }, "{case:?}");
+            sim.run(Duration::from_secs(5));
+            assert_eq!(sim.servers[&address_of(2)].alive_count(), 3);
+            sim.servers.remove(&address_of(2));
+            sim.run(downtime);
+            sim.replace(2, successor, successor_cluster);
+            sim.request(2, Request::Join(joins.then(|| address_of(0)).into_iter().collect()));
+            sim.run(Duration::from_secs(20));
+            let alive_counts = [0, 2].map(|number| sim.servers[&address_of(number)].alive_count());
+            let case = (cluster_name, successor, successor_cluster, joins, downtime);
+            assert_eq!(alive_counts, if is_member { [3, 3] } else { [2, 1] }, "{case:?}");
         }
     }
 }

@@ -8,31 +8,31 @@ use bytes::{Buf, BufMut};
 use foca::{Codec, Header, Member, Message, Timer};
 use raft::ClusterId;
 
-use super::super::cluster::{self, Apart};
+use super::super::cluster::{self, ClusterMismatch};
 use super::super::identity::{DatagramCodec, DatagramError, Identity};
-use super::super::seal::INSIDE_BYTES_MAX;
+use super::super::seal::PAYLOAD_BYTES_MAX;
 use super::{Gossip, MEMBERS_MAX};
 
 impl Gossip {
     pub(in crate::gossip) fn receive(&mut self, datagram: &[u8], from: SocketAddr) {
-        let mut news = datagram;
-        let header = match DatagramCodec.decode_header(&mut news) {
+        let mut updates = datagram;
+        let header = match DatagramCodec.decode_header(&mut updates) {
             Ok(header) => header,
             Err(error) => return tracing::debug!(%from, %error, "a gossip datagram was dropped"),
         };
-        if let Some(apart) = self.apart_from(&header.src) {
-            return self.keep_apart(&header, from, apart);
+        if let Some(mismatch) = self.cluster_mismatch(&header.src) {
+            return self.reject_foreign(&header, from, mismatch);
         }
-        self.strangers.forget(&[header.src.address, from]);
-        self.outlive(&header.dst);
+        self.foreign_peers.remove(&[header.src.address, from]);
+        self.advance_generation(&header.dst);
         if !self.admits(&header) {
             return;
         }
         let known = self.known(header.src.address);
-        if let Some(later) = known.filter(|known| known.life > header.src.life) {
+        if let Some(newer) = known.filter(|known| known.life > header.src.life) {
             // The sender lost its disk and its clock is behind. Send it the generation that it must exceed.
-            let later = Identity::at(later.address, later.life, later.version);
-            return self.announce(later);
+            let newer = Identity::at(newer.address, newer.life, newer.version);
+            return self.announce(newer);
         }
         let full = self.foca.iter_membership_state().len() >= MEMBERS_MAX;
         if full && known.is_none() {
@@ -42,17 +42,17 @@ impl Gossip {
             );
             return;
         }
-        let length = datagram.len() - news.len();
-        let mut heard = self.without_strangers(datagram, length, full);
+        let length = datagram.len() - updates.len();
+        let mut accepted = self.filter_updates(datagram, length, full);
         if let Some(header) = self.readdressed(&header) {
-            heard = [&header, &heard[length..]].concat().into();
+            accepted = [&header, &accepted[length..]].concat().into();
         }
-        if let Err(error) = self.foca.handle_data(&heard, &mut self.outbox) {
+        if let Err(error) = self.foca.handle_data(&accepted, &mut self.outbox) {
             return tracing::debug!(%from, %error, "a gossip datagram was dropped");
         }
         // A server that joins by bare address does not know this server's identity yet.
         if header.message != Message::Announce || header.dst.life > 0 {
-            self.greetings.hear(&header.src);
+            self.announcer.record_contact(&header.src);
         }
     }
 
@@ -60,8 +60,9 @@ impl Gossip {
     /// sender merely missed the change. Notices that the older identity is down are not rewritten.
     fn readdressed(&self, header: &Header<Identity>) -> Option<Vec<u8>> {
         let own = self.foca.identity();
-        let dated = header.dst.address == own.address && header.dst.age() < own.age();
-        if !dated || matches!(header.message, Message::Announce | Message::TurnUndead) {
+        let is_outdated =
+            header.dst.address == own.address && header.dst.precedence_key() < own.precedence_key();
+        if !is_outdated || matches!(header.message, Message::Announce | Message::TurnUndead) {
             return None;
         }
         let header = Header { dst: own.clone(), ..header.clone() };
@@ -75,28 +76,28 @@ impl Gossip {
     }
 
     /// Returns both cluster ids if `other` belongs to a different cluster.
-    fn apart_from(&self, other: &Identity) -> Option<Apart> {
-        Apart::between(self.cluster, cluster::told(other))
+    fn cluster_mismatch(&self, other: &Identity) -> Option<ClusterMismatch> {
+        ClusterMismatch::between(self.cluster, cluster::advertised_id(other))
     }
 
     /// Notifies a server of another cluster of the mismatch, and removes it.
-    fn keep_apart(&mut self, header: &Header<Identity>, from: SocketAddr, apart: Apart) {
+    fn reject_foreign(&mut self, header: &Header<Identity>, from: SocketAddr, mismatch: ClusterMismatch) {
         let address = header.src.address;
-        for at in (0..self.joining.len()).rev() {
-            if [from, address].contains(&self.joining[at].0) {
+        for index in (0..self.joining.len()).rev() {
+            if [from, address].contains(&self.joining[index].0) {
                 // The caller may have gone.
-                let _ = self.joining.swap_remove(at).1.send(apart);
+                let _ = self.joining.swap_remove(index).1.send(mismatch);
             }
         }
-        self.speak_of(&header.src, from, apart);
+        self.log_foreign(&header.src, from, mismatch);
         // It may have been admitted before it advertised a cluster id.
-        let known = self.known(address).filter(|known| cluster::told(known).is_none()).cloned();
+        let known = self.known(address).filter(|known| cluster::advertised_id(known).is_none()).cloned();
         if let Some(known) = known {
-            self.forget(known);
+            self.remove(known);
         }
         // Never reply to a reply, which would loop, or without a cluster id, which would signal acceptance.
-        let says = cluster::told(self.foca.identity()).is_some();
-        if says && matches!(header.message, Message::Announce | Message::Ping(_)) {
+        let has_cluster_id = cluster::advertised_id(self.foca.identity()).is_some();
+        if has_cluster_id && matches!(header.message, Message::Announce | Message::Ping(_)) {
             self.reply(&header.src, Message::Feed);
         }
     }
@@ -115,45 +116,45 @@ impl Gossip {
         }
     }
 
-    fn speak_of(&mut self, other: &Identity, from: SocketAddr, apart: Apart) {
-        if self.strangers.note([other.address, from], apart.theirs) {
-            tracing::warn!(name = %other.profile.name, gossip = %other.address, "rejected a server: {apart}");
+    fn log_foreign(&mut self, other: &Identity, from: SocketAddr, mismatch: ClusterMismatch) {
+        if self.foreign_peers.record([other.address, from], mismatch.theirs) {
+            tracing::warn!(name = %other.profile.name, gossip = %other.address, "rejected a server: {mismatch}");
         }
     }
 
     /// Removes a member immediately without a broadcast: peers see its cluster id themselves.
-    fn forget(&mut self, member: Identity) {
+    fn remove(&mut self, member: Identity) {
         let down = std::iter::once(Member::down(member.clone()));
-        let done = self
+        let result = self
             .foca
             .apply_many(down, false, &mut self.outbox)
             .and_then(|()| self.foca.handle_timer(Timer::RemoveDown(member), &mut self.outbox));
-        if let Err(error) = done {
+        if let Err(error) = result {
             tracing::warn!(%error, "cannot remove a server of another cluster from gossip");
         }
         self.outbox.changed = true;
     }
 
     /// Sets and advertises this server's cluster id, and removes members of other clusters.
-    pub(super) fn be_of(&mut self, cluster: Option<ClusterId>) {
+    pub(super) fn set_cluster(&mut self, cluster: Option<ClusterId>) {
         if self.cluster == cluster {
             return;
         }
         self.cluster = cluster;
-        self.strangers.clear();
-        let identity = self.foca.identity().changed(|identity| cluster::tell(identity, cluster));
+        self.foreign_peers.clear();
+        let identity = self.foca.identity().changed(|identity| cluster::advertise(identity, cluster));
         self.change_identity(identity);
         let members: Vec<Identity> = self.foca.iter_membership_state().map(Member::id).cloned().collect();
         for member in members {
-            if let Some(apart) = self.apart_from(&member) {
-                self.speak_of(&member, member.address, apart);
-                self.forget(member);
+            if let Some(mismatch) = self.cluster_mismatch(&member) {
+                self.log_foreign(&member, member.address, mismatch);
+                self.remove(member);
             }
         }
     }
 
     /// Moves past a later generation that a peer remembers for this address; otherwise peers ignore this server.
-    fn outlive(&mut self, remembered: &Identity) {
+    fn advance_generation(&mut self, remembered: &Identity) {
         let own = self.foca.identity();
         if remembered.address == own.address && remembered.life > own.life {
             tracing::warn!(
@@ -162,43 +163,48 @@ impl Gossip {
                 "peers remember a later generation of this server: its data directory is new and its clock was \
                  behind; starting a new generation"
             );
-            let life = remembered.life.saturating_add(1);
-            self.change_identity(Identity { life, version: 0, ..own.clone() });
+            let generation = remembered.life.saturating_add(1);
+            self.change_identity(Identity { life: generation, version: 0, ..own.clone() });
         }
     }
 
     /// Strips updates about servers of other clusters, which a sender without a cluster may relay. If the member
     /// table is full and an update is about an unknown member, keeps only the header. Also drops updates beyond the
     /// size limit, as older versions fill datagrams completely; they will be gossiped again.
-    fn without_strangers<'a>(&self, datagram: &'a [u8], header: usize, full: bool) -> Cow<'a, [u8]> {
+    fn filter_updates<'a>(&self, datagram: &'a [u8], header: usize, full: bool) -> Cow<'a, [u8]> {
         // A malformed datagram is rejected as a whole later.
-        let Ok(news) = read_news(&datagram[header..]) else { return datagram.into() };
-        if full && news.iter().any(|(_, member)| self.known(member.id().address).is_none()) {
+        let Ok(updates) = decode_updates(&datagram[header..]) else { return datagram.into() };
+        if full && updates.iter().any(|(_, member)| self.known(member.id().address).is_none()) {
             return datagram[..header].into();
         }
-        let (own, all) =
-            (news.iter().filter(|(_, member)| self.apart_from(member.id()).is_none()), news.len());
+        let (accepted_updates, total) = (
+            updates.iter().filter(|(_, member)| self.cluster_mismatch(member.id()).is_none()),
+            updates.len(),
+        );
         let mut length = header + 2;
-        let fits = |news: &&[u8]| {
-            length += news.len();
-            length <= INSIDE_BYTES_MAX
+        let within_limit = |update: &&[u8]| {
+            length += update.len();
+            length <= PAYLOAD_BYTES_MAX
         };
-        let own: Vec<&[u8]> = own.map(|(at, _)| &datagram[header..][at.clone()]).take_while(fits).collect();
-        if own.len() == all {
+        let accepted_updates: Vec<&[u8]> = accepted_updates
+            .map(|(range, _)| &datagram[header..][range.clone()])
+            .take_while(within_limit)
+            .collect();
+        if accepted_updates.len() == total {
             return datagram.into();
         }
-        let mut heard = datagram[..header].to_vec();
-        heard.put_u16(u16::try_from(own.len()).expect("fewer than before"));
-        heard.extend(own.into_iter().flatten());
-        heard.into()
+        let mut accepted = datagram[..header].to_vec();
+        accepted.put_u16(u16::try_from(accepted_updates.len()).expect("fewer than before"));
+        accepted.extend(accepted_updates.into_iter().flatten());
+        accepted.into()
     }
 }
 
 /// A member update and its byte range.
-type Told = (Range<usize>, Member<Identity>);
+type Update = (Range<usize>, Member<Identity>);
 
 /// Decodes the updates after a header.
-fn read_news(bytes: &[u8]) -> Result<Vec<Told>, DatagramError> {
+fn decode_updates(bytes: &[u8]) -> Result<Vec<Update>, DatagramError> {
     let mut rest = bytes;
     let count = if rest.len() < 2 { 0 } else { rest.get_u16() };
     let member = |_| {

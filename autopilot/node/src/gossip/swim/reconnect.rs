@@ -26,7 +26,7 @@ impl Gossip {
 
     /// Returns whether to process a datagram from a server that has no different cluster id.
     pub(super) fn admits(&mut self, Header { src, dst, message, .. }: &Header<Identity>) -> bool {
-        if self.cluster.is_some() && self.cluster == cluster::told(src) {
+        if self.cluster.is_some() && self.cluster == cluster::advertised_id(src) {
             return true;
         }
         let own = self.foca.identity();
@@ -34,15 +34,15 @@ impl Gossip {
         if let (Some(own), Some(theirs)) = names
             && own != theirs
         {
-            let why = format!("its cluster_name is {theirs:?}, and this server's is {own:?}");
-            self.report(src, &why);
+            let reason = format!("its cluster_name is {theirs:?}, and this server's is {own:?}");
+            self.log_ignored(src, &reason);
             return false;
         }
         if *message == IDENTIFY {
             if names.0 == names.1 && self.book.expects(src.address, &src.profile.id, &src.profile.name) {
                 self.announce(src.clone());
             } else {
-                self.report(src, "it has the address of a former member; to add it, start it with join");
+                self.log_ignored(src, "it has the address of a former member; to add it, start it with join");
             }
             return false;
         }
@@ -53,23 +53,26 @@ impl Gossip {
             return true;
         }
         // An older version's reconnection attempt looks like a join.
-        if names.0.is_some() && names.1.is_none() && cluster::told(src).is_some() {
-            self.report(src, "its cluster has no cluster_name, and this server was not started to join it");
+        if names.0.is_some() && names.1.is_none() && cluster::advertised_id(src).is_some() {
+            self.log_ignored(
+                src,
+                "its cluster has no cluster_name, and this server was not started to join it",
+            );
             return false;
         }
-        let is_join = *message == Message::Announce && dst.age() == (0, 0);
+        let is_join = *message == Message::Announce && dst.precedence_key() == (0, 0);
         if !is_join {
             self.reply(src, IDENTIFY);
         }
         is_join
     }
 
-    fn report(&mut self, other: &Identity, why: &str) {
+    fn log_ignored(&mut self, other: &Identity, reason: &str) {
         if self.reused.len() >= REUSED_MAX {
             self.reused.clear();
         }
         if self.reused.insert(other.address) {
-            tracing::warn!(name = %other.profile.name, gossip = %other.address, "ignored a server: {why}");
+            tracing::warn!(name = %other.profile.name, gossip = %other.address, "ignored a server: {reason}");
         }
     }
 }

@@ -19,11 +19,11 @@ use crate::membership::{Membership, earlier_version, format, leave};
 pub(super) async fn members(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
     // There is no WAN gossip pool.
     let list = if call.params.flag("wan") { [].into() } else { membership.members.list() };
-    let members: Vec<Member> = list.iter().map(|member| wire(&membership, member)).collect();
+    let members: Vec<Member> = list.iter().map(|member| to_api_member(&membership, member)).collect();
     Ok(Reply::json(&call, &members))
 }
 
-pub(crate) fn wire(membership: &Membership, member: &MemberView) -> Member {
+pub(crate) fn to_api_member(membership: &Membership, member: &MemberView) -> Member {
     let profile = &member.profile;
     let mut tags = BTreeMap::from([
         ("role", "consul".to_owned()),
@@ -52,33 +52,33 @@ pub(crate) fn wire(membership: &Membership, member: &MemberView) -> Member {
         tags.insert("http_addr", http.to_string());
     }
     let tags = tags.into_iter().filter(|(_, value)| !value.is_empty());
-    let leaving = profile.id == membership.id.as_str() && membership.departure.stage() != Stage::Stays;
-    let mut shown = Member::default();
-    (shown.name, shown.addr, shown.port) =
+    let leaving = profile.id == membership.id.as_str() && membership.departure.stage() != Stage::Staying;
+    let mut entry = Member::default();
+    (entry.name, entry.addr, entry.port) =
         (profile.name.clone(), member.gossip.ip().to_string(), member.gossip.port());
-    shown.tags = tags.map(|(name, value)| (name.to_owned(), value)).collect();
-    shown.status = match member.liveness {
+    entry.tags = tags.map(|(name, value)| (name.to_owned(), value)).collect();
+    entry.status = match member.liveness {
         Liveness::Alive if leaving => 2,
         Liveness::Alive => 1,
         Liveness::Left => 3,
         Liveness::Failed => 4,
     };
-    (shown.protocol_min, shown.protocol_max, shown.protocol_cur) = (1, 5, 2);
-    (shown.delegate_min, shown.delegate_max, shown.delegate_cur) = (2, 5, 4);
-    shown
+    (entry.protocol_min, entry.protocol_max, entry.protocol_cur) = (1, 5, 2);
+    (entry.delegate_min, entry.delegate_max, entry.delegate_cur) = (2, 5, 4);
+    entry
 }
 
 /// Joins the cluster of the server at this gossip address.
 pub(super) async fn join(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let text = call.path_after("/v1/agent/join/")?;
-    let wrong = |problem: &dyn Display| {
-        let usual = address::GOSSIP_PORT;
+    let invalid = |problem: &dyn Display| {
+        let default_port = address::GOSSIP_PORT;
         ApiError::BadRequest(format!(
-            "Error joining {text}: {problem}; write HOST:PORT, such as 10.0.0.1:{usual}"
+            "Error joining {text}: {problem}; write HOST:PORT, such as 10.0.0.1:{default_port}"
         ))
     };
-    let targets = address::gossip(&text).map_err(|(_, error)| wrong(&error))?;
-    let [target] = targets.as_slice() else { return Err(wrong(&"only one server per request")) };
+    let targets = address::gossip(&text).map_err(|(_, error)| invalid(&error))?;
+    let [target] = targets.as_slice() else { return Err(invalid(&"only one server per request")) };
     let failed = |error| ApiError::Failed(format!("Error joining {target}: {error}"));
     membership.members.join(target).await.map_err(failed)?;
     Ok(Reply::empty())
@@ -94,8 +94,8 @@ pub(super) async fn leave_cluster(membership: Arc<Membership>, call: Arc<Call>) 
     });
     match leaving.await.map_err(|error| ApiError::OutcomeUnknown(error.to_string()))? {
         Ok(()) => Ok(Reply::empty()),
-        Err(LeaveError::Needed { answer, .. }) => {
-            Ok(Reply::new(StatusCode::CONFLICT, "application/json", answer))
+        Err(LeaveError::Needed { response, .. }) => {
+            Ok(Reply::new(StatusCode::CONFLICT, "application/json", response))
         }
         Err(error @ LeaveError::Stopped) => Err(ApiError::Failed(format!(
             "this server has not left: {error}; the remaining servers will remove it"
@@ -128,7 +128,7 @@ pub(super) async fn force_leave(
         Liveness::Alive => Err(ApiError::Failed(format!(
             "{node} is alive; stop it first, or make it leave with PUT /v1/agent/leave"
         ))),
-        _ if membership.members.send_away(&member.profile.id, prune) => Ok(Reply::empty()),
+        _ if membership.members.mark_left(&member.profile.id, prune) => Ok(Reply::empty()),
         _ => Err(ApiError::Unavailable("too many pending requests; retry later".to_owned())),
     }
 }
@@ -140,15 +140,15 @@ pub(super) async fn readmit(
 ) -> Result<Reply, ApiError> {
     let (membership, operator) = &*context;
     let autopilot = membership.acting_for(&call)?;
-    let asked = call.params.get("server").filter(|server| !server.is_empty());
-    let asked = asked.ok_or_else(|| {
+    let requested = call.params.get("server").filter(|server| !server.is_empty());
+    let requested = requested.ok_or_else(|| {
         ApiError::BadRequest("Missing server: specify an id or name with ?server=".to_owned())
     })?;
-    let id = match operator.find_server(asked) {
+    let id = match operator.find_server(requested) {
         // Gossip may have forgotten a server that still has a tombstone.
         Err(ApiError::NotFound(text)) => {
-            let mut removed = autopilot.tombstones().await?.into_iter().map(|stone| stone.id);
-            removed.find(|id| id.as_str() == asked).ok_or(ApiError::NotFound(text))?
+            let mut removed = autopilot.tombstones().await?.into_iter().map(|tombstone| tombstone.id);
+            removed.find(|id| id.as_str() == requested).ok_or(ApiError::NotFound(text))?
         }
         found => found?,
     };

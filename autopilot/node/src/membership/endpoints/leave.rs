@@ -16,21 +16,25 @@ use crate::membership::Membership;
 use crate::membership::admission::ACTOR;
 
 /// How often the leader checks whether the leaving server has been replaced.
-const LOOK_PAUSE: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long the other servers have to respond, which exposes one that just failed.
-const ANSWER_WAIT: Duration = Duration::from_secs(1);
+const CONTACT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many other servers a refusal explains.
-const OTHERS_TOLD_MAX: usize = 8;
+const EXPLAINED_SERVERS_MAX: usize = 8;
 /// How long a leaving voter waits for a new server to join and catch up.
-const NEWCOMER_WAIT: Duration = Duration::from_secs(5);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Removes a server once that is safe, waiting up to the request's `wait`.
-pub(super) async fn let_go(membership: &Membership, call: &Call, id: ServerId) -> Result<Reply, ApiError> {
+pub(super) async fn remove_when_safe(
+    membership: &Membership,
+    call: &Call,
+    id: ServerId,
+) -> Result<Reply, ApiError> {
     let autopilot = membership.acting_for(call)?;
     let deadline = Instant::now() + call.params.wait()?.unwrap_or_default();
-    newcomers_catch_up(membership, &autopilot, &id, deadline).await;
+    wait_for_new_servers(membership, &autopilot, &id, deadline).await;
     loop {
-        others_answer(membership, &id).await;
+        wait_for_quorum_contact(membership, &id).await;
         let (reason, soon) = match autopilot.leave(id.clone()).await {
             Ok(LeaveResponse::Left) => {
                 // Its tombstone also excludes it, until that expires.
@@ -43,12 +47,12 @@ pub(super) async fn let_go(membership: &Membership, call: &Call, id: ServerId) -
                 return Ok(Reply::empty());
             }
             Ok(LeaveResponse::Leads) => match autopilot.transfer_leadership(None).await {
-                Ok(heir) => {
+                Ok(successor) => {
                     return Err(ApiError::Unavailable(format!(
-                        "{heir} is now the leader and will remove {id}"
+                        "{successor} is now the leader and will remove {id}"
                     )));
                 }
-                Err(error) => (refused(&error), true),
+                Err(error) => (engine_refusal(&error), true),
             },
             Ok(LeaveResponse::Needed { reason, soon }) => (reason, soon),
             // Leadership has moved. The next leader sees the outcome of any pending change.
@@ -57,7 +61,7 @@ pub(super) async fn let_go(membership: &Membership, call: &Call, id: ServerId) -
                 | RequestError::Stopped
                 | RequestError::Cluster(ClusterError::NotLeader { .. }),
             ) => return Err(ApiError::NoLeader),
-            Err(error) => (refused(&error), true),
+            Err(error) => (engine_refusal(&error), true),
             Ok(other) => return Err(ApiError::Failed(format!("unexpected response: {other:?}"))),
         };
         if !soon || Instant::now() >= deadline {
@@ -66,9 +70,9 @@ pub(super) async fn let_go(membership: &Membership, call: &Call, id: ServerId) -
             if call.params.flag("urgent") {
                 remove_kept_by_min_quorum(&autopilot).await;
             }
-            return Ok(needed(call, &autopilot, &id, &reason));
+            return Ok(refusal_response(call, &autopilot, &id, &reason));
         }
-        tokio::time::sleep(LOOK_PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -97,61 +101,62 @@ async fn remove_kept_by_min_quorum(autopilot: &Autopilot) {
 }
 
 /// Gives servers that have just started a moment to become healthy, so that one of them can take over the vote.
-async fn newcomers_catch_up(
+async fn wait_for_new_servers(
     membership: &Membership,
     autopilot: &Autopilot,
-    leaver: &ServerId,
+    leaving: &ServerId,
     deadline: Instant,
 ) {
-    let deadline = deadline.min(Instant::now() + NEWCOMER_WAIT);
+    let deadline = deadline.min(Instant::now() + CATCH_UP_TIMEOUT);
     while Instant::now() < deadline {
         let state = autopilot.state();
         let is_new = |member: &MemberView| {
             let id = &member.profile.id;
-            let waits = match state.server(&id.as_str().into()) {
+            let is_pending = match state.server(&id.as_str().into()) {
                 Some(server) => !server.is_voter() && !server.health.healthy,
-                None => !membership.found.outside.lock().iter().any(|refused| refused.id == *id),
+                None => !membership.findings.locked_out.lock().iter().any(|server| server.id == *id),
             };
-            waits && member.liveness == Liveness::Alive && !member.profile.read_replica
+            is_pending && member.liveness == Liveness::Alive && !member.profile.read_replica
         };
-        if !state.voters.contains(leaver) || !membership.members.list().iter().any(is_new) {
+        if !state.voters.contains(leaving) || !membership.members.list().iter().any(is_new) {
             return;
         }
-        tokio::time::sleep(LOOK_PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn refused(error: &RequestError) -> Reason {
+fn engine_refusal(error: &RequestError) -> Reason {
     Reason::EngineRefused { error: error.to_string() }
 }
 
 /// Waits for a fresh response from a quorum of the remaining servers: one that just failed still looks healthy. If
 /// they do not respond, autopilot takes that into account.
-async fn others_answer(membership: &Membership, id: &ServerId) {
+async fn wait_for_quorum_contact(membership: &Membership, id: &ServerId) {
     let since = membership.raft.now();
-    let there = |metrics: &Arc<Metrics>| {
+    let has_quorum = |metrics: &Arc<Metrics>| {
         let others = || metrics.configuration.voters().filter(|voter| voter.id != *id);
-        let answered = |voter: &&Server| {
-            let seen = metrics.peers.get(&voter.id).and_then(|peer| peer.last_contact);
-            voter.id == membership.id || seen.is_some_and(|at| at >= since)
+        let responded = |voter: &&Server| {
+            let last_contact = metrics.peers.get(&voter.id).and_then(|peer| peer.last_contact);
+            voter.id == membership.id || last_contact.is_some_and(|at| at >= since)
         };
-        others().filter(answered).count() * 2 > others().count() || others().next().is_none()
+        others().filter(responded).count() * 2 > others().count() || others().next().is_none()
     };
-    let _ = tokio::time::timeout(ANSWER_WAIT, membership.raft.metrics().wait_for(there)).await;
+    let _ = tokio::time::timeout(CONTACT_TIMEOUT, membership.raft.metrics().wait_for(has_quorum)).await;
 }
 
 /// Builds the `safe-to-stop` response, with why each other server cannot take over and when that may change.
-fn needed(call: &Call, autopilot: &Autopilot, id: &ServerId, reason: &Reason) -> Reply {
+fn refusal_response(call: &Call, autopilot: &Autopilot, id: &ServerId, reason: &Reason) -> Reply {
     let state = autopilot.state();
     let others = state.servers.values().filter(|other| other.id != *id && !other.is_undoubted_voter());
-    let told = others.take(OTHERS_TOLD_MAX).filter_map(|other| {
+    let explanations = others.take(EXPLAINED_SERVERS_MAX).filter_map(|other| {
         let name = if other.name.is_empty() { other.id.as_str() } else { &other.name };
         let topic = if other.is_voter() { Topic::Removal } else { Topic::Vote };
         let fact = autopilot.explain(&other.id)?.facts.into_iter().find(|fact| fact.topic == topic)?;
         Some(api::Reason::new(fact.reason.code(), &format!("{name}: {}", fact.text)))
     });
-    let main = api::Reason::new(reason.code(), reason);
+    let main_reason = api::Reason::new(reason.code(), reason);
     let mut body = Stop::default();
-    (body.server, body.reasons) = (id.to_string(), std::iter::once(main).chain(told).collect());
+    (body.server, body.reasons) =
+        (id.to_string(), std::iter::once(main_reason).chain(explanations).collect());
     Reply::json(call, &body).with_status(StatusCode::CONFLICT)
 }

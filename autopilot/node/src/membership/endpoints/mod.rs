@@ -26,8 +26,8 @@ pub(crate) fn all(membership: &Arc<Membership>, operator: &Arc<Operator>) -> Vec
         .route(Method::GET, "/v1/agent/members", Local, View, agent::members)
         .route(Method::PUT, "/v1/agent/join/{address}", Local, Operate, agent::join)
         .route(Method::PUT, "/v1/agent/leave", Local, Operate, agent::leave_cluster)
-        .route(Method::PUT, "/v1/agent/founding", Local, Server, founding_rpc::founding)
-        .route(Method::DELETE, "/v1/agent/founding", Local, Server, founding_rpc::founding);
+        .route(Method::PUT, "/v1/agent/founding", Local, Server, founding_rpc::handle)
+        .route(Method::DELETE, "/v1/agent/founding", Local, Server, founding_rpc::handle);
     let by_name = Routes::new(Arc::new((Arc::clone(membership), Arc::clone(operator))))
         .route(Method::PUT, "/v1/agent/force-leave/{node}", Local, Operate, agent::force_leave)
         .route(Method::DELETE, "/v1/operator/autopilot/tombstones", Leader, Operate, agent::readmit);

@@ -10,7 +10,7 @@ use autopilot_operator::http::{ApiError, Call, Reply};
 use raft::core::Role;
 use raft::{Server, ServerId, Suffrage};
 
-use super::leave::let_go;
+use super::leave::remove_when_safe;
 use crate::membership::{Membership, transfer};
 use crate::read::with_freshness;
 
@@ -24,24 +24,24 @@ pub(super) async fn configuration(membership: Arc<Membership>, call: Arc<Call>) 
         membership.raft.linearizable_read().await?;
     }
     let metrics = membership.raft.current_metrics();
-    let leads = metrics.role == Role::Leader;
+    let is_leader = metrics.role == Role::Leader;
     let servers = metrics.configuration.servers().iter().map(|server| {
         let member = membership.members.member(server.id.as_str());
-        let peer = metrics.peers.get(&server.id).filter(|_| leads);
+        let peer = metrics.peers.get(&server.id).filter(|_| is_leader);
         let last_index = if server.id == membership.id {
             Some(metrics.last.index.0)
         } else {
             peer.map(|peer| peer.match_id.index.0)
         };
-        let mut shown = RaftServer::default();
-        (shown.id, shown.address) = (server.id.to_string(), server.address.to_string());
-        shown.node = membership.members.name(server.id.as_str()).unwrap_or_else(|| "(unknown)".to_owned());
-        shown.leader = metrics.leader.as_ref().is_some_and(|leader| leader.id == server.id);
-        shown.protocol_version = String::from(if member.is_some() { PROTOCOL } else { "unknown" });
-        shown.voter = server.suffrage == Suffrage::Voter;
-        (shown.last_index, shown.last_failure) =
+        let mut entry = RaftServer::default();
+        (entry.id, entry.address) = (server.id.to_string(), server.address.to_string());
+        entry.node = membership.members.name(server.id.as_str()).unwrap_or_else(|| "(unknown)".to_owned());
+        entry.leader = metrics.leader.as_ref().is_some_and(|leader| leader.id == server.id);
+        entry.protocol_version = String::from(if member.is_some() { PROTOCOL } else { "unknown" });
+        entry.voter = server.suffrage == Suffrage::Voter;
+        (entry.last_index, entry.last_failure) =
             (last_index, peer.and_then(|peer| peer.last_failure.clone()));
-        shown
+        entry
     });
     let mut body = RaftConfiguration::default();
     (body.servers, body.index) = (servers.collect(), metrics.configuration_index.0);
@@ -72,22 +72,22 @@ pub(super) async fn peers(membership: Arc<Membership>, call: Arc<Call>) -> Resul
 /// The server is not added again until it restarts. A leader transfers leadership first and is removed by its
 /// successor. Without `force`, the other voters must be a working quorum.
 pub(super) async fn remove_peer(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let given = |name| call.params.get(name).filter(|value| !value.is_empty());
-    if let Some(id) = given("id").filter(|_| call.params.flag("leave")) {
-        return let_go(&membership, &call, id.into()).await;
+    let param = |name| call.params.get(name).filter(|value| !value.is_empty());
+    if let Some(id) = param("id").filter(|_| call.params.flag("leave")) {
+        return remove_when_safe(&membership, &call, id.into()).await;
     }
     let state = membership.raft.configuration();
     let servers = state.configuration.servers();
     let not_found = |what: &str, value: &str| {
         ApiError::Failed(format!("{what} {value:?} was not found in the Raft configuration"))
     };
-    let server: &Server = match (given("id"), given("address")) {
+    let server: &Server = match (param("id"), param("address")) {
         (Some(id), None) => match servers.iter().find(|server| server.id.as_str() == id) {
             Some(server) => server,
             // Autopilot may have removed it already.
             None => {
-                let dismissed = membership.acting_for(&call)?.remove_server(id).await;
-                return dismissed.map(|_| Reply::empty()).map_err(|error| match error {
+                let removal = membership.acting_for(&call)?.remove_server(id).await;
+                return removal.map(|_| Reply::empty()).map_err(|error| match error {
                     RemoveServerError::Request(error) => error.into(),
                     _ => not_found("id", id),
                 });
@@ -113,7 +113,7 @@ pub(super) async fn remove_peer(membership: Arc<Membership>, call: Arc<Call>) ->
     autopilot.check_removal(server.id.clone()).await.map_err(removal_error)?;
     if server.id == membership.id && state.configuration.voters().any(|voter| voter.id != membership.id) {
         // A leader that removed itself would stop before replicating the tombstone.
-        transfer::to_the_fittest(&membership.raft, Some(&autopilot)).await.map_err(|error| {
+        transfer::to_best_candidate(&membership.raft, Some(&autopilot)).await.map_err(|error| {
             // A transfer that missed its deadline may still succeed, or succeed at the next attempt.
 ApiError::Unavailable(format!(
 "the server was not removed: it is the leader, and the leadership transfer failed: {error}; try again"
@@ -169,7 +169,7 @@ pub(super) async fn transfer_leader(membership: Arc<Membership>, call: Arc<Call>
     // Go through autopilot, which records the actor.
     match autopilot.transfer_leadership(target.map(ServerId::from)).await.map_err(ApiError::from) {
         // A third server may report the new term before the target does.
-        Err(ApiError::OutcomeUnknown(_)) if has_moved(&membership, target).await => {}
+        Err(ApiError::OutcomeUnknown(_)) if leadership_moved(&membership, target).await => {}
         transferred => drop(transferred?),
     }
     let mut body = Transferred::default();
@@ -178,7 +178,7 @@ pub(super) async fn transfer_leader(membership: Arc<Membership>, call: Arc<Call>
 }
 
 /// Waits for the next leader, and returns whether it is another server, and the target if there is one.
-async fn has_moved(membership: &Membership, target: Option<&str>) -> bool {
+async fn leadership_moved(membership: &Membership, target: Option<&str>) -> bool {
     let mut metrics = membership.raft.metrics();
     let known =
         tokio::time::timeout(NEW_LEADER_WAIT, metrics.wait_for(|metrics| metrics.leader.is_some())).await;
