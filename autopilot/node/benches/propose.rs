@@ -27,15 +27,15 @@ impl Replicated for Counter {
     }
 }
 
-/// Returns the commits per second, through `Raft::propose` if `bare` is set.
-async fn measure(node: &Node<Counter>, bare: bool, length: usize) -> f64 {
+/// Returns the commits per second, through `Raft::propose` if `raft_only` is set.
+async fn measure(node: &Node<Counter>, raft_only: bool, length: usize) -> f64 {
     let (start, mut clients) = (Instant::now(), JoinSet::new());
     for _ in 0..CLIENTS {
         let (node, command) = (node.clone(), "x".repeat(length));
         clients.spawn(async move {
             let mut commits = 0_u32;
             while start.elapsed() < ROUND {
-                if bare {
+                if raft_only {
                     node.raft()
                         .propose(rmp_serde::to_vec(&command).expect("a string"))
                         .await
@@ -77,14 +77,14 @@ fn report(rounds: &[[f64; 3]]) {
         values.sort_by(f64::total_cmp);
         values[ROUNDS / 2]
     };
-    for (way, name) in ["Raft::propose", "Node::propose on the leader", "Node::propose on a follower"]
+    for (column, name) in ["Raft::propose", "Node::propose on the leader", "Node::propose on a follower"]
         .into_iter()
         .enumerate()
     {
         println!(
             "{name:<28} {:>8.0} commits/s {:>5.2} x",
-            median(&|round| round[way]),
-            median(&|round| round[way] / round[0])
+            median(&|round| round[column]),
+            median(&|round| round[column] / round[0])
         );
     }
 }

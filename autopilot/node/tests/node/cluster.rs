@@ -7,12 +7,12 @@ use autopilot_node::testing::TestCluster;
 use autopilot_node::{COMMAND_BYTES_MAX, Error, Node, StartError};
 use tokio::task::JoinSet;
 
-use crate::{Command, Counter, counter, placed, until};
+use crate::{Command, Counter, counter, wait_until, with_local_ports};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_command_is_applied_once_across_five_leader_crashes() {
+async fn commands_apply_exactly_once_across_leader_crashes() {
     let mut cluster = TestCluster::start(3, counter).await;
-    let mut seen = Vec::new();
+    let mut responses = Vec::new();
     for _ in 0..5 {
         let leader = cluster.leader().await;
         let mut clients = JoinSet::new();
@@ -26,15 +26,15 @@ async fn each_command_is_applied_once_across_five_leader_crashes() {
                 values
             });
         }
-        while cluster.node(leader).read_stale(|counter| counter.0) < seen.len() as u64 + 50 {
+        while cluster.node(leader).read_stale(|counter| counter.0) < responses.len() as u64 + 50 {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         cluster.crash(leader).await;
-        seen.extend(clients.join_all().await.concat());
+        responses.extend(clients.join_all().await.concat());
         cluster.restart(leader).await;
         cluster.ready().await;
     }
-    assert_eq!(seen.into_iter().collect::<BTreeSet<_>>(), (1..=5 * 16 * 40).collect());
+    assert_eq!(responses.into_iter().collect::<BTreeSet<_>>(), (1..=5 * 16 * 40).collect());
     for node in cluster.running() {
         assert_eq!(node.read(|counter| counter.0).await, Ok(5 * 16 * 40));
     }
@@ -42,7 +42,7 @@ async fn each_command_is_applied_once_across_five_leader_crashes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn more_clients_than_sessions_wait_and_a_new_node_starts_from_a_snapshot() {
+async fn sessions_stay_bounded_and_snapshot_seeds_new_node() {
     let mut cluster =
         TestCluster::start(1, || counter().configure(|config| config.raft.trailing_logs = 1)).await;
     let clients: JoinSet<_> = (0..5000)
@@ -59,30 +59,33 @@ async fn more_clients_than_sessions_wait_and_a_new_node_starts_from_a_snapshot()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_queries_health_and_triggers_dead_server_removal() {
+async fn follower_queries_health_and_removes_dead_servers() {
     let mut cluster = TestCluster::start(4, counter).await;
     let leader = cluster.leader().await;
-    let (asked, dead) = (cluster.node((leader + 1) % 4).clone(), (leader + 2) % 4);
-    until("it is healthy", async || asked.health().await.is_ok_and(|it| it.healthy && it.servers.len() == 4))
-        .await;
-    assert_eq!(asked.remove_dead_servers().await.map(|report| report.removed), Ok(Vec::new()));
+    let (follower, dead) = (cluster.node((leader + 1) % 4).clone(), (leader + 2) % 4);
+    wait_until("the cluster is healthy", async || {
+        follower.health().await.is_ok_and(|it| it.healthy && it.servers.len() == 4)
+    })
+    .await;
+    assert_eq!(follower.remove_dead_servers().await.map(|report| report.removed), Ok(Vec::new()));
     cluster.crash(dead).await;
-    until("it is unhealthy", async || asked.health().await.is_ok_and(|it| !it.healthy)).await;
+    wait_until("the cluster is unhealthy", async || follower.health().await.is_ok_and(|it| !it.healthy))
+        .await;
     let name = format!("n{dead}");
-    until("the report names the dead server", async || {
-        asked
+    wait_until("the report names the dead server", async || {
+        follower
             .remove_dead_servers()
             .await
             .is_ok_and(|it| it.kept.contains_key(&name) || it.removed.contains(&name))
     })
     .await;
-    let leads = |node: &Node<Counter>| !node.metrics().render().contains("\nconsul_raft_apply 0\n");
-    assert!(leads(cluster.node(leader)) && !leads(&asked), "each node has its own metrics");
+    let has_applied = |node: &Node<Counter>| !node.metrics().render().contains("\nconsul_raft_apply 0\n");
+    assert!(has_applied(cluster.node(leader)) && !has_applied(&follower), "each node has its own metrics");
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_oversized_command_is_refused_and_the_largest_one_is_forwarded() {
+async fn command_size_limit_applies_on_followers() {
     let cluster = TestCluster::start(2, counter).await;
     let follower = cluster.node(1 - cluster.leader().await);
     let note = |bytes| Command::Note("x".repeat(bytes));
@@ -103,24 +106,26 @@ async fn an_oversized_command_is_refused_and_the_largest_one_is_forwarded() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn another_application_gets_neither_the_data_directory_nor_the_cluster() {
-    let (cluster, folder) = (TestCluster::start(1, counter).await, tempfile::tempdir().expect("a directory"));
-    let other =
-        placed(Node::builder("other", Counter::default()), folder.path()).start().await.expect("it starts");
-    let refused =
-        other.members().join(&cluster.node(0).addresses().gossip.to_string()).await.expect_err("no response");
-    assert!(refused.to_string().contains("of the same application"), "{refused}");
-    assert_eq!(cluster.node(0).members().list().len(), 1);
-    other.stop().await;
-    let refused = placed(counter(), folder.path()).start().await;
-    assert!(
-        matches!(&refused, Err(StartError::OtherApplication { owner, .. }) if owner == "other"),
-        "{refused:?}"
-    );
-    placed(Node::builder("other", Counter::default()), folder.path())
+async fn other_application_cannot_share_data_dir_or_cluster() {
+    let (cluster, dir) = (TestCluster::start(1, counter).await, tempfile::tempdir().expect("a directory"));
+    let other = with_local_ports(Node::builder("other", Counter::default()), dir.path())
         .start()
         .await
-        .expect("unchanged")
+        .expect("the node starts");
+    let error =
+        other.members().join(&cluster.node(0).addresses().gossip.to_string()).await.expect_err("no response");
+    assert!(error.to_string().contains("of the same application"), "{error}");
+    assert_eq!(cluster.node(0).members().list().len(), 1);
+    other.stop().await;
+    let error = with_local_ports(counter(), dir.path()).start().await;
+    assert!(
+        matches!(&error, Err(StartError::OtherApplication { owner, .. }) if owner == "other"),
+        "{error:?}"
+    );
+    with_local_ports(Node::builder("other", Counter::default()), dir.path())
+        .start()
+        .await
+        .expect("the data directory is unchanged")
         .stop()
         .await;
     for invalid in [
@@ -129,7 +134,7 @@ async fn another_application_gets_neither_the_data_directory_nor_the_cluster() {
         counter().bind("host"),
         counter().version(""),
     ] {
-        assert!(matches!(placed(invalid, folder.path()).start().await, Err(StartError::Config(_))));
+        assert!(matches!(with_local_ports(invalid, dir.path()).start().await, Err(StartError::Config(_))));
     }
     cluster.shutdown().await;
 }

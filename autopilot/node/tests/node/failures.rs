@@ -11,7 +11,7 @@ use autopilot_node::{Context, Error, Node, Replicated, RunError};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{Command, assert_error, counter, http, placed, text, until, until_note};
+use crate::{Command, assert_error, counter, http, text, wait_for_note, wait_until, with_local_ports};
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Tags(Vec<Tagged>);
@@ -37,7 +37,7 @@ impl Replicated for Tags {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_command_or_response_that_would_change_is_an_error() {
+async fn lossy_command_or_response_is_an_error() {
     let cluster = TestCluster::start(1, || Node::builder("tags", Tags::default())).await;
     let node = cluster.node(0);
     assert_eq!(node.propose(&None).await, Ok(None));
@@ -55,14 +55,14 @@ async fn a_command_or_response_that_would_change_is_an_error() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_undecodable_snapshot_keeps_the_log_and_is_a_finding() {
+async fn undecodable_snapshot_keeps_log_and_is_reported() {
     let mut cluster = TestCluster::start(2, || Node::builder("tags", Tags::default())).await;
     let follower = 1 - cluster.leader().await;
     assert_eq!(cluster.node(0).propose(&None).await, Ok(None));
     let node = cluster.node(follower);
-    node.linearizable_read().await.expect("it catches up");
+    node.linearizable_read().await.expect("the follower catches up");
     assert_error(node.raft().snapshot().await, "Tags at [0]: missing field `tags`");
-    until_note(node, "snapshots-fail", &format!("n{follower} cannot take a snapshot")).await;
+    wait_for_note(node, "snapshots-fail", &format!("n{follower} cannot take a snapshot")).await;
     let metrics = async |node: &Node<Tags>| {
         text(&http(node.addresses().http, "GET /v1/agent/metrics?format=prometheus", b"").await.1)
     };
@@ -74,7 +74,7 @@ async fn an_undecodable_snapshot_keeps_the_log_and_is_a_finding() {
     let node = cluster.node(follower);
     assert_eq!(node.read(|tags| tags.0.len()).await, Ok(1));
     assert!(node.raft().snapshot().await.is_err() && node.propose(&Some(Some(1))).await.is_err());
-    node.linearizable_read().await.expect("it catches up");
+    node.linearizable_read().await.expect("the follower catches up");
     node.raft().snapshot().await.expect("the state can be decoded again");
     assert!(metrics(node).await.contains("\nautopilot_snapshot_failing 0\n"));
     cluster.shutdown().await;
@@ -97,7 +97,7 @@ impl<const FIXED: bool> Replicated for Shares<FIXED> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_panic_names_its_command_and_a_fixed_version_recovers() {
+async fn apply_panic_is_reported_and_fixed_version_recovers() {
     let mut cluster = TestCluster::start(3, || Node::builder("shares", Shares::<false>(0))).await;
     let leader = cluster.node(cluster.leader().await).clone();
     let (_, before) = leader.propose_with_index(&4).await.expect("a write");
@@ -107,12 +107,12 @@ async fn a_panic_names_its_command_and_a_fixed_version_recovers() {
     });
     assert!(matches!(leader.propose(&0).await, Err(Error::OutcomeUnknown(_))));
     let Err(RunError::ApplicationFailed(reason)) = leader.run_until(std::future::pending()).await else {
-        panic!("the application has failed");
+        panic!("expected ApplicationFailed");
     };
     let index =
         reason.split("log index ").nth(1).and_then(|rest| rest.split(':').next()?.parse::<u64>().ok());
     assert!(index > Some(before.log_index().0) && reason.contains("attempt to divide by zero"), "{reason}");
-    assert_error(poll.await.expect("it ends"), &reason);
+    assert_error(poll.await.expect("the poll finishes"), &reason);
     assert_error(leader.ready().await, &reason);
     assert_error(leader.read(|_| ()).await, &reason);
     assert_error(leader.propose(&1).await, &reason);
@@ -142,7 +142,7 @@ impl StateMachine for Panics {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_raw_state_machine_has_its_backups_checked_and_its_panic_named() {
+async fn raw_machine_reports_bad_snapshot_and_panic() {
     let builder = || {
         Node::raw_builder("raw", |_| Ok((Panics, ()))).check_snapshot(|_| Err(io::Error::other("bad row")))
     };
@@ -151,30 +151,30 @@ async fn a_raw_state_machine_has_its_backups_checked_and_its_panic_named() {
     let (status, body) = http(node.addresses().http, "GET /v1/snapshot", b"").await;
     assert!(status == 500 && text(&body).contains("bad row"), "{}", text(&body));
     assert!(node.propose("take").await.is_err());
-    let ended = node.run_until(std::future::pending()).await;
+    let result = node.run_until(std::future::pending()).await;
     assert!(
-        matches!(&ended, Err(RunError::ApplicationFailed(text)) if text.contains("out of stock")),
-        "{ended:?}"
+        matches!(&result, Err(RunError::ApplicationFailed(text)) if text.contains("out of stock")),
+        "{result:?}"
     );
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn a_leader_whose_state_is_locked_gives_way() {
+async fn leader_with_locked_state_transfers_leadership() {
     let cluster = TestCluster::start(3, counter).await;
     let index = cluster.leader().await;
     let (leader, follower) = (cluster.node(index).clone(), cluster.node((index + 1) % 3));
     let ((release, released), (hold, held)) = (mpsc::channel::<()>(), mpsc::channel());
     let reader = std::thread::spawn(move || leader.read_stale(|_| (hold.send(()), released.recv())));
     held.recv().expect("the read has begun");
-    until("a write is applied", async || follower.propose(&Command::Add).await.is_ok()).await;
+    wait_until("a write is applied", async || follower.propose(&Command::Add).await.is_ok()).await;
     assert_ne!(cluster.leader().await, index);
     assert_eq!(http(cluster.node(index).addresses().http, "GET /readyz", b"").await.0, 503);
-    until_note(follower, "application-stalled", &format!("n{index} cannot serve")).await;
+    wait_for_note(follower, "application-stalled", &format!("n{index} cannot serve")).await;
     drop(release);
     let _ = reader.join();
-    until("it is ready", async || {
+    wait_until("the old leader is ready again", async || {
         http(cluster.node(index).addresses().http, "GET /readyz", b"").await.0 == 200
     })
     .await;
@@ -184,24 +184,24 @@ async fn a_leader_whose_state_is_locked_gives_way() {
 
 #[test]
 #[ignore = "slow"]
-fn a_leader_whose_runtime_is_blocked_serves_probes_and_gives_way() {
+fn leader_with_blocked_runtime_serves_probes_and_steps_down() {
     let directory = tempfile::tempdir().expect("a directory");
     let runtime = || {
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime")
     };
-    let (own, mut servers) = (runtime(), Vec::<(tokio::runtime::Runtime, Node<_>)>::new());
+    let (test_runtime, mut servers) = (runtime(), Vec::<(tokio::runtime::Runtime, Node<_>)>::new());
     for name in ["a", "b", "c"] {
-        let builder =
-            placed(counter(), &directory.path().join(name)).configure(|it| it.node_name = name.to_owned());
+        let builder = with_local_ports(counter(), &directory.path().join(name))
+            .configure(|it| it.node_name = name.to_owned());
         let builder =
             builder.bootstrap_expect(3).join(servers.iter().map(|(_, node)| node.addresses().gossip));
         let runtime = runtime();
-        let node = runtime.block_on(builder.start()).expect("it starts");
+        let node = runtime.block_on(builder.start()).expect("the node starts");
         servers.push((runtime, node));
     }
     // Dropped before the runtimes, also if the test fails.
     let (release, released) = mpsc::channel::<()>();
-    let index = own.block_on(async {
+    let index = test_runtime.block_on(async {
         for (_, node) in &servers {
             node.ready().await.expect("a cluster");
         }
@@ -209,12 +209,12 @@ fn a_leader_whose_runtime_is_blocked_serves_probes_and_gives_way() {
         let ((runtime, leader), (_, follower)) = (&servers[index], &servers[(index + 1) % 3]);
         runtime.spawn(async move { released.recv() });
         assert_eq!(follower.propose(&Command::Add).await, Ok(1));
-        until("it gives way", async || !leader.is_leader()).await;
+        wait_until("the leader steps down", async || !leader.is_leader()).await;
         let address = leader.addresses().http;
         let (status, body) = http(address, "GET /readyz", b"").await;
         assert!(status == 503, "{}", text(&body));
         assert_eq!(http(address, "GET /v1/agent/members", b"").await.0, 200);
-        until_note(follower, "application-stalled", "runtime is blocked").await;
+        wait_for_note(follower, "application-stalled", "runtime is blocked").await;
         index
     });
     drop(release);
@@ -222,7 +222,7 @@ fn a_leader_whose_runtime_is_blocked_serves_probes_and_gives_way() {
     // A server ends with its application's runtime.
     let (runtime, node) = servers.remove(index);
     drop(runtime);
-    own.block_on(async {
+    test_runtime.block_on(async {
         node.stopping().await;
         for node in servers.iter().map(|(_, node)| node).chain([&node]) {
             node.stop().await;
@@ -232,7 +232,7 @@ fn a_leader_whose_runtime_is_blocked_serves_probes_and_gives_way() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn an_idle_server_stays_ready() {
+async fn idle_server_stays_ready() {
     let cluster = TestCluster::start(1, counter).await;
     assert_eq!(cluster.node(0).propose(&Command::Add).await, Ok(1));
     tokio::time::sleep(Duration::from_secs(7)).await;

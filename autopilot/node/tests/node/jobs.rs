@@ -1,7 +1,7 @@
 //! The job queue example, and its upgrade to a second version.
 
 #[path = "../../examples/jobs.rs"]
-#[allow(dead_code, reason = "its `main`")]
+#[allow(dead_code, reason = "the example's `main` is unused here")]
 mod first;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::{assert_error, http, until};
+use crate::{assert_error, http, wait_until};
 
 /// Format 2 adds priorities, counts attempts, and leases the newest job among those of the highest priority.
 #[derive(Default, Serialize, Deserialize)]
@@ -98,12 +98,12 @@ fn enqueue(priority: u8) -> Command {
 }
 
 #[test]
-fn the_example_is_short() {
+fn example_fits_in_150_lines() {
     assert!(include_str!("../../examples/jobs.rs").lines().count() <= 150);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_is_leased_expires_and_is_completed() {
+async fn job_is_leased_expires_and_is_completed() {
     let cluster = TestCluster::start(2, first::builder).await;
     let call = |server: usize, request: String, body: &'static [u8]| {
         let address = cluster.node(server).addresses().http;
@@ -115,7 +115,7 @@ async fn a_job_is_leased_expires_and_is_completed() {
     assert_eq!(claim(1, 10).await, json!("Empty"));
     let poll = tokio::spawn(claim(1, 60_000));
     let id = call(0, "POST /jobs".to_owned(), b"resize").await["Enqueued"]["id"].clone();
-    let (expired, current) = (poll.await.expect("it ends"), claim(600_000, 60_000).await);
+    let (expired, current) = (poll.await.expect("the poll finishes"), claim(600_000, 60_000).await);
     for (lease, outcome) in [(expired, "NotLeased"), (current, "Done")] {
         let lease = &lease["Claimed"];
         assert_eq!((&lease["id"], &lease["payload"]), (&id, &json!("resize")));
@@ -148,7 +148,7 @@ impl Server {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_queue_is_upgraded_under_writes_with_a_crash() {
+async fn queue_upgrades_under_writes_with_a_crash() {
     let mut cluster = TestCluster::start(3, first::builder).await;
     let servers = Arc::new(Mutex::new(cluster.running().cloned().map(Server::First).collect::<Vec<_>>()));
     let (acknowledged, is_done) =
@@ -172,7 +172,8 @@ async fn the_queue_is_upgraded_under_writes_with_a_crash() {
     let writes_through_every_server = async || {
         let before: Vec<usize> = acknowledged.lock().iter().map(Vec::len).collect();
         let has_more = |(ids, before): (&Vec<u64>, &usize)| ids.len() >= before + 5;
-        until("every server writes", async || acknowledged.lock().iter().zip(&before).all(has_more)).await;
+        wait_until("every server writes", async || acknowledged.lock().iter().zip(&before).all(has_more))
+            .await;
     };
 
     for index in 0..3 {
@@ -186,7 +187,7 @@ async fn the_queue_is_upgraded_under_writes_with_a_crash() {
         servers.lock()[index] = Server::Second(cluster.node_as(index).clone());
     }
     let node = cluster.node_as::<Queue>(1);
-    until("format 2 is in force", async || node.format() == 2).await;
+    wait_until("format 2 is in force", async || node.format() == 2).await;
     writes_through_every_server().await;
     is_done.store(true, Ordering::SeqCst);
     for writer in writers {

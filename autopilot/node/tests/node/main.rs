@@ -42,22 +42,22 @@ fn counter() -> Builder<Counter> {
     Node::builder("counter", Counter::default())
 }
 
-fn placed<S: Send + Sync + 'static>(builder: Builder<S>, data_dir: &Path) -> Builder<S> {
-    let free = SocketAddr::from(([127, 0, 0, 1], 0));
-    builder
-        .data_dir(data_dir)
-        .configure(|config| (config.raft_addr, config.http_addr, config.gossip_addr) = (free, free, free))
+fn with_local_ports<S: Send + Sync + 'static>(builder: Builder<S>, data_dir: &Path) -> Builder<S> {
+    let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
+    builder.data_dir(data_dir).configure(|config| {
+        (config.raft_addr, config.http_addr, config.gossip_addr) = (any_port, any_port, any_port);
+    })
 }
 
-async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     let wait = async {
-        while !holds().await {
+        while !condition().await {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
     tokio::time::timeout(Duration::from_secs(60), wait)
         .await
-        .unwrap_or_else(|_| panic!("waited in vain until {what}"));
+        .unwrap_or_else(|_| panic!("timed out waiting for: {what}"));
 }
 
 /// Sends a request such as `GET /readyz`, and returns the status and body.
@@ -67,7 +67,7 @@ async fn http(address: SocketAddr, request: &str, body: &[u8]) -> (u16, Vec<u8>)
     stream.write_all(&[head.as_bytes(), body].concat()).await.expect("sent");
     let mut response = Vec::new();
     stream.read_to_end(&mut response).await.expect("a response");
-    let end = response.windows(4).position(|four| four == b"\r\n\r\n").expect("headers");
+    let end = response.windows(4).position(|window| window == b"\r\n\r\n").expect("headers");
     (text(&response[9..12]).parse().expect("a status"), response.split_off(end + 4))
 }
 
@@ -81,11 +81,11 @@ fn assert_error<T: std::fmt::Debug>(result: Result<T, impl ToString>, part: &str
     assert!(error.contains(part), "{error}");
 }
 
-async fn until_note<S>(node: &Node<S>, code: &str, part: &str) {
+async fn wait_for_note<S>(node: &Node<S>, code: &str, part: &str) {
     let has_note = async || {
         let health = node.health().await;
         health
             .is_ok_and(|health| health.notes.iter().any(|note| note.code == code && note.text.contains(part)))
     };
-    until(code, has_note).await;
+    wait_until(code, has_note).await;
 }

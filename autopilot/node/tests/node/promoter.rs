@@ -6,7 +6,7 @@ use autopilot_node::testing::TestCluster;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::{counter, http, text, until};
+use crate::{counter, http, text, wait_until};
 
 #[derive(Serialize, Deserialize)]
 struct FixedSize {
@@ -53,13 +53,13 @@ async fn settings_memory_and_audit_survive_a_crash() {
 
     assert_eq!(put("configuration", json!({ "voters": 3 })).await.0, 200);
     let voters = || cluster.node(leader).raft().configuration().configuration.voters_count();
-    until("three servers vote", async || voters() == 3).await;
+    wait_until("three voters remain", async || voters() == 3).await;
     // An override returns once the ledger is stored.
     cluster.node(leader).autopilot().expect("the leader").cordon("spare", "").await.expect("stored");
 
     cluster.crash(leader).await;
     let next = cluster.node(cluster.leader().await);
-    until("the audit log is inherited", async || {
+    wait_until("the audit log is inherited", async || {
         let (_, audit) = http(next.addresses().http, "GET /v1/agent/autopilot/events?audit", b"").await;
         ["Policy.Promoter.voters: null -> 3", "demoted", "cordoned"]
             .iter()

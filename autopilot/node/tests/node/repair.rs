@@ -7,7 +7,7 @@ use autopilot_node::testing::TestCluster;
 use autopilot_node::{Builder, Node, Replicated, StartError, raft};
 use serde::{Deserialize, Serialize};
 
-use crate::{Command, assert_error, counter, http, placed, until, until_note};
+use crate::{Command, assert_error, counter, http, wait_for_note, wait_until, with_local_ports};
 
 #[derive(Default, Serialize, Deserialize)]
 struct Tags {
@@ -39,7 +39,7 @@ async fn diverge(cluster: &TestCluster<Tags>, nodes: &[usize], tag: u32) {
             .node(*node)
             .read(|state| state.is_faulty.store(true, Ordering::Relaxed))
             .await
-            .expect("it serves");
+            .expect("a read");
     }
     cluster.node(cluster.leader().await).propose(&tag).await.expect("a write");
 }
@@ -52,18 +52,18 @@ async fn verify<S>(node: &Node<S>) -> (String, Vec<String>) {
     (verification.result.code, diverged.collect())
 }
 
-async fn until_verified<S>(node: &Node<S>, code: &str) {
-    until(code, async || node.verify().await.is_ok_and(|verification| verification.result.code == code))
+async fn wait_for_verification<S>(node: &Node<S>, code: &str) {
+    wait_until(code, async || node.verify().await.is_ok_and(|verification| verification.result.code == code))
         .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_diverged_leader_is_rebuilt_and_keeps_its_vote() {
+async fn diverged_leader_is_rebuilt_and_keeps_its_vote() {
     let cluster = TestCluster::start(3, tags).await;
     for tag in 0..100 {
         cluster.node(0).propose(&tag).await.expect("a write");
     }
-    until_verified(cluster.node(0), "agree").await;
+    wait_for_verification(cluster.node(0), "agree").await;
     let leader = cluster.leader().await;
     let (node, before) = (cluster.node(leader), cluster.node(leader).raft().current_metrics());
     diverge(&cluster, &[leader], 100).await;
@@ -82,18 +82,20 @@ async fn recurring_divergence_stays_quarantined_until_a_new_version() {
     let mut cluster = TestCluster::start(3, tags).await;
     cluster.node(0).propose(&0).await.expect("a write");
     let faulty = (cluster.leader().await + 1) % 3;
-    let sound = cluster.node((faulty + 1) % 3).clone();
+    let healthy = cluster.node((faulty + 1) % 3).clone();
     for tag in 1..=4 {
         diverge(&cluster, &[faulty], tag).await;
-        until_verified(&sound, "diverged").await;
+        wait_for_verification(&healthy, "diverged").await;
     }
     for _ in 0..2 {
-        until_note(&sound, "state-diverged", "apply is probably not deterministic").await;
+        wait_for_note(&healthy, "state-diverged", "apply is probably not deterministic").await;
         let node = cluster.node(faulty);
         assert_eq!(http(node.addresses().http, "GET /readyz", b"").await.0, 503);
         assert_eq!(node.raft().linearizable_read().await, Err(raft::ReadError::Quarantined));
-        until("it counts as unhealthy", async || sound.health().await.is_ok_and(|health| !health.healthy))
-            .await;
+        wait_until("the cluster is unhealthy", async || {
+            healthy.health().await.is_ok_and(|health| !health.healthy)
+        })
+        .await;
         cluster.restart(faulty).await;
     }
     cluster.upgrade(faulty, || tags().version("2")).await;
@@ -105,20 +107,20 @@ async fn recurring_divergence_stays_quarantined_until_a_new_version() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_difference_is_only_reported_in_doubt() {
+async fn ambiguous_divergence_is_reported_but_not_repaired() {
     let mut cluster = TestCluster::start(3, tags).await;
     let leader = cluster.leader().await;
     let (node, [second, third]) = (cluster.node(leader).clone(), [1, 2].map(|offset| (leader + offset) % 3));
     node.propose(&0).await.expect("a write");
     cluster.upgrade(third, || tags().version("2")).await;
     diverge(&cluster, &[second], 1).await;
-    until_verified(&node, "differ-across-versions").await;
+    wait_for_verification(&node, "differ-across-versions").await;
     cluster.stop(third).await;
     assert_eq!(verify(&node).await.0, "differ-incomplete");
     cluster.upgrade(third, tags).await;
     diverge(&cluster, &[third], 2).await;
-    until_verified(&node, "no-majority").await;
-    until_note(&node, "replicas-differ", "no majority agrees").await;
+    wait_for_verification(&node, "no-majority").await;
+    wait_for_note(&node, "replicas-differ", "no majority agrees").await;
     assert!(cluster.running().all(|node| !node.raft().current_metrics().quarantined));
     cluster.shutdown().await;
 }
@@ -142,38 +144,38 @@ impl Replicated for Queue {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_application_supplies_a_stricter_digest() {
+async fn application_digest_detects_order_changes() {
     let cluster = TestCluster::start(3, || Node::builder("queue", Queue::default())).await;
     let node = cluster.node(0);
     node.propose(&1).await.expect("a write");
     node.read(|queue| queue.0.is_faulty.store(true, Ordering::Relaxed)).await.expect("a read");
     node.propose(&2).await.expect("a write");
-    until_verified(cluster.node(1), "diverged").await;
+    wait_for_verification(cluster.node(1), "diverged").await;
     assert_eq!(node.read(|queue| queue.0.order.clone()).await, Ok(vec![1, 2]));
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damage_fails_the_start_unless_the_caller_asks_for_repair() {
-    let (cluster, folder) = (TestCluster::start(3, counter).await, tempfile::tempdir().expect("a directory"));
-    let builder = || placed(counter(), folder.path()).join([cluster.node(0).addresses().gossip]);
-    let node = builder().start().await.expect("it starts");
+async fn damaged_log_fails_start_unless_repair_is_enabled() {
+    let (cluster, dir) = (TestCluster::start(3, counter).await, tempfile::tempdir().expect("a directory"));
+    let builder = || with_local_ports(counter(), dir.path()).join([cluster.node(0).addresses().gossip]);
+    let node = builder().start().await.expect("the node starts");
     node.propose(&Command::Add).await.expect("a write");
     node.ready().await.expect("a member");
     node.stop().await;
-    let segment = folder.path().join("log/00000000000000000001.log");
+    let segment = dir.path().join("log/00000000000000000001.log");
     let mut bytes = std::fs::read(&segment).expect("the log");
     bytes[20] ^= 1;
     std::fs::write(&segment, &bytes).expect("written");
 
-    let refused = builder().start().await;
+    let result = builder().start().await;
     assert!(
-        matches!(&refused, Err(StartError::Raft(raft::StartError::Storage(error))) if error.is_damage()),
-        "{refused:?}"
+        matches!(&result, Err(StartError::Raft(raft::StartError::Storage(error))) if error.is_damage()),
+        "{result:?}"
     );
-    assert_error(refused, "is corrupt at byte");
+    assert_error(result, "is corrupt at byte");
     assert_eq!(std::fs::read(&segment).expect("the log"), bytes);
-    let node = builder().repair_at_start(true).start().await.expect("it is repaired");
+    let node = builder().repair_at_start(true).start().await.expect("the data is repaired");
     assert_eq!(node.read(|counter| counter.0).await, Ok(1));
     node.stop().await;
     cluster.shutdown().await;

@@ -1,4 +1,4 @@
-//! What a service is built from: the context, waits, leader tasks, routes, and the checks of a test cluster.
+//! The building blocks of a service: the context, waits, leader tasks, routes, and the checks of a test cluster.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use autopilot_node::{Context, Error, Node, Replicated};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
-use crate::{Command, Counter, assert_error, counter, http, placed, until};
+use crate::{Command, Counter, assert_error, counter, http, wait_until, with_local_ports};
 
 /// The index, term and time of each command.
 #[derive(Default, Serialize, Deserialize)]
@@ -30,7 +30,7 @@ impl Replicated for Contexts {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_context_has_index_term_and_the_leaders_time() {
+async fn context_has_index_term_and_leader_time() {
     let mut cluster = TestCluster::start(3, || Node::builder("contexts", Contexts::default())).await;
     for server in 0..3 {
         let before = SystemTime::now() - Duration::from_millis(1);
@@ -38,7 +38,7 @@ async fn the_context_has_index_term_and_the_leaders_time() {
             cluster.node(server).propose_with_index(&()).await.expect("a write");
         assert!(index == returned.get() && term > 0 && (before..=SystemTime::now()).contains(&time));
         let other = cluster.node((server + 1) % 3);
-        other.wait_for_index(returned).await.expect("it applies the command");
+        other.wait_for_index(returned).await.expect("the command is applied");
         assert_eq!(other.read_stale(|contexts| contexts.0.last().copied()), Some((index, term, time)));
     }
     // A leader whose clock is behind. The time of the last command comes from a snapshot on one server.
@@ -54,13 +54,13 @@ async fn the_context_has_index_term_and_the_leaders_time() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn commands_that_share_an_entry_have_their_own_indexes() {
+async fn packed_commands_have_distinct_indexes() {
     let cluster = TestCluster::start(3, || Node::builder("contexts", Contexts::default())).await;
     let proposals = (0..600).map(|client| cluster.node(client % 3).propose_with_index(&()));
     let mut entries = HashSet::new();
     for proposal in futures_util::future::join_all(proposals).await {
-        let ((seen, ..), index) = proposal.expect("a write");
-        assert_eq!(seen, index.get());
+        let ((applied_index, ..), index) = proposal.expect("a write");
+        assert_eq!(applied_index, index.get());
         entries.insert(index.log_index());
     }
     let is_increasing =
@@ -73,20 +73,20 @@ async fn commands_that_share_an_entry_have_their_own_indexes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn a_long_poll_ends_with_its_condition_or_a_partition() {
+async fn long_poll_ends_on_condition_or_partition() {
     let mut cluster = TestCluster::start(3, counter).await;
     let leader = cluster.leader().await;
     let poll = |server: usize, count| {
         let node = cluster.node(server).clone();
         tokio::spawn(async move { node.wait_for(|counter| (counter.0 >= count).then_some(counter.0)).await })
     };
-    let (second, cut_off) = (poll((leader + 1) % 3, 2), poll(leader, 2));
+    let (second, isolated) = (poll((leader + 1) % 3, 2), poll(leader, 2));
     assert_eq!(cluster.node(leader).propose(&Command::Add).await, Ok(1));
     cluster.partition(&[leader]);
     assert_ne!(cluster.leader().await, leader);
     assert_eq!(cluster.node((leader + 2) % 3).propose(&Command::Add).await, Ok(2));
-    assert_eq!(second.await.expect("it ends"), Ok(2));
-    assert!(cut_off.await.expect("it ends").is_err_and(|error| error.may_be_retried()));
+    assert_eq!(second.await.expect("the poll finishes"), Ok(2));
+    assert!(isolated.await.expect("the poll finishes").is_err_and(|error| error.may_be_retried()));
     assert_eq!(cluster.node(leader).read_stale(|counter| counter.0), 1);
     cluster.heal();
     cluster.ready().await;
@@ -95,27 +95,27 @@ async fn a_long_poll_ends_with_its_condition_or_a_partition() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_task_is_cancelled_and_fenced_after_its_term() {
+async fn leader_task_is_cancelled_and_fenced_after_its_term() {
     let (started, mut starts) = mpsc::channel(16);
     let builder = move || {
         let started = started.clone();
         counter().leader_task(move |node| {
             let started = started.clone();
             async move {
-                let (_running, ended) = tokio::sync::oneshot::channel::<()>();
-                let _ = started.send((node.read_stale(|counter| counter.0), node, ended)).await;
+                let (_running, cancelled) = tokio::sync::oneshot::channel::<()>();
+                let _ = started.send((node.read_stale(|counter| counter.0), node, cancelled)).await;
                 std::future::pending().await
             }
         })
     };
     let cluster = TestCluster::start(2, builder).await;
-    let (_, first, ended): (_, Node<Counter>, _) = starts.recv().await.expect("a task");
+    let (_, first, cancelled): (_, Node<Counter>, _) = starts.recv().await.expect("a task");
     assert_eq!(first.propose(&Command::Add).await, Ok(1));
 
     first.raft().transfer_leadership(None).await.expect("a transfer");
-    assert!(ended.await.is_err());
-    let (seen, second, _) = starts.recv().await.expect("a task");
-    assert!(seen == 1 && second.id() != first.id());
+    assert!(cancelled.await.is_err());
+    let (count, second, _) = starts.recv().await.expect("a task");
+    assert!(count == 1 && second.id() != first.id());
     assert!(matches!(first.propose(&Command::Add).await, Err(Error::Conflict(_))));
 
     second.raft().transfer_leadership(None).await.expect("a transfer");
@@ -127,20 +127,20 @@ async fn a_leader_task_is_cancelled_and_fenced_after_its_term() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_task_restarts_after_a_panic() {
+async fn leader_task_restarts_after_panic() {
     let task = async |node: Node<Counter>| {
         assert!(node.propose(&Command::Add).await? > 1, "the first run panics");
         Ok(())
     };
     let cluster = TestCluster::start(1, move || counter().leader_task(task)).await;
-    until("it has run twice", async || cluster.node(0).read_stale(|counter| counter.0) == 2).await;
+    wait_until("the task has run twice", async || cluster.node(0).read_stale(|counter| counter.0) == 2).await;
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_route_with_a_path_of_the_node_is_refused() {
+async fn route_conflicting_with_node_path_is_rejected() {
     let directory = tempfile::tempdir().expect("a directory");
-    let start = |router: Router| placed(counter(), directory.path()).routes(|_| router).start();
+    let start = |router: Router| with_local_ports(counter(), directory.path()).routes(|_| router).start();
     let handler = async || "mine";
     for (router, path) in [
         (Router::new().route("/readyz", get(handler)), "/readyz"),
@@ -157,17 +157,18 @@ async fn a_route_with_a_path_of_the_node_is_refused() {
             .finish()
     };
     assert_error(
-        placed(counter(), directory.path()).endpoints(livez).start().await,
+        with_local_ports(counter(), directory.path()).endpoints(livez).start().await,
         "GET /livez exists already",
     );
 
-    let node = start(Router::new().route("/{key}", get(handler)).fallback(handler)).await.expect("it starts");
+    let node =
+        start(Router::new().route("/{key}", get(handler)).fallback(handler)).await.expect("the node starts");
     assert_eq!(http(node.addresses().http, "GET /key", b"").await, (200, b"mine".to_vec()));
     node.stop().await;
 }
 
 #[derive(Default, Serialize, Deserialize)]
-struct Careless {
+struct Nondeterministic {
     workers: HashMap<u8, HashSet<u8>>,
     seconds: u64,
     order: Vec<u8>,
@@ -181,7 +182,7 @@ enum Step {
     Stamp,
 }
 
-impl Replicated for Careless {
+impl Replicated for Nondeterministic {
     type Command = Step;
     type Response = u8;
 
@@ -197,7 +198,7 @@ impl Replicated for Careless {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_test_cluster_finds_clocks_and_hash_order() {
+async fn test_cluster_detects_clocks_and_hash_order() {
     let checks = [
         (Step::Add, None),
         (Step::Pick, Some("another response")),
@@ -205,14 +206,14 @@ async fn a_test_cluster_finds_clocks_and_hash_order() {
         (Step::Stamp, Some(".seconds")),
     ];
     let checks = checks.map(async |(step, expected)| {
-        let cluster = TestCluster::start(1, || Node::builder("careless", Careless::default())).await;
+        let cluster = TestCluster::start(1, || Node::builder("careless", Nondeterministic::default())).await;
         for step in [Step::Add, step] {
             cluster.node(0).propose(&step).await.expect("a write");
         }
         let checked = tokio::spawn(async move { cluster.assert_replicas_agree().await }).await;
         match expected {
             Some(part) => assert_error(checked, part),
-            None => checked.expect("hash maps and sets alone are no difference"),
+            None => checked.expect("hash maps and sets alone are deterministic"),
         }
     });
     futures_util::future::join_all(checks).await;
@@ -232,7 +233,7 @@ impl Replicated for Doubling {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_test_cluster_finds_versions_that_disagree() {
+async fn test_cluster_detects_disagreeing_versions() {
     let mut cluster = TestCluster::start(1, counter).await;
     cluster.add_with(|| Node::builder("counter", Doubling::default())).await;
     cluster.ready().await;

@@ -7,7 +7,7 @@ use autopilot_node::process::Args;
 use clap::{Args as _, FromArgMatches};
 use serde_json::json;
 
-use crate::{counter, http, placed};
+use crate::{counter, http, with_local_ports};
 
 /// The SHA-256 of `abc`.
 const HASH: &str = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
@@ -22,12 +22,12 @@ async fn later_settings_override_only_what_they_name() {
             .expect("written");
     };
     write(100, "[[token]]\nname = 'anonymous'\noperate = true");
-    let builder = placed(counter(), &directory.path().join("data"))
+    let builder = with_local_ports(counter(), &directory.path().join("data"))
         .configure(|config| (config.zone, config.datacenter) = ("code".to_owned(), "east".to_owned()))
         .setup(Setup::from_file(&file).expect("valid"))
         .configure(|config| config.raft.trailing_logs = 7)
         .setup(Setup::from_settings(&json!({ "datacenter": "dc1", "bootstrap_expect": 1 })).expect("valid"));
-    let node = builder.start().await.expect("it starts");
+    let node = builder.start().await.expect("the node starts");
     let (config, address) = (node.config(), node.addresses().http);
     assert_eq!((config.zone.as_str(), config.datacenter.as_str()), ("file", "dc1"));
     assert_eq!(config.data_dir, directory.path().join("data"));
@@ -48,7 +48,8 @@ async fn flags_override_the_builder_and_keep_its_tokens() {
     let tokens =
         json!({ "zone": "code", "datacenter": "east", "token": [{ "name": "admin", "hash": HASH }] });
     let (started, node) = tokio::sync::oneshot::channel();
-    let builder = placed(counter(), directory.path()).setup(Setup::from_settings(&tokens).expect("valid"));
+    let builder =
+        with_local_ports(counter(), directory.path()).setup(Setup::from_settings(&tokens).expect("valid"));
     let builder = builder.endpoints(|node| {
         let _ = started.send(node);
         Vec::new()
@@ -58,10 +59,10 @@ async fn flags_override_the_builder_and_keep_its_tokens() {
     let args = Args::from_arg_matches(&matches).expect("valid");
     let process = std::thread::spawn(move || builder.run(&args));
 
-    let node = node.await.expect("it starts");
+    let node = node.await.expect("the node starts");
     assert_eq!((node.config().zone.as_str(), node.config().datacenter.as_str()), ("flag", "east"));
     assert_eq!(node.config().data_dir, directory.path());
     assert_eq!(http(node.addresses().http, "GET /v1/snapshot", b"").await.0, 403);
     node.stop().await;
-    assert_eq!(process.join().expect("it ends"), ExitCode::SUCCESS);
+    assert_eq!(process.join().expect("the process thread exits"), ExitCode::SUCCESS);
 }

@@ -5,7 +5,7 @@ use autopilot_node::{Builder, Context, Error, Node, Replicated};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::{assert_error, http, placed, text, until, until_note};
+use crate::{assert_error, http, text, wait_for_note, wait_until, with_local_ports};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Old {
@@ -77,7 +77,7 @@ fn formats(format: u32) -> impl Fn() -> Builder<Formats> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_changed_rule_keeps_acknowledged_commands() {
+async fn changed_rule_keeps_acknowledged_commands() {
     let mut cluster = TestCluster::start(3, jobs::<Old, 1000>).await;
     for count in 1..=5 {
         assert_eq!(cluster.node(1).propose(&old()).await, Ok(count));
@@ -97,7 +97,7 @@ async fn a_changed_rule_keeps_acknowledged_commands() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replacement_after_an_upgrade_replays_no_old_command() {
+async fn replacement_after_upgrade_replays_no_old_command() {
     let mut cluster = TestCluster::start(1, jobs::<Old, 1000>).await;
     for count in 1..=5 {
         assert_eq!(cluster.node(0).propose(&old()).await, Ok(count));
@@ -110,7 +110,7 @@ async fn a_replacement_after_an_upgrade_replays_no_old_command() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_initial_state_survives_a_crash_and_a_new_initial_value() {
+async fn initial_state_survives_crash_and_new_initial_value() {
     let with = |count| move || Node::builder("jobs", Jobs::<Old>(vec![old(); count]));
     let mut cluster = TestCluster::start(1, with(2)).await;
     assert_eq!(cluster.node(0).propose(&old()).await, Ok(3));
@@ -123,7 +123,7 @@ async fn the_initial_state_survives_a_crash_and_a_new_initial_value() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_field_is_refused_until_every_server_has_it() {
+async fn new_field_is_rejected_until_all_servers_upgrade() {
     let mut cluster = TestCluster::start(3, jobs::<Old, 1000>).await;
     let mut count = 0;
     // The old servers go from a majority to one follower, and an old one leads at first.
@@ -133,7 +133,7 @@ async fn a_new_field_is_refused_until_every_server_has_it() {
         cluster.ready().await;
         let upgraded = cluster.node_as::<Jobs<New>>(index);
         if index != first {
-            until("a new server leads", async || {
+            wait_until("a new server leads", async || {
                 for node in cluster.running() {
                     let _ = node.raft().transfer_leadership(None).await;
                 }
@@ -141,9 +141,9 @@ async fn a_new_field_is_refused_until_every_server_has_it() {
             })
             .await;
         }
-        let refused = upgraded.propose(&new(0)).await;
-        assert!(matches!(refused, Err(Error::BadRequest(_))), "{refused:?}");
-        assert_error(refused, "has no field `retries`");
+        let result = upgraded.propose(&new(0)).await;
+        assert!(matches!(result, Err(Error::BadRequest(_))), "{result:?}");
+        assert_error(result, "has no field `retries`");
         assert_eq!(upgraded.propose(&new(3)).await, Ok(count + 1));
         assert_eq!(cluster.node((first + 1) % 3).propose(&old()).await, Ok(count + 2));
         count += 2;
@@ -157,33 +157,33 @@ async fn a_new_field_is_refused_until_every_server_has_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rollback_starts_only_if_it_loses_nothing() {
+async fn rollback_starts_only_if_lossless() {
     let directory = tempfile::tempdir().expect("a directory");
-    let start_new = || placed(jobs::<New, 1000>(), directory.path()).bootstrap_expect(1).start();
-    let start_old = || placed(jobs::<Old, 1000>(), directory.path()).bootstrap_expect(1).start();
-    let node = start_new().await.expect("it starts");
+    let start_new = || with_local_ports(jobs::<New, 1000>(), directory.path()).bootstrap_expect(1).start();
+    let start_old = || with_local_ports(jobs::<Old, 1000>(), directory.path()).bootstrap_expect(1).start();
+    let node = start_new().await.expect("the node starts");
     assert_eq!(node.propose(&new(3)).await, Ok(1));
     node.stop().await;
     let node = start_old().await.expect("the new field has its default");
     assert_eq!(node.propose(&old()).await, Ok(2));
     node.stop().await;
 
-    let node = start_new().await.expect("it starts");
+    let node = start_new().await.expect("the node starts");
     assert_eq!(node.propose(&new(0)).await, Ok(3));
     node.stop().await;
     assert_error(start_old().await, "has no field `retries`");
-    let node = start_new().await.expect("it starts");
+    let node = start_new().await.expect("the node starts");
     assert_eq!(node.read(|jobs| jobs.0[2].clone()).await, Ok(new(0)));
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_old_server_that_was_down_stops_at_a_new_field() {
+async fn outdated_server_stops_at_unknown_field() {
     let mut cluster = TestCluster::start(1, jobs::<New, 1000>).await;
     let old = cluster.add_with(jobs::<Old, 1000>).await;
     cluster.add().await;
     let voters = async || cluster.node(0).raft().configuration().configuration.voters_count() >= 3;
-    until("three vote", voters).await;
+    wait_until("the cluster has three voters", voters).await;
     cluster.ready().await;
     cluster.stop(old).await;
     assert_eq!(cluster.node(0).propose(&new(0)).await, Ok(1));
@@ -197,7 +197,7 @@ async fn an_old_server_that_was_down_stops_at_a_new_field() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_format_rises_once_every_member_supports_it() {
+async fn format_rises_once_every_member_supports_it() {
     let mut cluster = TestCluster::start(3, formats(1)).await;
     assert_eq!(cluster.node(0).propose(&0).await, Ok(1));
     for index in 0..2 {
@@ -205,12 +205,12 @@ async fn the_format_rises_once_every_member_supports_it() {
         cluster.ready().await;
     }
     cluster.crash(2).await;
-    until_note(cluster.node(0), "format-pending", "n2").await;
+    wait_for_note(cluster.node(0), "format-pending", "n2").await;
     assert_eq!(cluster.node(0).propose(&1).await, Ok(1));
     assert_error(cluster.node(0).propose(&2).await, "it needs format 2");
 
     cluster.upgrade(2, formats(2)).await;
-    until("format 2 is in force", async || cluster.node(1).format() == 2).await;
+    wait_until("format 2 is in force", async || cluster.node(1).format() == 2).await;
     assert_eq!(cluster.node(0).propose(&2).await, Ok(2));
     // The server that crashed has replayed its log.
     assert_eq!(cluster.node(2).read(|formats| formats.0.clone()).await, Ok(vec![1, 1, 2]));
@@ -220,16 +220,16 @@ async fn the_format_rises_once_every_member_supports_it() {
         let health = cluster.node(0).health().await;
         health.is_ok_and(|health| health.locked_out.iter().any(|it| it.reason.contains("upgrade it")))
     };
-    until("the old version is kept out", is_locked_out).await;
+    wait_until("the old version is locked out", is_locked_out).await;
     cluster.stop(late).await;
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_older_format_opens_neither_directory_nor_backup() {
+async fn older_format_rejects_newer_data_dir_and_backup() {
     let directory = tempfile::tempdir().expect("a directory");
-    let start = |format| placed(formats(format)(), directory.path()).bootstrap_expect(1).start();
-    let node = start(2).await.expect("it starts");
+    let start = |format| with_local_ports(formats(format)(), directory.path()).bootstrap_expect(1).start();
+    let node = start(2).await.expect("the node starts");
     assert_eq!(node.propose(&2).await, Ok(2));
     let (_, new_backup) = http(node.addresses().http, "GET /v1/snapshot", b"").await;
 
