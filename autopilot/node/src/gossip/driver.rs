@@ -10,9 +10,9 @@ use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
+use super::encryption::{Keyring, Rejection, SALT_BYTES};
 use super::identity::DATAGRAM_BYTES_MAX;
-use super::places;
-use super::seal::{Keyring, Rejection, SALT_BYTES};
+use super::peer_file;
 use super::swim::{ANNOUNCE_INTERVAL, Gossip, Request};
 use crate::partition::Partition;
 
@@ -53,7 +53,7 @@ impl Driver {
 
     /// Persists peer addresses to this file until the task exits.
     pub(super) fn persist_peers(&mut self, file: PathBuf) {
-        self.persist_task = Some(tokio::spawn(places::persist(file, self.gossip.watch_peers())));
+        self.persist_task = Some(tokio::spawn(peer_file::persist(file, self.gossip.watch_peers())));
     }
 
     pub(super) async fn run(mut self, mut requests: mpsc::Receiver<Request>) {

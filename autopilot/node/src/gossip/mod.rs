@@ -5,16 +5,16 @@
 //! generation (`life`) of an id wins. [foca] only tracks up and down, so a member's identity records whether it
 //! failed or left gracefully.
 
-mod book;
+mod address_book;
+mod announce;
 mod cluster;
 mod driver;
+mod encryption;
 mod forgotten;
-mod greetings;
 mod identity;
 pub(crate) mod labels;
 mod member;
-pub(crate) mod places;
-mod seal;
+pub(crate) mod peer_file;
 mod swim;
 
 use std::net::{IpAddr, SocketAddr};
@@ -32,8 +32,8 @@ pub use member::{Liveness, MemberList, MemberView};
 
 pub(crate) use cluster::ClusterMismatch;
 use driver::Driver;
-use places::KnownPeer;
-pub(crate) use seal::{Key, KeyError, Keyring, PlaintextMode};
+pub(crate) use encryption::{Key, KeyError, Keyring, PlaintextMode};
+use peer_file::KnownPeer;
 use swim::{Gossip, Published, Request};
 
 use autopilot_operator::clock::unix_ms;
@@ -241,7 +241,7 @@ impl Members {
         }
         let address = socket.advertised;
         let (requests, queue) = mpsc::channel(REQUESTS_MAX);
-        let peers = persisted.peers_path.map_or_else(Vec::new, places::load);
+        let peers = persisted.peers_path.map_or_else(Vec::new, peer_file::load);
         let gossip = Gossip::new(Instant::now(), identity, persisted.cluster, peers);
         let published = gossip.published();
         let (keyring, keys) = watch::channel(socket.keyring);

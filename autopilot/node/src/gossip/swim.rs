@@ -17,15 +17,15 @@ use rand::SeedableRng;
 use rand::rngs::Xoshiro256PlusPlus;
 use tokio::sync::{oneshot, watch};
 
-use super::book::AddressBook;
+use super::address_book::AddressBook;
+use super::announce::Announcer;
 use super::cluster::{self, ClusterMismatch, ForeignPeers};
+use super::encryption::PAYLOAD_BYTES_MAX;
 use super::forgotten;
-use super::greetings::Announcer;
 use super::identity::{DatagramCodec, Identity};
 use super::labels;
 use super::member::{Liveness, MemberList, MemberView};
-use super::places::KnownPeer;
-use super::seal::PAYLOAD_BYTES_MAX;
+use super::peer_file::KnownPeer;
 
 /// How often to call [`Gossip::send_announcements`].
 pub(super) const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(500);
@@ -508,7 +508,7 @@ fn config() -> Config {
 }
 
 #[cfg(test)]
-mod crowd_tests;
+mod convergence_tests;
 
 #[cfg(test)]
 mod tests {

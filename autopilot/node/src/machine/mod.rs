@@ -1,9 +1,9 @@
 //! The three kinds of state machine that a node runs.
 
+pub(crate) mod command_meta;
 pub(crate) mod envelope;
 pub(crate) mod packed;
 pub(crate) mod progress;
-pub(crate) mod stamp;
 pub(crate) mod typed;
 
 mod replicated;

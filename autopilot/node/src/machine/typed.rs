@@ -20,9 +20,9 @@ use raft::core::Entry;
 use raft::{Digester, SnapshotWriter, StateMachine};
 use serde::de::DeserializeOwned;
 
+use super::command_meta::CommandMeta;
 use super::progress::{Progress, Recording};
 use super::replicated::{CommandIndex, Context, Replicated};
-use super::stamp::CommandMeta;
 use crate::codec::{self, Encoder, Order, Unverified};
 
 /// The extensions of the entry that holds the initial state.

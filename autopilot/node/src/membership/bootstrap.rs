@@ -1,6 +1,6 @@
 //! Bootstraps a cluster once the expected number of servers see each other.
 //!
-//! The candidate with the smallest id writes the first configuration once all agree (see `founding`). It
+//! The candidate with the smallest id writes the first configuration once all agree (see `bootstrap_agreement`). It
 //! lists the expected number of servers, by smallest id. They receive it through the log, and any others join as new
 //! servers. A server that has Raft state, or sees a member of a cluster, never bootstraps.
 
@@ -13,8 +13,8 @@ use raft::{Configuration, Server};
 use tokio::task::JoinSet;
 
 use super::Membership;
-use super::founding::{BootstrapRequest, candidates};
-use super::founding_rpc::{Verdict, agree, send_to_candidates};
+use super::bootstrap_agreement::{BootstrapRequest, candidates};
+use super::bootstrap_rpc::{Verdict, agree, send_to_candidates};
 use crate::gossip::{JoinError, Liveness, MemberView};
 
 /// How long the same candidates must be seen, so that a late one is not left out.

@@ -12,12 +12,12 @@ use autopilot::overrides::Actor;
 use autopilot_operator::settings::Policy;
 use raft::{ServerAddress, ServerId};
 
+use super::address_changes::{self, Move};
 use super::addresses::live_raft_address;
 use super::admission::{ACTOR, Admission};
 use super::departure::Stage;
 use super::many_voters::ManyVoters;
-use super::moves::{self, Move};
-use super::{Membership, earlier_version, format, shrunk, survey};
+use super::{Membership, earlier_version, format, missing_voters, survey};
 
 /// How often members are compared with the configuration when gossip reports no change.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -53,7 +53,7 @@ async fn lead(membership: &Membership, autopilot: &Autopilot) {
     let mut list = membership.members.watch();
     let mut admission = Admission::default();
     let mut voters = ManyVoters::default();
-    let mut missing = shrunk::Tracker::default();
+    let mut missing = missing_voters::Tracker::default();
     let autopilot = &autopilot.acting_as(Actor::named(ACTOR));
     loop {
         if membership.departure.stage() == Stage::Left {
@@ -80,7 +80,7 @@ async fn update_addresses(membership: &Membership, autopilot: &Autopilot) {
     let advertised: BTreeMap<ServerId, ServerAddress> = advertised.collect();
     loop {
         let state = membership.raft.configuration();
-        let moves = moves::next(&state.configuration, &advertised);
+        let moves = address_changes::next(&state.configuration, &advertised);
         let result = match moves.as_slice() {
             [] => return,
             [one] => {

@@ -1,8 +1,9 @@
 //! How servers become members, stay members and leave.
 //!
-//! `founding` and `bootstrap` form a cluster. `leader` is the leader's work for the members, with `admission` for new
-//! servers and `moves` for changed addresses. `leave` is how a server leaves, and `removed` how it learns of its removal.
-//! `survey` finds out which programs the members run, `format` acts on that, and `watchdog` notices a stalled one.
+//! `bootstrap` and `bootstrap_agreement` form a cluster. `leader` is the leader's work for the members, with `admission`
+//! for new servers and `address_changes` for moved ones. `leave` is how a server leaves, and `removed` how it learns of
+//! its removal. `survey` finds out which programs the members run, `format` acts on that, and `watchdog` notices a
+//! stalled one.
 
 pub(crate) mod addresses;
 pub(crate) mod bootstrap;
@@ -10,8 +11,8 @@ pub(crate) mod departure;
 pub(crate) mod duplicate_id;
 pub(crate) mod earlier_version;
 pub(crate) mod endpoints;
-pub(crate) mod follow;
 pub(crate) mod format;
+pub(crate) mod gossip_sync;
 pub(crate) mod leader;
 pub(crate) mod leave;
 pub(crate) mod many_voters;
@@ -22,13 +23,13 @@ pub(crate) mod survey;
 pub(crate) mod transfer;
 pub(crate) mod watchdog;
 
+mod address_changes;
 mod admission;
-mod founding;
-mod founding_rpc;
-mod moves;
+mod bootstrap_agreement;
+mod bootstrap_rpc;
+mod missing_voters;
 mod no_leader;
 mod requests;
-mod shrunk;
 mod state;
 mod statuses;
 

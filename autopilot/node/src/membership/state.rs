@@ -13,8 +13,8 @@ use raft::{ProposeError, Raft, ServerId};
 use tokio_util::sync::CancellationToken;
 
 use super::addresses::GossipAddresses;
+use super::bootstrap_agreement::Promise;
 use super::departure::Departure;
-use super::founding::Promise;
 use super::statuses::Statuses;
 use crate::address::Addresses;
 use crate::application::Application;

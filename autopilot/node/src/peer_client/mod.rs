@@ -2,7 +2,7 @@
 
 mod client;
 mod connector;
-pub(crate) mod former;
+pub(crate) mod known_peers;
 mod leader;
 
 pub(crate) use client::{PeerClient, cluster_of};

@@ -13,8 +13,8 @@ use raft::{Applied, ProposeError, Raft, Term};
 use super::batch::{self, Outbox, Outcome};
 use crate::disk::DiskGuard;
 use crate::machine::CommandCheck;
+use crate::machine::command_meta::CommandMeta;
 use crate::machine::packed::{self, PACKED};
-use crate::machine::stamp::CommandMeta;
 use crate::membership::{Membership, survey};
 use crate::server::Server;
 

@@ -22,7 +22,7 @@ pub use self::appender::COMMAND_BYTES_MAX;
 use self::appender::{Appender, Origin};
 use self::batch::{Outbox, Outcome};
 use crate::machine::CommandCheck;
-use crate::machine::stamp::CommandMeta;
+use crate::machine::command_meta::CommandMeta;
 use crate::membership::Membership;
 use crate::peer_client::LeaderClient;
 use crate::server::Server;

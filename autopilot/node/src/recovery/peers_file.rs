@@ -8,7 +8,7 @@ use raft::{Configuration, EntryId};
 use serde_json::Value;
 
 use crate::config::AgentConfig;
-use crate::peer_client::{PeerClient, former};
+use crate::peer_client::{PeerClient, known_peers};
 
 /// An empty file beside `peers.json` that skips the check, and is removed with it.
 pub(crate) const FORCE_FILE: &str = "peers.force";
@@ -27,7 +27,7 @@ pub(crate) async fn survivor_ahead(
 ) -> Option<(String, EntryId)> {
     let addresses: Vec<String> =
         configuration.all_servers().map(|server| server.address.to_string()).collect();
-    let requests = former::peers(config, &addresses).await.into_iter().map(async |peer| {
+    let requests = known_peers::peers(config, &addresses).await.into_iter().map(async |peer| {
         // Every release serves this, and a server of another cluster refuses it.
         let body = peers.get_ok(configuration.cluster(), &peer, "/v1/agent/self", TIMEOUT).await?;
         let description: Value = serde_json::from_slice(&body).ok()?;

@@ -12,7 +12,7 @@ use super::identity::IdentityCopy;
 use super::transfer::{self, SnapshotKind};
 use crate::config::AgentConfig;
 use crate::files;
-use crate::peer_client::{Peer, PeerClient, former};
+use crate::peer_client::{Peer, PeerClient, known_peers};
 
 /// How long the start waits for a leader. A supervisor then starts the server again.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -28,7 +28,7 @@ pub(crate) async fn run(
     let cluster = IdentityCopy::load(&config.data_dir).and_then(|copy| copy.cluster);
     let (deadline, damage) = (Instant::now() + LEADER_TIMEOUT, describe(damage));
     let (meta, mut state) = 'found: loop {
-        let known = former::peers(config, &[]).await;
+        let known = known_peers::peers(config, &[]).await;
         if known.is_empty() && config.join.is_empty() {
             return Err("it knows no other server to copy the data from: restore a backup".to_owned());
         }

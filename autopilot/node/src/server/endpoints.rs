@@ -14,11 +14,11 @@ use tokio::sync::Semaphore;
 use super::reload::log_refusal;
 use super::running::Server;
 use crate::backup::endpoints::Backups;
+use crate::integration::{links, witnesses};
 use crate::membership::endpoints::agent::to_api_member;
 use crate::membership::{self, Membership};
 use crate::monitor::certificates;
 use crate::peer_client::cluster_of;
-use crate::pilot::{links, witnesses};
 
 impl Server {
     pub(super) fn endpoints(self: &Arc<Self>, with_index: bool) -> Vec<Endpoint> {

@@ -5,13 +5,13 @@ pub(crate) mod reload;
 mod data_dir;
 mod endpoints;
 mod error;
+mod maintenance;
 mod raft_port;
 mod routes;
 mod running;
 mod runtime;
 mod start;
 mod start_raft;
-mod upkeep;
 
 pub use error::StartError;
 pub(crate) use running::Server;

@@ -13,16 +13,16 @@ use tokio::net::TcpListener;
 
 use tokio_util::task::TaskTracker;
 
+use super::maintenance::Maintenance;
 use super::reload::Reloader;
 use super::routes;
 use super::runtime::Runtimes;
-use super::upkeep::Maintenance;
 use crate::config::ConfigError;
 use crate::disk::{self, DiskGuard};
 use crate::http::{self, NodeGateway};
-use crate::membership::{Membership, bootstrap, follow, leader, leave, removed, transfer, watchdog};
+use crate::integration::{canary, ignored_settings};
+use crate::membership::{Membership, bootstrap, gossip_sync, leader, leave, removed, transfer, watchdog};
 use crate::monitor::{SecurityMonitor, certificates, posture};
-use crate::pilot::{canary, seed};
 
 /// How long a leadership transfer may delay a stop.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(6);
@@ -93,12 +93,12 @@ impl Server {
         tasks.spawn(Arc::clone(&self.operator).run());
         tasks.spawn(bootstrap::run(Arc::clone(membership)));
         tasks.spawn(leader::run(Arc::clone(membership)));
-        tasks.spawn(follow::run(Arc::clone(membership)));
+        tasks.spawn(gossip_sync::run(Arc::clone(membership)));
         tasks.spawn(removed::watch(Arc::clone(membership)));
         self.spawn(halt_on_failure(Arc::clone(membership)));
         self.spawn(watchdog::run(Arc::clone(membership), runtimes.application.clone()));
         self.spawn(canary::run(membership.control.clone(), membership.supervisor.changes()));
-        self.spawn(seed::warn_if_ignored(Arc::clone(membership)));
+        self.spawn(ignored_settings::warn_if_ignored(Arc::clone(membership)));
         self.spawn(disk::guard::run(Arc::clone(&self.disk)));
         self.spawn(certificates::run(Arc::clone(monitor)));
         self.spawn(posture::run(Arc::clone(monitor)));

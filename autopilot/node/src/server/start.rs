@@ -20,18 +20,22 @@ use tokio_util::task::TaskTracker;
 
 use super::data_dir;
 use super::error::{StartError, port_error};
+use super::maintenance::{Maintenance, StartupParts};
 use super::raft_port::bind_raft;
 use super::reload::Reloader;
 use super::running::Server;
 use super::runtime::{OwnRuntime, Runtimes};
 use super::start_raft::RaftStart;
-use super::upkeep::{Maintenance, StartupParts};
 use crate::address::Addresses;
 use crate::application::Application;
 use crate::config::{AgentConfig, ExtraConfig, Setup};
 use crate::control::{Control, ControlStore};
 use crate::disk::DiskGuard;
-use crate::gossip::{GossipSocket, Members, PersistedState, Profile, labels, places};
+use crate::gossip::{GossipSocket, Members, PersistedState, Profile, labels, peer_file};
+use crate::integration::delegate::Integration;
+use crate::integration::host::NodeHost;
+use crate::integration::links::LinkSurvey;
+use crate::integration::reachability::Reachability;
 use crate::log::Logger;
 use crate::machine::progress::Progress;
 use crate::membership::Membership;
@@ -39,10 +43,6 @@ use crate::membership::addresses::GossipAddresses;
 use crate::monitor::SecurityMonitor;
 use crate::partition::Partition;
 use crate::peer_client::{PeerClient, cluster_of};
-use crate::pilot::host::NodeHost;
-use crate::pilot::integration::Integration;
-use crate::pilot::links::LinkSurvey;
-use crate::pilot::reachability::Reachability;
 use crate::repair::conditions::Quarantined;
 use crate::repair::events::{Events, Repair};
 use crate::repair::identity::IdentityCopy;
@@ -312,7 +312,7 @@ async fn start_gossip(
     let format = if application.is_typed() { 0 } else { application.format };
     labels::add(&mut profile, extra.cluster_name.as_deref(), format);
     let [generation_file, peers_path] =
-        [GENERATION_FILE, places::FILE].map(|name| config.data_dir.join(name));
+        [GENERATION_FILE, peer_file::FILE].map(|name| config.data_dir.join(name));
     let persisted = PersistedState {
         cluster: cluster_of(raft),
         generation_file: &generation_file,

@@ -9,8 +9,8 @@ use foca::{Codec, Header, Member, Message, Timer};
 use raft::ClusterId;
 
 use super::super::cluster::{self, ClusterMismatch};
+use super::super::encryption::PAYLOAD_BYTES_MAX;
 use super::super::identity::{DatagramCodec, DatagramError, Identity};
-use super::super::seal::PAYLOAD_BYTES_MAX;
 use super::{Gossip, MEMBERS_MAX};
 
 impl Gossip {

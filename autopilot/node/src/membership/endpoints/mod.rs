@@ -10,7 +10,7 @@ use autopilot_operator::Operator;
 use autopilot_operator::http::{Endpoint, Permission, Place, Routes};
 use axum::http::Method;
 
-use super::{Membership, founding_rpc, readiness};
+use super::{Membership, bootstrap_rpc, readiness};
 
 pub(crate) fn all(membership: &Arc<Membership>, operator: &Arc<Operator>) -> Vec<Endpoint> {
     use Permission::{Operate, OperateOrServer, Server, View};
@@ -26,8 +26,8 @@ pub(crate) fn all(membership: &Arc<Membership>, operator: &Arc<Operator>) -> Vec
         .route(Method::GET, "/v1/agent/members", Local, View, agent::members)
         .route(Method::PUT, "/v1/agent/join/{address}", Local, Operate, agent::join)
         .route(Method::PUT, "/v1/agent/leave", Local, Operate, agent::leave_cluster)
-        .route(Method::PUT, "/v1/agent/founding", Local, Server, founding_rpc::handle)
-        .route(Method::DELETE, "/v1/agent/founding", Local, Server, founding_rpc::handle);
+        .route(Method::PUT, "/v1/agent/founding", Local, Server, bootstrap_rpc::handle)
+        .route(Method::DELETE, "/v1/agent/founding", Local, Server, bootstrap_rpc::handle);
     let by_name = Routes::new(Arc::new((Arc::clone(membership), Arc::clone(operator))))
         .route(Method::PUT, "/v1/agent/force-leave/{node}", Local, Operate, agent::force_leave)
         .route(Method::DELETE, "/v1/operator/autopilot/tombstones", Leader, Operate, agent::readmit);

@@ -12,7 +12,7 @@ use http_body_util::{BodyExt, Limited};
 use tokio::task::JoinSet;
 
 use super::Membership;
-use super::founding::BootstrapRequest;
+use super::bootstrap_agreement::BootstrapRequest;
 use crate::gossip::MemberView;
 use crate::headers::OWN;
 use crate::peer_client::{Peer, PeerClient};

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use super::connector::Peer;
 use crate::config::AgentConfig;
-use crate::gossip::places;
+use crate::gossip::peer_file;
 
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the servers known from the previous run. They may have moved, so it adds the hosts of the join addresses and of
 /// `extra_hosts`, without ids and at this server's HTTP port.
 pub(crate) async fn peers(config: &AgentConfig, extra_hosts: &[String]) -> Vec<Peer> {
-    let known = places::load(&config.data_dir.join(places::FILE));
+    let known = peer_file::load(&config.data_dir.join(peer_file::FILE));
     let mut peers: Vec<Peer> =
         known.into_iter().filter_map(|peer| Some(Peer { http: peer.http?, id: Some(peer.id) })).collect();
     let port = config.http_addr.port();

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use super::member::{Liveness, MemberView};
-use super::places::{KnownPeer, PEERS_MAX};
+use super::peer_file::{KnownPeer, PEERS_MAX};
 
 /// Delay after the first attempt; doubles each time.
 const INITIAL_DELAY: Duration = Duration::from_millis(500);

@@ -14,7 +14,7 @@ use autopilot_operator::{Host, LogProgress, ServerName};
 use raft::Role;
 use tokio::sync::watch;
 
-use super::integration::config_for;
+use super::delegate::config_for;
 use super::own_promoter::configured;
 use super::reachability::Reachability;
 use crate::disk::DiskGuard;

@@ -1,10 +1,10 @@
 //! Connects autopilot and the operator API to gossip, the control state and the node's own findings.
 
 pub(crate) mod canary;
+pub(crate) mod delegate;
 pub(crate) mod host;
-pub(crate) mod integration;
+pub(crate) mod ignored_settings;
 pub(crate) mod links;
 mod own_promoter;
 pub(crate) mod reachability;
-pub(crate) mod seed;
 pub(crate) mod witnesses;

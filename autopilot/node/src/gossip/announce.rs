@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use super::book::Retry;
+use super::address_book::Retry;
 use super::identity::Identity;
 
 /// Limit on announcements per round. The responses arrive together and must fit the buffer.
