@@ -1,4 +1,4 @@
-# Alerting rules for Prometheus. Each job is one cluster. docs/operations/operations.md has the scrape configuration.
+# Alerting rules for Prometheus. Each job is one cluster. docs/operations/monitoring.md has the scrape configuration.
 groups:
   - name: autopilot
     rules:
