@@ -14,5 +14,14 @@ jobs:
     timeout-minutes: 350
     steps:
       - uses: actions/checkout@v4
-      - run: rustup toolchain install stable --profile minimal
-      - run: .ci/nightly
+        with:
+          # The compatibility checks build the released commits.
+          fetch-depth: 0
+      - run: rustup toolchain install stable --profile minimal --component clippy
+      - uses: actions/setup-go@v5
+        with:
+          go-version: stable
+      # .ci/nightly installs the tools that Debian lacks from conda-forge.
+      - uses: mamba-org/setup-micromamba@v2
+      # As root, because the tests of slow links create network namespaces.
+      - run: sudo --preserve-env env "PATH=$PATH" .ci/nightly
