@@ -11,56 +11,15 @@ use tokio_util::sync::CancellationToken;
 
 use super::faults::Faults;
 use super::handle::{Autopilot, Shared};
+use super::intervals::Intervals;
 use super::ports::{CallSlots, Ports};
-use super::task::{Published, Subscriptions, Task};
+use super::state::{Published, Subscriptions, Task};
 use crate::model::Actor;
 use crate::ports::{ApplicationIntegration, Cluster};
 use crate::promoter::{Promoter, StablePromoter};
 
 /// The capacity of the request queue. Only operators and joining servers send requests, so few are ever pending.
 const COMMANDS_MAX: usize = 64;
-
-/// Autopilot's intervals and timeouts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Intervals {
-    /// How often the state is computed. Default: 2 s.
-    pub update: Duration,
-    /// How often membership may be changed. Default: 10 s. After a successful step, the next may follow at the
-    /// next update, so a sequence of steps does not wait this long for each.
-    pub reconcile: Duration,
-    /// The timeout for one query to the engine, the application or the promoter. Default: half of `update`.
-    pub query: Duration,
-    /// The timeout for one membership change, after which its outcome is unknown. Default: 5 s.
-    pub change: Duration,
-}
-
-impl Intervals {
-    /// The shortest interval. Zero would cause a busy loop.
-    pub const MIN: Duration = Duration::from_millis(1);
-    /// The longest interval: one year.
-    pub const MAX: Duration = Duration::from_secs(365 * 86_400);
-
-    fn within_bounds(self) -> Self {
-        let bounded = |interval: Duration| interval.clamp(Self::MIN, Self::MAX);
-        Self {
-            update: bounded(self.update),
-            reconcile: bounded(self.reconcile),
-            query: bounded(self.query),
-            change: bounded(self.change),
-        }
-    }
-}
-
-impl Default for Intervals {
-    fn default() -> Self {
-        Self {
-            update: Duration::from_secs(2),
-            reconcile: Duration::from_secs(10),
-            query: Duration::from_secs(1),
-            change: Duration::from_secs(5),
-        }
-    }
-}
 
 /// Configures and starts an [`Autopilot`]. A builder can be started repeatedly, but has one run at a time.
 /// Clones count as the same builder.
@@ -92,8 +51,20 @@ impl fmt::Debug for Builder {
     }
 }
 
+impl Autopilot {
+    /// Returns a builder for this engine and application. Either may be a shared `Arc`.
+    ///
+    /// A clone of a `raft::Raft` is held weakly: the server stops when the program drops its last handle, and
+    /// [`supervise`](crate::supervise()) then stops too. If `application` needs the server, it should hold a
+    /// `raft::WeakRaft`, since a `raft::Raft` keeps the server running. If `cluster` is the only handle,
+    /// autopilot holds it strongly.
+    pub fn builder(cluster: impl Cluster, application: impl ApplicationIntegration) -> Builder {
+        Builder::new(Arc::new(cluster), Arc::new(application))
+    }
+}
+
 impl Builder {
-    pub(super) fn new(cluster: Arc<dyn Cluster>, application: Arc<dyn ApplicationIntegration>) -> Self {
+    fn new(cluster: Arc<dyn Cluster>, application: Arc<dyn ApplicationIntegration>) -> Self {
         Self {
             cluster: cluster.weak().unwrap_or(cluster),
             application,

@@ -9,7 +9,6 @@ use raft_types::{Clock, LogIndex, ServerAddress, ServerId, Term, Time};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::builder::Builder;
 use super::command::{Command, Join, Request};
 use super::error::{AddServerError, ApplyError, PruneError, RemoveServerError, RequestError};
 use crate::core::{DryRunPlan, Explanation, Record, RecordedRound, explain};
@@ -17,7 +16,6 @@ use crate::model::{
     Actor, AddServerOutcome, ApplyReport, AuditEntry, Event, Finding, Overrides, Plan, PruneReport,
     ServerHealth, State,
 };
-use crate::ports::{ApplicationIntegration, Cluster};
 
 /// Whether autopilot runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,16 +82,6 @@ impl fmt::Debug for Autopilot {
 }
 
 impl Autopilot {
-    /// Returns a builder for this engine and application. Either may be a shared `Arc`.
-    ///
-    /// A clone of a `raft::Raft` is held weakly: the server stops when the program drops its last handle, and
-    /// [`supervise`](crate::supervise()) then stops too. If `application` needs the server, it should hold a
-    /// `raft::WeakRaft`, since a `raft::Raft` keeps the server running. If `cluster` is the only handle,
-    /// autopilot holds it strongly.
-    pub fn builder(cluster: impl Cluster, application: impl ApplicationIntegration) -> Builder {
-        Builder::new(Arc::new(cluster), Arc::new(application))
-    }
-
     /// Returns the latest state without blocking. Empty after a stop.
     #[must_use]
     pub fn state(&self) -> Arc<State> {

@@ -2,11 +2,12 @@
 
 use raft_types::ServerId;
 
-use super::changes::{Change, ChangeRequest};
+use super::change::{Change, ChangeRequest};
+use super::command::Command;
 use super::error::RequestError;
 use super::handle::Autopilot;
-use super::task::Task;
-use super::{command::Command, request::Decided};
+use super::membership::Decided;
+use super::state::Task;
 use crate::core::{Leave, Purpose, leave};
 use crate::model::{Actor, ClusterError, LeaveResponse, Reason, Step};
 

@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::error::RequestError;
-use super::task::Task;
-use crate::core::{Inputs, Mode, Takeover};
-use crate::model::{Actor, ClusterError, EventKind, Ledger, LedgerError, OverrideRequest, Overrides, Reason};
+use super::state::Task;
+use crate::core::{Inputs, Takeover};
+use crate::model::{
+    Actor, AuditEntry, ClusterError, EventKind, Ledger, LedgerError, OverrideRequest, Overrides, Reason,
+};
 
 impl Task {
     /// Waits up to `timeout` until this server has applied everything that earlier leaders committed. Before
@@ -84,6 +86,16 @@ impl Task {
         }
     }
 
+    /// Continues the audit log of earlier leaders.
+    fn inherit_audit(&mut self, inherited: Vec<AuditEntry>) {
+        let term = self.shared.term();
+        let own = std::mem::replace(&mut self.timeline.trail, inherited.iter().cloned().collect());
+        own.into_iter()
+            .filter(|entry| entry.term == term)
+            .for_each(|entry| self.timeline.extend_trail(entry));
+        *self.shared.inherited_audit.lock() = inherited.into();
+    }
+
     /// Pauses automatic changes, because an undecodable ledger may have contained any override. An operator
     /// must reapply the overrides, if any, and resume. The pause is itself an override, so later leaders
     /// inherit it through the new ledger.
@@ -98,30 +110,6 @@ impl Task {
             self.publish_overrides();
         }
         inputs.hand.clone_from(&self.hand);
-    }
-
-    /// Checks that this server is the leader, since only the leader knows the overrides. Runs a round if the
-    /// ledger is not loaded or the state is empty: the next leader would reject a ledger without members as
-    /// belonging to another cluster, and its overrides would be lost.
-    pub(super) async fn ready(&mut self) -> Result<(), RequestError> {
-        self.leading_view().await?;
-        let no_members = |task: &Self| task.shared.state.borrow().is_empty();
-        if self.unread.is_some() || no_members(self) {
-            self.observe(Mode::Watch).await?;
-        }
-        match &self.unread {
-            Some(why) => Err(RequestError::LedgerUnread { why: why.clone() }),
-            None if no_members(self) => {
-                Err(ClusterError::Unavailable { reason: String::from("the engine reports no members") }
-                    .into())
-            }
-            None => Ok(()),
-        }
-    }
-
-    /// Ensures that the ledger is loaded. Before that, an empty list of overrides or tombstones would be wrong.
-    pub(super) async fn ledger_read(&mut self) -> Result<(), RequestError> {
-        if self.unread.is_some() { self.ready().await } else { Ok(()) }
     }
 
     /// Builds the ledger from the current state.

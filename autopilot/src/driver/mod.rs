@@ -2,32 +2,50 @@
 //!
 //! All decisions are made in `core`. Handles send requests to the task over a bounded channel and read what it
 //! publishes. They share no lock with it.
+//!
+//! Each file uses only those before it:
+//! * values: `error`, `intervals`, `command`, `change`, `records`, `running_probe`;
+//! * calls into user code: `isolate`, `faults`, `ports`;
+//! * the state on both ends of the channel: `handle`, `timeline`, `state`;
+//! * updates: `expiry`, `ledger`, `audit`, `submit`, `round`, `probing`, `sequence`;
+//! * requests: `overrides`, `propose`, `membership`, `leave`, `dispatch`;
+//! * start and stop: `task`, `builder`, `supervise`.
 
 #![allow(
     clippy::disallowed_methods,
     reason = "the driver is where the clock is read and the one task is started"
 )]
 
+mod audit;
 mod builder;
-mod changes;
+mod change;
 mod command;
+mod dispatch;
 mod error;
+mod expiry;
 mod faults;
 mod handle;
+mod intervals;
 mod isolate;
 mod leave;
 mod ledger;
+mod membership;
 mod overrides;
 mod ports;
 mod probing;
 mod propose;
-mod request;
+mod records;
+mod round;
+mod running_probe;
 mod sequence;
+mod state;
+mod submit;
 mod supervise;
 mod task;
 mod timeline;
 
-pub use builder::{Builder, Intervals};
+pub use builder::Builder;
 pub use error::{AddServerError, ApplyError, OverrideError, PruneError, RemoveServerError, RequestError};
 pub use handle::{Autopilot, Status};
+pub use intervals::Intervals;
 pub use supervise::{Leadership, LeadershipSource, Supervisor, WatchedLeadership, supervise};

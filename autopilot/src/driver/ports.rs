@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use raft_types::{LogIndex, ServerId, Time};
 
-use super::builder::Intervals;
-use super::changes::Change;
+use super::change::Change;
 use super::faults::Faults;
+use super::intervals::Intervals;
 use super::isolate::{CallError, CallSlot};
 use crate::core::{Gathered, KnownServers, Run, expected};
 use crate::model::{

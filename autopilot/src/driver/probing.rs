@@ -7,35 +7,10 @@
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::task::Task;
+use super::running_probe::RunningProbe;
+use super::state::Task;
 use crate::core::{Probe, Probing, Purpose};
-use crate::model::{ClusterError, Reason, State};
-
-/// A probe with its write and its timer.
-pub(super) struct RunningProbe {
-    probing: Probing,
-    /// The write of the no-op, until it has returned.
-    write: Option<AbortOnDropHandle<Result<(), ClusterError>>>,
-    next_poll: Instant,
-}
-
-impl RunningProbe {
-    /// Waits until the next poll is due, or forever without a probe. Cancel safe.
-    pub(super) async fn due(running: Option<&mut Self>) {
-        let Some(running) = running else { return std::future::pending().await };
-        let Some(write) = &mut running.write else {
-            return tokio::time::sleep_until(running.next_poll).await;
-        };
-        let Ok(written) = tokio::time::timeout_at(running.next_poll, write).await else { return };
-        running.write = None;
-        match written {
-            Ok(Err(ClusterError::Unsupported { .. })) => running.probing.probe.without_noop(),
-            // Any other new entry serves as well.
-            Ok(Err(error)) => tracing::debug!(%error, "failed to write the no-op of a probe"),
-            Ok(Ok(())) | Err(_) => {}
-        }
-    }
-}
+use crate::model::{Reason, State};
 
 impl Task {
     /// Begins a probe. Returns `None` if the configuration disables probes.

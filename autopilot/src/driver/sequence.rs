@@ -2,8 +2,8 @@
 
 use raft_types::LogIndex;
 
-use super::changes::{Basis, Change, ChangeRequest};
-use super::task::Task;
+use super::change::{Basis, Change, ChangeRequest};
+use super::state::Task;
 use crate::core::{Mode, Operation, Outcome, Published, Sequence, Trigger};
 use crate::model::{Actor, ClusterError, EventKind, PlannedStep, Reason};
 

@@ -3,143 +3,19 @@
 
 use std::time::Duration;
 
-use raft_types::{Configuration, LogIndex, ServerAddress, ServerId};
+use raft_types::{LogIndex, ServerId};
 use tokio::time::Instant;
 
+use super::change::{Change, ChangeRequest, InFlight, PendingRemoval};
 use super::command::Reply;
-use super::error::{RemoveServerError, RequestError};
-use super::task::Task;
-
-use crate::model::{Actor, ClusterError, ClusterView, Event, EventKind, InputsHash, Performed, Reason, Step};
-
-/// The state that a change is based on.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Basis {
-    /// The configuration index.
-    pub(super) index: LogIndex,
-    /// The hash of the round's inputs.
-    pub(super) inputs: Option<InputsHash>,
-}
-
-/// A membership or leadership change.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Change {
-    /// A step chosen by a round.
-    Step(Step),
-    /// A requested removal. `voted` is true if the member was a voter.
-    Remove { id: ServerId, voted: bool },
-    /// A new member, or an address change.
-    Add { id: ServerId, address: ServerAddress, as_voter: bool },
-    /// A requested leadership transfer.
-    Transfer(ServerId),
-}
-
-impl std::fmt::Display for Change {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Step(step) => step.fmt(f),
-            Self::Remove { id, .. } => write!(f, "remove server {id}"),
-            Self::Add { id, address, .. } => write!(f, "add server {id} at {address}"),
-            Self::Transfer(id) => write!(f, "transfer leadership to server {id}"),
-        }
-    }
-}
-
-/// A change with its reason, actor and basis.
-#[derive(Clone, Debug)]
-pub(super) struct ChangeRequest {
-    pub(super) change: Change,
-    pub(super) reason: Reason,
-    pub(super) by: Actor,
-    pub(super) basis: Basis,
-}
-
-impl ChangeRequest {
-    /// Whether the outcome is final, because a configuration newer than its basis is committed.
-    fn is_decided(&self, view: &ClusterView) -> bool {
-        view.configuration_committed && view.configuration_index > self.basis.index
-    }
-}
-
-/// The change in flight, and the caller to reply to even if this run stops first.
-#[derive(Debug)]
-pub(super) struct InFlight {
-    asked: ChangeRequest,
-    reply: Option<Reply<ServerId, RequestError>>,
-}
-
-/// A requested removal, and its log index once it has completed.
-#[derive(Debug)]
-pub(super) struct PendingRemoval {
-    pub(super) id: ServerId,
-    pub(super) index: Option<LogIndex>,
-    pub(super) reply: Reply<LogIndex, RemoveServerError>,
-}
+use super::error::RequestError;
+use super::state::Task;
+use crate::model::{ClusterError, ClusterView, Event, EventKind, Performed, Reason, Step};
 
 /// How many changes with an unknown outcome are tracked.
 const UNSETTLED_MAX: usize = 64;
 /// How often a stopping run polls for the new leader.
 const NEW_LEADER_POLL: Duration = Duration::from_millis(20);
-
-impl Change {
-    const fn server(&self) -> &ServerId {
-        match self {
-            Self::Step(step) => step.id(),
-            Self::Remove { id, .. } | Self::Add { id, .. } | Self::Transfer(id) => id,
-        }
-    }
-
-    /// The server that this change removes or demotes.
-    const fn loser(&self) -> Option<&ServerId> {
-        match self {
-            Self::Step(step) => step.demoted_or_removed(),
-            Self::Remove { id, .. } => Some(id),
-            Self::Add { .. } | Self::Transfer(_) => None,
-        }
-    }
-
-    /// Whether the view reflects this change.
-    fn shows(&self, view: &ClusterView) -> bool {
-        let configuration = &view.configuration;
-        match self {
-            Self::Step(Step::Promote { id, .. }) => votes(configuration, id),
-            Self::Step(Step::Demote { id }) => {
-                configuration.server(id).is_some() && !votes(configuration, id)
-            }
-            Self::Step(Step::Remove { id, .. }) | Self::Remove { id, .. } => {
-                configuration.server(id).is_none()
-            }
-            Self::Step(Step::Swap { id, out, .. }) => votes(configuration, id) && !votes(configuration, out),
-            Self::Add { id, address, .. } => {
-                configuration.server(id).is_some_and(|server| server.address == *address)
-            }
-            Self::Step(Step::Transfer { id }) | Self::Transfer(id) => view.leader.as_ref() == Some(id),
-        }
-    }
-
-    /// Whether both changes have the same effect, so that a view cannot tell them apart.
-    fn repeats(&self, other: &Self) -> bool {
-        match (self.removes(), other.removes()) {
-            (Some(one), Some(other)) => one == other,
-            _ => self == other,
-        }
-    }
-
-    const fn removes(&self) -> Option<&ServerId> {
-        match self {
-            Self::Step(Step::Remove { id, .. }) | Self::Remove { id, .. } => Some(id),
-            _ => None,
-        }
-    }
-
-    const fn moves_leadership(&self) -> bool {
-        matches!(self, Self::Step(Step::Transfer { .. }) | Self::Transfer(_))
-    }
-}
-
-fn votes(configuration: &Configuration, id: &ServerId) -> bool {
-    configuration.voters().any(|voter| voter.id == *id)
-}
 
 impl Task {
     /// Submits a change, waits for the outcome and emits its event. Returns `None` for a leadership transfer,
@@ -325,9 +201,7 @@ impl Task {
             self.settle(&view).await;
         }
     }
-}
 
-impl Task {
     /// Returns the engine's view on stop. During a leadership transfer it waits briefly for the new leader,
     /// which becomes known shortly after this server steps down.
     async fn last_view(&self) -> Option<ClusterView> {

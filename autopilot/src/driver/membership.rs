@@ -1,117 +1,22 @@
-//! Handles requests. Each is decided on a fresh observation of the cluster, not on the last published state.
+//! Handles requests that change membership or leadership. Each is decided on a fresh observation of the cluster, not
+//! on the last published state.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raft_types::{LogIndex, ServerAddress, ServerId};
 
-use super::changes::{Basis, Change, ChangeRequest, PendingRemoval};
-use super::command::{Command, Join, Reply, Request};
+use super::change::{Basis, Change, ChangeRequest};
+use super::command::{Join, Reply};
 use super::error::{AddServerError, PruneError, RemoveServerError, RequestError};
-use super::task::Task;
+use super::state::Task;
 use crate::core::{AddPlan, AddRefusal, Mode, Purpose, Record, may_evict, plan_add, successor};
 use crate::model::{
-    Action, Actor, AddServerOutcome, ClusterError, ClusterView, Event, EventKind, InputsHash, KeptServer,
-    Plan, PruneReport, Reason, RemovedServer, State, Step, Tombstone, Verdict,
+    Action, Actor, AddServerOutcome, ClusterError, Event, EventKind, InputsHash, KeptServer, Plan,
+    PruneReport, Reason, RemovedServer, State, Step, Verdict,
 };
 
 impl Task {
-    /// Handles one request to completion, even if the caller has gone.
-    pub(super) async fn handle_request(&mut self, request: Request) {
-        let Request { by, forced, command } = request;
-        self.forced = forced;
-        self.dispatch(command, by).await;
-        self.forced = false;
-    }
-
-    async fn dispatch(&mut self, command: Command, by: Actor) {
-        match command {
-            Command::AddServer { join, reply } => {
-                let _ = reply.send(self.add_server(join, &by).await);
-            }
-            Command::RemoveServer { id, reply } => {
-                self.removal = Some(PendingRemoval { id: id.clone(), index: None, reply });
-                let result = self.remove_server(id, &by).await;
-                let _ = self.removal.take().map(|removal| removal.reply.send(result));
-            }
-            Command::CheckRemoval { id, reply } => drop(reply.send(self.check_removal(&id).await)),
-            Command::Transfer { to, reply } => self.transfer_leadership(to, &by, reply).await,
-            Command::RemoveDead { reply } => {
-                let _ = reply.send(self.remove_dead(&by).await);
-            }
-            Command::Override { instruction, reply } => {
-                let _ = reply.send(self.order(instruction, &by).await);
-            }
-            Command::SafeToStop { id, reply } => {
-                let _ = reply.send(self.safe_to_stop(id, &by).await);
-            }
-            Command::Leave { id, reply } => {
-                let _ = reply.send(self.leave(id, &by).await);
-            }
-            Command::Stay { id, reply } => {
-                let _ = reply.send(self.stay(&id).await);
-            }
-            Command::Orders { reply } => {
-                let read = self.ledger_read().await;
-                let _ = reply.send(read.map(|()| Arc::new(self.hand.clone())));
-            }
-            Command::Tombstones { reply } => drop(reply.send(self.tombstones().await)),
-            Command::Audit { reply } => drop(reply.send(Ok(self.timeline.changes()))),
-            Command::Note { kind, about, text } => {
-                let (server, code) =
-                    about.unwrap_or_else(|| (self.leader(), Reason::Requested.code().to_owned()));
-                self.add_note(kind, &by, server, &code, text).await;
-            }
-            Command::Ledger { reply } => {
-                let ready = self.ready().await;
-                let _ = reply.send(ready.map(|()| self.export()));
-            }
-            Command::ComputeState { reply } => {
-                let _ = reply.send(self.compute_state().await.map_err(Into::into));
-            }
-            Command::Plan { reply } => {
-                let _ = reply.send(self.propose().await);
-            }
-            Command::Preview { candidate, reply } => {
-                let _ = reply.send(self.preview(*candidate).await);
-            }
-            Command::Known { id, reply } => {
-                let _ = reply.send(Ok(self.known_server(&id)));
-            }
-            Command::Apply { proposal, reply } => {
-                let _ = reply.send(self.apply(&proposal, &by).await);
-            }
-            Command::Records { reply } => {
-                let _ = reply.send(Ok(self.records.list()));
-            }
-            Command::VotersCount { reply } => {
-                let count = self.ports.view().await.map(|view| view.configuration.voters_count());
-                let _ = reply.send(count.map_err(Into::into));
-            }
-        }
-    }
-
-    async fn tombstones(&mut self) -> Result<Vec<Tombstone>, RequestError> {
-        self.ledger_read().await?;
-        let state = self.shared.state.borrow().clone();
-        Ok(self
-            .run
-            .memory
-            .tombstones
-            .values()
-            .filter(|stone| state.server(&stone.id).is_none())
-            .cloned()
-            .collect())
-    }
-
-    pub(super) async fn leading_view(&self) -> Result<ClusterView, ClusterError> {
-        let view = self.ports.view().await?;
-        if self.leads(&view) {
-            return Ok(view);
-        }
-        Err(ClusterError::NotLeader { leader: view.leader })
-    }
-
     /// Takes a fresh observation to decide a request on. Fails unless this server is the leader.
     pub(super) async fn decide(&mut self) -> Result<Decided, ClusterError> {
         self.observe(Mode::Watch).await?;
@@ -128,7 +33,11 @@ impl Task {
         Ok(Decided { record, state })
     }
 
-    async fn add_server(&mut self, join: Join, by: &Actor) -> Result<AddServerOutcome, AddServerError> {
+    pub(super) async fn add_server(
+        &mut self,
+        join: Join,
+        by: &Actor,
+    ) -> Result<AddServerOutcome, AddServerError> {
         let Join { id, address, wanted } = join;
         if wanted.is_err() {
             // It may have been removed under an earlier leader.
@@ -221,7 +130,11 @@ impl Task {
         Ok(index.unwrap_or(basis.index))
     }
 
-    async fn remove_server(&mut self, id: ServerId, by: &Actor) -> Result<LogIndex, RemoveServerError> {
+    pub(super) async fn remove_server(
+        &mut self,
+        id: ServerId,
+        by: &Actor,
+    ) -> Result<LogIndex, RemoveServerError> {
         let decided = self.decide().await?;
         let configuration = &decided.record.inputs.view.configuration;
         if configuration.server(&id).is_none() {
@@ -232,7 +145,7 @@ impl Task {
         Ok(self.remove_member(id, &decided, by).await?)
     }
 
-    async fn check_removal(&mut self, id: &ServerId) -> Result<(), RemoveServerError> {
+    pub(super) async fn check_removal(&mut self, id: &ServerId) -> Result<(), RemoveServerError> {
         let decided = self.decide().await?;
         decided.state.server(id).ok_or_else(|| RemoveServerError::NotMember { id: id.clone() })?;
         self.confirm_removal(&decided, id).await
@@ -282,7 +195,7 @@ impl Task {
         Ok(index)
     }
 
-    async fn transfer_leadership(
+    pub(super) async fn transfer_leadership(
         &mut self,
         to: Option<ServerId>,
         by: &Actor,
@@ -333,7 +246,7 @@ impl Task {
     }
 
     /// Removes one dead server per round, each on a fresh observation, until none is eligible.
-    async fn remove_dead(&mut self, by: &Actor) -> Result<PruneReport, PruneError> {
+    pub(super) async fn remove_dead(&mut self, by: &Actor) -> Result<PruneReport, PruneError> {
         let report = self.remove_each_dead(by).await;
         self.notify().await;
         self.store_tombstones().await;

@@ -1,0 +1,76 @@
+//! Notes in the audit log, and the entries inherited from earlier leaders.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use raft_types::ServerId;
+
+use super::command::Command;
+use super::error::RequestError;
+use super::handle::Autopilot;
+use super::state::Task;
+use crate::model::{Actor, AuditEntry};
+
+impl Autopilot {
+    /// Returns the last [`AuditEntry::KEPT_MAX`] entries of the audit log that earlier leaders stored in the ledger,
+    /// oldest first. Empty until the ledger is loaded.
+    #[must_use]
+    pub fn inherited_audit(&self) -> Arc<[AuditEntry]> {
+        self.shared.inherited_audit.lock().clone()
+    }
+
+    /// Adds an action of the application, such as a change of the configuration, to the audit log that the next
+    /// leader inherits. It does not wait until the entry is stored.
+    ///
+    /// # Errors
+    /// If autopilot is stopped or overloaded. The entry was not added.
+    pub fn add_audit_note(
+        &self,
+        kind: impl Into<String>,
+        text: impl Into<String>,
+    ) -> Result<(), RequestError> {
+        self.send(Command::Note { kind: kind.into(), about: None, text: text.into() })
+    }
+
+    /// Like [`Autopilot::add_audit_note`], for something that happened to a server without a request, such as a repair.
+    /// `code` names the reason.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn add_server_note(
+        &self,
+        kind: impl Into<String>,
+        server: ServerId,
+        code: impl Into<String>,
+        text: impl Into<String>,
+    ) -> Result<(), RequestError> {
+        self.send(Command::Note { kind: kind.into(), about: Some((server, code.into())), text: text.into() })
+    }
+}
+
+impl Task {
+    /// Adds an audit entry that is not an event, and stores the ledger.
+    pub(super) async fn add_note(
+        &mut self,
+        kind: String,
+        by: &Actor,
+        server: ServerId,
+        code: &str,
+        text: String,
+    ) {
+        self.timeline.extend_trail(AuditEntry {
+            term: self.shared.term(),
+            sequence: self.timeline.sequence,
+            at: self.now(),
+            actor: by.to_string(),
+            kind,
+            server: server.to_string(),
+            code: code.to_owned(),
+            text,
+            ..AuditEntry::default()
+        });
+        if self.shared.reconciliation.load(Ordering::Relaxed) {
+            self.store_history().await;
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! Routes each request to its handler, and sends the reply.
+
+use std::sync::Arc;
+
+use super::change::PendingRemoval;
+use super::command::{Command, Request};
+use super::error::RequestError;
+use super::state::Task;
+use crate::model::{Actor, Reason, Tombstone};
+
+impl Task {
+    /// Handles one request to completion, even if the caller has gone.
+    pub(super) async fn handle_request(&mut self, request: Request) {
+        let Request { by, forced, command } = request;
+        self.forced = forced;
+        self.dispatch(command, by).await;
+        self.forced = false;
+    }
+
+    async fn dispatch(&mut self, command: Command, by: Actor) {
+        match command {
+            Command::AddServer { join, reply } => {
+                let _ = reply.send(self.add_server(join, &by).await);
+            }
+            Command::RemoveServer { id, reply } => {
+                self.removal = Some(PendingRemoval { id: id.clone(), index: None, reply });
+                let result = self.remove_server(id, &by).await;
+                let _ = self.removal.take().map(|removal| removal.reply.send(result));
+            }
+            Command::CheckRemoval { id, reply } => drop(reply.send(self.check_removal(&id).await)),
+            Command::Transfer { to, reply } => self.transfer_leadership(to, &by, reply).await,
+            Command::RemoveDead { reply } => {
+                let _ = reply.send(self.remove_dead(&by).await);
+            }
+            Command::Override { instruction, reply } => {
+                let _ = reply.send(self.order(instruction, &by).await);
+            }
+            Command::SafeToStop { id, reply } => {
+                let _ = reply.send(self.safe_to_stop(id, &by).await);
+            }
+            Command::Leave { id, reply } => {
+                let _ = reply.send(self.leave(id, &by).await);
+            }
+            Command::Stay { id, reply } => {
+                let _ = reply.send(self.stay(&id).await);
+            }
+            Command::Orders { reply } => {
+                let read = self.ledger_read().await;
+                let _ = reply.send(read.map(|()| Arc::new(self.hand.clone())));
+            }
+            Command::Tombstones { reply } => drop(reply.send(self.tombstones().await)),
+            Command::Audit { reply } => drop(reply.send(Ok(self.timeline.changes()))),
+            Command::Note { kind, about, text } => {
+                let (server, code) =
+                    about.unwrap_or_else(|| (self.leader(), Reason::Requested.code().to_owned()));
+                self.add_note(kind, &by, server, &code, text).await;
+            }
+            Command::Ledger { reply } => {
+                let ready = self.ready().await;
+                let _ = reply.send(ready.map(|()| self.export()));
+            }
+            Command::ComputeState { reply } => {
+                let _ = reply.send(self.compute_state().await.map_err(Into::into));
+            }
+            Command::Plan { reply } => {
+                let _ = reply.send(self.propose().await);
+            }
+            Command::Preview { candidate, reply } => {
+                let _ = reply.send(self.preview(*candidate).await);
+            }
+            Command::Known { id, reply } => {
+                let _ = reply.send(Ok(self.known_server(&id)));
+            }
+            Command::Apply { proposal, reply } => {
+                let _ = reply.send(self.apply(&proposal, &by).await);
+            }
+            Command::Records { reply } => {
+                let _ = reply.send(Ok(self.records.list()));
+            }
+            Command::VotersCount { reply } => {
+                let count = self.ports.view().await.map(|view| view.configuration.voters_count());
+                let _ = reply.send(count.map_err(Into::into));
+            }
+        }
+    }
+
+    async fn tombstones(&mut self) -> Result<Vec<Tombstone>, RequestError> {
+        self.ledger_read().await?;
+        let state = self.shared.state.borrow().clone();
+        Ok(self
+            .run
+            .memory
+            .tombstones
+            .values()
+            .filter(|stone| state.server(&stone.id).is_none())
+            .cloned()
+            .collect())
+    }
+}

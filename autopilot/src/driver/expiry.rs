@@ -1,0 +1,51 @@
+//! Ends operator overrides and safe-to-stop holds that no longer apply.
+
+use std::collections::BTreeMap;
+
+use raft_types::ServerId;
+
+use super::state::Task;
+use crate::model::{EventKind, Reason, State, Tombstone};
+
+impl Task {
+    /// Removes expired overrides, and emits an event if a pause has expired.
+    pub(super) fn expire_orders(&mut self) {
+        let now = self.now();
+        let pause = self.hand.paused.clone();
+        self.hand.expire(now);
+        if let (Some(pause), None) = (pause, &self.hand.paused) {
+            let left = pause.until.since(now);
+            let reason = Reason::Paused { by: pause.order.by, why: pause.order.why, left };
+            let server = self.leader();
+            self.emit(self.event(EventKind::Resumed, server, reason));
+        }
+        self.publish_overrides();
+    }
+
+    /// Drops the overrides of removed servers whose tombstones were evicted by later removals. Otherwise, where
+    /// replacement servers get new ids, old overrides would exhaust the limit. `before` holds the tombstones
+    /// from before the last removal.
+    pub(super) fn forget_orders(&mut self, before: &BTreeMap<ServerId, Tombstone>) {
+        let (state, stones) = (self.shared.state.borrow().clone(), &self.run.memory.tombstones);
+        let forgotten = before.keys().filter(|id| !stones.contains_key(*id) && state.server(id).is_none());
+        for id in forgotten.cloned().collect::<Vec<_>>() {
+            let cordon = self.hand.cordoned.remove(&id).map(|_| EventKind::Uncordoned);
+            let drain = self.hand.drained.remove(&id).map(|_| EventKind::Undrained);
+            for what in cordon.into_iter().chain(drain) {
+                self.emit(self.event(what, id.clone(), Reason::NotMember));
+            }
+        }
+        self.publish_overrides();
+    }
+
+    /// Ends the holds of servers that have restarted and are healthy again.
+    pub(super) fn end_holds(&mut self, state: &State) {
+        for server in self.run.end_holds(&mut self.hand, state) {
+            tracing::info!(%server, "the server is back and healthy; its safe-to-stop hold has ended");
+            self.publish_overrides();
+            // The next leader would not know of the restart. A reconcile stores the ledger.
+            self.unstored = true;
+            self.reconcile_soon();
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! Gathers inputs, runs a round on them and publishes the result.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use tokio::time::Instant;
+
+use super::error::RequestError;
+use super::isolate::CallError;
+use super::state::Task;
+use crate::core::{Gathered, Inputs, Mode, Round, RoundEvent, Run, UnresponsivePromoter};
+use crate::model::{ClusterError, EventKind, Plan, State};
+use crate::promoter::{Promoter, StablePromoter};
+
+impl Task {
+    /// Runs the first round, and repeats it briefly until it is complete.
+    pub(super) async fn first_round(&mut self) -> Result<(), ClusterError> {
+        let deadline = Instant::now() + self.run.first_round_wait();
+        loop {
+            self.catch_up(deadline.saturating_duration_since(Instant::now())).await?;
+            let inputs = self.gather_inputs(Mode::Watch).await?;
+            let (inputs, round) = self.round(inputs).await;
+            let complete = self.run.is_first_round_complete(&inputs.view, &round.state, self.caught_up);
+            if complete || Instant::now() >= deadline {
+                self.publish(inputs, round);
+                self.notify().await;
+                return Ok(());
+            }
+            self.run.memory = inputs.memory;
+            let pause = tokio::time::sleep(Run::FIRST_ROUND_PAUSE);
+            let _ = tokio::time::timeout_at(deadline, pause).await;
+        }
+    }
+
+    /// Publishes the state after a change. If that fails, the next update does it.
+    pub(super) async fn refresh(&mut self) {
+        let _ = self.observe(Mode::Watch).await;
+    }
+
+    /// Gathers inputs, runs a round, publishes it and notifies the application.
+    pub(super) async fn observe(&mut self, mode: Mode) -> Result<Arc<Plan>, ClusterError> {
+        let plan = self.plan_round(mode).await?;
+        self.notify().await;
+        Ok(plan)
+    }
+
+    /// Like [`Task::observe`], but the caller calls [`Task::notify`] after executing the step, so that a slow
+    /// application cannot make the plan stale.
+    pub(super) async fn plan_round(&mut self, mode: Mode) -> Result<Arc<Plan>, ClusterError> {
+        let inputs = self.inputs(mode).await?;
+        let (inputs, round) = self.round(inputs).await;
+        Ok(self.publish(inputs, round))
+    }
+
+    /// Runs a round for an operator-approved step, ignoring a pause and disabled reconciliation.
+    pub(super) async fn approved_round(&mut self) -> Result<Round, ClusterError> {
+        let mut inputs = self.inputs(Mode::Reconcile).await?;
+        inputs.reconciliation_enabled = true;
+        inputs.hand.paused = None;
+        let (inputs, round) = self.round(inputs).await;
+        self.publish(inputs, round.clone());
+        Ok(round)
+    }
+
+    /// Gathers inputs and runs a round without recording or publishing it.
+    pub(super) async fn compute_state(&mut self) -> Result<Arc<State>, ClusterError> {
+        let inputs = self.inputs(Mode::Watch).await?;
+        self.run.memory = inputs.memory.clone();
+        let (_, mut round) = self.round(inputs).await;
+        self.conditions.apply(&mut round.state);
+        Ok(Arc::new(round.state))
+    }
+
+    /// If there is a new state, sends it and the pending events to the application.
+    pub(super) async fn notify(&mut self) {
+        if std::mem::take(&mut self.notify_pending) {
+            let state = self.shared.state.borrow().clone();
+            self.ports.notify(state, self.timeline.take_undelivered()).await;
+        }
+    }
+
+    /// Checks that this server is the leader, since only the leader knows the overrides. Runs a round if the
+    /// ledger is not loaded or the state is empty: the next leader would reject a ledger without members as
+    /// belonging to another cluster, and its overrides would be lost.
+    pub(super) async fn ready(&mut self) -> Result<(), RequestError> {
+        self.leading_view().await?;
+        let no_members = |task: &Self| task.shared.state.borrow().is_empty();
+        if self.unread.is_some() || no_members(self) {
+            self.observe(Mode::Watch).await?;
+        }
+        match &self.unread {
+            Some(why) => Err(RequestError::LedgerUnread { why: why.clone() }),
+            None if no_members(self) => {
+                Err(ClusterError::Unavailable { reason: String::from("the engine reports no members") }
+                    .into())
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Ensures that the ledger is loaded. Before that, an empty list of overrides or tombstones would be wrong.
+    pub(super) async fn ledger_read(&mut self) -> Result<(), RequestError> {
+        if self.unread.is_some() { self.ready().await } else { Ok(()) }
+    }
+
+    /// Gathers fresh inputs from the engine and the application.
+    pub(super) async fn inputs(&mut self, mode: Mode) -> Result<Inputs, ClusterError> {
+        self.catch_up(self.ports.intervals.query).await?;
+        self.gather_inputs(mode).await
+    }
+
+    async fn gather_inputs(&mut self, mode: Mode) -> Result<Inputs, ClusterError> {
+        self.expire_orders();
+        let asked_at = self.now();
+        let (gathered, policy) =
+            tokio::join!(self.ports.gather(asked_at, &mut self.run), self.ports.policy());
+        match policy {
+            Ok(policy) => self.policy = Ok(policy),
+            // Keep the previous policy.
+            Err(error) => self.policy = self.policy.clone().or(Err(error)),
+        }
+        let (gathered, alarms) = match gathered {
+            Ok(gathered) => gathered,
+            Err(error) => {
+                self.on_view_error(&error);
+                return Err(error);
+            }
+        };
+        self.conditions.observe(asked_at, &gathered.view, alarms);
+        // Must precede the round, which counts completed changes.
+        self.settle(&gathered.view).await;
+        let gathered = Gathered {
+            hand: self.hand.clone(),
+            reconciliation_enabled: self.shared.reconciliation.load(Ordering::Relaxed),
+            ..gathered
+        };
+        let mut inputs = self.run.inputs(asked_at, mode, gathered);
+        if self.unread.is_some() && self.caught_up && self.leads(&inputs.view) {
+            self.load_ledger(&mut inputs).await;
+        }
+        inputs.orders_unread.clone_from(&self.unread);
+        Ok(inputs)
+    }
+
+    /// Runs a round. If the promoter fails or times out, the round runs without it.
+    async fn round(&mut self, inputs: Inputs) -> (Inputs, Round) {
+        let inputs = Arc::new(inputs);
+        let (asked, mut spare) = (inputs.clone(), std::mem::take(&mut self.spare));
+        let judged = self.call_promoter(move |promoter| {
+            let settings = catch_unwind(AssertUnwindSafe(|| promoter.settings()));
+            (Round::run_with(&asked, promoter, &mut spare), settings.ok().flatten())
+        });
+        match judged.await {
+            Ok((round, settings)) => {
+                // Settings rarely change, so rounds share one allocation.
+                if self.settings.as_deref() != settings.as_deref() {
+                    self.settings = settings.map(Arc::from);
+                }
+                (Arc::unwrap_or_clone(inputs), round)
+            }
+            Err(error) => {
+                // Do not call the failed promoter, even for its name.
+                let name = Some(self.shared.state.borrow().promoter.clone()).filter(|name| !name.is_empty());
+                let name = name.unwrap_or_else(|| String::from("unnamed"));
+                tracing::warn!(promoter = name, %error, "the promoter failed");
+                let mut inputs = Arc::unwrap_or_clone(inputs);
+                inputs.silent_promoter = Some(UnresponsivePromoter { name, fault: error.to_string() });
+                let round = Round::run(&inputs, &StablePromoter);
+                (inputs, round)
+            }
+        }
+    }
+
+    /// Calls the policy for the latest observation.
+    pub(super) async fn call_promoter<T: Send + 'static>(
+        &self,
+        question: impl FnOnce(&dyn Promoter) -> T + Send + 'static,
+    ) -> Result<T, CallError> {
+        self.ports.call_promoter(self.policy.clone()?, question).await
+    }
+
+    fn publish(&mut self, inputs: Inputs, mut round: Round) -> Arc<Plan> {
+        for RoundEvent { what, server, reason } in round.events {
+            if what == EventKind::Refused {
+                tracing::info!(%server, %reason, "refused a membership change");
+            }
+            self.emit(self.event(what, server, reason));
+        }
+        self.config = inputs.config.clone().unwrap_or_default();
+        let (step, settings) = (round.plan.step.clone(), self.settings.clone());
+        self.spare.memory = self.records.push(inputs, step, settings).unwrap_or_default();
+        self.run.memory = round.memory;
+        self.conditions.apply(&mut round.state);
+        self.cluster_findings = self.conditions.findings(&round.state, &round.plan);
+        self.publish_findings();
+        self.end_holds(&round.state);
+        let plan = Arc::new(round.plan);
+        let overtaken = self.published.state.send_replace(Arc::new(round.state));
+        self.spare.state = Arc::try_unwrap(overtaken).unwrap_or_default();
+        self.published.plan.send_replace(plan.clone());
+        self.notify_pending = true;
+        plan
+    }
+}

@@ -1,0 +1,33 @@
+//! A write probe in flight.
+
+use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::core::Probing;
+use crate::model::ClusterError;
+
+/// A probe with its write and its timer.
+pub(super) struct RunningProbe {
+    pub(super) probing: Probing,
+    /// The write of the no-op, until it has returned.
+    pub(super) write: Option<AbortOnDropHandle<Result<(), ClusterError>>>,
+    pub(super) next_poll: Instant,
+}
+
+impl RunningProbe {
+    /// Waits until the next poll is due, or forever without a probe. Cancel safe.
+    pub(super) async fn due(running: Option<&mut Self>) {
+        let Some(running) = running else { return std::future::pending().await };
+        let Some(write) = &mut running.write else {
+            return tokio::time::sleep_until(running.next_poll).await;
+        };
+        let Ok(written) = tokio::time::timeout_at(running.next_poll, write).await else { return };
+        running.write = None;
+        match written {
+            Ok(Err(ClusterError::Unsupported { .. })) => running.probing.probe.without_noop(),
+            // Any other new entry serves as well.
+            Ok(Err(error)) => tracing::debug!(%error, "failed to write the no-op of a probe"),
+            Ok(Ok(())) | Err(_) => {}
+        }
+    }
+}

@@ -1,0 +1,266 @@
+//! The state of the autopilot task, and the values that it publishes to handles.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use raft_types::{ServerId, Time};
+use tokio::sync::{mpsc, watch};
+
+use super::change::{ChangeRequest, InFlight, PendingRemoval};
+use super::command::Request;
+use super::handle::{Shared, Status};
+use super::isolate::CallError;
+use super::ports::Ports;
+use super::records::Records;
+use super::running_probe::RunningProbe;
+use super::timeline::Timeline;
+use crate::core::{Conditions, RoundBuffers, Run};
+use crate::model::{
+    Actor, ClusterError, ClusterView, Config, Event, EventKind, Finding, KnownServer, Overrides, Plan,
+    Reason, State, Verdict,
+};
+use crate::promoter::Promoter;
+
+/// Why the ledger is not loaded at the start of a term.
+pub(super) const UNREAD: &str = "it has not been requested yet";
+
+/// The values that the task publishes to handles. Cleared when the task exits, even by a panic.
+#[derive(Debug)]
+pub(super) struct Published {
+    pub(super) state: watch::Sender<Arc<State>>,
+    pub(super) plan: watch::Sender<Arc<Plan>>,
+    status: watch::Sender<Status>,
+    hand: watch::Sender<Arc<Overrides>>,
+    findings: watch::Sender<Arc<[Finding]>>,
+}
+
+/// The receiving ends of [`Published`].
+pub(super) struct Subscriptions {
+    pub(super) state: watch::Receiver<Arc<State>>,
+    pub(super) plan: watch::Receiver<Arc<Plan>>,
+    pub(super) status: watch::Receiver<Status>,
+    pub(super) hand: watch::Receiver<Arc<Overrides>>,
+    pub(super) findings: watch::Receiver<Arc<[Finding]>>,
+}
+
+impl Published {
+    pub(super) fn new() -> (Self, Subscriptions) {
+        let (state, states) = watch::channel(Arc::default());
+        let (plan, plans) = watch::channel(Arc::default());
+        let (status, statuses) = watch::channel(Status::Running);
+        let (hand, hands) = watch::channel(Arc::default());
+        let findings = watch::Sender::new(Arc::default());
+        let shown = Subscriptions {
+            state: states,
+            plan: plans,
+            status: statuses,
+            hand: hands,
+            findings: findings.subscribe(),
+        };
+        (Self { state, plan, status, hand, findings }, shown)
+    }
+
+    pub(super) fn clear(&self) {
+        self.state.send_replace(Arc::default());
+        self.plan.send_replace(Arc::default());
+        self.findings.send_replace(Arc::default());
+    }
+}
+
+impl Drop for Published {
+    fn drop(&mut self) {
+        self.clear();
+        self.hand.send_replace(Arc::default());
+        self.status.send_replace(Status::NotRunning);
+    }
+}
+
+/// Everything that one run of autopilot owns.
+pub(super) struct Task {
+    pub(super) ports: Ports,
+    pub(super) shared: Arc<Shared>,
+    pub(super) requests: mpsc::Receiver<Request>,
+    pub(super) published: Published,
+    pub(super) run: Run,
+    pub(super) hand: Overrides,
+    pub(super) conditions: Conditions,
+    pub(super) periodic_probe: Option<RunningProbe>,
+    pub(super) timeline: Timeline,
+    /// The configuration used in the last round.
+    pub(super) config: Config,
+    /// The policy for the latest observation, or the error if none has been obtained yet.
+    pub(super) policy: Result<Arc<dyn Promoter>, CallError>,
+    /// The policy settings of the last round.
+    pub(super) settings: Option<Arc<str>>,
+    pub(super) records: Records,
+    /// Whether everything that earlier leaders committed is applied on this server.
+    pub(super) caught_up: bool,
+    /// Why the previous leader's ledger is not loaded yet; `None` once it is.
+    pub(super) unread: Option<String>,
+    /// Whether there are overrides that the application has not stored yet.
+    pub(super) unstored: bool,
+    /// Whether the request in progress skips the gate.
+    pub(super) forced: bool,
+
+    /// The findings of the last round, without the application's faults.
+    pub(super) cluster_findings: Vec<Finding>,
+    /// The requested removal in progress. Removing the leader stops this run, and the caller gets a reply even then.
+    pub(super) removal: Option<PendingRemoval>,
+    /// The change that the engine is executing.
+    pub(super) in_flight: Option<InFlight>,
+    /// Changes with an unknown outcome, which a later observation may resolve.
+    pub(super) unsettled: Vec<ChangeRequest>,
+    /// Whether the application has yet to be notified of the latest state.
+    pub(super) notify_pending: bool,
+    /// Allocations that the next round can reuse.
+    pub(super) spare: RoundBuffers,
+}
+
+impl Task {
+    pub(super) fn new(
+        ports: Ports,
+        shared: Arc<Shared>,
+        requests: mpsc::Receiver<Request>,
+        published: Published,
+    ) -> Self {
+        let run = Self::new_run(&ports, &shared);
+        Self {
+            ports,
+            shared,
+            requests,
+            published,
+            run,
+            hand: Overrides::default(),
+            conditions: Conditions::default(),
+            periodic_probe: None,
+            timeline: Timeline::default(),
+            config: Config::default(),
+            policy: Err(CallError::Blocked),
+            settings: None,
+            records: Records::default(),
+            caught_up: false,
+            unread: Some(String::from(UNREAD)),
+            unstored: false,
+            forced: false,
+
+            cluster_findings: Vec::new(),
+            removal: None,
+            in_flight: None,
+            unsettled: Vec::new(),
+            notify_pending: false,
+            spare: RoundBuffers::default(),
+        }
+    }
+
+    pub(super) fn new_run(ports: &Ports, shared: &Shared) -> Run {
+        Run::new(shared.term(), shared.now(), ports.intervals.update, ports.intervals.reconcile)
+            .with_fast_repair(ports.fast_repair)
+    }
+
+    /// Returns the published state and plan.
+    pub(super) fn latest(&self) -> (Arc<State>, Arc<Plan>) {
+        (self.shared.state.borrow().clone(), self.shared.plan.borrow().clone())
+    }
+
+    /// Makes the next update a reconcile, so that a follow-up step need not wait for the full interval.
+    pub(super) fn reconcile_soon(&mut self) {
+        self.run.reconcile_soon(self.now());
+    }
+
+    /// Creates an event with autopilot as the actor and without a configuration index.
+    pub(super) fn event(&self, what: EventKind, server: ServerId, reason: Reason) -> Event {
+        Event {
+            sequence: 0,
+            at: self.now(),
+            term: self.shared.term(),
+            actor: Actor::AUTOPILOT,
+            what,
+            server,
+            reason,
+            decided_on: None,
+            index: None,
+            inputs: None,
+        }
+    }
+
+    /// Assigns the next sequence number and publishes the event.
+    pub(super) fn emit(&mut self, event: Event) {
+        self.timeline.sequence += 1;
+        let event = Event { sequence: self.timeline.sequence, ..event };
+        self.timeline.push(&event);
+        // Having no subscribers is not an error.
+        let _ = self.shared.events.send(event);
+    }
+
+    /// Returns the leader's id, which is the subject of cluster-wide events.
+    pub(super) fn leader(&self) -> ServerId {
+        let leader = self.shared.state.borrow().leader.clone();
+        leader.unwrap_or_else(|| ServerId::from(""))
+    }
+
+    /// Publishes the findings and logs the new ones.
+    pub(super) fn publish_findings(&self) {
+        let findings: Arc<[Finding]> =
+            self.cluster_findings.iter().cloned().chain(self.ports.faults.findings()).collect();
+        let before = self.published.findings.send_replace(findings.clone());
+        for finding in findings.iter() {
+            if !before.iter().any(|old| old.code == finding.code && old.server == finding.server) {
+                tracing::warn!(code = finding.code, "{finding}");
+            }
+        }
+    }
+
+    /// Marks the step of the published plan as deferred, with the reason.
+    pub(super) fn defer_step(&self, reason: &Reason) {
+        self.published.plan.send_modify(|shown| {
+            let plan = Arc::make_mut(shown);
+            plan.step = None;
+            let chosen = plan.decisions.iter_mut().filter(|decision| decision.verdict == Verdict::Chosen);
+            chosen.for_each(|decision| {
+                (decision.verdict, decision.reason) = (Verdict::Deferred, reason.clone());
+            });
+        });
+    }
+
+    /// Whether this server leads in the term of this run.
+    pub(super) fn leads(&self, view: &ClusterView) -> bool {
+        view.is_leader && view.term == self.shared.term()
+    }
+
+    pub(super) async fn leading_view(&self) -> Result<ClusterView, ClusterError> {
+        let view = self.ports.view().await?;
+        if self.leads(&view) {
+            return Ok(view);
+        }
+        Err(ClusterError::NotLeader { leader: view.leader })
+    }
+
+    /// Handles a failed engine query. The last state stays published until it is older than a measurement may be.
+    pub(super) fn on_view_error(&self, error: &ClusterError) {
+        tracing::warn!(%error, "failed to get the cluster view from the engine");
+        let shown = self.published.state.borrow().clone();
+        if !shown.is_empty() && self.now().since(shown.at) > self.run.age_max() {
+            self.published.clear();
+        }
+    }
+
+    pub(super) fn publish_overrides(&self) {
+        let shown = self.published.hand.borrow().clone();
+        if *shown != self.hand {
+            self.published.hand.send_replace(Arc::new(self.hand.clone()));
+        }
+    }
+
+    /// Records time spent in one of autopilot's own calls, capped at `at_most`.
+    pub(super) fn was_busy(&mut self, since: Time, at_most: Duration) {
+        self.run.was_busy(self.now().since(since).min(at_most));
+    }
+
+    pub(super) fn known_server(&self, id: &ServerId) -> Option<KnownServer> {
+        self.run.known().servers.get(id).cloned()
+    }
+
+    pub(super) fn now(&self) -> Time {
+        self.shared.now()
+    }
+}
