@@ -2,7 +2,7 @@
 
 use autopilot::{HealthReason, NodeStatus, ServerState};
 
-use crate::choice::{Field, Generation};
+use crate::selection::{Field, Generation};
 use crate::upgrade::Versions;
 use crate::view::{View, is_barred};
 

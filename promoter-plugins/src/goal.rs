@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use autopilot::{ServerId, ServerState};
 
-use crate::choice::{Candidate, Field, Generation, Numbers, Rule, Size, VOTERS_MIN};
 use crate::migration::{Migration, migrate};
+use crate::selection::{Candidate, Field, Generation, Numbers, Rule, Size, VOTERS_MIN};
 use crate::standbys::Standbys;
 use crate::upgrade::{UpgradeMode, Versions};
 use crate::view::{View, is_barred};

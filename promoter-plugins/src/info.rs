@@ -6,9 +6,9 @@ use autopilot::State;
 
 use crate::Policies;
 use crate::canary::{Canary, halted};
-use crate::choice::Generation;
 use crate::goal::{Goal, never_votes};
 use crate::rolling::{Turn, turn};
+use crate::selection::Generation;
 use crate::upgrade::{UpgradeInfo, UpgradeMode, UpgradeStatus, VersionServers, Versions};
 use crate::view::View;
 

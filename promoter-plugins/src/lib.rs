@@ -34,19 +34,19 @@ mod warnings;
 mod zones;
 
 mod canary;
-mod choice;
+mod changes;
+mod description;
 mod duration_text;
 mod goal;
 mod info;
 mod migration;
 mod promoter;
 mod rolling;
+mod selection;
 mod size;
 mod standbys;
 mod version;
 mod view;
-mod votes;
-mod wishes;
 
 pub use deprecated::*;
 pub use leader::{LeaderPreference, Selector};

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use crate::Policies;
 use crate::canary::Canary;
-use crate::choice::{Candidate, Field, Generation, Size};
+use crate::selection::{Candidate, Field, Generation, Size};
 use crate::size::voters_wanted;
 use crate::upgrade::Versions;
 use crate::view::View;

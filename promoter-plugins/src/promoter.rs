@@ -8,11 +8,11 @@ use autopilot::membership::DeadClass;
 use autopilot::promoter::{DeadServers, Description, SettingsError, updated_settings};
 use autopilot::{Changes, NodeStatus, Promoter, PromoterInput, ServerId, ServerState, State};
 
+use crate::description::Votes;
 use crate::goal::{is_replica, never_votes};
-use crate::votes::Votes;
 use crate::warnings::Survey;
 use crate::zones::{self, Count, ZoneState, tag};
-use crate::{Policies, info, warnings, wishes};
+use crate::{Policies, changes, info, warnings};
 
 impl Policies {
     /// The zones with their servers, voters and tolerance; empty without zones.
@@ -29,7 +29,7 @@ impl Promoter for Policies {
     }
 
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
-        wishes::changes(self, input)
+        changes::changes(self, input)
     }
 
     fn may_vote(&self, server: &ServerState) -> bool {

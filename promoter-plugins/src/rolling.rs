@@ -3,8 +3,8 @@
 use autopilot::{ServerId, ServerState, State};
 
 use crate::Policies;
-use crate::choice::Generation;
 use crate::goal::never_votes;
+use crate::selection::Generation;
 use crate::upgrade::{UpgradeMode, Versions};
 
 /// What comes next in a rolling upgrade.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use autopilot::State;
 
-use crate::choice::{Candidate, Field, Generation, Size, VOTERS_MIN};
+use crate::selection::{Candidate, Field, Generation, Size, VOTERS_MIN};
 use crate::upgrade::Versions;
 use crate::view::View;
 

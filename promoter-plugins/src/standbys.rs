@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use autopilot::ServerState;
 
-use crate::choice::preference;
+use crate::selection::preference;
 
 /// Promotable non-voters, grouped by the properties that affect selection, such as version and zone. Only the
 /// best few of each group matter, so the rest need no sorting.

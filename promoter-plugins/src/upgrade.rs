@@ -8,7 +8,7 @@ use std::time::Duration;
 use autopilot::{ServerId, ServerState, State};
 use serde::{Deserialize, Serialize};
 
-use crate::choice::Generation;
+use crate::selection::Generation;
 use crate::version::Version;
 use crate::zones::tag;
 

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use autopilot::{ServerState, State};
 
-use crate::choice::{Generation, VOTERS_MIN};
 use crate::goal::{SPREAD_VOTERS, is_replica, never_votes};
 use crate::info::info;
 use crate::leader::Selector;
+use crate::selection::{Generation, VOTERS_MIN};
 use crate::size::odd_at_most;
 use crate::upgrade::Versions;
 use crate::view::View;

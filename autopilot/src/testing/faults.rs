@@ -9,8 +9,8 @@ use async_trait::async_trait;
 use raft_types::{ConfigurationChange, Server, ServerAddress};
 use tokio::time::{sleep, timeout};
 
+use super::autopilots::Pilots;
 use super::engine::{TestCluster, eventually, followers, in_contact, joins, leader};
-use super::pilots::Pilots;
 use crate::model::{ClusterView, State};
 
 /// How long one write or membership change is awaited.

@@ -2,6 +2,8 @@
 //! suites for [`Promoter`](crate::Promoter) and [`Cluster`](crate::Cluster), and a fake engine and application.
 
 #[cfg(feature = "tokio")]
+mod autopilots;
+#[cfg(feature = "tokio")]
 mod clock;
 mod conformance;
 #[cfg(feature = "tokio")]
@@ -9,8 +11,6 @@ mod engine;
 mod fake;
 #[cfg(feature = "tokio")]
 mod faults;
-#[cfg(feature = "tokio")]
-mod pilots;
 mod settle;
 mod situation;
 

@@ -7,8 +7,8 @@ use autopilot::health::NodeType;
 use autopilot::promoter::Description;
 use autopilot::{ServerId, ServerState, State};
 
-use crate::choice::Generation;
 use crate::goal::is_replica;
+use crate::selection::Generation;
 use crate::upgrade::Versions;
 use crate::view::is_barred;
 use crate::{Policies, UpgradeMode};

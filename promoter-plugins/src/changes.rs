@@ -5,9 +5,9 @@ use std::time::Duration;
 use autopilot::health::server_order;
 use autopilot::{Changes, NodeStatus, PromoterInput, ServerState};
 
-use crate::choice::{Candidate, Generation, Size};
 use crate::goal::{Goal, is_replica, never_votes};
 use crate::rolling::{Turn, turn};
+use crate::selection::{Candidate, Generation, Size};
 use crate::view::View;
 use crate::{LeaderPreference, Policies};
 
